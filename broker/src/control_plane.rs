@@ -1,7 +1,5 @@
 //! The broker's interface to the cluster: proposing commands, reading the replicated state and
-//! accessing the message log, the sharded log that stores messages for persistent sessions. It is
-//! implemented both for cores (Raft members) and for replicants (nodes that only replicate the
-//! state). A *revision* is the index of an entry in the cluster state's Raft log.
+//! accessing the message log. Both cores and replicants implement it.
 
 use quorate_model::ids::Revision;
 use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};

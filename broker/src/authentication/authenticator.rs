@@ -10,13 +10,11 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::time::MonotonicTime;
 
 use super::error::UserFileError;
-use super::method::Step;
-use super::methods::Methods;
+use super::method::{Method, Refusal, Step, first_step};
 use super::password::{check_name, check_password};
 use super::password_queue::{PasswordJob, PasswordQueue, QueueFull};
-use super::password_worker;
 use super::scram::Scram;
-use super::users::Users;
+use super::user_file::Users;
 
 /// The authentication policy and user database, shared by all reactors (event-loop threads).
 pub(crate) struct Authenticator {
@@ -24,7 +22,7 @@ pub(crate) struct Authenticator {
     /// `None` if no user file is configured.
     users: Option<Arc<Users>>,
     /// The MQTT 5 enhanced authentication methods on offer: SCRAM, if there is a user file.
-    methods: Methods,
+    methods: Vec<Box<dyn Method>>,
     /// Password checks waiting for the worker thread.
     password_queue: Arc<PasswordQueue>,
 }
@@ -50,9 +48,9 @@ impl Authenticator {
     pub(crate) fn new(config: &AuthConfig) -> Result<Self, UserFileError> {
         let path = config.scram_users.clone();
         let users = path.map(Users::load).transpose()?.map(Arc::new);
-        let mut methods = Methods::default();
+        let mut methods: Vec<Box<dyn Method>> = Vec::new();
         if let Some(users) = &users {
-            methods.add(Scram::new(Arc::clone(users)));
+            methods.push(Box::new(Scram::new(Arc::clone(users))));
         }
         Ok(Self {
             allow_anonymous: config.allow_anonymous,
@@ -99,11 +97,12 @@ impl Authenticator {
         self.users.is_some() && check_name(name).is_ok() && check_password(password).is_ok()
     }
 
-    /// Runs the first step of an enhanced authentication method. The returned `Step` says how the
-    /// exchange continues. `nonce` is the server's random contribution to the exchange, and must be
-    /// fresh.
-    pub(crate) fn begin_exchange(&self, method: &str, initial_data: &[u8], nonce: &str) -> Step {
-        self.methods.begin(method, initial_data, nonce)
+    /// Runs the first step of the method called `name`. See [`Method::begin`] for the `nonce`.
+    pub(crate) fn begin_exchange(&self, name: &str, initial_data: &[u8], nonce: &str) -> Step {
+        match self.methods.iter().find(|method| method.name() == name) {
+            Some(method) => first_step(initial_data, |data| method.begin(data, nonce)),
+            None => Step::Refused(Refusal::UnknownMethod),
+        }
     }
 
     /// Hands a password to the worker thread, because hashing it would stall the reactor.
@@ -119,7 +118,11 @@ impl Authenticator {
         let Some(users) = self.users.clone() else {
             return Ok(None);
         };
-        password_worker::spawn(Arc::clone(&self.password_queue), users, now).map(Some)
+        let queue = Arc::clone(&self.password_queue);
+        let builder = std::thread::Builder::new().name("passwords".to_owned());
+        builder
+            .spawn(move || queue.run_worker(&users, now))
+            .map(Some)
     }
 
     /// Drops queued password checks and stops the password worker thread.

@@ -1,6 +1,5 @@
-//! Errors from reading the user file and generating its lines. The file lists the MQTT users, one
-//! per line, with their SCRAM keys (RFC 5802) instead of passwords. No error message contains a
-//! salt, a key or a password.
+//! Errors from reading the user file and generating its lines. No message contains a salt, a key or
+//! a password.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,7 +7,7 @@ use std::path::PathBuf;
 use thiserror::Error;
 
 use super::password::{MAX_NAME_BYTES, MAX_PASSWORD_BYTES};
-use super::user_line::{ITERATIONS_RANGE, SALT_BYTES_RANGE};
+use super::user_file::{ITERATIONS_RANGE, SALT_BYTES_RANGE};
 
 /// Why the user file could not be loaded. After a failed reload, the previous users stay in effect.
 #[derive(Debug, Error)]

@@ -1,5 +1,7 @@
-//! Bounded queue of password checks, from the reactors (event-loop threads) to the password worker
-//! thread.
+//! Bounded queue of password checks, which keeps slow key derivation off the reactors.
+//!
+//! A single worker thread serves it. That also limits brute-force attacks: however many connections
+//! an attacker opens, guesses run at the speed of one CPU, and each wrong guess costs a connection.
 
 use std::sync::Arc;
 
@@ -8,6 +10,7 @@ use parking_lot::RwLock;
 use quorate_mqtt::time::MonotonicTime;
 
 use super::password::Password;
+use super::user_file::Users;
 
 /// Maximum queued checks: about one second of work at 4096 PBKDF2 iterations, and less than a
 /// megabyte even with the longest passwords.
@@ -49,8 +52,18 @@ impl PasswordQueue {
     }
 
     /// Blocks until a job is available. Returns `None` once the queue is closed.
-    pub(super) fn pop(&self) -> Option<PasswordJob> {
+    fn pop(&self) -> Option<PasswordJob> {
         self.receiver.recv().ok()
+    }
+
+    /// Verifies passwords until the queue is closed.
+    pub(super) fn run_worker(&self, users: &Users, now: impl Fn() -> MonotonicTime) {
+        while let Some(job) = self.pop() {
+            if now() < job.deadline {
+                let user = users.current().verify_password(&job.name, &job.password);
+                (job.callback)(user);
+            }
+        }
     }
 
     /// Drops all queued jobs and wakes the worker so that it exits.

@@ -9,16 +9,24 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
-use std::path::Path;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use data_encoding::BASE64;
+use parking_lot::Mutex;
+use ring::rand::{SecureRandom, SystemRandom};
 
-use super::credentials::Credentials;
-use super::digest::{DIGEST_BYTES, Digest, hmac, sha256};
-use super::error::{ParseLineError, UserFileError};
-use super::password::{Password, check_name};
-use super::user_line::{SALT_BYTES_RANGE, validate_iterations};
+use super::credentials::{Credentials, DIGEST_BYTES, Digest, hmac, sha256};
+use super::error::{GenerateLineError, ParseLineError, UserFileError};
+use super::password::{Password, check_name, check_password};
+
+/// Allowed PBKDF2 iteration counts: from the minimum of RFC 7677 up to about one second of work.
+pub(super) const ITERATIONS_RANGE: RangeInclusive<u32> = 4096..=2_000_000;
+/// Allowed salt lengths. To hide which users exist, the broker answers an unknown user with a decoy
+/// salt taken from one SHA-256 digest, so a real salt must not exceed the digest's 32 bytes.
+pub(super) const SALT_BYTES_RANGE: RangeInclusive<usize> = 8..=32;
+const GENERATED_SALT_BYTES: usize = 16;
 
 pub(super) struct UserFile {
     users: BTreeMap<Arc<str>, Credentials>,
@@ -188,6 +196,73 @@ fn decoy_secret(users: &BTreeMap<Arc<str>, Credentials>) -> Digest {
         .collect();
     // An arbitrary label. Changing it would change every decoy salt, and so reveal unknown users.
     hmac(&sha256(&keys), b"quorate: users that there are not")
+}
+
+/// Returns a user file line with a random salt and no trailing newline. All lines of a file must
+/// use the same `iterations`.
+pub fn user_line(name: &str, password: &str, iterations: u32) -> Result<String, GenerateLineError> {
+    let mut salt = [0; GENERATED_SALT_BYTES];
+    let rng = SystemRandom::new();
+    rng.fill(&mut salt)
+        .map_err(|_| GenerateLineError::RandomUnavailable)?;
+    line_with_salt(name, password, iterations, &salt)
+}
+
+pub(super) fn line_with_salt(
+    name: &str,
+    password: &str,
+    iterations: u32,
+    salt: &[u8],
+) -> Result<String, GenerateLineError> {
+    check_name(name).map_err(GenerateLineError::Name)?;
+    check_password(password.as_bytes()).map_err(GenerateLineError::Password)?;
+    let valid_iterations = validate_iterations(iterations)
+        .ok_or(GenerateLineError::Iterations { found: iterations })?;
+    let credentials = Credentials::derive(password.as_bytes(), salt, valid_iterations);
+    Ok(format!(
+        "{name}:{}:{iterations}:{}:{}",
+        BASE64.encode(salt),
+        BASE64.encode(&credentials.stored_key),
+        BASE64.encode(&credentials.server_key),
+    ))
+}
+
+fn validate_iterations(iterations: u32) -> Option<NonZeroU32> {
+    let is_in_range = ITERATIONS_RANGE.contains(&iterations);
+    NonZeroU32::new(iterations).filter(|_| is_in_range)
+}
+
+/// The current user file, which can be replaced atomically while the broker runs.
+pub(super) struct Users {
+    path: PathBuf,
+    current: Mutex<Arc<UserFile>>,
+}
+
+impl Users {
+    pub(super) fn load(path: PathBuf) -> Result<Self, UserFileError> {
+        let current = Mutex::new(Arc::new(UserFile::load(&path)?));
+        Ok(Self { path, current })
+    }
+
+    #[cfg(test)]
+    pub(super) fn from_file(file: UserFile) -> Self {
+        let current = Mutex::new(Arc::new(file));
+        let path = PathBuf::new();
+        Self { path, current }
+    }
+
+    pub(super) fn current(&self) -> Arc<UserFile> {
+        Arc::clone(&self.current.lock())
+    }
+
+    /// Reads the file again and returns the number of users. On error, the previous users stay in
+    /// effect.
+    pub(super) fn reload(&self) -> Result<usize, UserFileError> {
+        let file = Arc::new(UserFile::load(&self.path)?);
+        let user_count = file.len();
+        *self.current.lock() = file;
+        Ok(user_count)
+    }
 }
 
 #[cfg(test)]

@@ -1,15 +1,6 @@
 //! Tests of user file parsing, line generation and decoy credentials.
-//!
-//! Each line holds one user's SCRAM credentials, as `name:salt:iterations:stored key:server key`.
-//! Looking up an unknown user yields decoy credentials, so that a client cannot tell which users
-//! exist.
 
-#![allow(clippy::unwrap_used)]
-
-use std::fmt::Write;
-
-use super::super::error::TextError;
-use super::super::user_line::{line_with_salt, user_line};
+use super::super::error::TextError::*;
 use super::*;
 
 const ITERATIONS: u32 = 4096;
@@ -32,7 +23,6 @@ fn parses_users_and_verifies_passwords() {
     );
     let file = parse(&text).unwrap();
     assert_eq!((file.len(), file.iterations().get()), (2, ITERATIONS));
-    // Returns the user's name if the password is correct.
     let check = |name: &str, password: &[u8]| file.verify_password(name, &Password::new(password));
     assert_eq!(check("alice", b"one two").as_deref(), Some("alice"));
     assert_eq!(check("b+#/", b"~").as_deref(), Some("b+#/"));
@@ -43,8 +33,8 @@ fn parses_users_and_verifies_passwords() {
 
 #[test]
 fn errors_report_line_number_without_secrets() {
+    use ParseLineError as E;
     let valid_line = line_with_salt("good", "secret", ITERATIONS, &[1; 16]).unwrap();
-    // Unlike `line`, this lets a case choose the iteration count and the salt.
     let make_line = |name: &str, iterations: u32, salt: &[u8]| {
         line_with_salt(name, "secret", iterations, salt).unwrap()
     };
@@ -53,64 +43,34 @@ fn errors_report_line_number_without_secrets() {
         fields[field] = text;
         fields.join(":")
     };
+    let key_length = |field, found| E::KeyLength { field, found };
+    // Clients see the iteration count and the salt length, so a user whose values differed from
+    // those of the decoys would be known to exist.
+    let other_iterations = E::IterationsMismatch {
+        found: 5000,
+        expected: 4096,
+    };
+    let other_salt_length = E::SaltLengthMismatch {
+        found: 12,
+        expected: 16,
+    };
     let cases = [
-        (
-            "user:secret".to_owned(),
-            ParseLineError::FieldCount { found: 2 },
-        ),
-        (
-            format!("{valid_line}:"),
-            ParseLineError::FieldCount { found: 6 },
-        ),
-        (with_field(0, ""), ParseLineError::Name(TextError::Empty)),
-        (
-            with_field(0, "\u{e9}"),
-            ParseLineError::Name(TextError::NotPrintableAscii),
-        ),
-        (
-            with_field(0, &"x".repeat(257)),
-            ParseLineError::Name(TextError::NameTooLong),
-        ),
-        (valid_line.clone(), ParseLineError::DuplicateUser),
-        (with_field(1, "secret!"), ParseLineError::Base64("salt")),
-        (
-            with_field(1, "AAAA"),
-            ParseLineError::SaltLength { found: 3 },
-        ),
-        (with_field(2, "many"), ParseLineError::Iterations),
-        (with_field(2, "4095"), ParseLineError::Iterations),
-        (with_field(2, "2000001"), ParseLineError::Iterations),
-        (with_field(3, "AAA"), ParseLineError::Base64("stored key")),
-        (
-            with_field(3, "AAAA"),
-            ParseLineError::KeyLength {
-                field: "stored key",
-                found: 3,
-            },
-        ),
-        (
-            with_field(4, ""),
-            ParseLineError::KeyLength {
-                field: "server key",
-                found: 0,
-            },
-        ),
-        // All lines must have the same iteration count and salt length. Clients see both, so a user
-        // whose values differed from those of the decoys would be known to exist.
-        (
-            make_line("slow", 5000, &[1; 16]),
-            ParseLineError::IterationsMismatch {
-                found: 5000,
-                expected: 4096,
-            },
-        ),
-        (
-            make_line("salty", 4096, &[1; 12]),
-            ParseLineError::SaltLengthMismatch {
-                found: 12,
-                expected: 16,
-            },
-        ),
+        ("user:secret".to_owned(), E::FieldCount { found: 2 }),
+        (format!("{valid_line}:"), E::FieldCount { found: 6 }),
+        (with_field(0, ""), E::Name(Empty)),
+        (with_field(0, "\u{e9}"), E::Name(NotPrintableAscii)),
+        (with_field(0, &"x".repeat(257)), E::Name(NameTooLong)),
+        (valid_line.clone(), E::DuplicateUser),
+        (with_field(1, "secret!"), E::Base64("salt")),
+        (with_field(1, "AAAA"), E::SaltLength { found: 3 }),
+        (with_field(2, "many"), E::Iterations),
+        (with_field(2, "4095"), E::Iterations),
+        (with_field(2, "2000001"), E::Iterations),
+        (with_field(3, "AAA"), E::Base64("stored key")),
+        (with_field(3, "AAAA"), key_length("stored key", 3)),
+        (with_field(4, ""), key_length("server key", 0)),
+        (make_line("slow", 5000, &[1; 16]), other_iterations),
+        (make_line("salty", 4096, &[1; 12]), other_salt_length),
     ];
     for (invalid_line, expected) in cases {
         let error = parse(&format!("# users\n{valid_line}\n{invalid_line}\n"))
@@ -123,11 +83,8 @@ fn errors_report_line_number_without_secrets() {
         }
         assert!(message.starts_with("\"users\", line 3: "), "{message}");
         // Skip the user name, which is not secret, and fields short enough to match by chance.
-        for secret in invalid_line
-            .split(':')
-            .skip(1)
-            .filter(|field| field.len() > 4)
-        {
+        let fields = invalid_line.split(':').skip(1);
+        for secret in fields.filter(|field| field.len() > 4) {
             assert!(!message.contains(secret), "{message}");
         }
     }
@@ -157,26 +114,16 @@ fn decoy_salt_is_stable_across_reloads_and_unique_per_name_and_file() {
 
 #[test]
 fn user_line_validates_input_and_uses_fresh_salt() {
-    use super::super::error::GenerateLineError::{Iterations, Name, Password as BadPassword};
+    use GenerateLineError::{Iterations, Name, Password as BadPassword};
     let long_password = "x".repeat(1025);
     let cases = [
-        ("", "secret", 4096, Name(TextError::Empty)),
-        ("#a", "secret", 4096, Name(TextError::StartsWithHash)),
-        ("a:b", "secret", 4096, Name(TextError::ContainsColon)),
-        ("a\nb", "secret", 4096, Name(TextError::NotPrintableAscii)),
-        ("a", "", 4096, BadPassword(TextError::Empty)),
-        (
-            "a",
-            "p\u{e4}ss",
-            4096,
-            BadPassword(TextError::NotPrintableAscii),
-        ),
-        (
-            "a",
-            &long_password,
-            4096,
-            BadPassword(TextError::PasswordTooLong),
-        ),
+        ("", "secret", 4096, Name(Empty)),
+        ("#a", "secret", 4096, Name(StartsWithHash)),
+        ("a:b", "secret", 4096, Name(ContainsColon)),
+        ("a\nb", "secret", 4096, Name(NotPrintableAscii)),
+        ("a", "", 4096, BadPassword(Empty)),
+        ("a", "p\u{e4}ss", 4096, BadPassword(NotPrintableAscii)),
+        ("a", &long_password, 4096, BadPassword(PasswordTooLong)),
         ("a", "secret", 1000, Iterations { found: 1000 }),
     ];
     for (name, password, iterations, expected) in cases {
@@ -192,9 +139,8 @@ fn user_line_validates_input_and_uses_fresh_salt() {
 
 #[test]
 fn debug_output_hides_secrets() {
-    let mut output = String::new();
     let file = parse(&line("alice", "secret")).unwrap();
-    write!(output, "{:?}", file.find("alice").credentials).unwrap();
-    write!(output, "{:?}", Password::new(b"secret")).unwrap();
-    assert_eq!(output, "Credentials { .. }Password(hidden)");
+    let (keys, password) = (file.find("alice").credentials, Password::new(b"secret"));
+    assert_eq!(format!("{keys:?}"), "Credentials { .. }");
+    assert_eq!(format!("{password:?}"), "Password(hidden)");
 }

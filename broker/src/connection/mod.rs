@@ -10,6 +10,8 @@
 //! - `output`: the outgoing buffer.
 //! - `partial_packets`: limits the memory for partly received packets.
 
+#[cfg(test)]
+mod fixture;
 mod layers;
 mod listener;
 mod output;

@@ -56,7 +56,7 @@ impl Output {
     }
 
     /// Queues a PUBLISH. `head` is the packet without its payload.
-    fn push_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
+    pub(super) fn push_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
         head.write(&mut self.bytes);
         if message.payload.len() < LARGE_PAYLOAD_BYTES {
             self.bytes.extend_from_slice(message.payload);
@@ -268,9 +268,6 @@ impl Outbox for NullOutbox {
     fn send_message(&mut self, _: &PublishHead<'_>, _: &MessageRef<'_>) {}
 }
 
-#[cfg(test)]
-#[path = "output_memory_tests.rs"]
-mod memory_tests;
 #[cfg(test)]
 #[path = "output_tests.rs"]
 mod tests;

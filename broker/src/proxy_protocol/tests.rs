@@ -1,16 +1,15 @@
 //! Tests of PROXY protocol parsing, for the text (version 1) and binary (version 2) formats.
-//!
-//! `read` is the parser under test. It returns `Ok(None)` while the header is incomplete, and
-//! `ProxyError::Missing` if the input does not start with a PROXY header. A text header is a single
-//! line, so its errors are named `Line*`.
 
 use crc32c::crc32c;
 use proptest::prelude::*;
 
+use super::ProxyError as E;
 use super::binary::MAX_BODY_BYTES;
 use super::*;
 
-/// The address block for 192.0.2.1:50123 to 198.51.100.2:1883.
+const V4_SOURCE: &str = "192.0.2.1:50123";
+const V4_DESTINATION: &str = "198.51.100.2:1883";
+/// The address block for the two addresses above.
 const TCP4_ADDRESSES: [u8; 12] = [192, 0, 2, 1, 198, 51, 100, 2, 0xc3, 0xcb, 0x07, 0x5b];
 
 /// Builds a version 2 header with the correct length field. `command` has the version in its high
@@ -31,23 +30,17 @@ fn tlv(kind: u8, value: &[u8]) -> Vec<u8> {
 
 /// Builds a version 2 header for TCP over IPv4 with the given TLV fields.
 fn with_fields(fields: &[&[u8]]) -> Vec<u8> {
-    binary_header(
-        0x21,
-        0x11,
-        &[TCP4_ADDRESSES.as_slice(), &fields.concat()].concat(),
-    )
+    let body = [TCP4_ADDRESSES.as_slice(), &fields.concat()].concat();
+    binary_header(0x21, 0x11, &body)
 }
 
 /// Builds the TLS field (type 0x20). In `client_flags`, bit value 1 means that the client used TLS,
 /// and 2 or 4 that it presented a certificate. A `verify_result` of 0 means that the certificate
 /// was verified. Nested field 0x22 is the certificate's common name.
 fn tls_tlv(client_flags: u8, verify_result: u32, fields: &[&[u8]]) -> Vec<u8> {
-    let value = [
-        &[client_flags],
-        verify_result.to_be_bytes().as_slice(),
-        &fields.concat(),
-    ]
-    .concat();
+    let mut value = vec![client_flags];
+    value.extend(verify_result.to_be_bytes());
+    value.extend(fields.concat());
     tlv(0x20, &value)
 }
 
@@ -57,10 +50,14 @@ fn write_checksum(header: &mut [u8], offset: usize) {
     header[offset..offset + 4].copy_from_slice(&checksum);
 }
 
-/// Parses both addresses; an empty string stands for none.
-fn addresses(source: &str, destination: &str) -> (Option<SocketAddr>, Option<SocketAddr>) {
-    let parse = |text: &str| (!text.is_empty()).then(|| text.parse().unwrap());
-    (parse(source), parse(destination))
+/// Checks a valid header without TLS information. An empty string stands for no address.
+#[track_caller]
+fn assert_addresses(input: &[u8], source: &str, destination: &str) {
+    let parse = |text: &str| (!text.is_empty()).then(|| text.parse::<SocketAddr>().unwrap());
+    let header = parse_valid(input);
+    let expected = (parse(source), parse(destination), None);
+    let actual = (header.source, header.destination, header.tls);
+    assert_eq!(actual, expected, "{}", input.escape_ascii());
 }
 
 /// Parses a valid header, checking that every prefix is incomplete and that trailing client data is
@@ -106,13 +103,7 @@ fn parses_text_headers() {
         (&longest, "", ""),
     ];
     for (line, source, destination) in cases {
-        let header = parse_valid(line.as_bytes());
-        assert_eq!(
-            (header.source, header.destination),
-            addresses(source, destination),
-            "{line}"
-        );
-        assert_eq!(header.tls, None);
+        assert_addresses(line.as_bytes(), source, destination);
     }
     // The specification requires ignoring everything after `UNKNOWN`, even invalid text.
     assert!(read(b"PROXY UNKNOWN \xff\x00\r\n").unwrap().is_some());
@@ -120,7 +111,6 @@ fn parses_text_headers() {
 
 #[test]
 fn rejects_invalid_text_headers() {
-    use ProxyError as E;
     let cases = [
         ("PROXY TCP5 1.2.3.4 5.6.7.8 1 2", E::LineProtocol),
         ("PROXY tcp4 1.2.3.4 5.6.7.8 1 2", E::LineProtocol),
@@ -171,7 +161,7 @@ fn rejects_other_protocols_immediately() {
         b"\r\n\r\n\0\r\nQUIT\r",
     ];
     for input in cases {
-        assert_eq!(read(input), Err(ProxyError::Missing), "{input:02x?}");
+        assert_eq!(read(input), Err(E::Missing), "{input:02x?}");
     }
 }
 
@@ -183,13 +173,12 @@ fn parses_binary_addresses() {
         &[0xff, 0xff, 0x22, 0xb3],
     ]
     .concat();
-    let (v4_source, v4_destination) = ("192.0.2.1:50123", "198.51.100.2:1883");
     let (v6_source, v6_destination) = ("[2001:db8::1]:65535", "[::1]:8883");
     let unix = [b'/'; 216];
     // The command, family and body, then the expected source and destination.
     let cases: [(u8, u8, &[u8], &str, &str); 14] = [
-        (0x21, 0x11, &TCP4_ADDRESSES, v4_source, v4_destination),
-        (0x21, 0x12, &TCP4_ADDRESSES, v4_source, v4_destination),
+        (0x21, 0x11, &TCP4_ADDRESSES, V4_SOURCE, V4_DESTINATION),
+        (0x21, 0x12, &TCP4_ADDRESSES, V4_SOURCE, V4_DESTINATION),
         (0x21, 0x21, &v6, v6_source, v6_destination),
         (0x21, 0x22, &v6, v6_source, v6_destination),
         (0x21, 0x31, &unix, "", ""),
@@ -205,21 +194,14 @@ fn parses_binary_addresses() {
         (0x20, 0x21, &[0x55; MAX_BODY_BYTES], "", ""),
     ];
     for (command, family, body, source, destination) in cases {
-        let header = parse_valid(&binary_header(command, family, body));
-        assert_eq!(
-            (header.source, header.destination),
-            addresses(source, destination),
-            "{command:#x} {family:#x}"
-        );
-        assert_eq!(header.tls, None);
+        assert_addresses(&binary_header(command, family, body), source, destination);
     }
 }
 
 #[test]
 fn rejects_invalid_binary_headers() {
-    use ProxyError as E;
     let too_long = vec![0; MAX_BODY_BYTES + 1];
-    let cases: [(u8, u8, &[u8], ProxyError); 14] = [
+    let cases: [(u8, u8, &[u8], E); 14] = [
         (0x10, 0x00, b"", E::Version(1)),
         (0x11, 0x11, &TCP4_ADDRESSES, E::Version(1)),
         (0x31, 0x11, &TCP4_ADDRESSES, E::Version(3)),
@@ -250,9 +232,8 @@ fn unknown_tlvs_are_skipped() {
     let noop = tlv(0x04, &[0; 300]);
     let alpn = tlv(0x01, b"mqtt");
     let custom = tlv(0xe0, b"");
-    let header = parse_valid(&with_fields(&[&noop, &alpn, &custom, &alpn]));
-    assert_eq!(header.source, addresses("192.0.2.1:50123", "").0);
-    assert_eq!(header.tls, None);
+    let input = with_fields(&[&noop, &alpn, &custom, &alpn]);
+    assert_addresses(&input, V4_SOURCE, V4_DESTINATION);
 }
 
 #[test]
@@ -264,15 +245,9 @@ fn truncated_tlvs_are_rejected() {
         b"\xe0\x00\x02x",
         b"\x01\x00\x01xx",
     ] {
-        assert_eq!(
-            read(&with_fields(&[truncated])),
-            Err(ProxyError::TruncatedTlv)
-        );
+        assert_eq!(read(&with_fields(&[truncated])), Err(E::TruncatedTlv));
         let nested = tls_tlv(1, 0, &[truncated]);
-        assert_eq!(
-            read(&with_fields(&[&nested])),
-            Err(ProxyError::TruncatedTlv)
-        );
+        assert_eq!(read(&with_fields(&[&nested])), Err(E::TruncatedTlv));
     }
 }
 
@@ -280,37 +255,28 @@ fn truncated_tlvs_are_rejected() {
 fn parses_tls_tlv() {
     let name = tlv(0x22, "sensor-é".as_bytes());
     let version = tlv(0x21, b"TLSv1.3");
-    // The expected result: whether TLS is used, whether the client certificate was verified, and
-    // its common name.
     let proxy_tls = |ssl, verified, name: Option<&str>| ProxyTls {
         ssl,
         verified_client_certificate: verified,
         common_name: name.map(str::to_owned),
     };
+    let named = || proxy_tls(true, true, Some("sensor-é"));
+    let unverified = || proxy_tls(true, false, None);
     let cases = [
-        (tls_tlv(1, 1, &[&version]), proxy_tls(true, false, None)),
-        (tls_tlv(1, 0, &[]), proxy_tls(true, false, None)),
-        (
-            tls_tlv(3, 0, &[&version, &name]),
-            proxy_tls(true, true, Some("sensor-é")),
-        ),
-        (
-            tls_tlv(5, 0, &[&name]),
-            proxy_tls(true, true, Some("sensor-é")),
-        ),
+        (tls_tlv(1, 1, &[&version]), unverified()),
+        (tls_tlv(1, 0, &[]), unverified()),
+        (tls_tlv(3, 0, &[&version, &name]), named()),
+        (tls_tlv(5, 0, &[&name]), named()),
         (tls_tlv(7, 0, &[]), proxy_tls(true, true, None)),
         (
             tls_tlv(7, 0, &[&tlv(0x22, b"")]),
             proxy_tls(true, true, None),
         ),
         // The name in an unverified certificate is dropped.
-        (tls_tlv(3, 1, &[&name]), proxy_tls(true, false, None)),
+        (tls_tlv(3, 1, &[&name]), unverified()),
         // All four bytes of `verify_result` count, not just the lowest.
-        (
-            tls_tlv(3, 0x0100_0000, &[&name]),
-            proxy_tls(true, false, None),
-        ),
-        (tls_tlv(1, 0, &[&name]), proxy_tls(true, false, None)),
+        (tls_tlv(3, 0x0100_0000, &[&name]), unverified()),
+        (tls_tlv(1, 0, &[&name]), unverified()),
         (tls_tlv(0, 0, &[]), proxy_tls(false, false, None)),
         (tls_tlv(2, 0, &[&name]), proxy_tls(false, false, None)),
     ];
@@ -319,30 +285,24 @@ fn parses_tls_tlv() {
     }
     let unix = [[0; 216].as_slice(), &tls_tlv(3, 0, &[&name])].concat();
     let header = parse_valid(&binary_header(0x21, 0x31, &unix));
-    assert_eq!(header.tls, Some(proxy_tls(true, true, Some("sensor-é"))));
+    assert_eq!(header.tls, Some(named()));
 }
 
 #[test]
 fn rejects_invalid_tls_tlvs() {
     let name = tlv(0x22, b"a");
     let cases = [
-        (tlv(0x20, &[1, 0, 0, 0]), ProxyError::TruncatedTls),
-        (tlv(0x20, b""), ProxyError::TruncatedTls),
-        (
-            tls_tlv(3, 0, &[&tlv(0x22, b"\xff")]),
-            ProxyError::CommonName,
-        ),
+        (tlv(0x20, &[1, 0, 0, 0]), E::TruncatedTls),
+        (tlv(0x20, b""), E::TruncatedTls),
+        (tls_tlv(3, 0, &[&tlv(0x22, b"\xff")]), E::CommonName),
         (
             tls_tlv(3, 0, &[&tlv(0x22, b"admin\0.example")]),
-            ProxyError::CommonName,
+            E::CommonName,
         ),
-        (
-            tls_tlv(3, 0, &[&name, &name]),
-            ProxyError::DuplicateTlv(0x22),
-        ),
+        (tls_tlv(3, 0, &[&name, &name]), E::DuplicateTlv(0x22)),
         (
             [tls_tlv(1, 0, &[]), tls_tlv(3, 0, &[&name])].concat(),
-            ProxyError::DuplicateTlv(0x20),
+            E::DuplicateTlv(0x20),
         ),
     ];
     for (field, error) in cases {
@@ -366,25 +326,19 @@ fn checksum_is_verified_when_present() {
         // own type and length.
         let offset = 16 + TCP4_ADDRESSES.len() + preceding_bytes + 3;
         write_checksum(&mut input, offset);
-        assert_eq!(
-            parse_valid(&input).source,
-            addresses("192.0.2.1:50123", "").0
-        );
+        assert_addresses(&input, V4_SOURCE, V4_DESTINATION);
         // Corrupt a byte in each address, in a port and in the checksum itself.
         for corrupt_at in [16, 20, 27, offset, offset + 3] {
             let mut input = input.clone();
             input[corrupt_at] ^= 1;
             let error = read(&input).unwrap_err();
-            assert!(matches!(error, ProxyError::Checksum { .. }), "{error}");
+            assert!(matches!(error, E::Checksum { .. }), "{error}");
         }
     }
     let short = tlv(0x03, &[0; 3]);
     let duplicated = with_fields(&[&checksum, &checksum]);
-    assert_eq!(
-        read(&with_fields(&[&short])),
-        Err(ProxyError::ChecksumLength)
-    );
-    assert_eq!(read(&duplicated), Err(ProxyError::DuplicateTlv(0x03)));
+    assert_eq!(read(&with_fields(&[&short])), Err(E::ChecksumLength));
+    assert_eq!(read(&duplicated), Err(E::DuplicateTlv(0x03)));
 }
 
 /// Version 2 headers with a correct signature and length, and an arbitrary body.

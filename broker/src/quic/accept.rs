@@ -1,9 +1,5 @@
-//! Accepts a QUIC connection: completes the handshake, waits for the first stream, and hands the
-//! connection to a reactor (MQTT event-loop thread).
-//!
-//! The reactor gets one end of a Unix socket pair, which it treats like a TCP connection. The
-//! *bridge*, which runs in the connection's task, copies MQTT packets between the other end and the
-//! QUIC streams.
+//! Accepts a QUIC connection: completes the handshake, waits for the first stream, and hands one
+//! end of a Unix socket pair to a reactor. The bridge then runs in the connection's task.
 
 use std::io;
 use std::os::unix::net::UnixStream;

@@ -34,7 +34,6 @@ impl BoundaryTracker {
             };
             self.header.push(*byte);
             offset += 1;
-            // `split` parses the fixed header; `usize::MAX` disables its packet size limit.
             match split(&self.header, usize::MAX) {
                 // The packet has no body, so it ends with its header.
                 Ok(Split::Complete { .. }) => {

@@ -1,10 +1,5 @@
-//! Bridges one client's QUIC streams to the Unix socket through which a reactor (MQTT event-loop
-//! thread) serves the client as if it had connected over TCP.
-//!
-//! The client's first stream is the *control stream*, which carries the CONNECT; any further
-//! streams are *data streams*. The *uplink* merges the packets of all streams into the socket. The
-//! *downlink* sends each packet from the reactor on the stream that a `Demux` chooses for it. This
-//! module starts those tasks and holds the state that they share.
+//! Starts the tasks that relay between one client's QUIC streams and the reactor's Unix socket, and
+//! holds the state that they share.
 
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -245,7 +240,6 @@ impl Bridge {
     /// unacknowledged messages, the connection is closed so that the client reconnects and recovers
     /// them. `has_lost_responses` says that the caller already knows of such a loss.
     pub(super) async fn on_stream_stopped(&self, key: StreamKey, has_lost_responses: bool) {
-        // `close` returns whether the stream had unanswered requests or unacknowledged messages.
         let has_lost_packets = match self.streams.lock().get() {
             Some(queues) => queues.close(key) || has_lost_responses,
             None => false,

@@ -1,9 +1,6 @@
-//! The task that serves one QUIC data stream, which is any stream after the client's first (the
-//! control stream). It forwards the client's packets to the reactor (MQTT event-loop thread) and
-//! writes the packets queued for the stream.
-//!
-//! The `Bridge` is the state that all streams of one QUIC connection share to reach the reactor. A
-//! *response* is any packet for the client other than a PUBLISH.
+//! The task that serves one data stream: it forwards the client's packets to the reactor and writes
+//! the packets queued for the stream. A *response* is any packet for the client other than a
+//! PUBLISH.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -38,7 +35,6 @@ pub(super) async fn run(
         // stream's packets cannot land in the middle of one.
         bridge.wait_for_stage(Stage::MultiStream).await;
         let source = StreamRef::Data(key);
-        // The empty `Bytes` means that nothing has been read from the stream yet.
         let _ = relay_packets(&bridge, source, &mut from_client, Bytes::new(), stop).await;
         // Only the client's sending side has ended; the stream may still carry packets to the
         // client.

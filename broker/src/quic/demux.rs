@@ -1,6 +1,5 @@
 //! Decides on which QUIC stream each outgoing MQTT packet is sent.
 //!
-//! The client's first stream is its *control stream*, and any further ones are *data streams*.
 //! Responses go to the stream that sent the request, messages to the data stream that subscribed,
 //! and everything else to the control stream. Packets for a closed stream also go to the control
 //! stream.

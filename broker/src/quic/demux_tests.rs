@@ -1,9 +1,4 @@
-//! Tests of how `Demux` routes MQTT packets to the control stream (the client's first) and the data
-//! streams of a QUIC connection.
-//!
-//! `Demux::close` returns whether the stream had unanswered requests or unacknowledged messages.
-//! `half_close` records that the client has finished sending on a stream, and `is_done` says
-//! whether a stream is closed, or is half-closed and awaits no responses.
+//! Tests of how `Demux` routes MQTT packets to the streams of a QUIC connection.
 //!
 //! Raw packets start with 0x40 PUBACK, 0x50 PUBREC, 0x62 PUBREL, 0x70 PUBCOMP, 0x90 SUBACK, 0xa2
 //! UNSUBSCRIBE, 0xb0 UNSUBACK, 0xd0 PINGRESP or 0xe0 DISCONNECT.
@@ -21,6 +16,7 @@ use quorate_mqtt::packet_id::PacketId;
 
 use super::*;
 
+const CONTROL: StreamRef = StreamRef::Control;
 // The two data streams that `two_streams` opens. Their keys need only be distinct.
 const FIRST: StreamRef = StreamRef::Data(StreamKey(4));
 const SECOND: StreamRef = StreamRef::Data(StreamKey(8));
@@ -59,6 +55,18 @@ fn publish_packet(topic: &str, id: Option<u16>, qos: QoS) -> Vec<u8> {
     }))
 }
 
+fn qos0(topic: &str) -> Vec<u8> {
+    publish_packet(topic, None, QoS::AtMostOnce)
+}
+
+fn qos1(topic: &str, id: u16) -> Vec<u8> {
+    publish_packet(topic, Some(id), QoS::AtLeastOnce)
+}
+
+fn qos2(topic: &str, id: u16) -> Vec<u8> {
+    publish_packet(topic, Some(id), QoS::ExactlyOnce)
+}
+
 fn subscribe_packet(id: u16, filters: &[&str]) -> Vec<u8> {
     let mut requests = Vec::new();
     let filter_requests = filters.iter().map(|filter| FilterRequest {
@@ -84,7 +92,6 @@ fn ack_packet(first_byte: u8, id: u16, reason: Option<u8>) -> Vec<u8> {
 }
 
 fn two_streams() -> Demux {
-    // The 1 is an arbitrary hash seed.
     let mut demux = Demux::new(Version::V5, 1);
     demux.open(StreamKey(4));
     demux.open(StreamKey(8));
@@ -92,10 +99,19 @@ fn two_streams() -> Demux {
 }
 
 impl Demux {
-    fn client_sends(&mut self, source: StreamRef, packet: &[u8]) -> Result<(), StreamViolation> {
+    fn try_client_sends(
+        &mut self,
+        source: StreamRef,
+        packet: &[u8],
+    ) -> Result<(), StreamViolation> {
         let result = self.on_client_packet(source, frame(packet));
         self.validate();
         result
+    }
+
+    #[track_caller]
+    fn client_sends(&mut self, source: StreamRef, packet: &[u8]) {
+        self.try_client_sends(source, packet).unwrap();
     }
 
     /// Returns the stream on which the broker's packet would be sent.
@@ -114,15 +130,9 @@ impl Demux {
         }));
         for (key, stream) in &self.streams {
             let target = StreamRef::Data(*key);
-            let requests = self
-                .requests
-                .values()
-                .filter(|request_stream| **request_stream == target);
+            let requests = self.requests.values().filter(|from| **from == target);
             assert_eq!(requests.count(), stream.pending_requests);
-            let deliveries = self
-                .deliveries
-                .values()
-                .filter(|stream_key| *stream_key == key);
+            let deliveries = self.deliveries.values().filter(|to| *to == key);
             assert_eq!(deliveries.count(), stream.unacked_deliveries);
         }
     }
@@ -131,66 +141,44 @@ impl Demux {
 #[test]
 fn responses_go_to_requesting_stream() {
     let mut demux = two_streams();
-    demux
-        .client_sends(FIRST, &publish_packet("a", Some(1), QoS::AtLeastOnce))
-        .unwrap();
-    demux
-        .client_sends(SECOND, &publish_packet("a", Some(2), QoS::ExactlyOnce))
-        .unwrap();
-    demux
-        .client_sends(
-            StreamRef::Control,
-            &publish_packet("a", Some(3), QoS::AtLeastOnce),
-        )
-        .unwrap();
-    demux
-        .client_sends(FIRST, &subscribe_packet(4, &["x"]))
-        .unwrap();
-    demux
-        .client_sends(SECOND, &[0xa2, 6, 0, 5, 0, 0, 1, b'x'])
-        .unwrap();
+    demux.client_sends(FIRST, &qos1("a", 1));
+    demux.client_sends(SECOND, &qos2("a", 2));
+    demux.client_sends(CONTROL, &qos1("a", 3));
+    demux.client_sends(FIRST, &subscribe_packet(4, &["x"]));
+    demux.client_sends(SECOND, &[0xa2, 6, 0, 5, 0, 0, 1, b'x']);
     // Each packet from the broker, with the stream that it must go to.
     let cases = [
-        (ack_packet(0x40, 3, None), StreamRef::Control),
+        (ack_packet(0x40, 3, None), CONTROL),
         (ack_packet(0x40, 1, None), FIRST),
         (ack_packet(0x50, 2, None), SECOND),
         (vec![0x90, 4, 0, 4, 0, 0], FIRST),
         (vec![0xb0, 4, 0, 5, 0, 0], SECOND),
         // Packets without a pending request go to the control stream.
-        (ack_packet(0x40, 1, None), StreamRef::Control),
-        (ack_packet(0x40, 9, None), StreamRef::Control),
-        (vec![0xd0, 0], StreamRef::Control),
-        (vec![0xe0, 2, 0x8b, 0], StreamRef::Control),
+        (ack_packet(0x40, 1, None), CONTROL),
+        (ack_packet(0x40, 9, None), CONTROL),
+        (vec![0xd0, 0], CONTROL),
+        (vec![0xe0, 2, 0x8b, 0], CONTROL),
     ];
     for (packet, target) in cases {
         assert_eq!(demux.broker_sends(&packet), target, "{packet:?}");
     }
     // The QoS 2 flow is still open; PUBCOMP goes to the stream that sent PUBREL.
-    demux
-        .client_sends(SECOND, &ack_packet(0x62, 2, None))
-        .unwrap();
+    demux.client_sends(SECOND, &ack_packet(0x62, 2, None));
     assert_eq!(demux.broker_sends(&ack_packet(0x70, 2, None)), SECOND);
-    assert_eq!(
-        demux.broker_sends(&ack_packet(0x70, 2, None)),
-        StreamRef::Control
-    );
+    assert_eq!(demux.broker_sends(&ack_packet(0x70, 2, None)), CONTROL);
 }
 
 #[test]
 fn failed_pubrec_releases_packet_id() {
     let mut demux = two_streams();
-    demux
-        .client_sends(FIRST, &publish_packet("a", Some(1), QoS::ExactlyOnce))
-        .unwrap();
+    demux.client_sends(FIRST, &qos2("a", 1));
     // Reason code 0x97 (Quota exceeded) is an error; 0x10 (No matching subscribers) is not.
     assert_eq!(demux.broker_sends(&ack_packet(0x50, 1, Some(0x97))), FIRST);
-    demux
-        .client_sends(SECOND, &publish_packet("a", Some(1), QoS::ExactlyOnce))
-        .unwrap();
+    demux.client_sends(SECOND, &qos2("a", 1));
     assert_eq!(demux.broker_sends(&ack_packet(0x50, 1, Some(0x10))), SECOND);
-    let duplicate = publish_packet("a", Some(1), QoS::ExactlyOnce);
+    let duplicate = qos2("a", 1);
     assert_eq!(
-        demux.client_sends(FIRST, &duplicate),
+        demux.try_client_sends(FIRST, &duplicate),
         Err(StreamViolation::PacketIdInUse(1))
     );
 }
@@ -198,53 +186,25 @@ fn failed_pubrec_releases_packet_id() {
 #[test]
 fn messages_go_to_subscribing_stream() {
     let mut demux = two_streams();
-    demux
-        .client_sends(FIRST, &subscribe_packet(1, &["a/#", "not#valid"]))
-        .unwrap();
-    demux
-        .client_sends(SECOND, &subscribe_packet(2, &["b/+"]))
-        .unwrap();
+    demux.client_sends(FIRST, &subscribe_packet(1, &["a/#", "not#valid"]));
+    demux.client_sends(SECOND, &subscribe_packet(2, &["b/+"]));
     // Subscribing to "a/#" again moves that filter from `FIRST` to the control stream.
-    demux
-        .client_sends(StreamRef::Control, &subscribe_packet(3, &["c", "a/#"]))
-        .unwrap();
-    for (topic, target) in [
-        ("a/x", StreamRef::Control),
-        ("b/x", SECOND),
-        ("c", StreamRef::Control),
-    ] {
-        assert_eq!(
-            demux.broker_sends(&publish_packet(topic, None, QoS::AtMostOnce)),
-            target
-        );
+    demux.client_sends(CONTROL, &subscribe_packet(3, &["c", "a/#"]));
+    for (topic, target) in [("a/x", CONTROL), ("b/x", SECOND), ("c", CONTROL)] {
+        assert_eq!(demux.broker_sends(&qos0(topic)), target);
     }
     // Packet ID 3 is still in use on the control stream.
     demux
-        .client_sends(FIRST, &subscribe_packet(3, &["a/#"]))
+        .try_client_sends(FIRST, &subscribe_packet(3, &["a/#"]))
         .unwrap_err();
-    demux
-        .client_sends(FIRST, &subscribe_packet(4, &["a/#"]))
-        .unwrap();
-    assert_eq!(
-        demux.broker_sends(&publish_packet("a/x", Some(1), QoS::ExactlyOnce)),
-        FIRST
-    );
+    demux.client_sends(FIRST, &subscribe_packet(4, &["a/#"]));
+    assert_eq!(demux.broker_sends(&qos2("a/x", 1)), FIRST);
     assert_eq!(demux.broker_sends(&ack_packet(0x62, 1, None)), FIRST);
     // The client may unsubscribe and acknowledge on any stream.
-    demux
-        .client_sends(SECOND, &[0xa2, 8, 0, 6, 0, 0, 3, b'a', b'/', b'#'])
-        .unwrap();
-    assert_eq!(
-        demux.broker_sends(&publish_packet("a/x", None, QoS::AtMostOnce)),
-        StreamRef::Control
-    );
-    demux
-        .client_sends(StreamRef::Control, &ack_packet(0x70, 1, None))
-        .unwrap();
-    assert_eq!(
-        demux.broker_sends(&ack_packet(0x62, 1, None)),
-        StreamRef::Control
-    );
+    demux.client_sends(SECOND, &[0xa2, 8, 0, 6, 0, 0, 3, b'a', b'/', b'#']);
+    assert_eq!(demux.broker_sends(&qos0("a/x")), CONTROL);
+    demux.client_sends(CONTROL, &ack_packet(0x70, 1, None));
+    assert_eq!(demux.broker_sends(&ack_packet(0x62, 1, None)), CONTROL);
 }
 
 #[test]
@@ -252,15 +212,15 @@ fn data_streams_reject_control_packets_and_topic_aliases() {
     let mut demux = two_streams();
     for packet_type in 0..16_u8 {
         let packet = [packet_type << 4, 0];
-        let result = demux.client_sends(FIRST, &packet);
+        let result = demux.try_client_sends(FIRST, &packet);
         match packet_type {
             // PUBLISH and its acknowledgements, SUBSCRIBE and UNSUBSCRIBE.
             3..=8 | 10 => assert_eq!(result, Ok(())),
             packet_type => assert_eq!(result, Err(StreamViolation::ControlOnlyPacket(packet_type))),
         }
-        assert_eq!(demux.client_sends(StreamRef::Control, &packet), Ok(()));
+        assert_eq!(demux.try_client_sends(CONTROL, &packet), Ok(()));
     }
-    let mut aliased = publish_packet("a", None, QoS::AtMostOnce);
+    let mut aliased = qos0("a");
     // Insert a Topic Alias property with the value 1.
     aliased.splice(5..6, [3, 0x23, 0, 1]);
     aliased[1] += 3;
@@ -269,47 +229,40 @@ fn data_streams_reject_control_packets_and_topic_aliases() {
     };
     assert_eq!(publish.topic_alias, NonZeroU16::new(1));
     assert_eq!(
-        demux.client_sends(FIRST, &aliased),
+        demux.try_client_sends(FIRST, &aliased),
         Err(StreamViolation::TopicAlias)
     );
-    assert_eq!(demux.client_sends(StreamRef::Control, &aliased), Ok(()));
+    assert_eq!(demux.try_client_sends(CONTROL, &aliased), Ok(()));
 }
 
 #[test]
 fn packet_id_cannot_be_in_use_on_two_streams() {
     let mut demux = two_streams();
-    let publish = publish_packet("a", Some(7), QoS::ExactlyOnce);
-    demux.client_sends(FIRST, &publish).unwrap();
-    demux.client_sends(FIRST, &publish).unwrap();
-    for other_stream in [SECOND, StreamRef::Control] {
+    let publish = qos2("a", 7);
+    demux.client_sends(FIRST, &publish);
+    demux.client_sends(FIRST, &publish);
+    for other_stream in [SECOND, CONTROL] {
         let in_use = Err(StreamViolation::PacketIdInUse(7));
-        assert_eq!(demux.client_sends(other_stream, &publish), in_use);
+        assert_eq!(demux.try_client_sends(other_stream, &publish), in_use);
         assert_eq!(
-            demux.client_sends(other_stream, &subscribe_packet(7, &["a"])),
+            demux.try_client_sends(other_stream, &subscribe_packet(7, &["a"])),
             in_use
         );
     }
     // Once its stream is closed, the packet may be resent on another.
     assert!(demux.close(StreamKey(4)));
-    demux.client_sends(SECOND, &publish).unwrap();
+    demux.client_sends(SECOND, &publish);
     assert_eq!(demux.broker_sends(&ack_packet(0x50, 7, None)), SECOND);
 }
 
 #[test]
 fn half_closed_stream_still_gets_responses() {
     let mut demux = two_streams();
-    demux
-        .client_sends(FIRST, &publish_packet("a", Some(1), QoS::AtLeastOnce))
-        .unwrap();
-    demux
-        .client_sends(FIRST, &subscribe_packet(2, &["a"]))
-        .unwrap();
+    demux.client_sends(FIRST, &qos1("a", 1));
+    demux.client_sends(FIRST, &subscribe_packet(2, &["a"]));
     demux.half_close(StreamKey(4));
     assert!(!demux.is_done(StreamKey(4)));
-    assert_eq!(
-        demux.broker_sends(&publish_packet("a", None, QoS::AtMostOnce)),
-        StreamRef::Control
-    );
+    assert_eq!(demux.broker_sends(&qos0("a")), CONTROL);
     assert_eq!(demux.broker_sends(&ack_packet(0x40, 1, None)), FIRST);
     assert!(!demux.is_done(StreamKey(4)));
     assert_eq!(demux.broker_sends(&[0x90, 4, 0, 2, 0, 0]), FIRST);
@@ -321,22 +274,12 @@ fn half_closed_stream_still_gets_responses() {
 #[test]
 fn closing_stream_reports_unacked_messages() {
     let mut demux = two_streams();
-    demux
-        .client_sends(FIRST, &subscribe_packet(1, &["a"]))
-        .unwrap();
+    demux.client_sends(FIRST, &subscribe_packet(1, &["a"]));
     demux.broker_sends(&[0x90, 4, 0, 1, 0, 0]);
-    assert_eq!(
-        demux.broker_sends(&publish_packet("a", Some(1), QoS::AtLeastOnce)),
-        FIRST
-    );
+    assert_eq!(demux.broker_sends(&qos1("a", 1)), FIRST);
     assert!(demux.close(StreamKey(4)));
-    demux
-        .client_sends(StreamRef::Control, &ack_packet(0x40, 1, None))
-        .unwrap();
-    assert_eq!(
-        demux.broker_sends(&publish_packet("a", Some(1), QoS::AtLeastOnce)),
-        StreamRef::Control
-    );
+    demux.client_sends(CONTROL, &ack_packet(0x40, 1, None));
+    assert_eq!(demux.broker_sends(&qos1("a", 1)), CONTROL);
     assert!(!demux.close(StreamKey(8)));
     assert!(!demux.close(StreamKey(8)));
 }
@@ -357,13 +300,10 @@ fn any_packet() -> impl Strategy<Value = Vec<u8>> {
     let filter = prop_oneof!["[ab]", "[ab]/\\+", "#", "\\$share/g/[ab]"];
     let id = 1_u16..5;
     prop_oneof![
-        (topic, id.clone(), 0_u8..3).prop_map(|(topic, id, qos)| {
-            let (qos, id) = match qos {
-                0 => (QoS::AtMostOnce, None),
-                1 => (QoS::AtLeastOnce, Some(id)),
-                _ => (QoS::ExactlyOnce, Some(id)),
-            };
-            publish_packet(&topic, id, qos)
+        (topic, id.clone(), 0_u8..3).prop_map(|(topic, id, qos)| match qos {
+            0 => qos0(&topic),
+            1 => qos1(&topic, id),
+            _ => qos2(&topic, id),
         }),
         (id.clone(), filter).prop_map(|(id, filter)| subscribe_packet(id, &[&filter])),
         (
@@ -402,8 +342,8 @@ proptest! {
             let stream_at = |position: u64| open_streams.get(position.wrapping_sub(1) as usize).copied();
             match step {
                 Step::Client(position, packet) => {
-                    let source = stream_at(position).map_or(StreamRef::Control, |key| StreamRef::Data(StreamKey(key)));
-                    let _ = demux.client_sends(source, &packet);
+                    let source = stream_at(position).map_or(CONTROL, |key| StreamRef::Data(StreamKey(key)));
+                    let _ = demux.try_client_sends(source, &packet);
                 }
                 Step::Broker(packet) => {
                     if let StreamRef::Data(StreamKey(key)) = demux.broker_sends(&packet) {

@@ -1,10 +1,6 @@
-//! The broker-to-client half of a QUIC bridge, which connects an MQTT-over-QUIC client to a reactor
-//! (one of the broker's event-loop threads) through a local socket. The other half is the *uplink*.
-//!
-//! The downlink reads MQTT bytes from that socket and writes them to the *control stream*, the
-//! first stream that the client opened. Once the client has opened further *data streams*, a
-//! response goes to the stream that carried the request, and a PUBLISH and its PUBREL to the stream
-//! that subscribed. Everything else still goes to the control stream.
+//! The broker-to-client half of a bridge: reads MQTT bytes from the reactor's socket and writes
+//! them to the control stream or, once the client has opened data streams, to the stream that the
+//! `Demux` chooses.
 
 use std::convert::Infallible;
 use std::io;
@@ -136,7 +132,6 @@ impl Downlink<'_> {
             Mode::AwaitingConnAck(buffer) => {
                 buffer.extend_from_slice(&bytes);
                 let mut is_accepted = false;
-                // Visit each complete packet, with no limit on its size.
                 let (consumed, _) = split_packets(buffer, usize::MAX, |frame, _| {
                     is_accepted |= is_successful_connack(frame);
                     Ok::<_, Infallible>(())

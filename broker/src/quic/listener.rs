@@ -1,5 +1,4 @@
-//! A QUIC listener: a dedicated thread and Tokio runtime that accept connections and bridge them to
-//! the reactors (MQTT event-loop threads).
+//! A QUIC listener: a thread and Tokio runtime that accept connections and bridge them to reactors.
 
 use std::io;
 use std::net::UdpSocket;

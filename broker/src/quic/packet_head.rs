@@ -72,15 +72,8 @@ mod tests {
         for expected in [Version::V3_1, Version::V3_1_1, Version::V5] {
             for id in ["", &"long".repeat(100)] {
                 let mut bytes = Vec::new();
-                encode(
-                    expected,
-                    &Packet::Connect(Connect::new(expected, id)),
-                    &mut bytes,
-                );
-                let level_offset = bytes
-                    .iter()
-                    .position(|byte| *byte == expected.level())
-                    .unwrap();
+                let connect = Packet::Connect(Connect::new(expected, id));
+                encode(expected, &connect, &mut bytes);
                 let shortest =
                     (0..bytes.len()).find(|end| connect_version(&bytes[..*end]) == Some(expected));
                 let shortest = shortest.unwrap();
@@ -88,7 +81,7 @@ mod tests {
                 // its length.
                 assert!(
                     shortest <= VERSION_PREFIX_BYTES && shortest > 8,
-                    "{shortest} {level_offset}"
+                    "{shortest}"
                 );
                 for end in shortest..=bytes.len() {
                     assert_eq!(connect_version(&bytes[..end]), Some(expected));
@@ -96,14 +89,8 @@ mod tests {
             }
         }
         // An unknown protocol level, then an unknown protocol name.
-        assert_eq!(
-            connect_version(&[0x10, 7, 0, 4, b'M', b'Q', b'T', b'T', 6]),
-            None
-        );
-        assert_eq!(
-            connect_version(&[0x10, 7, 0, 4, b'M', b'Q', b'I', b's', 5]),
-            None
-        );
+        assert_eq!(connect_version(b"\x10\x07\0\x04MQTT\x06"), None);
+        assert_eq!(connect_version(b"\x10\x07\0\x04MQIs\x05"), None);
         // Brokers that connect as an MQTT bridge set the high bit of the protocol level.
         let bridge_mode_connect = [0x10, 7, 0, 4, b'M', b'Q', b'T', b'T', 0x84];
         assert_eq!(connect_version(&bridge_mode_connect), Some(Version::V3_1_1));
@@ -115,18 +102,17 @@ mod tests {
     fn truncated_packets_yield_no_fields() {
         let frame = |first_byte, body| Frame { first_byte, body };
         // 0x30 is a QoS 0 PUBLISH, 0x32 a QoS 1 PUBLISH and 0x20 a CONNACK.
-        assert_eq!(publish_topic_and_id(frame(0x30, &[])), None);
-        assert_eq!(publish_topic_and_id(frame(0x30, &[0, 2, b'a'])), None);
-        assert_eq!(
-            publish_topic_and_id(frame(0x30, &[0, 1, b'a'])),
-            Some(("a", None))
-        );
-        assert_eq!(publish_topic_and_id(frame(0x32, &[0, 1, b'a', 0])), None);
-        assert_eq!(
-            publish_topic_and_id(frame(0x32, &[0, 1, b'a', 1, 2])),
-            Some(("a", Some(258)))
-        );
-        assert_eq!(publish_topic_and_id(frame(0x30, &[0, 1, 0xff])), None);
+        let cases: [(u8, &[u8], _); 6] = [
+            (0x30, &[], None),
+            (0x30, &[0, 2, b'a'], None),
+            (0x30, &[0, 1, b'a'], Some(("a", None))),
+            (0x32, &[0, 1, b'a', 0], None),
+            (0x32, &[0, 1, b'a', 1, 2], Some(("a", Some(258)))),
+            (0x30, &[0, 1, 0xff], None),
+        ];
+        for (first_byte, body, expected) in cases {
+            assert_eq!(publish_topic_and_id(frame(first_byte, body)), expected);
+        }
         assert_eq!(packet_id(&[1]), None);
         assert!(is_successful_connack(frame(0x20, &[0, 0])));
         assert!(!is_successful_connack(frame(0x20, &[0, 5])));

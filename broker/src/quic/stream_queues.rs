@@ -1,6 +1,5 @@
-//! Bounded queues of outgoing MQTT packets for the data streams of one QUIC connection, which are
-//! all streams but the first (the control stream). The packets come from a reactor (MQTT event-loop
-//! thread). A full queue blocks the sender, which applies backpressure to that reactor.
+//! Bounded queues of outgoing packets for the data streams of one connection. A full queue blocks
+//! the sender, which applies backpressure to the reactor.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -153,8 +152,6 @@ impl StreamQueues {
     /// Returns the batches and the number of bytes that they cover.
     pub(super) fn route_packets(&mut self, bytes: &[u8]) -> (Vec<Batch>, usize) {
         let mut batches: Vec<Batch> = Vec::new();
-        // `usize::MAX` disables the limit on packet size. `frame` holds a packet's first byte and
-        // body, and `packet` all of its bytes.
         let (consumed, error) = split_packets(bytes, usize::MAX, |frame, packet| {
             let target = self.demux.route(frame);
             let is_response = frame.first_byte >> 4 != PUBLISH_TYPE;

@@ -1,6 +1,4 @@
-//! Maps the topic filters of one MQTT-over-QUIC connection to the streams that subscribed to them,
-//! so that each message is sent on its subscriber's stream. The client's first stream is the
-//! *control stream*; any others that it opens are *data streams*, and only those appear here.
+//! Maps the topic filters of one connection to the data streams that subscribed to them.
 
 use std::collections::{HashMap, HashSet};
 
@@ -149,7 +147,6 @@ mod tests {
 
     #[test]
     fn oldest_matching_subscription_wins() {
-        // The argument is a hash seed, whose value does not matter.
         let mut subscriptions = Subscriptions::new(1);
         let [one, two, three] = [1, 2, 3].map(StreamKey);
         assert!(subscriptions.add(filter("a/+"), one));

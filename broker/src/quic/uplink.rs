@@ -1,10 +1,8 @@
-//! The client-to-broker half of a QUIC *bridge*, which connects a client's QUIC streams to the Unix
-//! socket through which a reactor (MQTT event-loop thread) serves that client.
+//! The client-to-broker half of a bridge: merges the client's streams into the reactor's socket,
+//! interleaved only at MQTT packet boundaries.
 //!
-//! The client's first stream is the control stream, and any others are data streams. They are
-//! merged into the socket, interleaved only at MQTT packet boundaries. When the first data stream
-//! opens, the bridge enters `Stage::Switching`; once the control stream has finished its current
-//! packet, it enters `Stage::MultiStream`.
+//! When the first data stream opens, the bridge enters `Stage::Switching`; once the control stream
+//! has finished its current packet, it enters `Stage::MultiStream`.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -124,7 +122,6 @@ async fn relay_raw(
             return Ok(Some(Bytes::new()));
         }
         let chunk = tokio::select! {
-            // `true` requests the stream's bytes in order.
             chunk = from_client.read_chunk(READ_CHUNK_BYTES, true) => chunk,
             _ = stage.changed() => continue,
         };
@@ -166,8 +163,6 @@ pub(super) async fn relay_packets(
     let mut partial = BytesMut::new();
     let mut large_permit = None;
     loop {
-        // `forward_packets` sends the complete packets to the reactor and returns their total
-        // length. The incomplete rest stays in `partial`.
         if partial.is_empty() {
             let consumed = bridge.forward_packets(source, &input).await?;
             partial.extend_from_slice(&input[consumed..]);

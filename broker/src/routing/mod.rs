@@ -156,7 +156,6 @@ impl Router {
         };
         let member = Member::new(subscriber, session_number);
         let (last_group_number, groups) = (&mut self.last_group_number, &mut self.groups);
-        // The closure numbers the group, and runs only if the group is new.
         let (existed, is_first) = pattern.join(group, member, || {
             *last_group_number = last_group_number.saturating_add(1);
             groups.insert(GroupNumber(*last_group_number), (key, filter.clone()));
@@ -190,7 +189,6 @@ impl Router {
                 pattern.remove(addr);
                 was_live && !pattern.has_live_subscribers()
             }
-            // `leave` returns the group's number only if this was its last member.
             Some(group) => match pattern.leave(group, addr) {
                 Some(group_number) => {
                     if self.removed_groups.len() >= MAX_REMOVED_GROUPS {
@@ -470,31 +468,18 @@ impl Router {
         this_reactor: ReactorNumber,
         recipients: &mut Recipients,
     ) {
-        // `choose` may return a disconnected member or, as a last resort, the failed member, which
-        // is never accepted. Whether a disconnected member is accepted depends on why the first
-        // delivery failed. For `QueueFull` it is, because the message would otherwise be dropped.
-        // For `Disconnected` it is not, because it would deliver the message no sooner. Nor is it
-        // for `LoggedMessageRefused`, because the log keeps the message and offers it again later.
+        // `choose` may return a disconnected member or, as a last resort, the failed one.
+        let allows_offline = matches!(reason, RedispatchReason::QueueFull { .. });
         let selection = self.selection_context(message, Some((failed_member, reason)));
         if let Some(group) = self.group_by_number(group)
             && let Some(member) = group.choose(&selection)
-            && match reason {
-                RedispatchReason::Disconnected { .. }
-                | RedispatchReason::LoggedMessageRefused { .. } => {
-                    member.subscriber.addr != failed_member && member.is_connected()
-                }
-                RedispatchReason::QueueFull { .. } => member.subscriber.addr != failed_member,
-            }
+            && member.subscriber.addr != failed_member
+            && (allows_offline || member.is_connected())
         {
             recipients.add_member(member, group.number, this_reactor);
         }
         // Record on the new target how many members have been tried, so that retries are bounded.
-        // `remote_members` are members on other reactors of this node.
-        let remote_targets = recipients
-            .remote_members
-            .iter_mut()
-            .map(|member| &mut member.target);
-        for target in recipients.targets.iter_mut().chain(remote_targets) {
+        for target in recipients.all_targets_mut() {
             target.attempts = reason.attempts();
         }
     }

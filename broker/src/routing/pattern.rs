@@ -1,8 +1,4 @@
-//! All local subscriptions to one topic pattern (a filter without its `$share/GROUP/` prefix):
-//! individual subscribers and shared subscription groups.
-//!
-//! A subscriber is either *live*, and gets messages as they are published, or *logged*, and reads
-//! them from the message log, the replicated store for persistent sessions.
+//! All local subscriptions to one pattern: individual subscribers and groups.
 
 use quorate_mqtt::session::GroupNumber;
 

@@ -66,7 +66,6 @@ impl Recipients {
                 stamp.and_then(|stamp| sessions.stamp(session, stamp, self.targets.len()));
             match existing_index {
                 Some(existing_index) => subscriber.merge_into(&mut self.targets[existing_index]),
-                // `None`: the target belongs to no shared subscription group.
                 None => self.targets.push(subscriber.target(None)),
             }
         }
@@ -76,13 +75,17 @@ impl Recipients {
     /// was fetched from the replicated message store. If it is dropped without an ack, the message
     /// is redelivered.
     pub(crate) fn attach_lease(&mut self, lease: &Arc<DeliveryLease>) {
-        let remote_targets = self
-            .remote_members
-            .iter_mut()
-            .map(|member| &mut member.target);
-        for target in self.targets.iter_mut().chain(remote_targets) {
+        for target in self.all_targets_mut() {
             target.lease = Some(Arc::clone(lease));
         }
+    }
+
+    /// The targets on this reactor and on others.
+    pub(super) fn all_targets_mut(&mut self) -> impl Iterator<Item = &mut Target> {
+        let remote = self.remote_members.iter_mut();
+        self.targets
+            .iter_mut()
+            .chain(remote.map(|member| &mut member.target))
     }
 
     /// Adds the member chosen to get the message for the shared subscription `group`.

@@ -1,9 +1,5 @@
-//! Reasons for passing a shared subscription's message on to another *member*, that is, another
-//! session that subscribes to the same `$share/GROUP/FILTER`.
-//!
-//! The reason decides whether an offline member may take the message. It depends partly on where
-//! the message came from: either *directly* from a publisher, or from the *message log*, the
-//! replicated store of messages for persistent sessions.
+//! Reasons for passing a group's message on to another member. A message comes either *directly*
+//! from a publisher or from the message log.
 
 /// Why the chosen member did not take a message. `attempts` counts the members tried so far.
 #[derive(Clone, Copy, Debug)]

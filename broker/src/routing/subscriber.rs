@@ -1,7 +1,4 @@
 //! A session's subscription, and a compact sorted set of the subscriptions to one topic filter.
-//!
-//! A subscription is either *live*, served as messages are published, or *logged*, served from the
-//! message log, the replicated store of messages for persistent sessions.
 
 use std::num::NonZeroU32;
 

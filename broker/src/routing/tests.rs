@@ -1,12 +1,6 @@
-//! Tests of the router, which finds the sessions on this node that should receive a message:
-//! overlapping subscriptions, No Local, and the choice of one member of a shared subscription
-//! group.
+//! Tests of the router: overlapping subscriptions, No Local, and the choice of a group member.
 //!
-//! Each session belongs to one reactor (broker thread). Routing yields `targets` for the sessions
-//! of the calling reactor, and names the other reactors that must be given the message. Messages
-//! whose publisher does not matter come from client 9, which has no session.
-
-#![allow(clippy::unwrap_used, clippy::expect_used)]
+//! Messages whose publisher does not matter come from client 9, which has no session.
 
 use std::num::NonZeroU32;
 
@@ -25,6 +19,7 @@ use crate::session::Target;
 
 const THIS_REACTOR: ReactorNumber = ReactorNumber(1);
 const OTHER_REACTOR: ReactorNumber = ReactorNumber(2);
+const GROUP: &str = "$share/g/t";
 
 /// A router, with the sessions of `THIS_REACTOR` and its cache of recent topic matches.
 struct Fixture {
@@ -35,8 +30,6 @@ struct Fixture {
 
 impl Fixture {
     fn new(strategy: SharedStrategy) -> Self {
-        // 7 is an arbitrary hash seed. `false` means that QoS 0 messages are not stored for
-        // persistent sessions.
         Self {
             router: Router::new(7, strategy, false),
             cache: Router::new_cache(),
@@ -52,7 +45,6 @@ impl Fixture {
         let params = ConnectParams::negotiate(&connect, &Limits::default(), assign_id).unwrap();
         let now = MonotonicTime::from_millis(1);
         let session = Session::open(params, SessionNumber(number), now);
-        // The epoch identifies this node's ownership of the client ID; `None` is the user name.
         self.sessions
             .insert(session, Epoch::new(Revision::new(number)), None)
     }
@@ -73,11 +65,52 @@ impl Fixture {
             addr: local_addr(session),
             subscription_id,
             options,
-            // Receive messages as they are published, rather than from the durable message log.
             logged_since: Subscriber::LIVE,
         };
         self.router
             .subscribe(subscriber, number, &filter(filter_str))
+    }
+
+    /// Adds a session that subscribes to `GROUP`.
+    fn add_member(&mut self, number: u64) -> SessionKey {
+        let member = self.add_session(number);
+        self.subscribe(member, GROUP, with_qos(QoS::AtLeastOnce));
+        member
+    }
+
+    fn set_connected(&self, member: SessionKey, is_connected: bool) {
+        self.router
+            .set_connected(local_addr(member), &filter(GROUP), is_connected);
+    }
+
+    fn set_busy(&self, member: SessionKey, is_busy: bool) {
+        self.router
+            .set_busy(local_addr(member), &filter(GROUP), is_busy);
+    }
+
+    /// Returns the members that get the next `count` messages.
+    fn choose(&mut self, count: usize) -> Vec<SessionKey> {
+        (0..count).map(|_| self.receivers("t", 9)[0]).collect()
+    }
+
+    /// Returns the member that takes over from `failed`, and the attempts recorded on its target.
+    fn fallback(
+        &self,
+        group: GroupNumber,
+        failed: SessionKey,
+        reason: RedispatchReason,
+    ) -> Option<(SessionKey, u8)> {
+        let mut recipients = Recipients::default();
+        self.router.route_to_fallback_member(
+            group,
+            local_addr(failed),
+            reason,
+            &message("t", None),
+            THIS_REACTOR,
+            &mut recipients,
+        );
+        let target = recipients.targets.first()?;
+        Some((target.session, target.attempts))
     }
 
     /// Subscribes a session as if it belonged to `OTHER_REACTOR`.
@@ -101,7 +134,6 @@ impl Fixture {
         let message = message(topic, Some(publisher));
         self.router.route(
             &message,
-            // Deliver to every matching shared subscription group.
             GroupSelection::AllExcept(&[]),
             THIS_REACTOR,
             cache,
@@ -202,39 +234,17 @@ fn first_and_last_subscriber_are_reported() {
         let mut subscribe = |session| {
             fixture.subscribe_with_id(session, filter_str, with_qos(QoS::AtMostOnce), None)
         };
-        // `is_first` and `is_last` tell the node to start or stop asking the cluster for the
-        // filter's messages.
-        let first = SubscribeOutcome {
-            existed: false,
-            is_first: true,
+        let outcome = |existed, is_first| SubscribeOutcome {
+            existed,
+            is_first,
             is_last: false,
         };
-        let second = SubscribeOutcome {
-            existed: false,
-            is_first: false,
-            is_last: false,
-        };
-        let repeated = SubscribeOutcome {
-            existed: true,
-            is_first: false,
-            is_last: false,
-        };
-        assert_eq!(subscribe(session_a), first, "{filter_str}");
-        assert_eq!(subscribe(session_b), second, "{filter_str}");
-        assert_eq!(subscribe(session_a), repeated, "{filter_str}");
-        // `unsubscribe` returns whether it removed the filter's last subscriber.
-        assert!(
-            !fixture.router.unsubscribe(local_addr(session_a), &filter),
-            "{filter_str}"
-        );
-        assert!(
-            fixture.router.unsubscribe(local_addr(session_b), &filter),
-            "{filter_str}"
-        );
-        assert!(
-            !fixture.router.unsubscribe(local_addr(session_b), &filter),
-            "{filter_str}"
-        );
+        assert_eq!(subscribe(session_a), outcome(false, true), "{filter_str}");
+        assert_eq!(subscribe(session_b), outcome(false, false), "{filter_str}");
+        assert_eq!(subscribe(session_a), outcome(true, false), "{filter_str}");
+        let was_last = [session_a, session_b, session_b]
+            .map(|session| fixture.router.unsubscribe(local_addr(session), &filter));
+        assert_eq!(was_last, [false, true, false], "{filter_str}");
     }
     assert!(fixture.router.index.is_empty());
     assert!(fixture.router.patterns.is_empty());
@@ -288,74 +298,44 @@ fn groups_choose_by_their_strategy() {
 #[test]
 fn group_prefers_connected_members() {
     let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
-    let members = [1, 2, 3].map(|number| fixture.add_session(number));
-    for member in members {
-        fixture.subscribe(member, "$share/g/t", with_qos(QoS::AtLeastOnce));
-    }
-    let shared = filter("$share/g/t");
-    let disconnect = |fixture: &Fixture, index: usize| {
-        fixture
-            .router
-            .set_connected(local_addr(members[index]), &shared, false);
-    };
-    disconnect(&fixture, 1);
-    let chosen: Vec<_> = (0..8).map(|_| fixture.receivers("t", 9)[0]).collect();
-    assert!(!chosen.contains(&members[1]));
-    disconnect(&fixture, 0);
-    disconnect(&fixture, 2);
+    let members = [1, 2, 3].map(|number| fixture.add_member(number));
+    fixture.set_connected(members[1], false);
+    assert!(!fixture.choose(8).contains(&members[1]));
+    fixture.set_connected(members[0], false);
+    fixture.set_connected(members[2], false);
     // With all members offline, one of them still gets the message queued.
     assert_eq!(fixture.receivers("t", 9).len(), 1);
-    fixture
-        .router
-        .set_connected(local_addr(members[2]), &shared, true);
-    let chosen: Vec<_> = (0..8).map(|_| fixture.receivers("t", 9)[0]).collect();
-    assert_eq!(chosen, [members[2]; 8]);
+    fixture.set_connected(members[2], true);
+    assert_eq!(fixture.choose(8), [members[2]; 8]);
 }
 
 /// A member is busy while messages are queued for it.
 #[test]
 fn group_avoids_busy_members() {
     let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
-    let members = [1, 2, 3].map(|number| fixture.add_session(number));
-    for member in members {
-        fixture.subscribe(member, "$share/g/t", with_qos(QoS::AtLeastOnce));
-    }
-    let shared = filter("$share/g/t");
-    let set_busy = |fixture: &Fixture, index: usize, is_busy| {
-        let router = &fixture.router;
-        router.set_busy(local_addr(members[index]), &shared, is_busy);
-    };
-    let choose = |fixture: &mut Fixture| {
-        (0..6)
-            .map(|_| fixture.receivers("t", 9)[0])
-            .collect::<Vec<_>>()
-    };
-    set_busy(&fixture, 0, true);
-    assert!(
-        !choose(&mut fixture).contains(&members[0]) && fixture.router.has_ready_member(&shared)
-    );
+    let members = [1, 2, 3].map(|number| fixture.add_member(number));
+    let shared = filter(GROUP);
+    fixture.set_busy(members[0], true);
+    assert!(!fixture.choose(6).contains(&members[0]));
+    assert!(fixture.router.has_ready_member(&shared));
     // When all members are busy, all get messages.
-    set_busy(&fixture, 1, true);
-    set_busy(&fixture, 2, true);
+    fixture.set_busy(members[1], true);
+    fixture.set_busy(members[2], true);
     assert!(!fixture.router.has_ready_member(&shared));
-    let chosen = choose(&mut fixture);
+    let chosen = fixture.choose(6);
     assert!(members.iter().all(|member| chosen.contains(member)));
     // Consuming a message resets a member's load, as `set_busy` does here. Member 0
     // consumes nothing, so it is chosen after the others.
     for _ in 0..3 {
-        set_busy(&fixture, 1, true);
-        set_busy(&fixture, 2, true);
-        assert!(!choose(&mut fixture)[..2].contains(&members[0]));
+        fixture.set_busy(members[1], true);
+        fixture.set_busy(members[2], true);
+        assert!(!fixture.choose(6)[..2].contains(&members[0]));
     }
 }
 
 #[test]
 fn refused_message_is_offered_to_every_member() {
-    // `route_to_fallback_member` picks another member after one has failed to take the message, and
-    // `attempts` counts the members tried so far. Each case is (strategy, number of busy
-    // members).
-    //
-    // The following two strategies always pick the same member first.
+    // Each case is (strategy, number of busy members). These two always pick the same member first.
     let with_affinity = [SharedStrategy::HashTopic, SharedStrategy::Sticky];
     let with_affinity = with_affinity.map(|strategy| (strategy, 4));
     // Round robin normally prefers members that are not busy, but those may be the ones that refuse
@@ -363,32 +343,16 @@ fn refused_message_is_offered_to_every_member() {
     let round_robin = [4, 2, 1, 0].map(|busy_count| (SharedStrategy::RoundRobin, busy_count));
     for (strategy, busy_count) in with_affinity.into_iter().chain(round_robin) {
         let mut fixture = Fixture::new(strategy);
-        let members = [1, 2, 3, 4].map(|number| fixture.add_session(number));
+        let members = [1, 2, 3, 4].map(|number| fixture.add_member(number));
         for (member, index) in members.into_iter().zip(0..) {
-            fixture.subscribe(member, "$share/g/t", with_qos(QoS::AtLeastOnce));
-            let router = &fixture.router;
-            router.set_busy(
-                local_addr(member),
-                &filter("$share/g/t"),
-                index < busy_count,
-            );
+            fixture.set_busy(member, index < busy_count);
         }
         let first = &fixture.targets("t", 9)[0];
         let (group, mut last) = (first.group.unwrap(), first.session);
         let mut attempted = vec![last];
         for attempts in 1..4 {
-            let mut recipients = Recipients::default();
             let reason = RedispatchReason::QueueFull { attempts };
-            let router = &fixture.router;
-            router.route_to_fallback_member(
-                group,
-                local_addr(last),
-                reason,
-                &message("t", None),
-                THIS_REACTOR,
-                &mut recipients,
-            );
-            last = recipients.targets[0].session;
+            last = fixture.fallback(group, last, reason).unwrap().0;
             attempted.push(last);
         }
         assert!(
@@ -401,58 +365,30 @@ fn refused_message_is_offered_to_every_member() {
 #[test]
 fn fallback_is_never_the_failed_member() {
     let mut fixture = Fixture::new(SharedStrategy::Sticky);
-    let (session_a, session_b) = (fixture.add_session(1), fixture.add_session(2));
-    fixture.subscribe(session_a, "$share/g/t", with_qos(QoS::AtLeastOnce));
+    let failed = fixture.add_member(1);
     let group = fixture.targets("t", 9)[0].group.unwrap();
-    let fallback = |fixture: &Fixture, reason: RedispatchReason| {
-        let mut recipients = Recipients::default();
-        let message = message("t", None);
-        let router = &fixture.router;
-        router.route_to_fallback_member(
-            group,
-            local_addr(session_a),
-            reason,
-            &message,
-            THIS_REACTOR,
-            &mut recipients,
-        );
-        recipients
-            .targets
-            .first()
-            .map(|target| (target.session, target.attempts))
-    };
     let disconnected = RedispatchReason::Disconnected { attempts: 1 };
     let full = RedispatchReason::QueueFull { attempts: 1 };
+    let refused = RedispatchReason::LoggedMessageRefused { attempts: 1 };
+    assert_eq!(fixture.fallback(group, failed, disconnected), None);
+    assert_eq!(fixture.fallback(group, failed, full), None);
+    let other = fixture.add_member(2);
     assert_eq!(
-        (fallback(&fixture, disconnected), fallback(&fixture, full)),
-        (None, None)
+        fixture.fallback(group, failed, disconnected),
+        Some((other, 1))
     );
-    let shared = filter("$share/g/t");
-    fixture.subscribe(session_b, "$share/g/t", with_qos(QoS::AtLeastOnce));
-    assert_eq!(fallback(&fixture, disconnected), Some((session_b, 1)));
-    // An offline member is a fallback only for `QueueFull`. `LoggedMessageRefused` is used for
-    // messages from the durable message log: they remain there, so they need not be queued for an
-    // offline member.
-    fixture
-        .router
-        .set_connected(local_addr(session_b), &shared, false);
-    assert_eq!(fallback(&fixture, disconnected), None);
-    assert_eq!(fallback(&fixture, full), Some((session_b, 1)));
-    assert_eq!(
-        fallback(
-            &fixture,
-            RedispatchReason::LoggedMessageRefused { attempts: 1 }
-        ),
-        None
-    );
+    // An offline member is a fallback only for `QueueFull`.
+    fixture.set_connected(other, false);
+    assert_eq!(fixture.fallback(group, failed, disconnected), None);
+    assert_eq!(fixture.fallback(group, failed, full), Some((other, 1)));
+    assert_eq!(fixture.fallback(group, failed, refused), None);
     assert!(fixture.router.has_connected_member(group));
-    fixture
-        .router
-        .set_connected(local_addr(session_a), &shared, false);
+    fixture.set_connected(failed, false);
     assert!(!fixture.router.has_connected_member(group));
-    fixture.router.unsubscribe(local_addr(session_a), &shared);
-    fixture.router.unsubscribe(local_addr(session_b), &shared);
-    assert_eq!(fallback(&fixture, full), None);
+    let shared = filter(GROUP);
+    fixture.router.unsubscribe(local_addr(failed), &shared);
+    fixture.router.unsubscribe(local_addr(other), &shared);
+    assert_eq!(fixture.fallback(group, failed, full), None);
     // The filter is still known, because other nodes may have members.
     assert_eq!(fixture.router.group_filter(group), Some(&shared));
 }
@@ -502,9 +438,8 @@ fn other_reactor_gets_message_once_and_finds_its_subscribers() {
 #[test]
 fn group_balances_across_reactors() {
     let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
-    let session_a = fixture.add_session(1);
-    fixture.subscribe(session_a, "$share/g/t", with_qos(QoS::AtLeastOnce));
-    fixture.subscribe_on_other_reactor(session_a, "$share/g/t");
+    let session_a = fixture.add_member(1);
+    fixture.subscribe_on_other_reactor(session_a, GROUP);
     let mut counts = [0, 0];
     for _ in 0..10 {
         let recipients = fixture.route("t", 9);

@@ -35,15 +35,16 @@ impl TlsFiles {
         file
     }
 
-    fn load_error(&self) -> String {
-        load(&self.config, false).unwrap_err().to_string()
+    #[track_caller]
+    fn assert_error(&self, expected: &str) {
+        let error = load(&self.config, false).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }
 
 #[test]
 fn valid_files_set_alpn_and_session_tickets() {
     let mut files = TlsFiles::valid();
-    // The flag says whether the listener uses WebSocket, which adds HTTP/1.1 to the ALPN protocols.
     let tls = load(&files.config, false).unwrap();
     assert_eq!(tls.alpn_protocols, [b"mqtt".to_vec()]);
     assert!(tls.ticketer.enabled());
@@ -59,60 +60,24 @@ fn valid_files_set_alpn_and_session_tickets() {
 fn errors_name_the_invalid_file() {
     let files = TlsFiles::valid();
     files.write("server.pem", "-----BEGIN CERTIFICATE-----\n***\n");
-    assert!(
-        files.load_error().contains("server.pem is not valid PEM"),
-        "{}",
-        files.load_error()
-    );
+    files.assert_error("server.pem is not valid PEM");
     files.write("server.pem", "");
-    assert!(
-        files
-            .load_error()
-            .contains("server.pem contains no certificate"),
-        "{}",
-        files.load_error()
-    );
+    files.assert_error("server.pem contains no certificate");
 
     let files = TlsFiles::valid();
     files.write("server.key", "nothing");
-    assert!(
-        files
-            .load_error()
-            .contains("server.key contains no private key"),
-        "{}",
-        files.load_error()
-    );
+    files.assert_error("server.key contains no private key");
     files.write("server.key", &KeyPair::generate().unwrap().serialize_pem());
-    assert!(
-        files.load_error().contains("server.key does not match"),
-        "{}",
-        files.load_error()
-    );
+    files.assert_error("server.key does not match");
     std::fs::remove_file(&files.config.key).unwrap();
-    assert!(
-        files.load_error().contains("server.key cannot be read"),
-        "{}",
-        files.load_error()
-    );
+    files.assert_error("server.key cannot be read");
 
     let mut files = TlsFiles::valid();
     let ca = files.write("ca.pem", "");
     files.config.verify = Verify::Required;
     files.config.client_ca = Some(ca);
-    assert!(
-        files
-            .load_error()
-            .contains("ca.pem contains no certificate"),
-        "{}",
-        files.load_error()
-    );
+    files.assert_error("ca.pem contains no certificate");
     let text = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     files.write("ca.pem", text);
-    assert!(
-        files
-            .load_error()
-            .contains("ca.pem contains an invalid CA certificate"),
-        "{}",
-        files.load_error()
-    );
+    files.assert_error("ca.pem contains an invalid CA certificate");
 }

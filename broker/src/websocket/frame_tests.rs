@@ -1,8 +1,4 @@
 //! Tests of WebSocket frame header encoding, decoding and validation.
-//!
-//! In RFC 6455, a header's first byte holds FIN and the opcode, and its second the mask bit and the
-//! payload length. An extended length and the masking key may follow. `Header::decode` takes the
-//! role of the receiver: frames sent to a server are masked, and frames sent to a client are not.
 
 use proptest::prelude::*;
 
@@ -20,69 +16,41 @@ fn header(fin: bool, opcode: Opcode, payload_bytes: u64, key: Option<[u8; 4]>) -
 }
 
 #[test]
-fn decodes_valid_client_headers() {
+fn decodes_valid_headers() {
     use Opcode::*;
-    let cases: [(&[u8], Header); 8] = [
+    // A server's header, with its FIN bit, opcode and payload length.
+    let cases: [(&[u8], bool, Opcode, u64); 10] = [
+        (b"\x82\x00", true, Binary, 0),
+        (b"\x02\x7d", false, Binary, 125),
+        (b"\x02\x7e\x00\x7e", false, Binary, 126),
+        (b"\x80\x7e\x00\x7e", true, Continuation, 126),
+        (b"\x00\x7e\xff\xff", false, Continuation, 65_535),
+        (b"\x82\x7f\0\0\0\0\0\x01\0\0", true, Binary, 65_536),
         (
-            b"\x82\x80\x01\x02\x03\x04",
-            header(true, Binary, 0, Some(MASK_KEY)),
+            b"\x82\x7f\x7f\xff\xff\xff\xff\xff\xff\xff",
+            true,
+            Binary,
+            i64::MAX as u64,
         ),
-        (
-            b"\x02\xfd\x01\x02\x03\x04",
-            header(false, Binary, 125, Some(MASK_KEY)),
-        ),
-        (
-            b"\x80\xfe\x00\x7e\x01\x02\x03\x04",
-            header(true, Continuation, 126, Some(MASK_KEY)),
-        ),
-        (
-            b"\x00\xfe\xff\xff\x01\x02\x03\x04",
-            header(false, Continuation, 65_535, Some(MASK_KEY)),
-        ),
-        (
-            b"\x82\xff\x00\x00\x00\x00\x00\x01\x00\x00\x01\x02\x03\x04",
-            header(true, Binary, 65_536, Some(MASK_KEY)),
-        ),
-        (
-            b"\x82\xff\x7f\xff\xff\xff\xff\xff\xff\xff\x01\x02\x03\x04",
-            header(true, Binary, i64::MAX as u64, Some(MASK_KEY)),
-        ),
-        (
-            b"\x89\xfd\x01\x02\x03\x04",
-            header(true, Ping, 125, Some(MASK_KEY)),
-        ),
-        (
-            b"\x88\x82\x01\x02\x03\x04",
-            header(true, Close, 2, Some(MASK_KEY)),
-        ),
+        (b"\x89\x7d", true, Ping, 125),
+        (b"\x8a\x7d", true, Pong, 125),
+        (b"\x88\x02", true, Close, 2),
     ];
-    for (bytes, expected) in cases {
-        let with_payload = [bytes, b"payload"].concat();
-        assert_eq!(
-            Header::decode(Role::Server, &with_payload),
-            Ok(Some((expected, bytes.len())))
-        );
-        for end in 0..bytes.len() {
-            assert_eq!(Header::decode(Role::Server, &bytes[..end]), Ok(None));
+    for (unmasked, fin, opcode, length) in cases {
+        let mut masked = [unmasked, MASK_KEY.as_slice()].concat();
+        masked[1] |= 0x80;
+        for (reader, bytes, key) in [
+            (Role::Client, unmasked, None),
+            (Role::Server, masked.as_slice(), Some(MASK_KEY)),
+        ] {
+            let expected = Ok(Some((header(fin, opcode, length, key), bytes.len())));
+            assert_eq!(Header::decode(reader, bytes), expected);
+            let with_payload = [bytes, b"payload"].concat();
+            assert_eq!(Header::decode(reader, &with_payload), expected);
+            for end in 0..bytes.len() {
+                assert_eq!(Header::decode(reader, &bytes[..end]), Ok(None));
+            }
         }
-    }
-}
-
-#[test]
-fn decodes_valid_server_headers() {
-    let cases: [(&[u8], Header); 3] = [
-        (b"\x82\x00", header(true, Opcode::Binary, 0, None)),
-        (b"\x8a\x7d", header(true, Opcode::Pong, 125, None)),
-        (
-            b"\x02\x7e\x00\x7e",
-            header(false, Opcode::Binary, 126, None),
-        ),
-    ];
-    for (bytes, expected) in cases {
-        assert_eq!(
-            Header::decode(Role::Client, bytes),
-            Ok(Some((expected, bytes.len())))
-        );
     }
 }
 
@@ -90,35 +58,28 @@ fn decodes_valid_server_headers() {
 #[test]
 fn invalid_headers_are_rejected_as_early_as_possible() {
     use FrameError as E;
+    use Role::{Client, Server};
     let cases: [(Role, &[u8], FrameError); 19] = [
-        (Role::Server, b"\x82\x00", E::Unmasked),
-        (Role::Server, b"\x89\x7d", E::Unmasked),
-        (Role::Client, b"\x82\x80", E::Masked),
-        (Role::Server, b"\xc2\x80", E::ReservedBits),
-        (Role::Server, b"\xa2\x80", E::ReservedBits),
-        (Role::Server, b"\x92\x80", E::ReservedBits),
-        (Role::Server, b"\x81\x80", E::Text),
-        (Role::Server, b"\x01\x80", E::Text),
-        (Role::Server, b"\x83\x80", E::ReservedOpcode(3)),
-        (Role::Server, b"\x87\x80", E::ReservedOpcode(7)),
-        (Role::Server, b"\x8b\x80", E::ReservedOpcode(11)),
-        (Role::Client, b"\x8f\x00", E::ReservedOpcode(15)),
-        (Role::Server, b"\x89\xfe", E::ControlTooLong),
-        (Role::Server, b"\x88\xff", E::ControlTooLong),
-        (Role::Server, b"\x09\x80", E::ControlFragmented),
-        (Role::Server, b"\x82\xfe\x00\x7d", E::LengthNotMinimal),
+        (Server, b"\x82\x00", E::Unmasked),
+        (Server, b"\x89\x7d", E::Unmasked),
+        (Client, b"\x82\x80", E::Masked),
+        (Server, b"\xc2\x80", E::ReservedBits),
+        (Server, b"\xa2\x80", E::ReservedBits),
+        (Server, b"\x92\x80", E::ReservedBits),
+        (Server, b"\x81\x80", E::Text),
+        (Server, b"\x01\x80", E::Text),
+        (Server, b"\x83\x80", E::ReservedOpcode(3)),
+        (Server, b"\x87\x80", E::ReservedOpcode(7)),
+        (Server, b"\x8b\x80", E::ReservedOpcode(11)),
+        (Client, b"\x8f\x00", E::ReservedOpcode(15)),
+        (Server, b"\x89\xfe", E::ControlTooLong),
+        (Server, b"\x88\xff", E::ControlTooLong),
+        (Server, b"\x09\x80", E::ControlFragmented),
+        (Server, b"\x82\xfe\x00\x7d", E::LengthNotMinimal),
+        (Server, b"\x82\xff\0\0\0\0\0\0\xff\xff", E::LengthNotMinimal),
+        (Server, b"\x82\xff\x80\0\0\0\0\0\0\0", E::LengthTooLarge),
         (
-            Role::Server,
-            b"\x82\xff\x00\x00\x00\x00\x00\x00\xff\xff",
-            E::LengthNotMinimal,
-        ),
-        (
-            Role::Server,
-            b"\x82\xff\x80\x00\x00\x00\x00\x00\x00\x00",
-            E::LengthTooLarge,
-        ),
-        (
-            Role::Client,
+            Client,
             b"\x82\x7f\xff\xff\xff\xff\xff\xff\xff\xff",
             E::LengthTooLarge,
         ),

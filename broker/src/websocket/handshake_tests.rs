@@ -1,6 +1,4 @@
 //! Tests of the server side of the WebSocket opening handshake.
-//!
-//! `accept` takes the bytes received so far and the path that the listener serves.
 
 use httparse::Error::{HeaderName, HeaderValue, NewLine, TooManyHeaders};
 use proptest::prelude::*;
@@ -37,9 +35,12 @@ fn request_adding(lines: &[&str]) -> Vec<u8> {
     request(REQUEST_LINE, &[FIELDS.as_slice(), lines].concat())
 }
 
-fn expect_accepted(input: &[u8]) -> Subprotocol {
+/// Returns the subprotocol and the response.
+fn expect_accepted(input: &[u8]) -> (Subprotocol, String) {
     match accept(input, "/mqtt") {
-        Handshake::Accepted { protocol, .. } => protocol,
+        Handshake::Accepted {
+            protocol, response, ..
+        } => (protocol, String::from_utf8(response).unwrap()),
         other => panic!("{other:?}: {}", String::from_utf8_lossy(input)),
     }
 }
@@ -91,18 +92,10 @@ fn selects_offered_subprotocol() {
     ];
     for (lines, protocol) in cases {
         let input = request_replacing("Sec-WebSocket-Protocol", lines);
-        assert_eq!(expect_accepted(&input), protocol, "{lines:?}");
+        assert_eq!(expect_accepted(&input).0, protocol, "{lines:?}");
     }
-    let Handshake::Accepted { response, .. } = accept(
-        &request_replacing(
-            "Sec-WebSocket-Protocol",
-            &["Sec-WebSocket-Protocol: mqttv3.1"],
-        ),
-        "/mqtt",
-    ) else {
-        panic!("handshake was not accepted");
-    };
-    let response = String::from_utf8(response).unwrap();
+    let input = request_replacing("Sec-WebSocket-Protocol", cases[1].0);
+    let (_, response) = expect_accepted(&input);
     assert!(response.ends_with("Sec-WebSocket-Protocol: mqttv3.1\r\n\r\n"));
 }
 
@@ -133,10 +126,7 @@ fn accepts_browser_and_proxy_variations() {
 #[test]
 fn never_negotiates_extensions() {
     let input = request_adding(&["Sec-WebSocket-Extensions: permessage-deflate"]);
-    let Handshake::Accepted { response, .. } = accept(&input, "/mqtt") else {
-        panic!("handshake was not accepted");
-    };
-    assert!(!String::from_utf8(response).unwrap().contains("Extensions"));
+    assert!(!expect_accepted(&input).1.contains("Extensions"));
 }
 
 #[test]
@@ -171,86 +161,43 @@ fn refuses_invalid_request_lines() {
 #[test]
 fn refuses_missing_or_invalid_upgrade_fields() {
     use HandshakeError as E;
-    let missing = E::Missing;
     let key = "Sec-WebSocket-Key";
     let version = "Sec-WebSocket-Version";
     let protocol = "Sec-WebSocket-Protocol";
-    // The field to replace, its new line (empty to omit it), the error and the HTTP status.
+    let invalid_keys = [
+        Some("dGhlIHNhbXBsZSBub25j"),     // 15 bytes
+        Some("dGhlIHNhbXBsZSBub25jZWE="), // 17 bytes
+        Some("dGhlIHNhbXBsZSBub25jZQ"),   // no padding
+        Some("dGhlIHNhbXBsZSBub25j-_=="), // URL-safe alphabet
+        Some("dGhlIHNhbXBsZSBub25jZR=="), // non-zero trailing bits
+        Some(""),
+    ];
+    // The field to replace, its new value (`None` omits it), the error and the HTTP status.
     let cases = [
-        ("Host", "", missing("Host"), "400"),
-        ("Upgrade", "", E::NoUpgrade, "426"),
-        ("Upgrade", "Upgrade: websockets", E::NoUpgrade, "426"),
-        ("Connection", "", E::NoConnectionUpgrade, "400"),
+        ("Host", None, E::Missing("Host"), 400),
+        ("Upgrade", None, E::NoUpgrade, 426),
+        ("Upgrade", Some("websockets"), E::NoUpgrade, 426),
+        ("Connection", None, E::NoConnectionUpgrade, 400),
         (
             "Connection",
-            "Connection: keep-alive",
+            Some("keep-alive"),
             E::NoConnectionUpgrade,
-            "400",
+            400,
         ),
-        (version, "", E::WebSocketVersion, "426"),
-        (
-            version,
-            "Sec-WebSocket-Version: 8",
-            E::WebSocketVersion,
-            "426",
-        ),
-        (
-            version,
-            "Sec-WebSocket-Version: 13, 8",
-            E::WebSocketVersion,
-            "426",
-        ),
-        (key, "", missing(key), "400"),
-        // Invalid keys: 15 bytes, 17 bytes, no padding, URL-safe alphabet, non-zero trailing bits.
-        (
-            key,
-            "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25j",
-            E::Key,
-            "400",
-        ),
-        (
-            key,
-            "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZWE=",
-            E::Key,
-            "400",
-        ),
-        (
-            key,
-            "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ",
-            E::Key,
-            "400",
-        ),
-        (
-            key,
-            "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25j-_==",
-            E::Key,
-            "400",
-        ),
-        (
-            key,
-            "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZR==",
-            E::Key,
-            "400",
-        ),
-        (key, "Sec-WebSocket-Key:", E::Key, "400"),
-        (protocol, "", E::Subprotocol, "400"),
-        (
-            protocol,
-            "Sec-WebSocket-Protocol: chat, mqttv5",
-            E::Subprotocol,
-            "400",
-        ),
-        (
-            protocol,
-            "Sec-WebSocket-Protocol: MQTT",
-            E::Subprotocol,
-            "400",
-        ),
+        (version, None, E::WebSocketVersion, 426),
+        (version, Some("8"), E::WebSocketVersion, 426),
+        (version, Some("13, 8"), E::WebSocketVersion, 426),
+        (key, None, E::Missing(key), 400),
+        (protocol, None, E::Subprotocol, 400),
+        (protocol, Some("chat, mqttv5"), E::Subprotocol, 400),
+        (protocol, Some("MQTT"), E::Subprotocol, 400),
     ];
-    for (name, line, expected, status) in cases {
-        let lines: &[&str] = if line.is_empty() { &[] } else { &[line] };
-        let (error, response) = expect_refused(&request_replacing(name, lines));
-        assert_eq!(error, expected, "{line}");
+    let key_cases = invalid_keys.map(|value| (key, value, E::Key, 400));
+    for (name, value, expected, status) in cases.into_iter().chain(key_cases) {
+        let line = value.map(|value| format!("{name}: {value}"));
+        let (error, response) =
+            expect_refused(&request_replacing(name, line.as_deref().as_slice()));
+        assert_eq!(error, expected, "{name}: {value:?}");
         assert!(response.starts_with(&format!("HTTP/1.1 {status} ")));
     }
 }

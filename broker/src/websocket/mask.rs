@@ -55,19 +55,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn masking_twice_restores_payload(
-            key: [u8; 4],
-            payload in proptest::collection::vec(any::<u8>(), 0..100),
-        ) {
-            let mut masked = payload.clone();
-            Mask::new(key).apply(&mut masked);
-            prop_assert_eq!(&masked, &byte_by_byte(key, &payload));
-            Mask::new(key).apply(&mut masked);
-            prop_assert_eq!(masked, payload);
-        }
-
-        #[test]
-        fn masking_in_chunks_matches_masking_at_once(
+        fn masking_in_chunks_matches_reference_and_is_its_own_inverse(
             key: [u8; 4],
             payload in proptest::collection::vec(any::<u8>(), 0..100),
             chunk_sizes in proptest::collection::vec(0_usize..30, 0..10),
@@ -81,7 +69,9 @@ mod tests {
                 rest = tail;
             }
             mask.apply(rest);
-            prop_assert_eq!(masked, byte_by_byte(key, &payload));
+            prop_assert_eq!(&masked, &byte_by_byte(key, &payload));
+            Mask::new(key).apply(&mut masked);
+            prop_assert_eq!(masked, payload);
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use proptest::prelude::*;
 
+use self::OwnedEvent::Failed;
 use super::*;
 use crate::websocket::writer;
 
@@ -56,7 +57,7 @@ fn read_chunk(reader: &mut Reader, mut input: &mut [u8], events: &mut Vec<OwnedE
                 input = &mut input[consumed..];
             }
             Err(error) => {
-                events.push(OwnedEvent::Failed(error));
+                events.push(Failed(error));
                 return false;
             }
         }
@@ -109,6 +110,14 @@ fn client_frames(frames: Frames<'_>) -> Vec<u8> {
         .collect()
 }
 
+fn read_frames(frames: Frames<'_>) -> Vec<OwnedEvent> {
+    read_at_once(Role::Server, &client_frames(frames))
+}
+
+fn read_bytewise(stream: &[u8]) -> Vec<OwnedEvent> {
+    read_in_chunks(Role::Server, stream, &vec![1; stream.len()])
+}
+
 fn data(payload: &[u8]) -> OwnedEvent {
     OwnedEvent::Data(payload.to_vec())
 }
@@ -139,10 +148,7 @@ fn yields_data_and_interleaved_control_frames() {
         OwnedEvent::Close(Some(1000)),
     ];
     assert_eq!(read_at_once(Role::Server, &input), expected);
-    assert_eq!(
-        read_in_chunks(Role::Server, &input, &vec![1; input.len()]),
-        expected
-    );
+    assert_eq!(read_bytewise(&input), expected);
 }
 
 #[test]
@@ -200,56 +206,44 @@ fn out_of_sequence_fragments_are_rejected() {
         ),
     ];
     for (frames, error) in cases {
-        let events = read_at_once(Role::Server, &client_frames(frames));
-        assert_eq!(events.last(), Some(&OwnedEvent::Failed(error)));
+        assert_eq!(read_frames(frames).last(), Some(&Failed(error)));
     }
-    let continued_after_fin = client_frames(&[
+    let events = read_frames(&[
         (false, Binary, b""),
         (true, Continuation, b""),
         (true, Continuation, b""),
     ]);
-    assert_eq!(
-        read_at_once(Role::Server, &continued_after_fin),
-        [OwnedEvent::Failed(E::UnexpectedContinuation)]
-    );
+    assert_eq!(events, [Failed(E::UnexpectedContinuation)]);
 }
 
 #[test]
 fn size_limit_applies_across_fragments() {
     use Opcode::*;
     let (half, over_half) = ([1; 500], [1; 501]);
-    let within_limit = client_frames(&[
+    let events = read_frames(&[
         (false, Binary, &half),
         (true, Ping, b"not a part of it"),
         (true, Continuation, &half),
         // The count restarts with the next message.
         (true, Binary, &half),
     ]);
-    let events = read_at_once(Role::Server, &within_limit);
-    assert!(
-        !matches!(events.last(), Some(OwnedEvent::Failed(_))),
-        "{events:?}"
-    );
+    assert!(!matches!(events.last(), Some(Failed(_))), "{events:?}");
 
     let too_big = |bytes| {
-        OwnedEvent::Failed(FrameError::MessageTooBig {
+        Failed(FrameError::MessageTooBig {
             bytes,
             limit: MAX_MESSAGE_BYTES,
         })
     };
-    let events = read_at_once(
-        Role::Server,
-        &client_frames(&[(false, Binary, &half), (true, Continuation, &over_half)]),
-    );
+    let events = read_frames(&[(false, Binary, &half), (true, Continuation, &over_half)]);
     assert_eq!(events, [data(&half), too_big(1_001)]);
 
     // All fragments count, not just the last two.
-    let three_fragments = client_frames(&[
+    let events = read_frames(&[
         (false, Binary, &half),
         (false, Continuation, b"x"),
         (true, Continuation, &half),
     ]);
-    let events = read_at_once(Role::Server, &three_fragments);
     assert_eq!(events.last(), Some(&too_big(1_001)));
 
     // A huge length is rejected from the header alone, without overflow.
@@ -279,23 +273,17 @@ fn close_payload_is_parsed_and_validated() {
         (b"\x03\xe8", OwnedEvent::Close(Some(1000))),
         (b"\x03\xe9\xc3\xa9", OwnedEvent::Close(Some(1001))),
         (b"\x0f\xa0", OwnedEvent::Close(Some(4000))),
-        (b"\x03", OwnedEvent::Failed(FrameError::TruncatedCloseCode)),
-        (b"\x03\xed", OwnedEvent::Failed(FrameError::CloseCode(1005))),
-        (b"\x00\x00", OwnedEvent::Failed(FrameError::CloseCode(0))),
-        (b"\x03\xe8\xc3", OwnedEvent::Failed(FrameError::CloseReason)),
-        (b"\x03\xe8\xff", OwnedEvent::Failed(FrameError::CloseReason)),
+        (b"\x03", Failed(FrameError::TruncatedCloseCode)),
+        (b"\x03\xed", Failed(FrameError::CloseCode(1005))),
+        (b"\x00\x00", Failed(FrameError::CloseCode(0))),
+        (b"\x03\xe8\xc3", Failed(FrameError::CloseReason)),
+        (b"\x03\xe8\xff", Failed(FrameError::CloseReason)),
     ];
     for (payload, expected) in cases {
         let input = client_frames(&[(true, Opcode::Close, payload)]);
-        assert_eq!(
-            read_at_once(Role::Server, &input),
-            std::slice::from_ref(&expected)
-        );
-        let chunk_sizes = vec![1; input.len()];
-        assert_eq!(
-            read_in_chunks(Role::Server, &input, &chunk_sizes),
-            [expected]
-        );
+        let expected = [expected];
+        assert_eq!(read_at_once(Role::Server, &input), expected);
+        assert_eq!(read_bytewise(&input), expected);
     }
 }
 
@@ -399,12 +387,8 @@ proptest! {
         let mut input = Vec::new();
         let mut expected = Vec::new();
         for (payload, key) in &payloads {
-            let header = writer::client_header(Opcode::Binary, payload.len(), *key);
-            input.extend_from_slice(header.as_slice());
-            let payload_start = input.len();
-            input.extend_from_slice(payload);
-            Mask::new(*key).apply(&mut input[payload_start..]);
-            expected.extend_from_slice(payload);
+            input.extend(frame(true, Opcode::Binary, payload, Some(*key)));
+expected.extend_from_slice(payload);
         }
         let events = read_in_chunks(Role::Server, &input, &chunk_sizes);
         let expected: Vec<OwnedEvent> = match expected.as_slice() {

@@ -11,23 +11,18 @@
 //! client-final repeats in base64 (`biws`) as its channel binding.
 //!
 //! An unknown user gets a decoy salt and fails only at the proof, so clients cannot tell which
-//! users exist. `client_first` and `client_final` parse the client's messages, using the helpers in
-//! `attributes`.
+//! users exist.
 
-mod attributes;
-mod client_final;
-mod client_first;
+mod messages;
 
 use std::fmt;
 use std::sync::Arc;
 
-use client_final::ClientFinal;
-use client_first::ClientFirst;
 use data_encoding::BASE64;
+use messages::{ClientFinal, ClientFirst};
 
 use super::method::{Exchange, Method, Refusal, Step};
-use super::user_file::ClaimedIdentity;
-use super::users::Users;
+use super::user_file::{ClaimedIdentity, Users};
 
 pub(super) struct Scram {
     users: Arc<Users>,

@@ -1,21 +1,14 @@
 //! Tests of the SCRAM-SHA-256 server: the RFC 7677 example, malformed messages, replay and user
 //! enumeration.
-//!
-//! The client's first message starts with a *GS2 header* (RFC 5802): a channel binding flag and,
-//! optionally, a user to act as (`a=`). The flag is `n` if the client does not support channel
-//! binding, `y` if it does but thinks that the server does not, and `p` if it requires channel
-//! binding. The client's final message repeats the header in base64, so `n,,` becomes `c=biws`.
-
-#![allow(clippy::unwrap_used)]
 
 use std::path::Path;
+use std::sync::LazyLock;
 
 use proptest::prelude::*;
 use quorate_test_support::scram::ScramClient;
 
 use super::*;
-use crate::authentication::user_file::UserFile;
-use crate::authentication::user_line::line_with_salt;
+use crate::authentication::user_file::{UserFile, line_with_salt};
 
 const SALT: &str = "W22ZaJ0SNY7soEsUEjb6gQ==";
 const CLIENT_NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
@@ -23,14 +16,13 @@ const SERVER_NONCE: &str = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
 
 /// A server with the user, password and salt of RFC 7677, section 3, plus a user whose name needs
 /// escaping.
-fn scram() -> Scram {
+static SCRAM: LazyLock<Scram> = LazyLock::new(|| {
     let salt = BASE64.decode(SALT.as_bytes()).unwrap();
     let users = [("user", "pencil"), ("a,b=c", "rubber")];
-    // 4096 is the iteration count of the key derivation.
     let lines = users.map(|(name, password)| line_with_salt(name, password, 4096, &salt).unwrap());
     let file = UserFile::parse(Path::new("users"), &lines.join("\n")).unwrap();
     Scram::new(Arc::new(Users::from_file(file)))
-}
+});
 
 /// Returns the server's challenge, and the exchange that waits for the client's answer.
 fn expect_challenge(step: Step) -> (Vec<u8>, Box<dyn Exchange>) {
@@ -50,8 +42,8 @@ fn expect_refusal(step: Step) -> Refusal {
 }
 
 /// Runs a complete exchange and returns the authenticated user.
-fn authenticate(scram: &Scram, mut client: ScramClient<'_>) -> Result<Arc<str>, Refusal> {
-    let (data, next) = expect_challenge(scram.begin(&client.client_first(), SERVER_NONCE));
+fn authenticate(mut client: ScramClient<'_>) -> Result<Arc<str>, Refusal> {
+    let (data, next) = expect_challenge(SCRAM.begin(&client.client_first(), SERVER_NONCE));
     match next.advance(&client.client_final(&data)) {
         Step::Granted { data, user } => {
             assert!(client.verify_server_final(&data));
@@ -64,7 +56,7 @@ fn authenticate(scram: &Scram, mut client: ScramClient<'_>) -> Result<Arc<str>, 
 #[test]
 fn matches_rfc_7677_example() {
     let client_first = b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO";
-    let (data, next) = expect_challenge(scram().begin(client_first, SERVER_NONCE));
+    let (data, next) = expect_challenge(SCRAM.begin(client_first, SERVER_NONCE));
     let server_first = "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,\
                         s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096";
     assert_eq!(str::from_utf8(&data), Ok(server_first));
@@ -80,18 +72,14 @@ fn matches_rfc_7677_example() {
 
 #[test]
 fn only_correct_password_authenticates() {
-    let scram = scram();
     for header in ["n,,", "y,,", "n,a=user,"] {
         let mut client = ScramClient::new("user", "pencil", CLIENT_NONCE);
         client.gs2_header = header;
-        assert_eq!(
-            authenticate(&scram, client).as_deref(),
-            Ok("user"),
-            "{header}"
-        );
+        let user = authenticate(client);
+        assert_eq!(user.as_deref(), Ok("user"), "{header}");
     }
     let escaped = ScramClient::new("a,b=c", "rubber", CLIENT_NONCE);
-    assert_eq!(authenticate(&scram, escaped).as_deref(), Ok("a,b=c"));
+    assert_eq!(authenticate(escaped).as_deref(), Ok("a,b=c"));
     for (user, password) in [
         ("user", "Pencil"),
         ("user", ""),
@@ -100,35 +88,24 @@ fn only_correct_password_authenticates() {
         ("nobody", "pencil"),
     ] {
         let client = ScramClient::new(user, password, CLIENT_NONCE);
-        assert_eq!(
-            authenticate(&scram, client),
-            Err(Refusal::WrongProof),
-            "{user}"
-        );
+        let result = authenticate(client);
+        assert_eq!(result, Err(Refusal::WrongProof), "{user}");
     }
 }
 
 /// The server challenges an unknown user with a made-up (decoy) salt that looks like a real one.
 #[test]
 fn unknown_users_are_indistinguishable_from_known_ones() {
-    let scram = scram();
     let server_first_for = |user: &str| {
         let client_first = ScramClient::new(user, "", CLIENT_NONCE).client_first();
-        let (data, _) = expect_challenge(scram.begin(&client_first, SERVER_NONCE));
+        let (data, _) = expect_challenge(SCRAM.begin(&client_first, SERVER_NONCE));
         String::from_utf8(data).unwrap()
     };
-    let (known, unknown, other_unknown) = (
-        server_first_for("user"),
-        server_first_for("nobody"),
-        server_first_for("nobody else"),
-    );
+    let [known, unknown, other_unknown, unknown_again] =
+        ["user", "nobody", "nobody else", "nobody"].map(server_first_for);
     assert_eq!(known.len(), unknown.len());
     assert_ne!(unknown, other_unknown);
-    assert_eq!(
-        unknown,
-        server_first_for("nobody"),
-        "decoy salt must be stable"
-    );
+    assert_eq!(unknown, unknown_again, "decoy salt must be stable");
     let iterations = |data: &str| data.rsplit_once(",i=").unwrap().1.to_owned();
     assert_eq!(iterations(&known), iterations(&unknown));
 }
@@ -138,6 +115,13 @@ fn refuses_invalid_client_first() {
     use Refusal::{Malformed, Unsupported};
     // The refusal for a field that is absent, out of order or lacks its prefix, such as `r=`.
     let missing = Malformed("expected `n,,n=user,r=nonce`");
+    let flag = Malformed("GS2 flag is not n, y or p");
+    let binding = Unsupported("channel binding");
+    let impersonation = Unsupported("acting as another user");
+    let name = Unsupported("invalid user name");
+    let escape = Malformed("unescaped equals sign in name");
+    let nonce = Malformed("nonce is empty or not printable");
+    let extension = Malformed("extension is not `letter=value`");
     let cases: &[(&[u8], Refusal)] = &[
         (b"", missing),
         (b"n", missing),
@@ -148,78 +132,36 @@ fn refuses_invalid_client_first() {
         (b"n,,user,r=nonce", missing),
         (b"n,,n=user,nonce", missing),
         (b"n,user,n=user,r=nonce", missing),
-        (b"n=user,r=nonce", Malformed("GS2 flag is not n, y or p")),
-        (b"N,,n=user,r=nonce", Malformed("GS2 flag is not n, y or p")),
-        (b",,n=user,r=nonce", Malformed("GS2 flag is not n, y or p")),
-        (
-            b"p=tls-unique,,n=user,r=nonce",
-            Unsupported("channel binding"),
-        ),
-        (
-            b"n,a=root,n=user,r=nonce",
-            Unsupported("acting as another user"),
-        ),
-        (
-            b"n,a=,n=user,r=nonce",
-            Unsupported("acting as another user"),
-        ),
+        (b"n=user,r=nonce", flag),
+        (b"N,,n=user,r=nonce", flag),
+        (b",,n=user,r=nonce", flag),
+        (b"p=tls-unique,,n=user,r=nonce", binding),
+        (b"n,a=root,n=user,r=nonce", impersonation),
+        (b"n,a=,n=user,r=nonce", impersonation),
         (b"n,,m=x,n=user,r=nonce", Unsupported("mandatory extension")),
         (b"n,,n=user,r=nonce,m=x", Unsupported("mandatory extension")),
-        (b"n,,n=,r=nonce", Unsupported("invalid user name")),
-        (b"n,,n=us\0er,r=nonce", Unsupported("invalid user name")),
-        (b"n,,n=us:er,r=nonce", Unsupported("invalid user name")),
-        (
-            b"n,,n=us\xc3\xa9r,r=nonce",
-            Unsupported("invalid user name"),
-        ),
-        (
-            b"n,,n=us=er,r=nonce",
-            Malformed("unescaped equals sign in name"),
-        ),
-        (
-            b"n,,n=us=2cer,r=nonce",
-            Malformed("unescaped equals sign in name"),
-        ),
-        (
-            b"n,,n=user=,r=nonce",
-            Malformed("unescaped equals sign in name"),
-        ),
-        (
-            b"n,,n=user,r=",
-            Malformed("nonce is empty or not printable"),
-        ),
-        (
-            b"n,,n=user,r=non ce",
-            Malformed("nonce is empty or not printable"),
-        ),
-        (
-            b"n,,n=user,r=non\x7fce",
-            Malformed("nonce is empty or not printable"),
-        ),
-        (
-            b"n,,n=user,r=nonce,",
-            Malformed("extension is not `letter=value`"),
-        ),
-        (
-            b"n,,n=user,r=nonce,1=x",
-            Malformed("extension is not `letter=value`"),
-        ),
-        (
-            b"n,,n=user,r=nonce,x=",
-            Malformed("extension is not `letter=value`"),
-        ),
-        (
-            b"n,,n=user,r=nonce,x=\0",
-            Malformed("extension is not `letter=value`"),
-        ),
+        (b"n,,n=,r=nonce", name),
+        (b"n,,n=us\0er,r=nonce", name),
+        (b"n,,n=us:er,r=nonce", name),
+        (b"n,,n=us\xc3\xa9r,r=nonce", name),
+        (b"n,,n=us=er,r=nonce", escape),
+        (b"n,,n=us=2cer,r=nonce", escape),
+        (b"n,,n=user=,r=nonce", escape),
+        (b"n,,n=user,r=", nonce),
+        (b"n,,n=user,r=non ce", nonce),
+        (b"n,,n=user,r=non\x7fce", nonce),
+        (b"n,,n=user,r=nonce,", extension),
+        (b"n,,n=user,r=nonce,1=x", extension),
+        (b"n,,n=user,r=nonce,x=", extension),
+        (b"n,,n=user,r=nonce,x=\0", extension),
         (b"n,,n=user,r=\xff", Malformed("invalid UTF-8")),
     ];
     for (client_first, expected) in cases {
-        let actual = expect_refusal(scram().begin(client_first, SERVER_NONCE));
+        let actual = expect_refusal(SCRAM.begin(client_first, SERVER_NONCE));
         assert_eq!(actual, *expected, "{}", client_first.escape_ascii());
     }
     // Unknown optional extensions are ignored.
-    expect_challenge(scram().begin(b"n,,n=user,r=nonce,x=y,Z=0", SERVER_NONCE));
+    expect_challenge(SCRAM.begin(b"n,,n=user,r=nonce,x=y,Z=0", SERVER_NONCE));
 }
 
 #[test]
@@ -232,6 +174,9 @@ fn refuses_invalid_client_final() {
     let missing = Malformed("expected `c=biws,r=nonce,p=proof`");
     let nonce_mismatch = Malformed("nonce differs from server-first");
     let binding_mismatch = Malformed("channel binding differs from client-first");
+    let proof_length = Malformed("proof is not 32 bytes long");
+    let mandatory = Unsupported("mandatory extension");
+    let extension = Malformed("extension is not `letter=value`");
     let invalid_base64 = Malformed("invalid base64");
     let cases = [
         (String::new(), missing),
@@ -243,68 +188,48 @@ fn refuses_invalid_client_final() {
         (format!("c=biws,r={nonce},p={proof}="), invalid_base64),
         (format!("c=biws,r={nonce},p={proof} "), invalid_base64),
         (format!("c=bi ws,r={nonce},p={proof}"), invalid_base64),
-        (
-            format!("c=biws,r={nonce},p="),
-            Malformed("proof is not 32 bytes long"),
-        ),
-        (
-            format!("c=biws,r={nonce},p={short_proof}"),
-            Malformed("proof is not 32 bytes long"),
-        ),
+        (format!("c=biws,r={nonce},p="), proof_length),
+        (format!("c=biws,r={nonce},p={short_proof}"), proof_length),
         // `eSws` decodes to the GS2 header `y,,`, but the client's first message had `n,,`.
         (format!("c=eSws,r={nonce},p={proof}"), binding_mismatch),
         (format!("c=,r={nonce},p={proof}"), binding_mismatch),
         (format!("c=biws,r={CLIENT_NONCE},p={proof}"), nonce_mismatch),
         (format!("c=biws,r={SERVER_NONCE},p={proof}"), nonce_mismatch),
         (format!("c=biws,r={nonce}x,p={proof}"), nonce_mismatch),
-        (
-            format!("c=biws,r={nonce},m=x,p={proof}"),
-            Unsupported("mandatory extension"),
-        ),
-        (
-            format!("c=biws,r={nonce},x,p={proof}"),
-            Malformed("extension is not `letter=value`"),
-        ),
+        (format!("c=biws,r={nonce},m=x,p={proof}"), mandatory),
+        (format!("c=biws,r={nonce},x,p={proof}"), extension),
         (format!("c=biws,r={nonce},p={proof}"), WrongProof),
     ];
     let client_first = ScramClient::new("user", "pencil", CLIENT_NONCE).client_first();
     for (client_final, expected) in cases {
-        let (_, next) = expect_challenge(scram().begin(&client_first, SERVER_NONCE));
-        assert_eq!(
-            expect_refusal(next.advance(client_final.as_bytes())),
-            expected,
-            "{client_final}"
-        );
+        let (_, next) = expect_challenge(SCRAM.begin(&client_first, SERVER_NONCE));
+        let refusal = expect_refusal(next.advance(client_final.as_bytes()));
+        assert_eq!(refusal, expected, "{client_final}");
     }
 }
 
 /// A proof is bound to one exchange, so an eavesdropper cannot reuse it.
 #[test]
 fn replayed_proof_is_refused() {
-    let scram = scram();
     let mut client = ScramClient::new("user", "pencil", CLIENT_NONCE);
-    let (data, next) = expect_challenge(scram.begin(&client.client_first(), SERVER_NONCE));
+    let (data, next) = expect_challenge(SCRAM.begin(&client.client_first(), SERVER_NONCE));
     let captured = client.client_final(&data);
     assert!(matches!(next.advance(&captured), Step::Granted { .. }));
-    let (_, next) = expect_challenge(scram.begin(&client.client_first(), "fresh"));
+    let (_, next) = expect_challenge(SCRAM.begin(&client.client_first(), "fresh"));
     let replayed = String::from_utf8(captured).unwrap();
     let nonce_mismatch = Refusal::Malformed("nonce differs from server-first");
-    assert_eq!(
-        expect_refusal(next.advance(replayed.as_bytes())),
-        nonce_mismatch
-    );
-    let (_, next) = expect_challenge(scram.begin(&client.client_first(), "fresh"));
+    let refusal = expect_refusal(next.advance(replayed.as_bytes()));
+    assert_eq!(refusal, nonce_mismatch);
+    let (_, next) = expect_challenge(SCRAM.begin(&client.client_first(), "fresh"));
     let with_new_nonce = replayed.replace(SERVER_NONCE, "fresh");
-    assert_eq!(
-        expect_refusal(next.advance(with_new_nonce.as_bytes())),
-        Refusal::WrongProof
-    );
+    let refusal = expect_refusal(next.advance(with_new_nonce.as_bytes()));
+    assert_eq!(refusal, Refusal::WrongProof);
 }
 
 #[test]
 fn debug_output_hides_secrets() {
     let client_first = ScramClient::new("user", "pencil", CLIENT_NONCE).client_first();
-    let (_, next) = expect_challenge(scram().begin(&client_first, SERVER_NONCE));
+    let (_, next) = expect_challenge(SCRAM.begin(&client_first, SERVER_NONCE));
     assert_eq!(format!("{next:?}"), "scram::AwaitingProof { .. }");
 }
 
@@ -324,19 +249,12 @@ fn arbitrary_message() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn arbitrary_input_never_authenticates_or_panics(client_first in arbitrary_message(), client_final in arbitrary_message()) {
-        let scram = shared_scram();
-        if let Step::Challenge { data, next } = scram.begin(&client_first, SERVER_NONCE) {
+        if let Step::Challenge { data, next } = SCRAM.begin(&client_first, SERVER_NONCE) {
             prop_assert!(data.starts_with(b"r="));
             prop_assert!(matches!(next.advance(&client_final), Step::Refused(_)));
         }
         let client_first = ScramClient::new("user", "pencil", CLIENT_NONCE).client_first();
-        let (_, next) = expect_challenge(scram.begin(&client_first, SERVER_NONCE));
+        let (_, next) = expect_challenge(SCRAM.begin(&client_first, SERVER_NONCE));
         prop_assert!(matches!(next.advance(&client_final), Step::Refused(_)));
     }
-}
-
-/// Builds the server once, because key derivation would dominate the property test's run time.
-fn shared_scram() -> &'static Scram {
-    static SCRAM: std::sync::LazyLock<Scram> = std::sync::LazyLock::new(scram);
-    &SCRAM
 }

@@ -37,6 +37,14 @@ fn build_layers(builder: LayersBuilder) -> Layers {
     *builder.build().unwrap().unwrap()
 }
 
+fn proxied(websocket: Option<Arc<WebSocketConfig>>) -> Layers {
+    build_layers(LayersBuilder {
+        has_proxy_protocol: true,
+        websocket,
+        ..LayersBuilder::default()
+    })
+}
+
 /// An upgrade request, followed by `data` in many small masked frames, interleaved with pings.
 fn websocket_input(data: &[u8]) -> Vec<u8> {
     let mut bytes = UPGRADE_REQUEST.to_vec();
@@ -66,16 +74,16 @@ fn decode_chunks(layers: &mut Layers, chunks: &[&[u8]], peer: &mut SocketAddr) -
     decoded
 }
 
+fn feed(layers: &mut Layers, chunks: &[&[u8]]) -> Vec<u8> {
+    decode_chunks(layers, chunks, &mut local_addr())
+}
+
 #[test]
 fn input_decodes_the_same_at_any_split_point() {
     let data: Vec<u8> = (0..40).collect();
     let bytes = [PROXY_HEADER.to_vec(), websocket_input(&data)].concat();
     for split_at in 0..bytes.len() {
-        let mut layers = build_layers(LayersBuilder {
-            has_proxy_protocol: true,
-            websocket: websocket_config(),
-            ..LayersBuilder::default()
-        });
+        let mut layers = proxied(websocket_config());
         let mut peer = local_addr();
         let (first, second) = bytes.split_at(split_at);
         let decoded = decode_chunks(&mut layers, &[first, second], &mut peer);
@@ -83,46 +91,29 @@ fn input_decodes_the_same_at_any_split_point() {
         assert_eq!(peer, SocketAddr::from(([192, 0, 2, 7], 50123)));
         assert!(layers.close_reason().is_none() && layers.buffered_bytes() == 0);
     }
-    let mut layers = build_layers(LayersBuilder {
-        has_proxy_protocol: true,
-        websocket: websocket_config(),
-        ..LayersBuilder::default()
-    });
+    let mut layers = proxied(websocket_config());
     let bytes: Vec<&[u8]> = bytes.chunks(1).collect();
-    assert_eq!(decode_chunks(&mut layers, &bytes, &mut local_addr()), data);
+    assert_eq!(feed(&mut layers, &bytes), data);
 }
 
 /// A preamble is what precedes the MQTT bytes: a PROXY header or a WebSocket upgrade request.
 #[test]
 fn partial_preambles_count_as_buffered_bytes() {
-    let mut layers = build_layers(LayersBuilder {
-        has_proxy_protocol: true,
-        websocket: websocket_config(),
-        ..LayersBuilder::default()
-    });
-    decode_chunks(&mut layers, &[&PROXY_HEADER[..10]], &mut local_addr());
+    let mut layers = proxied(websocket_config());
+    feed(&mut layers, &[&PROXY_HEADER[..10]]);
     assert_eq!(layers.buffered_bytes(), 10);
-    decode_chunks(
-        &mut layers,
-        &[&PROXY_HEADER[10..], b"GET /mq"],
-        &mut local_addr(),
-    );
+    feed(&mut layers, &[&PROXY_HEADER[10..], b"GET /mq"]);
     assert_eq!(layers.buffered_bytes(), 7);
 }
 
 #[test]
 fn no_input_passes_after_an_error() {
-    let mut layers = build_layers(LayersBuilder {
-        has_proxy_protocol: true,
-        ..LayersBuilder::default()
-    });
+    let mut layers = proxied(None);
     // The start of a CONNECT arrives where the PROXY header should be.
-    assert_eq!(
-        decode_chunks(&mut layers, &[b"\x10\x20"], &mut local_addr()),
-        b""
-    );
+    assert_eq!(feed(&mut layers, &[b"\x10\x20"]), b"");
+    let reason = layers.close_reason();
     assert!(matches!(
-        layers.close_reason(),
+        reason,
         Some(LayerCloseReason::Proxy(ProxyError::Missing))
     ));
     assert_eq!(layers.read_budget(MonotonicTime::from_millis(0)), 0);
@@ -138,16 +129,11 @@ fn layers_are_built_only_when_configured() {
         ..LayersBuilder::default()
     };
     let mut layers = build_layers(builder);
-    assert_eq!(
-        decode_chunks(&mut layers, &[b"bytes"], &mut local_addr()),
-        b"bytes"
-    );
+    assert_eq!(feed(&mut layers, &[b"bytes"]), b"bytes");
     let mut output = Output::default();
     let mut socket = Vec::new();
-    assert_eq!(
-        layers.write(Some(&mut output), &mut socket).unwrap(),
-        WriteStatus::Complete
-    );
+    let status = layers.write(Some(&mut output), &mut socket).unwrap();
+    assert_eq!(status, WriteStatus::Complete);
 }
 
 /// Server-side layers with TLS, and a client. Both use and trust the same self-signed certificate.
@@ -200,7 +186,7 @@ fn pump(
             client.write_tls(&mut to_server).unwrap();
         }
         let chunks: Vec<&[u8]> = to_server.chunks(chunk_size).collect();
-        decoded.extend(decode_chunks(layers, &chunks, &mut local_addr()));
+        decoded.extend(feed(layers, &chunks));
         let mut to_client = Vec::new();
         // `None`: there are no MQTT packets to send, only the layers' own output.
         layers.write(None, &mut to_client).unwrap();
@@ -229,10 +215,8 @@ fn tls_records_are_reassembled_at_any_chunk_size() {
         assert!(decoded == data, "{chunk_size}");
         client.send_close_notify();
         pump(&mut layers, &mut client, chunk_size);
-        assert!(matches!(
-            layers.close_reason(),
-            Some(LayerCloseReason::Closed)
-        ));
+        let reason = layers.close_reason();
+        assert!(matches!(reason, Some(LayerCloseReason::Closed)));
         layers.close();
         pump(&mut layers, &mut client, chunk_size);
         assert!(client.process_new_packets().unwrap().peer_has_closed());
@@ -252,10 +236,7 @@ fn client_names_come_from_tls_certificate() {
 #[test]
 fn client_name_from_proxy_is_used_only_if_verified() {
     for (verify_result, expected) in [(0, Some("sensor 8")), (1, None)] {
-        let mut layers = build_layers(LayersBuilder {
-            has_proxy_protocol: true,
-            ..LayersBuilder::default()
-        });
+        let mut layers = proxied(None);
         // A version 2 header for TCP over IPv4, followed by its addresses and ports.
         let mut header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x1f".to_vec();
         header.extend([192, 0, 2, 7, 192, 0, 2, 1, 0xc3, 0xcb, 0x07, 0x5b]);
@@ -263,10 +244,7 @@ fn client_name_from_proxy_is_used_only_if_verified() {
         // verified. The nested TLV 0x22 holds the certificate's Common Name.
         header.extend([0x20, 0, 16, 3, 0, 0, 0, verify_result, 0x22, 0, 8]);
         header.extend(b"sensor 8");
-        assert_eq!(
-            decode_chunks(&mut layers, &[&header, b"\x10"], &mut local_addr()),
-            b"\x10"
-        );
+        assert_eq!(feed(&mut layers, &[&header, b"\x10"]), b"\x10");
         let names = layers.client_names();
         let name = names.and_then(|names| names.common_name.as_deref());
         assert_eq!(name, expected);
@@ -293,19 +271,12 @@ fn websocket_works_over_tls() {
 #[test]
 fn non_tls_input_is_answered_with_an_alert() {
     let (mut layers, _) = tls_pair(None);
-    assert_eq!(
-        decode_chunks(&mut layers, &[b"GET / HTTP/1.1\r\n"], &mut local_addr()),
-        b""
-    );
-    assert!(matches!(
-        layers.close_reason(),
-        Some(LayerCloseReason::Tls(_))
-    ));
+    assert_eq!(feed(&mut layers, &[b"GET / HTTP/1.1\r\n"]), b"");
+    let reason = layers.close_reason();
+    assert!(matches!(reason, Some(LayerCloseReason::Tls(_))));
     let mut alert = Vec::new();
-    assert_eq!(
-        layers.write(None, &mut alert).unwrap(),
-        WriteStatus::Complete
-    );
+    let status = layers.write(None, &mut alert).unwrap();
+    assert_eq!(status, WriteStatus::Complete);
     // TLS record type 21 is an alert.
     assert_eq!(alert[0], 21);
 }

@@ -84,8 +84,6 @@ impl WebSocketLayer {
         let State::Handshaking(preamble, config) = &mut self.state else {
             return Ok(0);
         };
-        // `feed` passes all bytes received so far to the closure. It converts the request's total
-        // length into the number of bytes that the request takes from this call's `bytes`.
         let parsed = preamble.feed(bytes, |buffered| {
             match handshake::accept(buffered, &config.path) {
                 Handshake::NeedMore => Ok(None),
