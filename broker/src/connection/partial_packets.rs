@@ -105,13 +105,7 @@ mod tests {
         reactor_a.set(7, 0);
         reactor_a.set(1, 0);
         reactor_a.set(3, 0);
-        assert_eq!(
-            (
-                reactor_a.local_bytes,
-                reactor_a.by_bytes.len(),
-                reactor_a.by_connection.len()
-            ),
-            (0, 0, 0)
-        );
+        assert_eq!(reactor_a.local_bytes, 0);
+        assert!(reactor_a.by_bytes.is_empty() && reactor_a.by_connection.is_empty());
     }
 }

@@ -209,9 +209,8 @@ impl Connections {
         };
         self.next_generation = self.next_generation.wrapping_add(1);
         let interest = Interest::READABLE | Interest::WRITABLE;
-        let registration =
-            self.registry
-                .register(&mut connection.socket, token_for_key(key), interest);
+        let source = connection.socket.source();
+        let registration = self.registry.register(source, token_for_key(key), interest);
         if let Err(error) = &registration {
             tracing::warn!(%error, "failed to register connection for polling");
         }
@@ -376,7 +375,7 @@ impl Connections {
         let mut connection = self.slots.remove(key.slot);
         connection.sequencer.clear(&mut self.queue_budget);
         // Closing deregisters the socket only if no other handle to it is open.
-        let _ = self.registry.deregister(&mut connection.socket);
+        let _ = self.registry.deregister(connection.socket.source());
         self.charge_partial_packet(key, (0, 0));
         Some(connection)
     }

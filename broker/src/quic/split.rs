@@ -72,16 +72,7 @@ mod tests {
             Some(SplitError::Malformed(DecodeError::TooLarge { .. }))
         ));
         // The first byte and length of each packet visited in the three calls above.
-        assert_eq!(
-            visited,
-            [
-                (0xc0, 2),
-                (0x40, 4),
-                (0xc0, 2),
-                (0x40, 4),
-                (0x40, 4),
-                (0xc0, 2)
-            ]
-        );
+        let (ping, ack) = ((0xc0, 2), (0x40, 4));
+        assert_eq!(visited, [ping, ack, ping, ack, ack, ping]);
     }
 }

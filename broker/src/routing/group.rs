@@ -84,9 +84,6 @@ pub(super) struct SelectionContext<'a> {
 impl SelectionContext<'_> {
     /// Returns whether a member has refused the message, because its queue is full or the message
     /// is too large. Others may refuse it too, so all are tried in turn, whatever their load.
-    ///
-    /// `QueueFull` applies to a message straight from a publisher, and `LoggedMessageRefused` to
-    /// one read from the replicated log that stores messages for persistent sessions.
     const fn was_refused(&self) -> bool {
         matches!(
             self.failed_member,

@@ -83,7 +83,7 @@ impl Subscribers {
         }
     }
 
-    /// Returns the subscribers grouped by the reactor (broker thread) that owns their session.
+    /// Returns the subscribers grouped by the reactor that owns their session.
     pub(super) fn by_reactor(&self) -> impl Iterator<Item = (ReactorNumber, &[Subscriber])> {
         let mut rest = self.as_slice();
         std::iter::from_fn(move || {
@@ -99,40 +99,25 @@ impl Subscribers {
         })
     }
 
-    pub(super) fn get_mut(&mut self, addr: SessionAddr) -> Option<&mut Subscriber> {
-        match self {
-            Self::One(existing) if existing.addr == addr => Some(existing),
-            Self::Empty | Self::One(_) => None,
-            Self::Many(subscribers) => {
-                let index = subscribers.binary_search_by_key(&addr, sort_key).ok()?;
-                Some(&mut subscribers[index])
-            }
-        }
-    }
-
     pub(super) fn get(&self, addr: SessionAddr) -> Option<&Subscriber> {
         let subscribers = self.as_slice();
         subscribers.get(subscribers.binary_search_by_key(&addr, sort_key).ok()?)
     }
 
-    /// Adds or replaces a session's subscription and returns the previous one.
-    pub(super) fn insert(&mut self, subscriber: Subscriber) -> Option<Subscriber> {
-        if let Some(existing) = self.get_mut(subscriber.addr) {
-            return Some(std::mem::replace(existing, subscriber));
-        }
+    /// Adds or replaces a session's subscription.
+    pub(super) fn insert(&mut self, subscriber: Subscriber) {
         match self {
-            Self::Empty => *self = Self::One(subscriber),
-            Self::One(existing) => {
+            Self::One(existing) if existing.addr != subscriber.addr => {
                 let mut both = vec![*existing, subscriber];
-                both.sort_unstable_by_key(|entry| entry.addr);
+                both.sort_unstable_by_key(sort_key);
                 *self = Self::Many(both);
             }
-            Self::Many(subscribers) => {
-                let index = subscribers.partition_point(|entry| entry.addr < subscriber.addr);
-                subscribers.insert(index, subscriber);
-            }
+            Self::Empty | Self::One(_) => *self = Self::One(subscriber),
+            Self::Many(all) => match all.binary_search_by_key(&subscriber.addr, sort_key) {
+                Ok(index) => all[index] = subscriber,
+                Err(index) => all.insert(index, subscriber),
+            },
         }
-        None
     }
 
     pub(super) fn remove(&mut self, addr: SessionAddr) -> Option<Subscriber> {

@@ -17,7 +17,6 @@ use ring::digest;
 use thiserror::Error;
 
 use super::request_target::matches_path;
-use super::subprotocol::Subprotocol;
 
 /// An upgrade request needs about a tenth of this; the rest leaves space for cookies.
 const MAX_HEAD_BYTES: usize = 8 * 1024;
@@ -29,6 +28,9 @@ const WEBSOCKET_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const KEY_BYTES: usize = 16;
 /// The only supported `Sec-WebSocket-Version`.
 const VERSION: &str = "13";
+/// In order of preference: the name in the MQTT standard (MQTT-6.0.0-3), then the one that older
+/// clients use. The CONNECT packet, not the subprotocol, determines the MQTT version.
+const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 
 /// The result of parsing the bytes received so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +41,7 @@ pub enum Handshake {
     Accepted {
         consumed: usize,
         response: Vec<u8>,
-        protocol: Subprotocol,
+        protocol: &'static str,
     },
     /// Send `response`, then close the connection.
     Refused {
@@ -180,7 +182,7 @@ fn check_request_line(request: &Request<'_, '_>, path: &str) -> Result<(), Hands
 }
 
 /// Validates the header fields, and returns the client's key and the selected subprotocol.
-fn check_fields(fields: Fields<'_>) -> Result<(&[u8], Subprotocol), HandshakeError> {
+fn check_fields(fields: Fields<'_>) -> Result<(&[u8], &'static str), HandshakeError> {
     fields.required("Host")?;
     check_no_body(fields)?;
     if !fields.list_contains("Upgrade", "websocket") {
@@ -214,11 +216,11 @@ fn check_no_body(fields: Fields<'_>) -> Result<(), HandshakeError> {
 }
 
 /// Returns the first subprotocol, in the broker's order of preference, that the client offers.
-fn choose_protocol(fields: Fields<'_>) -> Option<Subprotocol> {
-    Subprotocol::ALL.into_iter().find(|protocol| {
+fn choose_protocol(fields: Fields<'_>) -> Option<&'static str> {
+    SUBPROTOCOLS.into_iter().find(|protocol| {
         fields
             .elements("Sec-WebSocket-Protocol")
-            .any(|offered| offered == protocol.as_str().as_bytes())
+            .any(|offered| offered == protocol.as_bytes())
     })
 }
 
@@ -263,7 +265,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-fn upgrade_response(key: &[u8], protocol: Subprotocol) -> Vec<u8> {
+fn upgrade_response(key: &[u8], protocol: &str) -> Vec<u8> {
     // SHA-1 provides no security here: it only rules out another protocol responding correctly by
     // chance (RFC 6455, 4.2.2).
     let input = [key, WEBSOCKET_GUID].concat();

@@ -36,7 +36,7 @@ fn request_adding(lines: &[&str]) -> Vec<u8> {
 }
 
 /// Returns the subprotocol and the response.
-fn expect_accepted(input: &[u8]) -> (Subprotocol, String) {
+fn expect_accepted(input: &[u8]) -> (&'static str, String) {
     match accept(input, "/mqtt") {
         Handshake::Accepted {
             protocol, response, ..
@@ -65,7 +65,7 @@ fn accepts_rfc_6455_example() {
     let expected = Handshake::Accepted {
         consumed: head.len(),
         response: response.as_bytes().to_vec(),
-        protocol: Subprotocol::Mqtt,
+        protocol: "mqtt",
     };
     assert_eq!(accept(&input, "/mqtt"), expected);
     for end in 0..head.len() {
@@ -75,20 +75,19 @@ fn accepts_rfc_6455_example() {
 
 #[test]
 fn selects_offered_subprotocol() {
-    use Subprotocol::*;
-    let cases: [(&[&str], Subprotocol); 6] = [
-        (&["Sec-WebSocket-Protocol: mqtt"], Mqtt),
-        (&["Sec-WebSocket-Protocol: mqttv3.1"], Mqttv31),
-        (&["Sec-WebSocket-Protocol: mqttv3.1, mqtt"], Mqtt),
-        (&["Sec-WebSocket-Protocol: chat ,\tmqttv3.1,"], Mqttv31),
+    let cases: [(&[&str], &str); 6] = [
+        (&["Sec-WebSocket-Protocol: mqtt"], "mqtt"),
+        (&["Sec-WebSocket-Protocol: mqttv3.1"], "mqttv3.1"),
+        (&["Sec-WebSocket-Protocol: mqttv3.1, mqtt"], "mqtt"),
+        (&["Sec-WebSocket-Protocol: chat ,\tmqttv3.1,"], "mqttv3.1"),
         (
             &[
                 "Sec-WebSocket-Protocol: chat",
                 "sec-websocket-protocol: mqtt",
             ],
-            Mqtt,
+            "mqtt",
         ),
-        (&["SEC-WEBSOCKET-PROTOCOL:mqtt"], Mqtt),
+        (&["SEC-WEBSOCKET-PROTOCOL:mqtt"], "mqtt"),
     ];
     for (lines, protocol) in cases {
         let input = request_replacing("Sec-WebSocket-Protocol", lines);

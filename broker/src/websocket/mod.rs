@@ -9,7 +9,7 @@
 //! (MQTT-6.0.0-2), so the reader yields payload as it arrives and buffers none of it. Extensions
 //! are never negotiated.
 //!
-//! - `handshake`: the opening handshake, built on `request_target` and `subprotocol`.
+//! - `handshake`: the opening handshake, built on `request_target`.
 //! - `reader` and `writer`: framing, built on `frame`, `mask` and `close_code`.
 
 mod request_target;
@@ -19,5 +19,4 @@ pub mod frame;
 pub mod handshake;
 pub mod mask;
 pub mod reader;
-pub mod subprotocol;
 pub mod writer;

@@ -53,12 +53,8 @@ impl RateLimiter {
         if self.is_throttled || self.has_delayed_packets {
             return 0;
         }
-        let available = self
-            .byte_bucket
-            .as_mut()
-            .map(|byte_bucket| byte_bucket.available(now));
-        available.map_or(usize::MAX, |available| {
-            usize::try_from(available).unwrap_or(usize::MAX)
+        self.byte_bucket.as_mut().map_or(usize::MAX, |bucket| {
+            usize::try_from(bucket.available(now)).unwrap_or(usize::MAX)
         })
     }
 
@@ -156,7 +152,7 @@ fn next_packet(bytes: &[u8]) -> Option<(bool, usize)> {
 mod tests {
     use super::*;
 
-    const PUBLISH_PACKET: [u8; 5] = [0x30, 3, 0, 1, b'a'];
+    const PUBLISH: [u8; 5] = [0x30, 3, 0, 1, b'a'];
     const PING: [u8; 2] = [0xc0, 0];
 
     fn at_ms(millis: u64) -> MonotonicTime {
@@ -166,24 +162,16 @@ mod tests {
     #[test]
     fn only_publishes_count_against_message_rate() {
         let mut limiter = RateLimiter::new(None, NonZeroU32::new(2), at_ms(0)).unwrap();
-        let bytes = [
-            &PING[..],
-            &PUBLISH_PACKET,
-            &PING,
-            &PUBLISH_PACKET,
-            &PING,
-            &PUBLISH_PACKET,
-        ]
-        .concat();
+        let bytes = [&PING[..], &PUBLISH, &PING, &PUBLISH, &PING, &PUBLISH].concat();
         let allowed = limiter.allowed_prefix_len(&bytes, at_ms(0));
-        assert_eq!(allowed, bytes.len() - PUBLISH_PACKET.len());
+        assert_eq!(allowed, bytes.len() - PUBLISH.len());
         limiter.charge_messages(&bytes[..allowed]);
         assert_eq!(limiter.read_budget(at_ms(0)), 0);
         assert_eq!(limiter.begin_throttle(at_ms(0)), Some(at_ms(500)));
         assert_eq!(limiter.begin_throttle(at_ms(0)), None);
         limiter.end_throttle();
-        assert_eq!(limiter.allowed_prefix_len(&PUBLISH_PACKET, at_ms(499)), 0);
-        assert_eq!(limiter.allowed_prefix_len(&PUBLISH_PACKET, at_ms(500)), 5);
+        assert_eq!(limiter.allowed_prefix_len(&PUBLISH, at_ms(499)), 0);
+        assert_eq!(limiter.allowed_prefix_len(&PUBLISH, at_ms(500)), 5);
         assert_eq!(limiter.read_budget(at_ms(500)), usize::MAX);
         assert_eq!(limiter.begin_throttle(at_ms(500)), None);
     }
@@ -191,7 +179,7 @@ mod tests {
     #[test]
     fn partial_and_malformed_packets_are_not_delayed() {
         let mut limiter = RateLimiter::new(None, NonZeroU32::new(1), at_ms(0)).unwrap();
-        let bytes = [&PUBLISH_PACKET[..], &PUBLISH_PACKET[..4]].concat();
+        let bytes = [&PUBLISH[..], &PUBLISH[..4]].concat();
         assert_eq!(limiter.allowed_prefix_len(&bytes, at_ms(0)), bytes.len());
         limiter.charge_messages(&bytes);
         assert_eq!(
@@ -205,7 +193,7 @@ mod tests {
         let mut limiter = RateLimiter::new(NonZeroU64::new(1600), None, at_ms(0)).unwrap();
         assert_eq!(limiter.read_budget(at_ms(0)), 1600);
         limiter.charge_bytes(1600);
-        assert_eq!(limiter.allowed_prefix_len(&PUBLISH_PACKET, at_ms(0)), 5);
+        assert_eq!(limiter.allowed_prefix_len(&PUBLISH, at_ms(0)), 5);
         // Refilling 1/16 of the allowance, 100 bytes, takes 62.5 ms.
         assert_eq!(limiter.begin_throttle(at_ms(0)), Some(at_ms(63)));
         assert_eq!(limiter.read_budget(at_ms(63)), 0);
