@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use openraft::SnapshotPolicy;
-use quorate_model::cluster::rules::AutocleanPolicy;
+use quorate_conf::{ClusterConfig, SessionsConfig};
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::limits::MAX_ENTRY_BYTES;
 use quorate_model::timing::Timing;
@@ -40,28 +40,15 @@ pub struct CoreConfig {
     /// Raft store settings. The `offload` field, which says where snapshots are encoded and
     /// restored, is overridden according to [`crate::IoMode`].
     pub store: StoreConfig,
-    /// Disk budget for the message log, beyond which sessions lose their oldest messages. `None`
-    /// disables trimming.
-    pub max_log_bytes: Option<u64>,
-    /// Age beyond which persistent sessions lose undelivered messages. It has no effect if
-    /// `max_log_bytes` is `None`.
-    pub max_message_age: Option<Duration>,
-    /// Limit on the undelivered messages of each offline session.
-    pub backlog_quota: BacklogQuota,
-    /// Free disk space, in bytes, below which new messages for persistent sessions are refused.
-    pub min_free_disk: Option<u64>,
-    pub autoclean: AutocleanPolicy,
+    pub sessions: SessionsConfig,
+    /// The name and timing in this section are not used; `NodeSettings` supplies them.
+    pub cluster: ClusterConfig,
+    /// If false, the message log is never trimmed, even of messages that no session needs.
+    pub trims_message_log: bool,
     pub serves_clients: bool,
     /// Seed for the hash index of the cluster state. It never affects results, and is random at
     /// every start so that clients cannot craft collisions.
     pub hash_seed: u64,
-}
-
-/// Limit on one session's undelivered messages. Beyond it, the oldest are dropped.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct BacklogQuota {
-    pub messages: Option<u64>,
-    pub bytes: Option<u64>,
 }
 
 /// Upper bounds on a core's queues and on the data that it receives from peers.
@@ -117,11 +104,12 @@ impl CoreConfig {
             limits: CoreLimits::default(),
             compaction: CompactionConfig::default(),
             store: StoreConfig::default(),
-            max_log_bytes: Some(4 << 30),
-            max_message_age: None,
-            backlog_quota: BacklogQuota::default(),
-            min_free_disk: None,
-            autoclean: AutocleanPolicy::NEVER,
+            sessions: SessionsConfig::default(),
+            cluster: ClusterConfig {
+                autoclean: None,
+                ..ClusterConfig::default()
+            },
+            trims_message_log: true,
             serves_clients: true,
             hash_seed: RandomState::new().hash_one(node.get()),
         }

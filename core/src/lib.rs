@@ -61,7 +61,7 @@ pub use api::queries::{ClusterReport, QueryError};
 pub use bootstrap::bootstrapper::{BootstrapStatus, ProbeOutcome};
 pub use bootstrap::init::InitError;
 pub use clock::{SystemClock, WallClock};
-pub use config::{BacklogQuota, CompactionConfig, CoreConfig, CoreLimits};
+pub use config::{CompactionConfig, CoreConfig, CoreLimits};
 pub use lifecycle::active_member::SyncGeneration;
 pub use lifecycle::join::JoinOptions;
 pub use local::bootstrap_mode::{BootstrapDiscovery, BootstrapMode};

@@ -17,11 +17,10 @@ use clap::Args;
 use quorate_admin::api::{Code, Problem};
 use quorate_admin::{AdminSocket, serve_tcp, serve_unix};
 use quorate_broker::{Peers, ServingLease};
-use quorate_conf::{ByteSize, Config, HumanDuration, Isolation, LoadedConfig};
-use quorate_core::{BacklogQuota, CoreConfig, SystemClock};
+use quorate_conf::{Config, Isolation, LoadedConfig};
 use quorate_core::{BootstrapMode, CoreNode, NodeError, NodeSettings, Platform};
+use quorate_core::{CoreConfig, SystemClock};
 use quorate_model::cluster::member::Roles;
-use quorate_model::cluster::rules::AutocleanPolicy;
 use quorate_replicant::{Replicant, ReplicantSettings};
 use quorate_transport::{
     CookieKey, Credentials, Environment, PROTOCOLS, ProtocolRange, TokenError, TransportConfig,
@@ -281,20 +280,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         peers,
         ..
     } = components;
-    let max_log_bytes = config.sessions.max_log_bytes.bytes();
-    let max_message_age = config.sessions.max_message_age.map(HumanDuration::get);
-    // Limits the undelivered messages of each offline session.
-    let backlog_quota = BacklogQuota {
-        messages: config.sessions.max_backlog_messages.map(u64::from),
-        bytes: config.sessions.max_backlog_bytes.map(ByteSize::bytes),
-    };
-    let min_free_disk = config.sessions.min_free_disk.bytes();
-    let millis = |duration: HumanDuration| duration.get().as_millis() as u64;
-    // How long a member may stay down before it is removed automatically.
-    let autoclean = AutocleanPolicy {
-        replicants_ms: config.cluster.autoclean.map(millis),
-        cores_ms: config.cluster.autoclean_cores.map(millis),
-    };
+    let (sessions, cluster) = (config.sessions.clone(), config.cluster.clone());
     NodeSettings {
         name: config.node.name.clone(),
         roles: config.node.roles,
@@ -316,13 +302,9 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         // Receives the MQTT messages that other nodes forward to this one.
         forward_handler: Arc::new(peers),
         client_count: Arc::new(move || metrics.client_count()),
-        // Overrides the core's defaults with the limits that the operator configured.
         adjust_config: Box::new(move |core| CoreConfig {
-            max_log_bytes: Some(max_log_bytes),
-            max_message_age,
-            backlog_quota,
-            min_free_disk: Some(min_free_disk),
-            autoclean,
+            sessions: sessions.clone(),
+            cluster: cluster.clone(),
             ..core
         }),
     }

@@ -14,6 +14,7 @@ use quorate_model::ids::{NodeId, Timestamp};
 use tokio::time::Instant;
 
 use crate::clock::WallClock;
+use crate::config::millis;
 use crate::leader_task::leader_task;
 use crate::membership::removal::RemovalService;
 use crate::peers::client::Peers;
@@ -39,7 +40,11 @@ struct Observations {
 }
 
 pub(crate) async fn run(peers: Peers, removals: Arc<RemovalService>, time: Arc<dyn WallClock>) {
-    let policy = peers.core().config().autoclean;
+    let config = &peers.core().config().cluster;
+    let policy = AutocleanPolicy {
+        replicants_ms: config.autoclean.map(|limit| millis(limit.get())),
+        cores_ms: config.autoclean_cores.map(|limit| millis(limit.get())),
+    };
     if policy == AutocleanPolicy::NEVER {
         return;
     }

@@ -14,7 +14,7 @@ pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("conf", "model"),
     ("admin", "model"),
     ("discovery", "model conf"),
-    ("core", "model transport raft-store"),
+    ("core", "model transport raft-store conf"),
     ("replicant", "model transport"),
     ("broker", "model transport mqtt conf"),
     ("wiring", "model transport broker core replicant"),

@@ -15,13 +15,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_conf::{ByteSize, SessionsConfig};
 use quorate_model::ids::{Epoch, Offset, Revision, Timestamp};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::{OfflineSession, SessionsSnapshot};
 use quorate_raft_store::StoreError;
 use tokio::time::Instant;
 
-use crate::config::BacklogQuota;
 use crate::leader_task::leader_task;
 use crate::message_log::retention::cursor_advance;
 use crate::message_log::shards::Shards;
@@ -36,6 +36,22 @@ const SCAN_BATCH_SIZE: usize = 10_000;
 /// The most sessions whose counts are cached. Any others are counted from scratch on every pass.
 const MAX_CACHED_BACKLOGS: usize = 100_000;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Limit on one session's undelivered messages. Beyond it, the oldest are dropped.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct BacklogQuota {
+    messages: Option<u64>,
+    bytes: Option<u64>,
+}
+
+impl BacklogQuota {
+    fn new(config: &SessionsConfig) -> Self {
+        Self {
+            messages: config.max_backlog_messages.map(u64::from),
+            bytes: config.max_backlog_bytes.map(ByteSize::bytes),
+        }
+    }
+}
 
 /// The cached size of one session's backlog.
 #[derive(Debug)]
@@ -81,7 +97,7 @@ struct Scanner {
 
 /// Enforces the quota while this node is the cluster leader.
 pub(crate) async fn run(core: Core, shards: Arc<Shards>) {
-    if core.config().backlog_quota != BacklogQuota::default() {
+    if BacklogQuota::new(&core.config().sessions) != BacklogQuota::default() {
         let step = |enforcer: Enforcer| enforcer.step(&core, &shards);
         leader_task(core.replica(), CHECK_INTERVAL, step).await;
     }
@@ -95,7 +111,7 @@ struct Enforcer {
 
 impl Enforcer {
     async fn step(mut self, core: &Core, shards: &Shards) -> Self {
-        let (open_shards, quota) = (shards.all(), core.config().backlog_quota);
+        let (open_shards, quota) = (shards.all(), BacklogQuota::new(&core.config().sessions));
         // A stale read is safe: the state machine ignores a cursor advance for a client that is
         // connected again by then.
         let snapshot = core.read_stale(|state| state.sessions_snapshot());

@@ -51,9 +51,7 @@ async fn probe_flagged_cores(
 
 /// Raises and clears this core's full-disk flag.
 pub(crate) async fn monitor(core: Core, platform: Arc<dyn Platform>) {
-    let Some(min_free_bytes) = core.config().min_free_disk else {
-        return;
-    };
+    let min_free_bytes = core.config().sessions.min_free_disk.bytes();
     let full_disk = FullDisk::for_node(core.node());
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;

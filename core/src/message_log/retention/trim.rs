@@ -50,14 +50,15 @@ struct Trimmer {
 impl Trimmer {
     async fn step(mut self, core: &Core, shards: &Shards, shard: &Shard) -> Self {
         let config = core.config();
-        // Without a size limit, trimming is disabled.
-        let (max_age, Some(max_bytes)) = (config.max_message_age, config.max_log_bytes) else {
+        if !config.trims_message_log {
             return self;
-        };
+        }
+        let max_age = config.sessions.max_message_age;
+        let max_bytes = config.sessions.max_log_bytes.bytes();
         let shard_count = shards.all().len().max(1) as u64;
         // Without an age limit, use time zero, which no message predates.
         let oldest_allowed = max_age.map_or_else(Timestamp::default, |max_age| {
-            let age_ms = millis(max_age);
+            let age_ms = millis(max_age.get());
             // Use the clock that timestamps the shard's entries.
             shard.replica.entry_time().minus_millis(age_ms)
         });

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quinn::{AsyncUdpSocket, Runtime};
+use quorate_conf::{ByteSize, SessionsConfig};
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::candidate::Candidate;
@@ -260,10 +261,13 @@ impl TestMachine {
             },
             forward_handler: Arc::new(NoForwarding),
             client_count: Arc::new(|| None),
-            // No session reads the message log in these tests, so it has no size limit.
+            // No session reads the message log in these tests, so it must not be trimmed.
             adjust_config: Box::new(|config| CoreConfig {
-                max_log_bytes: None,
-                min_free_disk: Some(100),
+                trims_message_log: false,
+                sessions: SessionsConfig {
+                    min_free_disk: ByteSize::new(100),
+                    ..SessionsConfig::default()
+                },
                 hash_seed: 7,
                 ..config
             }),

@@ -57,7 +57,7 @@ fn adjust_config(config: CoreConfig) -> CoreConfig {
     CoreConfig {
         propose_timeout: Duration::from_secs(3),
         // There are no sessions, and the workload trims the message log itself.
-        max_log_bytes: None,
+        trims_message_log: false,
         ..config
     }
 }
