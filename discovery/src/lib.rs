@@ -24,8 +24,6 @@ mod search;
 mod static_seeds;
 mod strategy;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use dns::Dns;
 pub use error::DiscoveryError;
 pub use etcd::Etcd;
@@ -34,7 +32,3 @@ pub use mcast::Mcast;
 pub use search::{Search, SearchStatus};
 pub use static_seeds::StaticSeeds;
 pub use strategy::{LocalCore, LookupResult, Strategy};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

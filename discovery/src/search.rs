@@ -3,16 +3,17 @@
 //!
 //! A failed lookup never discards the addresses found earlier.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::error::DiscoveryError;
+use crate::interval;
 use crate::strategy::{LookupResult, Strategy};
-use crate::{interval, lock};
 
 /// Timeout for one lookup or one call to `claim_cluster`.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,7 +77,7 @@ impl Search {
             task: Mutex::default(),
         });
         let task = tokio::spawn(run(Arc::clone(&shared), random));
-        *lock(&shared.task) = Some(task);
+        *shared.task.lock() = Some(task);
         Self { shared }
     }
 
@@ -112,11 +113,11 @@ impl Search {
     /// Whether the last result exceeded the address limit, so that some cores may be missing from
     /// it.
     pub fn is_truncated(&self) -> bool {
-        lock(&self.shared.state).is_truncated
+        self.shared.state.lock().is_truncated
     }
 
     pub fn status(&self) -> SearchStatus {
-        let state = lock(&self.shared.state).clone();
+        let state = self.shared.state.lock().clone();
         SearchStatus {
             strategy: self.shared.strategy.name(),
             is_enabled: *self.shared.is_enabled.borrow(),
@@ -129,7 +130,7 @@ impl Search {
     /// Stops the task and deregisters the local core.
     pub async fn shutdown(&self) {
         self.shared.is_stopping.send_replace(true);
-        let task = lock(&self.shared.task).take();
+        let task = self.shared.task.lock().take();
         if let Some(task) = task {
             // The panic hook has already reported any panic in the task.
             let _ = task.await;
@@ -158,7 +159,7 @@ async fn run(shared: Arc<Shared>, mut random: impl FnMut() -> u64) {
             () = poll_strategy(&shared, &mut random) => false,
         };
         shared.addresses.send_replace(None);
-        *lock(&shared.state) = LookupState::default();
+        *shared.state.lock() = LookupState::default();
         // Best effort: a stale registration expires by itself.
         let _ = timeout(DEREGISTER_TIMEOUT, shared.strategy.deregister()).await;
         if should_stop {
@@ -193,7 +194,7 @@ impl Shared {
     /// Publishes the result of a lookup, logs any change in the error state and returns the number
     /// of consecutive failures.
     fn record_lookup(&self, result: Result<LookupResult, DiscoveryError>) -> u32 {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let error = match result {
             Ok(discovered) => {
                 state.last_success = Some(Instant::now());

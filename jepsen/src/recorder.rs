@@ -6,12 +6,13 @@
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
+use parking_lot::Mutex;
 use quorate_checkers::history::{Action, Entry, Event, Response};
 
 /// A cloneable handle to the history file.
@@ -64,10 +65,6 @@ impl Recorder {
         Ok(recorder)
     }
 
-    fn writer(&self) -> MutexGuard<'_, HistoryWriter> {
-        self.0.writer.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Appends an event. A write error is deferred to `check` and `finish`.
     pub(crate) fn record(&self, event: Event) {
         let counters = &self.0.counters;
@@ -77,7 +74,7 @@ impl Recorder {
             Event::Received(_) => counters.received.fetch_add(1, Relaxed),
             _ => 0,
         };
-        let mut writer = self.writer();
+        let mut writer = self.0.writer.lock();
         if writer.error.is_some() {
             return;
         }
@@ -133,7 +130,7 @@ impl Recorder {
     /// Fails if a write has failed, for example on a full disk: an incomplete history cannot be
     /// checked.
     pub(crate) fn check(&self) -> anyhow::Result<()> {
-        match &self.writer().error {
+        match &self.0.writer.lock().error {
             Some(error) => bail!("cannot write the history: {error}"),
             None => Ok(()),
         }
@@ -141,7 +138,7 @@ impl Recorder {
 
     /// Flushes all recorded events to the file.
     pub(crate) fn finish(&self) -> anyhow::Result<()> {
-        let mut writer = self.writer();
+        let mut writer = self.0.writer.lock();
         let error = writer.error.take();
         let result = error.map_or_else(|| writer.file.flush(), Err);
         result.context("cannot write the history; is the disk full?")

@@ -9,7 +9,6 @@
 
 mod api;
 
-use std::sync::Mutex as StdMutex;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -19,7 +18,6 @@ use tokio::sync::Mutex;
 
 use self::api::{EtcdClient, EtcdError, LeaseId};
 use crate::error::DiscoveryError;
-use crate::lock;
 use crate::strategy::{LocalCore, LookupResult, Strategy};
 
 /// Delay before retrying a failed registration; doubles with each failure.
@@ -33,7 +31,7 @@ pub struct Etcd {
     /// The etcd lease to which the local core's key is attached, once one has been granted.
     lease: Mutex<Option<LeaseId>>,
     /// Why the last attempt to register the local core failed.
-    registration_error: StdMutex<Option<DiscoveryError>>,
+    registration_error: parking_lot::Mutex<Option<DiscoveryError>>,
 }
 
 impl Etcd {
@@ -44,7 +42,7 @@ impl Etcd {
             cluster_name: cluster_name.to_owned(),
             local_core,
             lease: Mutex::default(),
-            registration_error: StdMutex::default(),
+            registration_error: parking_lot::Mutex::default(),
         }
     }
 
@@ -60,7 +58,7 @@ impl Etcd {
         let mut retry_delay = INITIAL_RETRY_DELAY;
         loop {
             let result = self.renew(local_core).await;
-            *lock(&self.registration_error) = result.as_ref().err().map(|error| {
+            *self.registration_error.lock() = result.as_ref().err().map(|error| {
                 let error = self.to_discovery_error(error);
                 DiscoveryError {
                     message: format!("cannot register this core: {error}"),
@@ -111,7 +109,7 @@ impl Etcd {
     async fn list_cores(&self) -> Result<LookupResult, DiscoveryError> {
         let result = self.client.list(&self.key("cores/")).await;
         let addresses = result.map_err(|error| self.to_discovery_error(&error))?;
-        let warning = lock(&self.registration_error).clone();
+        let warning = self.registration_error.lock().clone();
         Ok(LookupResult { addresses, warning })
     }
 

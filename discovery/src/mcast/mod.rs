@@ -6,11 +6,11 @@ mod message;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use quorate_conf::McastConfig;
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -20,7 +20,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use self::message::{MESSAGE_BYTES, Message, NONCE_BYTES, Nonce};
 use crate::error::DiscoveryError;
-use crate::lock;
 use crate::strategy::{LocalCore, LookupResult, Strategy};
 
 /// How long one lookup waits for responses.
@@ -63,11 +62,11 @@ impl Mcast {
     async fn lookup(&self) -> Result<LookupResult, DiscoveryError> {
         let result = self.send_queries().await;
         result.map_err(|error| self.to_discovery_error("query", &error))?;
-        let mut last_seen = lock(&self.last_seen);
+        let mut last_seen = self.last_seen.lock();
         let now = Instant::now();
         last_seen.retain(|_, seen_at| now.duration_since(*seen_at) < RESPONSE_TTL);
         let addresses: Vec<String> = last_seen.keys().cloned().collect();
-        let responder_error = lock(&self.responder_error).clone();
+        let responder_error = self.responder_error.lock().clone();
         let local_address = self.local_core.as_ref().map(|core| &core.address);
         let is_alone = addresses
             .iter()
@@ -107,7 +106,7 @@ impl Mcast {
                 Message::decode(&bytes[..length], &self.key)
                 && nonce == query_nonce
             {
-                lock(&self.last_seen).insert(address, Instant::now());
+                self.last_seen.lock().insert(address, Instant::now());
             }
         }
     }
@@ -116,13 +115,13 @@ impl Mcast {
         loop {
             let result = match self.bind_responder() {
                 Ok(socket) => {
-                    *lock(&self.responder_error) = None;
+                    *self.responder_error.lock() = None;
                     self.respond_until_rejoin(&socket, local_core).await
                 }
                 Err(error) => Err(error),
             };
             if let Err(error) = result {
-                *lock(&self.responder_error) = Some(self.to_discovery_error("respond", &error));
+                *self.responder_error.lock() = Some(self.to_discovery_error("respond", &error));
                 sleep(RETRY_DELAY).await;
             }
         }

@@ -31,7 +31,7 @@ impl Strategy for ScriptedStrategy {
     }
 
     fn find(&self) -> BoxFuture<'_, Result<LookupResult, DiscoveryError>> {
-        let mut results = lock(&self.results);
+        let mut results = self.results.lock();
         let result = match results.len() {
             0 | 1 => results.front().cloned(),
             _ => results.pop_front(),

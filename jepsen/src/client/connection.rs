@@ -6,9 +6,10 @@
 //! succeeded, or as `info` if its outcome is unknown.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_checkers::history::{Action, Message, Response};
 use rumqttc::v5::AsyncClient;
 use rumqttc::v5::mqttbytes::QoS;
@@ -70,11 +71,6 @@ pub(super) fn to_qos(level: u8) -> QoS {
     }
 }
 
-/// Locks `mutex`, ignoring poisoning.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Connection {
     /// Connects and waits for CONNACK. Returns `None` if the attempt fails or times out.
     pub(super) async fn open(recorder: &Recorder, options: ConnectOptions) -> Option<Self> {
@@ -128,7 +124,7 @@ impl Connection {
                 connection.driver.abort();
                 // Setting `is_closed` tells the tracker that the history already accounts for the
                 // end of the connection, so it is not also recorded as lost.
-                let mut tracker = lock(&connection.tracker);
+                let mut tracker = connection.tracker.lock();
                 tracker.is_closed = true;
                 recorder.info(operation, "timed out waiting for CONNACK");
             }
@@ -149,22 +145,22 @@ impl Connection {
         let is_session_idle = self
             .session
             .as_ref()
-            .map(|session| lock(session).unacked_count() == 0);
-        lock(&self.tracker).is_idle(include_publishes)
+            .map(|session| session.lock().unacked_count() == 0);
+        self.tracker.lock().is_idle(include_publishes)
             && (!include_publishes || is_session_idle != Some(false))
     }
 
     /// Whether all reads started by `read_retained` have completed.
     pub(super) fn reads_complete(&self) -> bool {
-        lock(&self.tracker).reads_complete()
+        self.tracker.lock().reads_complete()
     }
 
     pub(super) fn publish(&self, message: Message) {
         let session_pending = self
             .session
             .as_ref()
-            .map_or(0, |session| lock(session).unacked_count());
-        let mut tracker = lock(&self.tracker);
+            .map_or(0, |session| session.lock().unacked_count());
+        let mut tracker = self.tracker.lock();
         if tracker.pending_count() + session_pending >= MAX_PENDING_REQUESTS {
             return;
         }
@@ -184,7 +180,7 @@ impl Connection {
     }
 
     pub(super) fn subscribe(&self, filter: &str, qos: u8) {
-        let mut tracker = lock(&self.tracker);
+        let mut tracker = self.tracker.lock();
         let operation = tracker.recorder.invoke(Action::Subscribe {
             connection: self.connection_id,
             filter: filter.to_owned(),
@@ -198,7 +194,7 @@ impl Connection {
     }
 
     pub(super) fn unsubscribe(&self, filter: &str) {
-        let mut tracker = lock(&self.tracker);
+        let mut tracker = self.tracker.lock();
         let operation = tracker.recorder.invoke(Action::Unsubscribe {
             connection: self.connection_id,
             filter: filter.to_owned(),
@@ -212,7 +208,7 @@ impl Connection {
     /// Reads the retained message of `topic` by subscribing to it, unless a read of that topic is
     /// already in progress.
     pub(super) fn read_retained(&self, topic: &str) {
-        let mut tracker = lock(&self.tracker);
+        let mut tracker = self.tracker.lock();
         if !tracker.can_start_read(topic) {
             return;
         }
@@ -265,7 +261,7 @@ impl Connection {
     /// Sends DISCONNECT and waits briefly for the node to close the connection.
     pub(super) async fn disconnect(mut self) {
         let is_queued = {
-            let mut tracker = lock(&self.tracker);
+            let mut tracker = self.tracker.lock();
             if tracker.is_closed {
                 return;
             }
@@ -288,12 +284,12 @@ impl Connection {
             let _ = timeout(Duration::from_secs(1), closed).await;
         }
         self.driver.abort();
-        lock(&self.tracker).close("the client disconnected");
+        self.tracker.lock().close("the client disconnected");
     }
 
     /// Drops the connection without sending DISCONNECT.
     pub(super) fn abort(self) {
-        let mut tracker = lock(&self.tracker);
+        let mut tracker = self.tracker.lock();
         if !tracker.is_closed {
             tracker.is_closed = true;
             let action = Action::Abort {

@@ -19,14 +19,15 @@ mod tracker;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_checkers::history::{Message, Phase};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::connection::{ConnectOptions, Connection, ConnectionState, lock};
+use self::connection::{ConnectOptions, Connection, ConnectionState};
 use self::raw::SessionState;
 use crate::plan::{Op, Script, Step};
 use crate::recorder::Recorder;
@@ -253,7 +254,7 @@ impl Client {
                 // Both connections may receive acknowledgements from now on, so each needs its own
                 // copy of the session state.
                 let session = self.session.take();
-                let session = session.map(|session| lock(&session).clone());
+                let session = session.map(|session| session.lock().clone());
                 self.session = session.map(|session| Arc::new(Mutex::new(session)));
                 if self.superseded.len() > MAX_SUPERSEDED_CONNECTIONS {
                     self.superseded.remove(0).abort();

@@ -13,10 +13,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use quorate_checkers::history::{Event, Message, Response};
 use rumqttc::v5::mqttbytes::v5::{
     Connect, ConnectProperties, ConnectReturnCode, Disconnect, DisconnectReasonCode, Filter,
@@ -30,7 +31,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval_at};
 
-use super::connection::{ConnectOptions, ConnectionState, lock, to_qos};
+use super::connection::{ConnectOptions, ConnectionState, to_qos};
 use super::payload;
 use super::tracker::{PendingRequest, RequestTracker};
 
@@ -70,7 +71,7 @@ pub(super) struct StateReporter {
 
 impl StateReporter {
     pub(super) fn connected(&mut self, session_present: bool) {
-        let tracker = lock(&self.tracker);
+        let tracker = self.tracker.lock();
         let response = Response::Connected { session_present };
         tracker.recorder.ok(self.connect_operation, response);
         self.state
@@ -78,7 +79,7 @@ impl StateReporter {
     }
 
     pub(super) fn closed(&self, reason: &str) {
-        let mut tracker = lock(&self.tracker);
+        let mut tracker = self.tracker.lock();
         // Closed before the CONNACK, so the outcome of the connect is unknown. Setting `is_closed`
         // stops `close` from also recording a lost connection.
         if *self.state.borrow() == ConnectionState::Connecting && !tracker.is_closed {
@@ -228,8 +229,8 @@ impl Driver {
     /// them and records the outcome of the unacknowledged publishes as unknown.
     fn resume(&mut self, session_present: bool) -> io::Result<()> {
         let session = Arc::clone(&self.session);
-        let mut session = lock(&session);
-        let recorder = lock(&self.reporter.tracker).recorder.clone();
+        let mut session = session.lock();
+        let recorder = self.reporter.tracker.lock().recorder.clone();
         if !session_present {
             let session = std::mem::take(&mut *session);
             for pending in session
@@ -241,7 +242,7 @@ impl Driver {
             }
             return Ok(());
         }
-        let connection = lock(&self.reporter.tracker).connection_id();
+        let connection = self.reporter.tracker.lock().connection_id();
         let mut publishes: Vec<(&u16, &mut InFlightPublish)> =
             session.in_flight.iter_mut().collect();
         publishes.sort_by_key(|(_, pending)| pending.sequence);
@@ -297,7 +298,7 @@ impl Driver {
 
     fn send_request(&mut self, request: Request) -> io::Result<()> {
         let session = Arc::clone(&self.session);
-        let mut session = lock(&session);
+        let mut session = session.lock();
         let packet_id = session.next_packet_id();
         let packet = match request {
             Request::Publish { operation, message } => {
@@ -330,7 +331,7 @@ impl Driver {
             Request::Disconnect => return Ok(()),
         };
         self.write_packet(&packet)?;
-        let mut tracker = lock(&self.reporter.tracker);
+        let mut tracker = self.reporter.tracker.lock();
         // The request just written is the oldest one in the tracker's queue of unsent requests.
         match packet {
             // QoS 1 and 2 publishes outlive the connection, so the session state tracks them
@@ -343,7 +344,7 @@ impl Driver {
 
     fn handle_packet(&mut self, packet: Packet) -> io::Result<()> {
         let session = Arc::clone(&self.session);
-        let mut session = lock(&session);
+        let mut session = session.lock();
         match &packet {
             Packet::Publish(publish) => {
                 let packet_id = publish.pkid;
@@ -357,7 +358,7 @@ impl Driver {
                         self.write_packet(&Packet::PubRec(PubRec::new(packet_id, None)))?;
                         // Without DUP, a known packet ID is a new message: the node may have
                         // started a new session that reuses the ID.
-                        lock(&session.awaiting_rel).insert(packet_id) || !publish.dup
+                        session.awaiting_rel.lock().insert(packet_id) || !publish.dup
                     }
                 };
                 if !is_new {
@@ -365,7 +366,7 @@ impl Driver {
                 }
             }
             Packet::PubRel(pubrel) => {
-                lock(&session.awaiting_rel).remove(&pubrel.pkid);
+                session.awaiting_rel.lock().remove(&pubrel.pkid);
                 return self.write_packet(&Packet::PubComp(PubComp::new(pubrel.pkid, None)));
             }
             Packet::PubAck(ack) => {
@@ -392,7 +393,7 @@ impl Driver {
                 };
                 let had_pubrec = std::mem::replace(&mut pending.has_pubrec, true);
                 let operation = pending.operation;
-                let tracker = lock(&self.reporter.tracker);
+                let tracker = self.reporter.tracker.lock();
                 if !had_pubrec {
                     tracker.recorder.ok(operation, Response::Done);
                 }
@@ -412,10 +413,13 @@ impl Driver {
         // The tracker records received messages, SUBACKs and UNSUBACKs. The client reads a retained
         // message by subscribing to its topic. If this packet completes such a read, the tracker
         // returns the topic, and the driver unsubscribes from it.
-        let finished_read = lock(&self.reporter.tracker).handle_packet(&packet);
+        let finished_read = self.reporter.tracker.lock().handle_packet(&packet);
         if let Some(filter) = finished_read {
             // `ReadCleanup` tracks this UNSUBSCRIBE, which is sent ahead of any queued requests.
-            lock(&self.reporter.tracker).enqueue_front(PendingRequest::ReadCleanup);
+            self.reporter
+                .tracker
+                .lock()
+                .enqueue_front(PendingRequest::ReadCleanup);
             self.send_request(Request::Unsubscribe { filter })?;
         }
         Ok(())
@@ -429,7 +433,7 @@ impl Driver {
         is_accepted: bool,
         packet: &Packet,
     ) -> io::Result<()> {
-        let tracker = lock(&self.reporter.tracker);
+        let tracker = self.reporter.tracker.lock();
         match pending {
             Some(pending) if is_accepted => tracker.recorder.ok(pending.operation, Response::Done),
             Some(pending) => tracker

@@ -8,7 +8,7 @@ use rumqttc::v5::mqttbytes::v5::{LastWill, Packet};
 use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
 use tokio::task::JoinHandle;
 
-use super::connection::{ConnectOptions, lock, to_qos};
+use super::connection::{ConnectOptions, to_qos};
 use super::payload;
 use super::raw::StateReporter;
 
@@ -47,7 +47,7 @@ async fn drive(mut event_loop: EventLoop, client: AsyncClient, mut reporter: Sta
                 reporter.connected(connack.session_present);
             }
             Ok(Event::Incoming(packet)) => {
-                let mut tracker = lock(&reporter.tracker);
+                let mut tracker = reporter.tracker.lock();
                 // A client reads a retained message by subscribing temporarily. If the packet
                 // completes such a read, `handle_packet` returns the filter to unsubscribe from.
                 // `ReadCleanup` represents that UNSUBSCRIBE in the tracker's queue.
@@ -61,7 +61,7 @@ async fn drive(mut event_loop: EventLoop, client: AsyncClient, mut reporter: Sta
             }
             Ok(Event::Outgoing(
                 Outgoing::Publish(id) | Outgoing::Subscribe(id) | Outgoing::Unsubscribe(id),
-            )) => lock(&reporter.tracker).mark_sent(id),
+            )) => reporter.tracker.lock().mark_sent(id),
             Ok(Event::Outgoing(_)) => {}
             // Stop here, because polling again would reconnect.
             Err(error) => return reporter.closed(&error.to_string()),

@@ -7,12 +7,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use anyhow::Context;
+use parking_lot::RwLock;
 use quorate_checkers::rng::Rng;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
@@ -77,7 +78,7 @@ impl Relays {
             let node_pair = (index / self.node_count, index % self.node_count);
             let faults = faulty_links.iter().find(|(link, _)| *link == node_pair);
             let faults = faults.map_or_else(LinkFaults::default, |(_, faults)| *faults);
-            *link.faults.write().unwrap_or_else(PoisonError::into_inner) = faults;
+            *link.faults.write() = faults;
         }
     }
 
@@ -179,7 +180,7 @@ async fn forward(
     to: SocketAddr,
     datagram: &[u8],
 ) {
-    let faults = *link.faults.read().unwrap_or_else(PoisonError::into_inner);
+    let faults = *link.faults.read();
     if faults.is_blocked || rng.permille(faults.loss_permille) {
         link.dropped.fetch_add(1, Relaxed);
         return;

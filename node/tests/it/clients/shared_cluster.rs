@@ -4,8 +4,9 @@
 //! Publishers and subscribers connect to different nodes, so the tests also cover forwarding.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use quorate_admin::api::TokenRole;
 use tempfile::TempDir;
 
@@ -31,7 +32,7 @@ impl SharedCluster {
     /// dropped.
     pub(crate) fn get_or_start() -> Arc<Self> {
         static SHARED: Mutex<Weak<SharedCluster>> = Mutex::new(Weak::new());
-        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = SHARED.lock();
         shared.upgrade().unwrap_or_else(|| {
             let cluster = Arc::new(Self::start());
             *shared = Arc::downgrade(&cluster);

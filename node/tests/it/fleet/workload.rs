@@ -9,9 +9,10 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_mqtt::packet::{Acknowledgement, Packet};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
@@ -120,8 +121,7 @@ impl Workload {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning would bury one failed assertion under thousands of further panics.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Makes devices connect to `target` from now on, and resets `connected`. The caller must close
