@@ -19,7 +19,6 @@ use quorate_model::ids::NodeId;
 use quorate_model::protocol::frame::FrameError;
 use rustix::fs::Mode;
 
-/// Accessible by the owner only.
 const PRIVATE_DIR_MODE: u32 = 0o700;
 const STORE_PREFIX: &str = "raft-";
 const DISCOVERY_OFF_FILE: &str = "discovery-off";
@@ -32,7 +31,6 @@ pub(crate) struct DataDir {
     _lock: File,
 }
 
-/// Why a directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DataDirError {
     #[error("data directory {0} is in use by another node")]
@@ -89,14 +87,19 @@ impl DataDir {
     pub(crate) fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
         let current_store = node.map(|node| self.store_path(node));
         let disk_error = |cause| new_disk_error("remove old stores in", &self.path, cause);
-        for entry in fs::read_dir(&self.path).map_err(disk_error)? {
-            let path = entry.map_err(disk_error)?.path();
-            if is_store(&path) && current_store.as_ref() != Some(&path) {
+        for path in self.stores().map_err(disk_error)? {
+            if current_store.as_ref() != Some(&path) {
                 fs::remove_dir_all(&path)
                     .map_err(|cause| new_disk_error("remove", &path, cause))?;
             }
         }
         Ok(())
+    }
+
+    fn stores(&self) -> io::Result<Vec<PathBuf>> {
+        let paths = fs::read_dir(&self.path)?.map(|entry| entry.map(|entry| entry.path()));
+        let paths: Vec<PathBuf> = paths.collect::<io::Result<_>>()?;
+        Ok(paths.into_iter().filter(|path| is_store(path)).collect())
     }
 
     /// Reads the identity file and parses it with `decode`. Returns `None` for a new node.
@@ -113,8 +116,6 @@ impl DataDir {
             Err(cause) => return Err(new_disk_error("read", &file, cause)),
         };
         decode(&bytes).map(Some).map_err(|cause| match cause {
-            // Raft members and other nodes write different kinds of identity file, and the file's
-            // header names a kind other than the one that `decode` expects.
             FrameError::WrongKind { .. } => {
                 let cause = "it belongs to a node with different roles; roles cannot change";
                 new_disk_error("read", &file, cause)
@@ -127,15 +128,11 @@ impl DataDir {
     /// from backup, and starting as a new node would delete the store.
     fn check_no_store(&self) -> Result<(), DiskError> {
         let disk_error = |cause| new_disk_error("read", &self.path, cause);
-        for entry in fs::read_dir(&self.path).map_err(disk_error)? {
-            let path = entry.map_err(disk_error)?.path();
-            if is_store(&path) {
-                let identity_file = self.identity_file();
-                let cause = format!("the file is missing, but {} exists", path.display());
-                return Err(new_disk_error("read", &identity_file, cause));
-            }
-        }
-        Ok(())
+        let Some(store) = self.stores().map_err(disk_error)?.pop() else {
+            return Ok(());
+        };
+        let cause = format!("the file is missing, but {} exists", store.display());
+        Err(new_disk_error("read", &self.identity_file(), cause))
     }
 
     /// Replaces the identity file atomically: a crash leaves either the old or the new contents.
@@ -239,21 +236,18 @@ fn new_disk_error(operation: &'static str, path: &Path, cause: impl ToString) ->
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use quorate_core::{MembershipState, NodeIdentity};
     use quorate_model::cluster::node_name::NodeName;
     use quorate_model::ids::Incarnation;
 
     use super::*;
 
-    /// The identity of a node that has never been in a cluster. `incarnation` numbers its starts.
     fn identity(incarnation: u64) -> NodeIdentity {
         NodeIdentity {
             name: NodeName::new("core1@127.0.0.1").unwrap(),
             incarnation: Incarnation::new(incarnation),
             state: MembershipState::Fresh,
             pending_join: None,
-            // True only if the cluster has found the data directory to be an outdated copy.
             is_superseded: false,
         }
     }

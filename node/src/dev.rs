@@ -2,8 +2,7 @@
 //!
 //! 1. `plan` and `ports` choose the node names and ports, which together form the `Plan`.
 //! 2. `process` spawns `quorate node start` for each node.
-//! 3. `formation` joins the cores (Raft members) into one cluster and waits for the replicants
-//!    (the nodes that serve MQTT clients).
+//! 3. `formation` joins the cores into one cluster and waits for the replicants.
 //! 4. `summary` prints the result.
 //! 5. `log_tail` and `report` relay the nodes' warnings and report their exits until a signal
 //!    stops the cluster.
@@ -17,7 +16,6 @@ mod report;
 mod summary;
 
 use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
-use std::future::Future;
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -25,23 +23,21 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_admin::api::{Code, Problem};
-use ring::rand::{SecureRandom, SystemRandom};
 use tempfile::TempDir;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use self::plan::{Plan, PlanError};
 use self::process::{COOKIE_FILE, NodeProcess, check_overrides};
 use self::report::{show_exit, show_warnings};
+use crate::platform::random;
+use crate::process::{StopSignals, block_on};
 use crate::terminal::{Failure, Output};
 
-/// Name of the lock file in a persistent cluster directory.
 const LOCK_FILE: &str = "dev.lock";
 /// How often node processes and their logs are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long nodes have to stop gracefully before they are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The cluster's limit on the number of cores.
 const MAX_DEV_CORES: i64 = quorate_model::limits::MAX_CORES as i64;
 /// Limit for `quorate dev`, which runs all nodes on one machine.
 const MAX_DEV_REPLICANTS: i64 = 100;
@@ -73,7 +69,6 @@ pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {
     let cluster_dir = ClusterDir::open(args.dir.as_deref())?;
     let plan = Plan::load_or_create(cluster_dir.path(), args.cores, args.replicants, args.port);
     let mut plan = plan.map_err(Problem::from)?;
-    // The `--set KEY=VALUE` configuration overrides, which are passed to every node.
     plan.overrides.clone_from(&args.set);
     check_overrides(&plan, cluster_dir.path())?;
     plan.check_ports().map_err(Problem::from)?;
@@ -87,11 +82,7 @@ pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {
     }
     plan.save(cluster_dir.path()).map_err(Problem::from)?;
     create_cookie_file(&cluster_dir.path().join(COOKIE_FILE))?;
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::internal(format!("cannot start the async runtime: {error}")))?
-        .block_on(run_cluster(&plan, cluster_dir.path(), output))
+    block_on(run_cluster(&plan, cluster_dir.path(), output))
 }
 
 /// The directory that contains the data directories of all nodes.
@@ -112,10 +103,7 @@ impl ClusterDir {
             })?;
             return Ok(Self::Temporary(created));
         };
-        let io_error = |source| {
-            let path = dir.to_owned();
-            Problem::from(PlanError::Io { path, source })
-        };
+        let io_error = |source| Problem::from(PlanError::io(dir, source));
         let dir = std::path::absolute(dir).map_err(io_error)?;
         let mut builder = DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(&dir);
@@ -141,41 +129,24 @@ impl ClusterDir {
     }
 }
 
-/// Writes a random cookie, the shared secret that admits nodes. An existing cookie is kept, since
-/// the existing nodes joined with it.
+/// Writes a random cookie. An existing one is kept, since the existing nodes joined with it.
 fn create_cookie_file(path: &Path) -> Result<(), Failure> {
-    let io_error = |source| {
-        let path = path.to_owned();
-        Problem::from(PlanError::Io { path, source })
-    };
+    let io_error = |source| Problem::from(PlanError::io(path, source));
     let mut options = OpenOptions::new();
     let mut file = match options.write(true).create_new(true).mode(0o600).open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
         Err(error) => return Err(io_error(error).into()),
     };
-    let mut bytes = [0; 16];
-    let filled = SystemRandom::new().fill(&mut bytes);
-    filled
-        .map_err(|_| Failure::internal("the system random number generator failed".to_owned()))?;
-    let cookie = u128::from_ne_bytes(bytes);
-    writeln!(file, "{cookie:032x}").map_err(|error| io_error(error).into())
+    writeln!(file, "{:032x}", random()).map_err(|error| io_error(error).into())
 }
 
 async fn run_cluster(plan: &Plan, cluster_dir: &Path, output: &Output) -> Result<(), Failure> {
-    let mut signals = Signals::new()?;
+    let mut signals = StopSignals::new()?;
     let mut nodes = Vec::new();
-    // Restarted cores need each other for a quorum, so start them all before querying any.
-    let started = plan.cores.iter().try_for_each(|core| {
-        nodes.push(NodeProcess::start(core, plan, cluster_dir)?);
-        Ok(())
-    });
-    let result = match started {
-        Ok(()) => {
-            let running = form_and_watch(&mut nodes, plan, cluster_dir, output);
-            run_until_signal(running, &mut signals).await
-        }
-        Err(failure) => Err(failure),
+    let result = tokio::select! {
+        result = form_and_watch(&mut nodes, plan, cluster_dir, output) => result,
+        () = signals.next() => Ok(()),
     };
     // Stop the replicants first, because they need the cores to commit their last changes.
     let core_count = plan.cores.len().min(nodes.len());
@@ -184,20 +155,25 @@ async fn run_cluster(plan: &Plan, cluster_dir: &Path, output: &Output) -> Result
     result
 }
 
-/// Forms the cluster from the cores in `nodes` and starts the replicants. It then keeps reporting
-/// the nodes' warnings and any node that exits. Returns only on failure.
+/// Starts the nodes, then keeps reporting their warnings and exits. Returns only on failure.
 async fn form_and_watch(
     nodes: &mut Vec<NodeProcess>,
     plan: &Plan,
     cluster_dir: &Path,
     output: &Output,
 ) -> Result<(), Failure> {
+    // Restarted cores need each other for a quorum, so start them all before querying any.
+    for core in &plan.cores {
+        nodes.push(NodeProcess::start(core, plan, cluster_dir)?);
+    }
     formation::form_cluster(nodes, output).await?;
     // Replicants discover the cores themselves, and serve once they have replicated the state.
     for replicant in &plan.replicants {
         nodes.push(NodeProcess::start(replicant, plan, cluster_dir)?);
     }
-    formation::wait_for_replicants(nodes, plan.cores.len(), output).await?;
+    for index in plan.cores.len()..nodes.len() {
+        formation::wait_until_serving(nodes, index, output).await?;
+    }
     summary::show(nodes, output)?;
     loop {
         for node in &mut *nodes {
@@ -210,20 +186,9 @@ async fn form_and_watch(
     }
 }
 
-/// Runs `running` until a signal arrives. A signal is the normal way to stop, so it yields `Ok`.
-async fn run_until_signal(
-    running: impl Future<Output = Result<(), Failure>>,
-    signals: &mut Signals,
-) -> Result<(), Failure> {
-    tokio::select! {
-        result = running => result,
-        () = signals.next() => Ok(()),
-    }
-}
-
 /// Sends SIGTERM to all `nodes`, then kills any node that is still running when `STOP_TIMEOUT`
 /// expires or a further signal (such as a second Ctrl-C) arrives.
-async fn stop(nodes: &mut [NodeProcess], signals: &mut Signals, output: &Output) {
+async fn stop(nodes: &mut [NodeProcess], signals: &mut StopSignals, output: &Output) {
     for node in &*nodes {
         node.terminate();
     }
@@ -240,34 +205,5 @@ async fn stop(nodes: &mut [NodeProcess], signals: &mut Signals, output: &Output)
         output.warning(&format!("killing {}", node.plan.node_name()));
         node.kill();
         node.wait().await;
-    }
-}
-
-/// The signals that stop the cluster.
-struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-    hangup: Signal,
-}
-
-impl Signals {
-    fn new() -> Result<Self, Failure> {
-        let listen = |kind| {
-            signal(kind)
-                .map_err(|error| Failure::internal(format!("can't listen for signals: {error}")))
-        };
-        Ok(Self {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-            hangup: listen(SignalKind::hangup())?,
-        })
-    }
-
-    async fn next(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            _ = self.hangup.recv() => {}
-        }
     }
 }

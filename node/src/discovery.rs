@@ -1,5 +1,5 @@
-//! Runs this node's discovery of cores (the nodes that run Raft): builds the configured strategy,
-//! drives the search, and reports its status to the admin API.
+//! Runs this node's discovery of cores: builds the configured strategy, drives the search, and
+//! reports its status to the admin API.
 //!
 //! Discovery also supports bootstrap, in which new cores probe the discovered addresses to agree on
 //! which of them creates the cluster. That core first claims the cluster ID in the discovery
@@ -15,7 +15,6 @@ use futures::future::BoxFuture;
 use quorate_admin::HealthCheck;
 use quorate_admin::api::{DiscoveredAddress, DiscoveryStatus};
 use quorate_conf::{Config, CoreAddress};
-use quorate_core::Platform;
 use quorate_core::{BootstrapDiscovery, BootstrapStatus, DiskError, Phase, ProbeOutcome};
 use quorate_discovery::{
     Dns, Etcd, K8s, LocalCore, Mcast, Search, SearchStatus, StaticSeeds, Strategy,
@@ -27,13 +26,12 @@ use quorate_transport::{CookieKey, JoinConnectionError};
 use quorate_wiring::ClusterHandle;
 use tokio::sync::watch;
 
-use crate::platform::OsPlatform;
+use crate::platform::{OsPlatform, random_seed};
 
 /// How often the search is updated with the node's membership state.
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Discovery {
-    /// The background task that repeatedly looks up the addresses of cores.
     search: Search,
     /// The number of cores required to form a new cluster; `None` if this node only joins.
     bootstrap_expect: Option<u16>,
@@ -45,8 +43,7 @@ pub(crate) struct Discovery {
 }
 
 impl Discovery {
-    /// Starts discovery, or returns `None` if the strategy is `manual`. `cookie` is the secret
-    /// shared by the cluster's nodes, if one is configured.
+    /// Starts discovery, or returns `None` if the strategy is `manual`.
     pub(crate) fn start(
         config: &Config,
         cookie: Option<&CookieKey>,
@@ -54,23 +51,14 @@ impl Discovery {
     ) -> Option<Arc<Self>> {
         let strategy = build_strategy(config, cookie)?;
         let is_enabled = platform.dir().is_discovery_enabled();
-        let jitter_source = Arc::clone(platform);
         // The search starts disabled; `track_membership` enables it.
-        let search = Search::start(strategy, false, move || {
-            Platform::random(&*jitter_source) as u64
-        });
+        let search = Search::start(strategy, false, random_seed);
         Some(Arc::new(Self {
             search,
             bootstrap_expect: config.cluster.bootstrap_expect,
             platform: Arc::clone(platform),
             is_enabled: AtomicBool::new(is_enabled),
         }))
-    }
-
-    /// Watches the `host:port` addresses of candidate cores. The value is `None` while discovery is
-    /// disabled and until the first successful lookup.
-    pub(crate) fn addresses(&self) -> watch::Receiver<Option<Vec<String>>> {
-        self.search.addresses()
     }
 
     /// Keeps the search in step with the node's membership. Lookups are more frequent while the
@@ -81,15 +69,12 @@ impl Discovery {
             let (is_joined, is_removed) = match &cluster {
                 ClusterHandle::Core(node) => {
                     let phase = node.phase();
-                    // A core counts as joined only while it is a member and knows a Raft leader.
                     let is_joined = phase == Phase::Member
                         && node
                             .core()
                             .is_some_and(|core| core.metrics().leader.is_some());
                     (is_joined, phase == Phase::Removed)
                 }
-                // A replicant does not run Raft. It has joined while it has an upstream: a core
-                // from which it copies the cluster state.
                 ClusterHandle::Replicant(node) => (node.upstream().is_some(), false),
             };
             self.search.set_joined(is_joined);
@@ -204,8 +189,6 @@ impl BootstrapDiscovery for Discovery {
             .filter(|_| !self.search.is_truncated())
     }
 
-    /// Whether the backend durably records the cluster ID passed to `claim`. A backend that does
-    /// not accepts every claim.
     fn stores_claims(&self) -> bool {
         self.search.stores_claims()
     }

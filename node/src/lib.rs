@@ -1,13 +1,12 @@
 //! The `quorate` binary: its command line, and the assembly of a running node.
 //!
 //! `quorate node start` (`start`) runs one node, and `quorate dev` (`dev`) runs a local cluster.
-//! Most other commands (`cli`) call the admin API of a running node. A node is a core (a Raft
-//! member), a replicant (which serves MQTT clients from a copy of the cluster state), or both.
+//! Most other commands (`cli`) call the admin API of a running node.
 //!
 //! - `config`, `data_dir`, `logging`, `pki`: set up the configuration, the data directory, logging
 //!   and the node's certificates.
 //! - `platform`: gives the node access to the real disk, UDP sockets and randomness.
-//! - `process`: tunes the open file limit and the memory allocator.
+//! - `process`: the async runtime, signals, the open file limit and the memory allocator.
 //! - `discovery`, `mqtt`: run the automatic search for cores, and the MQTT broker.
 //! - `admin`: the handlers of the admin API, including the health probes and metrics.
 //! - `terminal`: a command's output, tables and errors.

@@ -8,6 +8,8 @@ use thiserror::Error;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 
+use crate::terminal::ColorChoice;
+
 #[derive(Debug, Error)]
 pub(crate) enum LoggingError {
     #[error("invalid log.level: {0}")]
@@ -34,8 +36,9 @@ pub(crate) fn init(config: &LogConfig) -> Result<(), LoggingError> {
         .with_writer(io::stderr)
         // Otherwise a failed write to stderr is reported on stderr, which would panic.
         .log_internal_errors(false);
+    let palette = ColorChoice::Auto.palette(io::stderr().is_terminal());
     let result = match config.format {
-        LogFormat::Text => builder.with_ansi(use_color()).try_init(),
+        LogFormat::Text => builder.with_ansi(palette.enabled).try_init(),
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
     };
     result.map_err(LoggingError::AlreadySet)
@@ -54,11 +57,6 @@ fn directives(level: &LogFilter) -> String {
         .map(|(library, level)| format!("{library}={level},"));
     // If two directives name the same target, the later one wins.
     library_defaults.chain([configured.to_owned()]).collect()
-}
-
-fn use_color() -> bool {
-    let is_allowed = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    is_allowed && io::stderr().is_terminal()
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Loads node certificates issued by an external CA from the PEM files named by `transport.cert`,
-//! `transport.key` and `transport.ca`. These configuration keys secure the connections between
-//! nodes, in place of the cluster's built-in CA.
+//! `transport.key` and `transport.ca`.
 
 use std::path::Path;
 

@@ -1,10 +1,5 @@
-//! The production implementation of the `Platform` traits, through which cores (Raft members) and
-//! replicants (the other nodes) access the disk, UDP sockets and randomness. The simulator has its
-//! own implementation.
-//!
-//! A node's *identity* is the file that holds its cluster membership and credentials. A *store*
-//! holds the log, vote and snapshot of one Raft group. Stores are keyed by node ID, because a core
-//! gets a new ID whenever it joins a cluster.
+//! The production implementation of the `Platform` traits, through which cores and replicants
+//! access the disk, UDP sockets and randomness. The simulator has its own implementation.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -37,9 +32,7 @@ impl OsPlatform {
     pub(crate) const fn new(dir: DataDir, bind_address: SocketAddr) -> Self {
         Self { dir, bind_address }
     }
-}
 
-impl OsPlatform {
     pub(crate) const fn dir(&self) -> &DataDir {
         &self.dir
     }
@@ -54,7 +47,6 @@ impl Platform for OsPlatform {
         self.dir.save_identity(&identity.encode())
     }
 
-    /// Opens or creates the store of the Raft group that replicates the cluster state.
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
         let engine = SledEngine::open(&self.dir.store_path(node))?;
         // A store without metadata is brand new. Only then does `reserve_shards` permit
@@ -66,8 +58,6 @@ impl Platform for OsPlatform {
         Ok(Arc::new(engine))
     }
 
-    /// Opens the stores of the message log, which holds messages for persistent sessions. Each of
-    /// its shards is a Raft group.
     fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
         let engines = SegmentEngine::open_shards(&self.dir.message_log_path(node), shards)?;
         let engines = engines
@@ -88,12 +78,10 @@ impl Platform for OsPlatform {
         udp_socket(self.bind_address)
     }
 
-    /// Binds a temporary socket from which to contact cores before this node has joined them.
     fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         ephemeral_socket(self.bind_address)
     }
 
-    /// Blocking disk I/O runs on a dedicated thread.
     fn io_mode(&self) -> IoMode {
         IoMode::Thread
     }
@@ -144,7 +132,12 @@ impl replicant::Platform for OsPlatform {
     }
 }
 
-fn random() -> u128 {
+/// A seed for hashing, so that clients cannot craft collisions, or for jitter.
+pub(crate) fn random_seed() -> u64 {
+    random() as u64
+}
+
+pub(crate) fn random() -> u128 {
     let mut bytes = [0; 16];
     match SystemRandom::new().fill(&mut bytes) {
         Ok(()) => u128::from_ne_bytes(bytes),

@@ -1,6 +1,56 @@
-//! Process-wide tuning applied before a node starts: the open file limit and glibc's allocator.
+//! Process-wide concerns: the async runtime, signals, the open file limit and glibc's allocator.
 
+use quorate_admin::api::{Code, Problem};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::terminal::Failure;
+
+pub(crate) fn build_runtime(mut builder: Builder) -> Result<Runtime, Failure> {
+    let runtime = builder.enable_all().build();
+    runtime.map_err(|error| Failure::internal(format!("cannot start the async runtime: {error}")))
+}
+
+/// Runs a command on a single-threaded runtime.
+pub(crate) fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    build_runtime(Builder::new_current_thread())?.block_on(command)
+}
+
+/// Completes when the user presses Ctrl-C.
+pub(crate) async fn interrupted() {
+    if tokio::signal::ctrl_c().await.is_err() {
+        // No handler could be installed, so the default action will terminate the process.
+        std::future::pending::<()>().await;
+    }
+}
+
+/// The signals that stop a node or a development cluster.
+pub(crate) struct StopSignals {
+    interrupt: Signal,
+    terminate: Signal,
+    hangup: Signal,
+}
+
+impl StopSignals {
+    pub(crate) fn new() -> Result<Self, Problem> {
+        let to_problem =
+            |error| Problem::new(Code::Internal, format!("cannot handle signals: {error}"));
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt()).map_err(to_problem)?,
+            terminate: signal(SignalKind::terminate()).map_err(to_problem)?,
+            hangup: signal(SignalKind::hangup()).map_err(to_problem)?,
+        })
+    }
+
+    pub(crate) async fn next(&mut self) {
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+            _ = self.hangup.recv() => {}
+        }
+    }
+}
 
 /// Raises the soft limit on open files to the hard limit, since every client needs a file
 /// descriptor. Returns the resulting limit, or `None` if it is unlimited.

@@ -1,15 +1,10 @@
 //! `quorate node start`: runs one node in the foreground.
 //!
 //! Wires the data directory, discovery, cluster role, admin API and MQTT broker together, and shuts
-//! them down in order. The role is either core (a Raft member) or replicant (a node that replicates
-//! the cluster state from a core without taking part in Raft).
-//!
-//! A `Problem` is an error for the operator: a message, an optional hint, and a `Code` that
-//! determines the exit code.
+//! them down in order.
 
-use std::future::Future;
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +13,8 @@ use quorate_admin::api::{Code, Problem};
 use quorate_admin::{AdminSocket, serve_tcp, serve_unix};
 use quorate_broker::{Peers, ServingLease};
 use quorate_conf::{Config, Isolation, LoadedConfig};
+use quorate_core::{BootstrapDiscovery, CoreConfig, SystemClock};
 use quorate_core::{BootstrapMode, CoreNode, NodeError, NodeSettings, Platform};
-use quorate_core::{CoreConfig, SystemClock};
 use quorate_model::cluster::member::Roles;
 use quorate_replicant::{Replicant, ReplicantSettings};
 use quorate_transport::{
@@ -27,14 +22,14 @@ use quorate_transport::{
 };
 use quorate_wiring::{BrokerObserver, ClusterHandle, evict_clients_when_isolated, run_fencing};
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
 use crate::admin::{self, LocalNode, problems};
 use crate::data_dir::{ADMIN_SOCKET_FILE, DataDir, set_private_umask};
 use crate::discovery::Discovery;
 use crate::mqtt::BrokerMetricsHandle;
-use crate::platform::OsPlatform;
+use crate::platform::{OsPlatform, random_seed};
+use crate::process::StopSignals;
 use crate::terminal::{Failure, Output};
 use crate::{config, logging, mqtt, pki, process};
 
@@ -52,15 +47,11 @@ pub(crate) struct StartArgs {
     /// Stop when stdin is closed, for example because the parent process died
     #[arg(long, hide = true)]
     until_stdin_closes: bool,
-    /// The global `--dir`, if given.
-    // Copied from `GlobalArgs` after parsing, when the command is dispatched.
-    #[arg(skip)]
-    pub(crate) dir: Option<PathBuf>,
 }
 
 /// Runs the node until it is signalled to stop or fails.
-pub(crate) fn run(args: &StartArgs, output: &Output) -> Result<(), Failure> {
-    let loaded = config::load(args.config.as_deref(), &args.set, args.dir.as_deref())?;
+pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Result<(), Failure> {
+    let loaded = config::load(args.config.as_deref(), &args.set, dir)?;
     let logging = logging::init(&loaded.config.log);
     logging.map_err(|error| Failure::internal(error.to_string()))?;
     let LoadedConfig {
@@ -70,16 +61,10 @@ pub(crate) fn run(args: &StartArgs, output: &Output) -> Result<(), Failure> {
     // Fail on bad certificate or user files now, before a cluster is formed or joined.
     mqtt::check_files(&config)?;
     set_private_umask();
-    // Stop glibc from raising its mmap and trim thresholds, so that it returns freed memory to the
-    // operating system.
     process::pin_malloc_thresholds();
     let open_files = process::raise_open_file_limit();
     tracing::debug!(?open_files, "open file limit set");
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime
-        .map_err(|error| Failure::internal(format!("cannot start the async runtime: {error}")))?;
+    let runtime = process::build_runtime(tokio::runtime::Builder::new_multi_thread())?;
     let result = runtime.block_on(serve(config, args.until_stdin_closes));
     // Do not wait for blocking work, such as a read of stdin, which cannot be cancelled.
     runtime.shutdown_background();
@@ -88,7 +73,7 @@ pub(crate) fn run(args: &StartArgs, output: &Output) -> Result<(), Failure> {
 
 /// Locks the data directory, starts all components and stops them again on exit.
 async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> {
-    let stop = stop_signal(until_stdin_closes)?;
+    let mut signals = StopSignals::new()?;
     let dir = DataDir::open(&config.node.data_dir)
         .map_err(|error| problems::from_data_dir_error(&error))?;
     let socket = AdminSocket::bind(&dir.path().join(ADMIN_SOCKET_FILE)).await;
@@ -109,21 +94,18 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     // nodes (`peers`). Both handles start empty and are passed to the broker later.
     let metrics = BrokerMetricsHandle::default();
     let peers = Peers::default();
-    // Gives the core or replicant its data directory, UDP socket and random numbers.
     let platform = Arc::new(OsPlatform::new(dir, config.transport.bind));
     let cookie = derive_cookie_key(&config);
     let discovery = Discovery::start(&config, cookie.as_ref(), &platform);
     let components = Components {
-        platform,
         pki,
         cookie,
         discovery: discovery.clone(),
         metrics: metrics.clone(),
         peers: peers.clone(),
     };
-    let cluster = start_role(&config, components).await?;
+    let cluster = start_role(&config, platform, components).await?;
     if let Some(discovery) = &discovery {
-        // Adapts the search for cores to whether this node is in a cluster.
         tokio::spawn(Arc::clone(discovery).track_membership(cluster.clone()));
     }
     let handlers = admin::router(LocalNode {
@@ -148,9 +130,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
         "node started"
     );
     let (stop_mqtt, mqtt_stopping) = watch::channel(false);
-    // Start fenced, that is, not serving clients, until the cluster's leader grants this node a
-    // lease: a renewable, time-limited permission to serve. `run_fencing` then passes each change
-    // of the lease on to the broker.
+    // Start fenced. `run_fencing` passes each change of the lease on to the broker.
     peers.set_lease(ServingLease::Expired);
     // The operator may choose to keep serving without a lease, at the risk of losing messages.
     let serve_when_isolated = config.cluster.isolation == Isolation::Serve;
@@ -159,7 +139,6 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
         peers.clone(),
         serve_when_isolated,
     ));
-    // Disconnect the clients once the node has been cut off from the cluster for `grace`.
     let grace = config.cluster.isolation_grace.get();
     tokio::spawn(evict_clients_when_isolated(
         cluster.clone(),
@@ -175,7 +154,8 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     );
     let mut mqtt = tokio::spawn(mqtt);
     let result = tokio::select! {
-        () = stop => Ok(()),
+        () = signals.next() => Ok(()),
+        Ok(()) = stdin_eof(), if until_stdin_closes => Ok(()),
         // Completes only if the core or replicant hits a fatal error.
         failure = cluster.failed() => Err(Problem::new(Code::Internal, failure)),
         exit = &mut mqtt => Err(mqtt::exit_problem(exit)),
@@ -199,20 +179,19 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
 
 /// What a core or replicant is built from, besides its configuration.
 struct Components {
-    platform: Arc<OsPlatform>,
     /// Certificate, key and CAs from the operator's files, if the built-in CA is not used.
     pki: Option<Credentials>,
-    /// Key derived from `node.cookie`, the shared secret that admits nodes without a token.
     cookie: Option<CookieKey>,
     discovery: Option<Arc<Discovery>>,
     metrics: BrokerMetricsHandle,
-    /// The broker's links to other nodes, and the lease that allows it to serve.
     peers: Peers,
 }
 
-/// Starts the core or replicant.
-async fn start_role(config: &Config, components: Components) -> Result<ClusterHandle, Problem> {
-    let platform = Arc::clone(&components.platform);
+async fn start_role(
+    config: &Config,
+    platform: Arc<OsPlatform>,
+    components: Components,
+) -> Result<ClusterHandle, Problem> {
     // Bind the transport's UDP port and release it at once. A port conflict then fails the start
     // before a new node has written its name to the data directory.
     let port_check = platform.bind().map(drop);
@@ -223,7 +202,6 @@ async fn start_role(config: &Config, components: Components) -> Result<ClusterHa
         let node = node.map_err(|error| problems::from_replicant_error(&error))?;
         return Ok(ClusterHandle::Replicant(node));
     }
-    // Passes changes of the cluster state on to the broker.
     let observer = Arc::new(BrokerObserver::new(components.peers.clone()));
     let settings = core_settings(config, components);
     let node = CoreNode::start(settings, platform, Arc::new(SystemClock), observer).await;
@@ -256,7 +234,6 @@ fn transport_config(config: &Config) -> TransportConfig {
     let dial = config.transport.dial.iter();
     TransportConfig {
         protocols: supported_protocols(),
-        // Addresses to use instead of the ones that the named nodes advertise.
         dial_overrides: dial
             .map(|(name, address)| (name.clone(), address.to_string()))
             .collect(),
@@ -264,22 +241,12 @@ fn transport_config(config: &Config) -> TransportConfig {
     }
 }
 
-/// Returns a random seed for hashing, or for jitter so that nodes do not retry in lockstep.
-fn random_seed(platform: &OsPlatform) -> u64 {
-    (platform.random() >> 64) as u64
-}
-
 /// Number of shards (Raft groups) in the message log of persistent sessions: few enough for large
 /// batches, and enough to spread their leaders over the cores.
 const MESSAGE_LOG_SHARDS: u8 = 4;
 
 fn core_settings(config: &Config, components: Components) -> NodeSettings {
-    let Components {
-        platform,
-        metrics,
-        peers,
-        ..
-    } = components;
+    let Components { metrics, peers, .. } = components;
     let (sessions, cluster) = (config.sessions.clone(), config.cluster.clone());
     NodeSettings {
         name: config.node.name.clone(),
@@ -297,9 +264,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         shards: MESSAGE_LOG_SHARDS,
         timing: config.cluster.timing.values(),
         transport: transport_config(config),
-        // The transport's async runtime, DNS resolver and random seed.
-        environment: Environment::system(random_seed(&platform)),
-        // Receives the MQTT messages that other nodes forward to this one.
+        environment: Environment::system(random_seed()),
         forward_handler: Arc::new(peers),
         client_count: Arc::new(move || metrics.client_count()),
         adjust_config: Box::new(move |core| CoreConfig {
@@ -314,12 +279,7 @@ fn replicant_settings(
     config: &Config,
     components: Components,
 ) -> Result<ReplicantSettings, Problem> {
-    let Components {
-        platform,
-        metrics,
-        peers,
-        ..
-    } = components;
+    let Components { metrics, peers, .. } = components;
     let token = config.node.token.as_ref();
     let token = token.map(|token| token.reveal().parse()).transpose();
     let token = token.map_err(|error: TokenError| {
@@ -341,46 +301,17 @@ fn replicant_settings(
         pki: components.pki,
         timing: config.cluster.timing.values(),
         transport: transport_config(config),
-        // The transport's async runtime, DNS resolver and random seed.
-        environment: Environment::system(random_seed(&platform)),
-        hash_seed: random_seed(&platform),
+        environment: Environment::system(random_seed()),
+        hash_seed: random_seed(),
         observer: Arc::new(BrokerObserver::new(peers.clone())),
         forward_handler: Arc::new(peers),
         client_count: Arc::new(move || metrics.client_count()),
     })
 }
 
-/// Returns a future that completes on SIGINT, SIGTERM or SIGHUP, or, if `until_stdin_closes` is
-/// set, when stdin reaches EOF.
-fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output = ()>, Problem> {
-    let signal_error =
-        |error| Problem::new(Code::Internal, format!("cannot handle signals: {error}"));
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(signal_error)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(signal_error)?;
-    let mut hang_up = signal(SignalKind::hangup()).map_err(signal_error)?;
-    let stdin_closed = until_stdin_closes.then(watch_stdin_eof);
-    Ok(async move {
-        let stdin_closed = async {
-            if let Some(stdin_closed) = stdin_closed
-                && stdin_closed.await.is_ok()
-            {
-                return;
-            }
-            // Stdin is not watched, or its reader thread died: only signals can stop the node.
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hang_up.recv() => {}
-            () = stdin_closed => {}
-        }
-    })
-}
-
-/// Notifies the receiver when stdin reaches EOF. Uses a dedicated thread, because tokio's stdin
-/// would block runtime shutdown.
-fn watch_stdin_eof() -> oneshot::Receiver<()> {
+/// Completes when stdin reaches EOF. Uses a dedicated thread, because tokio's stdin would block
+/// runtime shutdown.
+async fn stdin_eof() -> Result<(), oneshot::error::RecvError> {
     let (sender, closed) = oneshot::channel();
     std::thread::spawn(move || {
         let mut buffer = [0; 64];
@@ -388,7 +319,7 @@ fn watch_stdin_eof() -> oneshot::Receiver<()> {
         // The node may already have stopped.
         let _ = sender.send(());
     });
-    closed
+    closed.await
 }
 
 async fn wait_for_stop(mut stop: watch::Receiver<bool>) {

@@ -51,7 +51,6 @@ async fn status(State(node): HandlerState) -> Json<ClusterStatus> {
             }
         }
         ClusterHandle::Replicant(replicant) => {
-            // Ask every reachable member for its own status.
             let reports = replicant.reports().await;
             let (mut members, mut cluster) = (Vec::new(), None);
             replicant.view(|view| {
@@ -176,7 +175,6 @@ fn from_replicant_reports(
     }
 }
 
-/// Builds the status of a node that is not in a cluster.
 fn without_cluster(config: &Config, this_node: ThisNode) -> ClusterStatus {
     ClusterStatus {
         cluster_name: config.cluster.name.to_string(),
@@ -273,7 +271,6 @@ fn history_events(
         .collect()
 }
 
-/// Returns the node that an event is about, if any.
 const fn event_node(event: &EventKind) -> Option<(NodeId, &NodeName)> {
     match event {
         EventKind::Admitted { node, name, .. }

@@ -113,7 +113,6 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
 }
 
 fn raft_metrics(scrape: &mut Scrape<'_>, core: &CoreMetrics) {
-    // `has_lost_quorum` is true if this core is still the leader but can no longer commit entries.
     let has_leader = core.leader.is_some() && !core.has_lost_quorum();
     let proposals = &core.proposals;
     scrape.gauge("quorate_raft_term", "Current Raft term.", core.term);

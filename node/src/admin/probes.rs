@@ -90,11 +90,8 @@ fn core_checks(node: &LocalNode, core: &CoreNode) -> Vec<HealthCheck> {
         Some(reason) => format!("this node is not in a cluster: {reason}"),
         None => format!("this node is {}", describe_phase(&phase)),
     };
-    // After every restart or rejoin, a node announces itself to the cluster.
     let is_up = core.is_up();
     let not_up = (!is_up).then(|| "the cluster has not registered this node's start".to_owned());
-    // Report no leader if Raft has stopped on this node, or if this node is still the leader but
-    // has lost its quorum.
     let metrics = core.core().map(|raft| raft.metrics());
     let leader = metrics.as_ref().and_then(|metrics| {
         let can_commit = metrics.role != Role::Stopped && !metrics.has_lost_quorum();

@@ -1,10 +1,11 @@
 //! Converts internal errors into the `Problem`s that operators see, adding a hint and a `Code`,
 //! which determines the HTTP status and exit code.
 
+use std::fmt::Display;
+
 use quorate_admin::api::{Code, Problem};
 use quorate_core::{InitError, JoinError, LeaveError, NodeError, OperationError, QueryError};
 use quorate_core::{ProposeError, StartError};
-use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::rules::{JoinRefusal, LeaveRefusal};
 use quorate_model::protocol::control::ControlResponse;
 use quorate_model::state::reply::Rejection;
@@ -29,11 +30,12 @@ const VALID_CERTIFICATE_HINT: &str = "set transport.cert to a currently valid ce
 /// create. This hint is for a core that is bound by such a promise; "that node" is the chosen one.
 const PROMISED_HINT: &str = "start that node so that it forms the cluster; if it is permanently \
     lost, stop this node, delete its data directory (it holds no data yet) and start it again";
+const REACHABLE_HINT: &str =
+    "check that a core is running there and that its transport port (UDP) is reachable";
 const STATUS_HINT: &str = "check which nodes are up: quorate cluster status";
 pub(super) const UNKNOWN_CLIENT_HINT: &str =
     "run `quorate client list`, or `quorate session list` for offline clients";
 
-/// Converts the error of a join or leave that ran in the background.
 pub(crate) fn from_operation_error(error: &OperationError) -> Problem {
     match error {
         OperationError::Join(error) => from_join_error(error),
@@ -66,14 +68,24 @@ pub(crate) fn from_join_error(error: &JoinError) -> Problem {
 pub(crate) fn from_admission_error(error: &AdmissionError) -> Problem {
     let problem = |code| Problem::new(code, error.to_string());
     match error {
-        // This node has no credential with which to prove that it may join.
         AdmissionError::NoProof => problem(Code::Usage).with_hint(
             "create a token on a core of that cluster: quorate token create --role core",
         ),
         AdmissionError::Token(_) => problem(Code::Usage).with_hint(NEW_TOKEN_HINT),
-        AdmissionError::Connection { error: cause, .. } => {
-            with_join_connection_hint(problem(join_connection_code(cause)), cause)
-        }
+        AdmissionError::Connection { error: cause, .. } => match cause {
+            JoinConnectionError::UnknownCa { .. } => problem(Code::NotAllowed)
+                .with_hint("use a token created by the cluster at this address"),
+            JoinConnectionError::Timeout { .. } => {
+                problem(Code::TryAgain).with_hint(REACHABLE_HINT)
+            }
+            JoinConnectionError::Unreachable { .. }
+            | JoinConnectionError::InvalidIdentity(_)
+            | JoinConnectionError::Closed(_)
+            | JoinConnectionError::Credentials(_)
+            | JoinConnectionError::Endpoint(_) => {
+                problem(Code::Unavailable).with_hint(REACHABLE_HINT)
+            }
+        },
         AdmissionError::Refused { refusal, .. } => from_admission_refusal(error, refusal),
         AdmissionError::NoResponse { .. } => problem(Code::TryAgain).with_hint(STATUS_HINT),
         AdmissionError::InvalidCookieProof { .. } => problem(Code::NotAllowed)
@@ -91,29 +103,6 @@ pub(crate) fn from_admission_error(error: &AdmissionError) -> Problem {
             problem(Code::Configuration).with_hint(MATCHING_CA_HINT)
         }
         AdmissionError::Key(_) => problem(Code::Internal),
-    }
-}
-
-const fn join_connection_code(error: &JoinConnectionError) -> Code {
-    match error {
-        JoinConnectionError::UnknownCa { .. } => Code::NotAllowed,
-        JoinConnectionError::Timeout { .. } => Code::TryAgain,
-        JoinConnectionError::Unreachable { .. }
-        | JoinConnectionError::InvalidIdentity(_)
-        | JoinConnectionError::Closed(_)
-        | JoinConnectionError::Credentials(_)
-        | JoinConnectionError::Endpoint(_) => Code::Unavailable,
-    }
-}
-
-fn with_join_connection_hint(problem: Problem, error: &JoinConnectionError) -> Problem {
-    match error {
-        JoinConnectionError::UnknownCa { .. } => {
-            problem.with_hint("use a token created by the cluster at this address")
-        }
-        _ => problem.with_hint(
-            "check that a core is running there and that its transport port (UDP) is reachable",
-        ),
     }
 }
 
@@ -176,7 +165,6 @@ fn leave_refusal_hint(detail: &str) -> &'static str {
     }
 }
 
-/// Converts an error from `quorate node init`, which creates a new cluster.
 pub(crate) fn from_init_error(error: &InitError) -> Problem {
     let problem = |code| Problem::new(code, error.to_string());
     match error {
@@ -189,8 +177,6 @@ pub(crate) fn from_init_error(error: &InitError) -> Problem {
     }
 }
 
-/// Converts an error from an admin request that reads or changes the cluster state, such as
-/// creating a join token or rotating the certificate authority (CA).
 pub(crate) fn from_query_error(error: &QueryError) -> Problem {
     let problem = |code| Problem::new(code, error.to_string());
     match error {
@@ -223,7 +209,6 @@ pub(crate) fn from_query_error(error: &QueryError) -> Problem {
     }
 }
 
-/// Converts the state machine's rejection of a command that a handler proposed.
 pub(super) fn from_rejection(rejection: &Rejection) -> Problem {
     match rejection {
         Rejection::NoSuchClient => Problem::usage(rejection).with_hint(UNKNOWN_CLIENT_HINT),
@@ -255,7 +240,6 @@ pub(crate) fn from_data_dir_error(error: &DataDirError) -> Problem {
     }
 }
 
-/// Converts an error from loading the certificate, key and CA files that the operator configured.
 pub(crate) fn from_pki_error(error: &PkiError) -> Problem {
     let problem = Problem::new(Code::Configuration, error.to_string());
     match error {
@@ -271,12 +255,8 @@ pub(crate) fn from_pki_error(error: &PkiError) -> Problem {
 pub(crate) fn from_replicant_error(error: &ReplicantError) -> Problem {
     let problem = |code| Problem::new(code, error.to_string());
     match error {
-        ReplicantError::NameMismatch { stored, .. } => problem(Code::Configuration).with_hint(
-            format!("set node.name back to {stored}, or use a different node.data_dir"),
-        ),
-        ReplicantError::ClusterMismatch { stored, .. } => {
-            problem(Code::Configuration).with_hint(cluster_name_hint(stored))
-        }
+        ReplicantError::NameMismatch { stored, .. } => mismatch(error, "node.name", stored),
+        ReplicantError::ClusterMismatch { stored, .. } => mismatch(error, "cluster.name", stored),
         ReplicantError::Disk(_) => problem(Code::Configuration).with_hint(
             "check the disk and the data directory's owner; a replicant may start with a new one",
         ),
@@ -286,28 +266,22 @@ pub(crate) fn from_replicant_error(error: &ReplicantError) -> Problem {
     }
 }
 
-fn cluster_name_hint(stored: &ClusterName) -> String {
-    format!("set cluster.name back to {stored}, or use a different node.data_dir")
+/// The data directory holds `stored`, which differs from the configured value of `key`.
+fn mismatch(error: &impl Display, key: &str, stored: &impl Display) -> Problem {
+    let hint = format!("set {key} back to {stored}, or use a different node.data_dir");
+    Problem::new(Code::Configuration, error.to_string()).with_hint(hint)
 }
 
-/// Converts an error from starting a core. In the mismatch errors, `stored` is the value in the
-/// data directory, which differs from the configured one.
 pub(crate) fn from_node_error(error: &NodeError) -> Problem {
     let problem = |code| Problem::new(code, error.to_string());
     match error {
-        NodeError::NameMismatch { stored, .. } => problem(Code::Configuration).with_hint(format!(
-            "set node.name back to {stored}, or use a different node.data_dir"
-        )),
-        NodeError::ClusterNameMismatch { stored, .. } => {
-            problem(Code::Configuration).with_hint(cluster_name_hint(stored))
-        }
+        NodeError::NameMismatch { stored, .. } => mismatch(error, "node.name", stored),
+        NodeError::ClusterNameMismatch { stored, .. } => mismatch(error, "cluster.name", stored),
         NodeError::RolesMismatch { stored, .. } => problem(Code::Configuration).with_hint(format!(
             "set node.roles back to {stored}; to change roles, first run `quorate node leave` \
              while the node is running, or use a different node.data_dir"
         )),
         NodeError::AlreadyPromised { .. } => problem(Code::Configuration).with_hint(PROMISED_HINT),
-        // The data directory is an outdated copy. `RECOVERY_ADVICE` explains how to replace the
-        // core safely.
         NodeError::Superseded => problem(Code::Configuration).with_hint(RECOVERY_ADVICE),
         NodeError::StoreMissing { .. } => problem(Code::Configuration).with_hint(
             "if the raft-ID directory was moved or is not mounted, put it back; \
@@ -327,7 +301,6 @@ pub(crate) fn from_node_error(error: &NodeError) -> Problem {
             "check the disk and the data directory's owner; if files are missing or damaged, \
                  see docs/guides/replace-a-core.md",
         ),
-        NodeError::Store(_) | NodeError::Start(StartError::Store(_)) => problem(Code::Internal),
         _ => problem(Code::Internal),
     }
 }

@@ -77,8 +77,6 @@ fn session_cell<V: Display>(value: fn(&SessionInfo) -> Option<V>) -> impl Fn(&Cl
     move |client| Cell::optional(client.session.as_ref().and_then(value))
 }
 
-/// Returns the client's state and the colour in which to print it. The state is unknown if the
-/// client's node did not report the session.
 fn state_label(client: &ClientInfo) -> (&'static str, Tone) {
     match &client.session {
         Some(session) if session.connected => ("connected", Tone::Good),

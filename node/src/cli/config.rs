@@ -4,7 +4,7 @@
 use std::io::{BufRead, Read};
 use std::path::Path;
 
-use quorate_admin::api::{Code, Problem};
+use quorate_admin::api::Problem;
 use quorate_broker::user_line;
 use quorate_conf::example;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
@@ -14,8 +14,6 @@ use crate::config::load;
 use crate::mqtt;
 use crate::terminal::{Failure, Output};
 
-/// Runs `command`. `dir` is the global `--dir` (the data directory), if given. A command's
-/// `sources` are the configuration file and the `--set KEY=VALUE` overrides.
 pub(super) fn run(
     command: &ConfigCommand,
     dir: Option<&Path>,
@@ -25,20 +23,18 @@ pub(super) fn run(
         ConfigCommand::Check { sources } => {
             let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
             output.configuration_warnings(&loaded.warnings);
-            // Also validate the certificate and user files that the configuration refers to.
             mqtt::check_files(&loaded.config)?;
             output.line("configuration ok")
         }
         ConfigCommand::Show { origin, sources } => {
             let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
             output.configuration_warnings(&loaded.warnings);
-            // With `origin`, the output also shows where each value came from.
             output.text(&loaded.show(*origin))
         }
         ConfigCommand::User { name, iterations } => {
             let password = read_password(output)?;
             let line = user_line(name, &password, *iterations);
-            output.line(&line.map_err(|error| Problem::new(Code::Usage, error.to_string()))?)
+            output.line(&line.map_err(Problem::usage)?)
         }
         ConfigCommand::Example { kind } => output.text(&example(to_config_kind(*kind))),
     }
@@ -72,8 +68,6 @@ fn read_password(output: &Output) -> Result<String, Failure> {
     }
 }
 
-/// Maps the command-line argument to the `quorate_conf` enum of the same name. A core is a Raft
-/// member, a replicant only serves MQTT clients, and `Single` is a standalone node.
 fn to_config_kind(kind: ExampleKind) -> quorate_conf::ExampleKind {
     match kind {
         ExampleKind::Core => quorate_conf::ExampleKind::Core,

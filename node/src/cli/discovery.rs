@@ -58,8 +58,6 @@ pub(super) async fn run(
     })
 }
 
-/// Renders a summary line, the addresses found with the result of probing each, and what the node
-/// is waiting for before it can form or join a cluster.
 fn render(status: &DiscoveryStatus, palette: Palette) -> String {
     let label = |label| palette.paint(Tone::Strong, label);
     let last_success = match status.last_success_s {

@@ -7,7 +7,7 @@ use quorate_admin::AdminClient;
 use quorate_admin::api::Problem;
 
 use crate::data_dir::ADMIN_SOCKET_FILE;
-use crate::terminal::{ColorChoice, Failure};
+use crate::terminal::ColorChoice;
 
 const DEFAULT_DATA_DIR: &str = "quorate-data";
 const DATA_DIR_ENV_VAR: &str = "QUORATE_NODE__DATA_DIR";
@@ -38,23 +38,10 @@ impl GlobalArgs {
         configured.unwrap_or_else(|| PathBuf::from(DEFAULT_DATA_DIR))
     }
 
-    /// Runs `action` with an admin API client, which connects to the `--admin` URL if one is given,
-    /// and otherwise to the Unix socket in the node's data directory (`--dir`).
-    pub(super) fn with_client<F>(
-        &self,
-        action: impl FnOnce(AdminClient) -> F,
-    ) -> Result<(), Failure>
-    where
-        F: Future<Output = Result<(), Failure>>,
-    {
-        let client = match &self.admin {
-            Some(url) => AdminClient::http(url).map_err(Problem::usage)?,
-            None => AdminClient::unix(self.data_dir().join(ADMIN_SOCKET_FILE)),
-        };
-        tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| Failure::internal(format!("cannot start the async runtime: {error}")))?
-            .block_on(action(client))
+    pub(super) fn client(&self) -> Result<AdminClient, Problem> {
+        match &self.admin {
+            Some(url) => AdminClient::http(url).map_err(Problem::usage),
+            None => Ok(AdminClient::unix(self.data_dir().join(ADMIN_SOCKET_FILE))),
+        }
     }
 }

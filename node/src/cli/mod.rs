@@ -1,7 +1,7 @@
 //! The `quorate` command line: parses the arguments, runs the command and reports the result.
 //!
 //! `args` lists the command groups. Each group has a module with its arguments and its output, and
-//! most call a running node's admin API. They share `global`, `page`, `ttl` and `interrupt`.
+//! most call a running node's admin API. They share `global`, `page` and `ttl`.
 //! `usage` rewords clap's errors.
 
 mod args;
@@ -11,7 +11,6 @@ mod cluster;
 mod config;
 mod discovery;
 mod global;
-mod interrupt;
 mod node;
 mod page;
 mod progress;
@@ -29,6 +28,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use self::args::{Cli, Command};
+use crate::process::block_on;
 use crate::terminal::{ColorChoice, Failure, Output};
 
 /// Runs the command given by `arguments`, which start with the program name.
@@ -59,22 +59,12 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
     match cli.command {
         Command::Dev(args) => crate::dev::run(&args, output),
         Command::Node(command) => node::run(global, command, output),
-        Command::Cluster(command) => {
-            global.with_client(|client| cluster::run(client, command, output))
-        }
-        Command::Token(command) => {
-            global.with_client(|client| tokens::run(client, command, output))
-        }
-        Command::Client(command) => {
-            global.with_client(|client| clients::run(client, command, output))
-        }
-        Command::Session(command) => {
-            global.with_client(|client| sessions::run(client, command, output))
-        }
-        Command::Route(command) => {
-            global.with_client(|client| routes::run(client, command, output))
-        }
-        Command::Ban(command) => global.with_client(|client| bans::run(client, command, output)),
+        Command::Cluster(command) => block_on(cluster::run(global.client()?, command, output)),
+        Command::Token(command) => block_on(tokens::run(global.client()?, command, output)),
+        Command::Client(command) => block_on(clients::run(global.client()?, command, output)),
+        Command::Session(command) => block_on(sessions::run(global.client()?, command, output)),
+        Command::Route(command) => block_on(routes::run(global.client()?, command, output)),
+        Command::Ban(command) => block_on(bans::run(global.client()?, command, output)),
         Command::Config(command) => config::run(&command, global.dir.as_deref(), output),
         Command::Completions { shell } => usage::write_completions(shell, output),
     }

@@ -10,6 +10,7 @@ use quorate_conf::CoreAddress;
 use super::global::GlobalArgs;
 use super::progress::wait_for_operation;
 use super::status::name_and_id;
+use crate::process::block_on;
 use crate::start::{self, StartArgs};
 use crate::terminal::{Failure, Output, one_line};
 
@@ -60,14 +61,11 @@ pub(super) fn run(
     output: &Output,
 ) -> Result<(), Failure> {
     match command {
-        NodeCommand::Start(mut args) => {
-            args.dir = global.dir;
-            start::run(&args, output)
-        }
-        NodeCommand::Init => global.with_client(|client| init(client, output)),
-        NodeCommand::Join(args) => global.with_client(|client| join(client, args, output)),
-        NodeCommand::Leave => global.with_client(|client| leave(client, output)),
-        NodeCommand::Health { live } => global.with_client(|client| health(client, live, output)),
+        NodeCommand::Start(args) => start::run(&args, global.dir.as_deref(), output),
+        NodeCommand::Init => block_on(init(global.client()?, output)),
+        NodeCommand::Join(args) => block_on(join(global.client()?, args, output)),
+        NodeCommand::Leave => block_on(leave(global.client()?, output)),
+        NodeCommand::Health { live } => block_on(health(global.client()?, live, output)),
     }
 }
 
@@ -122,8 +120,7 @@ fn parse_core(arg: Option<&str>) -> Result<CoreAddress, Failure> {
         .map_err(|error| Failure::usage(format!("--core {arg}: {error}"), JOIN_HINT))
 }
 
-/// Returns the join token, the credential that admits this node to the cluster. `arg` is the value
-/// of `--token`: either the token itself, or `-` to read it from stdin.
+/// `arg` is either the token itself, or `-` to read it from stdin.
 fn resolve_token(arg: String) -> Result<Secret, Failure> {
     let token = if arg == "-" { read_token()? } else { arg };
     let token = token.trim();

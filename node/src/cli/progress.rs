@@ -9,7 +9,7 @@ use quorate_admin::api::{Code, Operation, OperationKind, OperationResult, Proble
 use quorate_admin::{AdminClient, ClientError};
 use tokio::time::sleep;
 
-use super::interrupt::interrupted;
+use crate::process::interrupted;
 use crate::terminal::{Failure, Output, one_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -39,31 +39,25 @@ pub(super) async fn wait_for_operation(
         ));
         return Err(Failure::AlreadyReported(Code::TryAgain));
     };
-    let result = result?;
-    if result.ok {
-        return output.line(&one_line(&result.message));
-    }
-    let problem = result.error;
-    Err(problem
-        .unwrap_or_else(|| Problem::new(Code::Internal, result.message))
-        .into())
+    output.line(&one_line(&result?.into_result()?))
 }
 
-/// Polls the node and updates `display` until the operation has a result.
 async fn poll(
     client: &AdminClient,
     kind: &str,
     display: &mut ProgressDisplay<'_>,
 ) -> Result<OperationResult, Failure> {
+    let lost = |error: String| {
+        let problem = Problem::new(Code::TryAgain, error);
+        Failure::from(problem.with_hint("run `quorate cluster status` to see the node's state"))
+    };
     let mut last_response = Instant::now();
     loop {
         match client.operation().await {
             // The node reports only its latest operation, and a leave replaces a running join.
             Ok(Some(operation)) if kind == "join" && operation.kind == OperationKind::Leave => {
-                let error = "the join was cancelled by a request to leave";
-                return Err(Problem::new(Code::TryAgain, error)
-                    .with_hint("run `quorate cluster status` to see the node's state")
-                    .into());
+                let error = "the join was cancelled by a request to leave".to_owned();
+                return Err(lost(error));
             }
             Ok(Some(operation)) => {
                 last_response = Instant::now();
@@ -74,9 +68,7 @@ async fn poll(
             }
             Ok(None) => {
                 let error = format!("the node has no record of the {kind}; it may have restarted");
-                return Err(Problem::new(Code::TryAgain, error)
-                    .with_hint("run `quorate cluster status` to see the node's state")
-                    .into());
+                return Err(lost(error));
             }
             Err(error) => {
                 // An error that the node itself returned is final. Other failures, such as
@@ -177,8 +169,6 @@ fn describe_step(operation: &Operation) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_admin::api::OperationKind;
-
     use super::*;
 
     #[test]

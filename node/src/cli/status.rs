@@ -10,13 +10,16 @@ use crate::terminal::{Cell, Failure, Output, Palette, Table, Tone, one_line};
 const SHORT_ID_LENGTH: usize = 4;
 
 pub(super) async fn run(client: &AdminClient, json: bool, output: &Output) -> Result<(), Failure> {
-    let status = client.status().await?;
+    print(&client.status().await?, json, output)
+}
+
+pub(super) fn print(status: &ClusterStatus, json: bool, output: &Output) -> Result<(), Failure> {
     if json {
-        output.json(&status)?;
+        output.json(status)?;
     } else {
-        output.text(&render(&status, output.palette))?;
+        output.text(&render(status, output.palette))?;
     }
-    if let Some(warning) = stale_warning(&status) {
+    if let Some(warning) = stale_warning(status) {
         output.warning(&warning);
     }
     Ok(())
@@ -163,7 +166,6 @@ mod tests {
 
     use super::*;
 
-    /// Disables terminal colours.
     const PLAIN: Palette = Palette { enabled: false };
 
     fn node(name: &str, role: &str, state: NodeState, revision: Option<u64>) -> NodeStatus {
@@ -211,8 +213,6 @@ mod tests {
         }
     }
 
-    /// The status of a node that lists no members. `phase` is its stage of membership, such as
-    /// idle or joining, and `detail` says what it is doing or waiting for.
     fn status_without_cluster(phase: Phase, detail: Option<&str>) -> ClusterStatus {
         let mut status = healthy_status();
         status.nodes.clear();

@@ -180,47 +180,22 @@ mod tests {
 
     #[test]
     fn parse_errors_are_one_line_with_a_hint() {
+        for (line, unknown, suggestion) in [
+            ("clutser status", "clutser", "quorate cluster status"),
+            ("clutser stauts", "clutser", "quorate cluster status"),
+            ("node status", "status", "quorate cluster status"),
+            ("tokn lst", "tokn", "quorate token list"),
+            ("clutser", "clutser", "cluster"),
+            ("clutser frobnicate", "clutser", "cluster"),
+            ("status", "status", "quorate cluster status"),
+            ("cluster stauts", "stauts", "quorate cluster status"),
+        ] {
+            let error = format!("unrecognized subcommand '{unknown}'");
+            let hint = format!("did you mean `{suggestion}`?");
+            let actual = error_and_hint(&format!("quorate {line}"));
+            assert_eq!(actual, (error, Some(hint)), "{line}");
+        }
         for (line, error, hint) in [
-            (
-                "quorate clutser status",
-                "unrecognized subcommand 'clutser'",
-                Some("did you mean `quorate cluster status`?"),
-            ),
-            (
-                "quorate clutser stauts",
-                "unrecognized subcommand 'clutser'",
-                Some("did you mean `quorate cluster status`?"),
-            ),
-            (
-                "quorate node status",
-                "unrecognized subcommand 'status'",
-                Some("did you mean `quorate cluster status`?"),
-            ),
-            (
-                "quorate tokn lst",
-                "unrecognized subcommand 'tokn'",
-                Some("did you mean `quorate token list`?"),
-            ),
-            (
-                "quorate clutser",
-                "unrecognized subcommand 'clutser'",
-                Some("did you mean `cluster`?"),
-            ),
-            (
-                "quorate clutser frobnicate",
-                "unrecognized subcommand 'clutser'",
-                Some("did you mean `cluster`?"),
-            ),
-            (
-                "quorate status",
-                "unrecognized subcommand 'status'",
-                Some("did you mean `quorate cluster status`?"),
-            ),
-            (
-                "quorate cluster stauts",
-                "unrecognized subcommand 'stauts'",
-                Some("did you mean `quorate cluster status`?"),
-            ),
             (
                 "quorate frobnicate",
                 "unrecognized subcommand 'frobnicate'",

@@ -7,8 +7,8 @@ use quorate_admin::api::{ClusterStatus, Problem};
 use quorate_admin::{AdminClient, ClientError};
 use tokio::time::sleep;
 
-use super::interrupt::interrupted;
-use super::status::{render, stale_warning};
+use super::status::{print, render, stale_warning};
+use crate::process::interrupted;
 use crate::terminal::{Failure, Output, Tone, one_line};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,12 +39,18 @@ async fn refresh_loop(client: &AdminClient, json: bool, output: &Output) -> Resu
     }
     let mut last_printed = None;
     loop {
-        // Convert errors to `Problem` (the API's error body), which implements `PartialEq`, so that
-        // a repeated error is printed only once.
+        // Unlike `ClientError`, `Problem` can be compared, so a repeated error is printed once.
         let current = latest.map_err(Problem::from);
         if last_printed.as_ref() != Some(&current) {
-            let is_first = last_printed.is_none();
-            print_update(&current, json, is_first, output)?;
+            match &current {
+                Ok(status) => {
+                    if !json && last_printed.is_some() {
+                        output.text("\n")?;
+                    }
+                    print(status, json, output)?;
+                }
+                Err(problem) => output.problem(problem),
+            }
             last_printed = Some(current);
         }
         sleep(REFRESH_INTERVAL).await;
@@ -63,36 +69,10 @@ fn render_frame(latest: &Result<ClusterStatus, ClientError>, output: &Output) ->
             one_line(&error.to_string())
         ),
     };
-    // The status is stale if the node cannot reach a Raft leader or a quorum.
     if let Some(warning) = latest.as_ref().ok().and_then(stale_warning) {
         let label = palette.paint(Tone::Warning, "warning:");
         text.push_str(&format!("{label} {warning}\n"));
     }
     let text = text.replace('\n', &format!("{CLEAR_REST_OF_LINE}\n"));
     format!("{CURSOR_HOME}{text}{CLEAR_REST_OF_SCREEN}")
-}
-
-fn print_update(
-    latest: &Result<ClusterStatus, Problem>,
-    json: bool,
-    is_first: bool,
-    output: &Output,
-) -> Result<(), Failure> {
-    let status = match latest {
-        Ok(status) => status,
-        Err(problem) => {
-            output.problem(problem);
-            return Ok(());
-        }
-    };
-    if json {
-        output.json(status)?;
-    } else {
-        let separator = if is_first { "" } else { "\n" };
-        output.text(&format!("{separator}{}", render(status, output.palette)))?;
-    }
-    if let Some(warning) = stale_warning(status) {
-        output.warning(&warning);
-    }
-    Ok(())
 }

@@ -1,18 +1,18 @@
-//! Joins the running cores (Raft members) of `quorate dev`, a local development cluster, into one
-//! cluster. Then waits for the replicants (the nodes that serve MQTT clients), which join by
-//! themselves. Nodes are driven and polled through their admin API.
+//! Joins the running cores of `quorate dev` into one cluster, and waits for the replicants, which
+//! join by themselves. Nodes are driven and polled through their admin API.
 //!
 //! A new core starts as a single-node cluster of its own. The *seed* is the first core that is in a
 //! cluster: core1, unless it has left. Every core outside the seed's cluster joins it in turn, with
 //! a join token created on the seed.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::{Duration, Instant};
 
-use quorate_admin::ClientError;
 use quorate_admin::api::{
-    ClusterStatus, Code, CreateTokenRequest, JoinRequest, NodeState, Operation, OperationResult,
-    Phase, Problem, TokenRole,
+    ClusterStatus, Code, CreateTokenRequest, JoinRequest, NodeState, Operation, Phase, Problem,
+    TokenRole,
 };
+use quorate_admin::{AdminClient, ClientError};
 use tokio::time::sleep;
 
 use super::process::NodeProcess;
@@ -32,7 +32,7 @@ pub(super) async fn form_cluster(
 ) -> Result<(), Failure> {
     let mut cluster_ids = Vec::new();
     for index in 0..nodes.len() {
-        let status = wait_until_stable(nodes, index, output).await?;
+        let status = wait_for_status(nodes, index, "is not ready", is_stable, output).await?;
         let is_member = status.this_node.phase == Phase::Member;
         cluster_ids.push(status.cluster_id.filter(|_| is_member));
     }
@@ -50,71 +50,63 @@ pub(super) async fn form_cluster(
     Ok(())
 }
 
-/// Waits until all of `nodes[first_replicant..]` are ready to serve clients.
-pub(super) async fn wait_for_replicants(
-    nodes: &mut [NodeProcess],
-    first_replicant: usize,
-    output: &Output,
-) -> Result<(), Failure> {
-    let deadline = Instant::now() + STARTUP_TIMEOUT;
-    for index in first_replicant..nodes.len() {
-        let name = nodes[index].plan.node_name();
-        let client = nodes[index].client.clone();
-        loop {
-            check_alive(nodes, output)?;
-            let last_detail = match client.status().await {
-                Ok(status) => {
-                    let own_status = status.nodes.iter().find(|node| node.name == name);
-                    if own_status.is_some_and(|own_status| own_status.state == NodeState::Ready) {
-                        break;
-                    }
-                    status.this_node.detail
-                }
-                Err(error) => Some(error.to_string()),
-            };
-            if Instant::now() > deadline {
-                let node = &nodes[index];
-                return Err(timeout_failure(
-                    node,
-                    "is not serving clients",
-                    last_detail.as_deref(),
-                    output,
-                ));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-    Ok(())
-}
-
-/// Waits until a node is either outside any cluster or in one with a leader, and returns its
-/// status.
-async fn wait_until_stable(
+pub(super) async fn wait_until_serving(
     nodes: &mut [NodeProcess],
     index: usize,
     output: &Output,
+) -> Result<(), Failure> {
+    let name = nodes[index].plan.node_name();
+    let is_ready = |status: &ClusterStatus| {
+        let own_status = status.nodes.iter().find(|node| node.name == name);
+        own_status.is_some_and(|own_status| own_status.state == NodeState::Ready)
+    };
+    wait_for_status(nodes, index, "is not serving clients", is_ready, output).await?;
+    Ok(())
+}
+
+async fn wait_for_status(
+    nodes: &mut [NodeProcess],
+    index: usize,
+    symptom: &str,
+    condition: impl Fn(&ClusterStatus) -> bool,
+    output: &Output,
 ) -> Result<ClusterStatus, Failure> {
-    let client = nodes[index].client.clone();
+    let poll = async |client: &AdminClient| match client.status().await {
+        Ok(status) if condition(&status) => Break(status),
+        Ok(status) => Continue(status.this_node.detail),
+        Err(error) => Continue(Some(error.to_string())),
+    };
+    wait_for(nodes, index, symptom, poll, output).await
+}
+
+/// Polls `nodes[index]` until `poll` breaks. After `STARTUP_TIMEOUT`, prints the end of the node's
+/// log and fails with `symptom` and the detail with which `poll` last continued.
+async fn wait_for<T>(
+    nodes: &mut [NodeProcess],
+    index: usize,
+    symptom: &str,
+    poll: impl AsyncFn(&AdminClient) -> ControlFlow<T, Option<String>>,
+    output: &Output,
+) -> Result<T, Failure> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
         check_alive(nodes, output)?;
-        let last_detail = match client.status().await {
-            Ok(status) if is_stable(&status) => return Ok(status),
-            Ok(status) => status.this_node.detail,
-            Err(error) => Some(error.to_string()),
+        let node = &nodes[index];
+        let detail = match poll(&node.client).await {
+            Break(value) => return Ok(value),
+            Continue(detail) => detail.map_or_else(String::new, |detail| format!(": {detail}")),
         };
         if Instant::now() > deadline {
-            return Err(timeout_failure(
-                &nodes[index],
-                "is not ready",
-                last_detail.as_deref(),
-                output,
-            ));
+            show_last_lines(node, output);
+            let (name, seconds) = (node.plan.node_name(), STARTUP_TIMEOUT.as_secs());
+            let error = format!("{name} {symptom} after {seconds}s{detail}");
+            return Err(Problem::new(Code::TryAgain, error).into());
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
+/// Whether the node is either outside any cluster or in one with a leader.
 fn is_stable(status: &ClusterStatus) -> bool {
     match status.this_node.phase {
         Phase::Idle | Phase::Removed => true,
@@ -142,69 +134,27 @@ async fn join(
         // Never discard data that the node stored as a single-node cluster.
         wipe: false,
     };
-    let client = nodes[index].client.clone();
-    client
-        .join(&request)
-        .await
-        .map_err(|error| join_failure(&nodes[index], error.into()))?;
-    let deadline = Instant::now() + STARTUP_TIMEOUT;
-    loop {
-        check_alive(nodes, output)?;
-        // The join runs in the background; `operation` reports its progress.
-        let step = match client.operation().await {
-            Ok(Some(Operation {
-                finished: Some(result),
-                ..
-            })) => return check_join_result(&nodes[index], result),
-            Ok(operation) => operation.map(|operation| operation.step),
-            Err(ClientError::Problem(problem)) => return Err(join_failure(&nodes[index], problem)),
-            // A busy node may miss a poll; keep trying until the deadline.
-            Err(error) => Some(error.to_string()),
-        };
-        if Instant::now() > deadline {
-            return Err(timeout_failure(
-                &nodes[index],
-                "has not joined",
-                step.as_deref(),
-                output,
-            ));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn check_join_result(node: &NodeProcess, result: OperationResult) -> Result<(), Failure> {
-    if result.ok {
-        return Ok(());
-    }
-    let fallback = Problem::new(Code::Internal, result.message);
-    Err(join_failure(node, result.error.unwrap_or(fallback)))
+    let started = nodes[index].client.join(&request).await;
+    started.map_err(|error| join_failure(&nodes[index], error.into()))?;
+    let poll = async |client: &AdminClient| match client.operation().await {
+        Ok(Some(Operation {
+            finished: Some(result),
+            ..
+        })) => Break(result.into_result()),
+        Ok(operation) => Continue(operation.map(|operation| operation.step)),
+        Err(ClientError::Problem(problem)) => Break(Err(problem)),
+        // A busy node may miss a poll; keep trying until the deadline.
+        Err(error) => Continue(Some(error.to_string())),
+    };
+    let outcome = wait_for(nodes, index, "has not joined", poll, output).await?;
+    outcome.map_err(|problem| join_failure(&nodes[index], problem))?;
+    Ok(())
 }
 
 fn join_failure(node: &NodeProcess, mut problem: Problem) -> Failure {
     let name = node.plan.node_name();
     problem.error = format!("{name} cannot join: {}", problem.error);
     problem.into()
-}
-
-/// Prints the end of the node's log and builds the error for exceeding `STARTUP_TIMEOUT`.
-/// `last_detail` is the last status detail, join step or error that polling the node returned.
-fn timeout_failure(
-    node: &NodeProcess,
-    symptom: &str,
-    last_detail: Option<&str>,
-    output: &Output,
-) -> Failure {
-    show_last_lines(node, output);
-    let name = node.plan.node_name();
-    let last_detail = last_detail
-        .map(|last_detail| format!(": {last_detail}"))
-        .unwrap_or_default();
-    let error = format!(
-        "{name} {symptom} after {}s{last_detail}",
-        STARTUP_TIMEOUT.as_secs()
-    );
-    Problem::new(Code::TryAgain, error).into()
 }
 
 /// Fails if any node has exited. Also skips past each node's new log lines so that they are not

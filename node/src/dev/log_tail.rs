@@ -1,4 +1,4 @@
-//! Follows a node's log file, like `tail -f`, for `quorate dev`, which runs a local cluster.
+//! Follows a node's log file, like `tail -f`, for `quorate dev`.
 //!
 //! Nodes write to a file rather than a pipe, so that a stalled terminal cannot block them.
 

@@ -1,5 +1,4 @@
-//! The names and ports of the nodes in a local development cluster, which `quorate dev` starts:
-//! cores (Raft members) and replicants (which serve MQTT clients).
+//! The names and ports of the nodes of `quorate dev`.
 //!
 //! They are chosen once and saved in the cluster directory, so that restarted nodes keep their
 //! addresses. A saved cluster can grow but not shrink.
@@ -13,18 +12,21 @@ use quorate_admin::api::{Code, Problem};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::ports::{PortAllocator, PreferredPorts, probe_tcp, probe_udp};
+use super::ports::{Probe, allocate, probe_tcp, probe_udp};
 
 /// Name of the saved plan in the cluster directory.
 const PLAN_FILE: &str = "dev.json";
 const HOST: &str = "127.0.0.1";
 const DEFAULT_CORES: u16 = 3;
 const DEFAULT_REPLICANTS: u16 = 2;
-/// Each node prefers the transport and admin ports at its own offset from fixed base ports. Cores
-/// count from 0 and replicants from this offset, which leaves room for the maximum number of cores.
+const BASE_TRANSPORT_PORT: u16 = 4370;
+const BASE_ADMIN_PORT: u16 = 18083;
+/// Each node prefers the ports at its own offset from the base ports, so that the addresses in a
+/// user's scripts stay valid from one run to the next. Cores count from 0 and replicants from this
+/// offset, which leaves room for the maximum number of cores.
 const REPLICANT_PORT_OFFSET: u16 = 16;
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Plan {
     pub(super) cores: Vec<PlannedNode>,
@@ -73,6 +75,13 @@ pub(super) enum PlanError {
     NoFreePort(io::Error),
 }
 
+impl PlanError {
+    pub(super) fn io(path: &Path, source: io::Error) -> Self {
+        let path = path.to_owned();
+        Self::Io { path, source }
+    }
+}
+
 impl Plan {
     /// Loads the plan saved in `dir`, if any, and adds nodes up to the requested counts. A count of
     /// `None` keeps the saved number, or selects the default for a new cluster. Replicants prefer
@@ -102,36 +111,32 @@ impl Plan {
         let cores = indices_to_add(plan.cores.len(), cores, DEFAULT_CORES, "cores")?;
         let existing = plan.replicants.len();
         let replicants = indices_to_add(existing, replicants, DEFAULT_REPLICANTS, "replicants")?;
-        let mut ports = PortAllocator::new(plan.ports());
+        let mut assigned = plan.ports();
+        let mut add_node = |name, offset: u16, mqtt_port: Option<u16>| -> Result<_, PlanError> {
+            let mut port = |preferred, probe: Probe| {
+                allocate(&mut assigned, preferred, probe).map_err(PlanError::NoFreePort)
+            };
+            Ok(PlannedNode {
+                name,
+                transport_port: port(BASE_TRANSPORT_PORT + offset, probe_udp)?,
+                admin_port: port(BASE_ADMIN_PORT + offset, probe_tcp)?,
+                mqtt_port: mqtt_port.map(|mqtt| port(mqtt, probe_tcp)).transpose()?,
+            })
+        };
         for index in cores {
-            let preferred = PreferredPorts::for_index(index);
-            let (transport_port, admin_port) = ports
-                .allocate_pair(preferred)
-                .map_err(PlanError::NoFreePort)?;
-            plan.cores.push(PlannedNode {
-                name: format!("core{}", index + 1),
-                transport_port,
-                admin_port,
-                mqtt_port: None,
-            });
+            let name = format!("core{}", index + 1);
+            plan.cores.push(add_node(name, index, None)?);
         }
         for index in replicants {
-            let preferred = PreferredPorts::for_index(REPLICANT_PORT_OFFSET + index);
-            let (transport_port, admin_port) = ports
-                .allocate_pair(preferred)
-                .map_err(PlanError::NoFreePort)?;
-            let mqtt_port = ports.allocate_tcp(first_mqtt_port.saturating_add(index));
-            plan.replicants.push(PlannedNode {
-                name: format!("rep{}", index + 1),
-                transport_port,
-                admin_port,
-                mqtt_port: Some(mqtt_port.map_err(PlanError::NoFreePort)?),
-            });
+            let name = format!("rep{}", index + 1);
+            let mqtt_port = first_mqtt_port.saturating_add(index);
+            let node = add_node(name, REPLICANT_PORT_OFFSET + index, Some(mqtt_port))?;
+            plan.replicants.push(node);
         }
         Ok(plan)
     }
 
-    fn nodes(&self) -> impl Iterator<Item = &PlannedNode> {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &PlannedNode> {
         self.cores.iter().chain(&self.replicants)
     }
 
@@ -139,21 +144,10 @@ impl Plan {
     /// busy port, but its error would name configuration keys that the user never set.
     pub(super) fn check_ports(&self) -> Result<(), PlanError> {
         for node in self.nodes() {
-            let mqtt = node
-                .mqtt_port
-                .map(|port| (node.mqtt_address(), probe_tcp(port)));
-            let common = [
-                (
-                    Some(node.transport_address()),
-                    probe_udp(node.transport_port),
-                ),
-                (Some(node.admin_address()), probe_tcp(node.admin_port)),
-            ];
-            for (address, bind_result) in common.into_iter().chain(mqtt) {
-                let address = address.unwrap_or_default();
-                bind_result.map_err(|source| PlanError::PortInUse {
+            for (port, probe) in node.ports() {
+                probe(port).map_err(|source| PlanError::PortInUse {
                     node: node.node_name(),
-                    address,
+                    address: format!("{HOST}:{port}"),
                     source,
                 })?;
             }
@@ -162,24 +156,15 @@ impl Plan {
     }
 
     fn ports(&self) -> BTreeSet<u16> {
-        let ports = self.nodes().map(|node| {
-            let fixed = [Some(node.transport_port), Some(node.admin_port)];
-            fixed.into_iter().chain([node.mqtt_port])
-        });
-        ports.flatten().flatten().collect()
+        let ports = self.nodes().flat_map(PlannedNode::ports);
+        ports.map(|(port, _)| port).collect()
     }
 
     fn load(dir: &Path) -> Result<Self, PlanError> {
         let file = dir.join(PLAN_FILE);
         let text = match fs::read(&file) {
             Ok(text) => text,
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                return Ok(Self {
-                    cores: Vec::new(),
-                    replicants: Vec::new(),
-                    overrides: Vec::new(),
-                });
-            }
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
             Err(source) => return Err(PlanError::Io { path: file, source }),
         };
         serde_json::from_slice(&text).map_err(|error| PlanError::InvalidFile {
@@ -192,23 +177,25 @@ impl Plan {
     /// would restart at addresses that their peers do not know.
     pub(super) fn save(&self, dir: &Path) -> Result<(), PlanError> {
         let file = dir.join(PLAN_FILE);
-        let io_error = |path: &Path| {
-            let path = path.to_owned();
-            move |source| PlanError::Io { path, source }
-        };
-        let mut text = serde_json::to_string_pretty(self).map_err(|error| {
-            let source = io::Error::other(error);
-            io_error(&file)(source)
-        })?;
+        let text = serde_json::to_string_pretty(self);
+        let mut text = text.map_err(|error| PlanError::io(&file, io::Error::other(error)))?;
         text.push('\n');
         // Write to a temporary file and rename it, so that the plan is replaced atomically.
         let temp_file = dir.join(format!(".{PLAN_FILE}"));
-        fs::write(&temp_file, text).map_err(io_error(&temp_file))?;
-        fs::rename(&temp_file, &file).map_err(io_error(&file))
+        fs::write(&temp_file, text).map_err(|error| PlanError::io(&temp_file, error))?;
+        fs::rename(&temp_file, &file).map_err(|error| PlanError::io(&file, error))
     }
 }
 
 impl PlannedNode {
+    fn ports(&self) -> Vec<(u16, Probe)> {
+        let mut ports = vec![(self.transport_port, probe_udp as Probe)];
+        for port in [self.admin_port].into_iter().chain(self.mqtt_port) {
+            ports.push((port, probe_tcp as Probe));
+        }
+        ports
+    }
+
     pub(super) fn node_name(&self) -> String {
         format!("{}@{HOST}", self.name)
     }

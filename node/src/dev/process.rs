@@ -1,8 +1,4 @@
-//! Spawns and supervises one node of `quorate dev`, the command that runs a local cluster, as a
-//! `quorate node start` child process.
-//!
-//! The `Plan` lists the cluster's nodes: *cores*, which run Raft, and *replicants*, which serve
-//! MQTT clients and find the cores through a static list of addresses.
+//! Spawns and supervises one node of `quorate dev`, as a `quorate node start` child process.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -31,11 +27,9 @@ const INHERITED_ENV_VAR: &str = "QUORATE_LOG__LEVEL";
 
 #[derive(Debug)]
 pub(super) struct NodeProcess {
-    /// The node's name and ports.
     pub(super) plan: PlannedNode,
     pub(super) dir: PathBuf,
     pub(super) pid: u32,
-    /// Reads the lines that the node appends to its log file.
     pub(super) log: LogTail,
     pub(super) client: AdminClient,
     /// Holds the write end of the node's stdin. The node runs with `--until-stdin-closes`, so it
@@ -45,7 +39,6 @@ pub(super) struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Starts `node` with its data directory inside `cluster_dir`.
     pub(super) fn start(
         node: &PlannedNode,
         plan: &Plan,
@@ -175,7 +168,7 @@ fn node_settings(
 pub(super) fn check_overrides(plan: &Plan, cluster_dir: &Path) -> Result<(), Failure> {
     for setting in &plan.overrides {
         let key = setting.split('=').next().unwrap_or_default().trim();
-        let nodes = plan.cores.iter().chain(&plan.replicants);
+        let nodes = plan.nodes();
         let mut managed_settings = nodes.flat_map(|node| node_settings(node, plan, cluster_dir));
         if managed_settings.any(|(managed_key, _)| managed_key == key) {
             return Err(Failure::usage(

@@ -1,7 +1,4 @@
 //! Reports the warnings, exits and startup failures of `quorate dev` nodes to the user.
-//!
-//! `quorate dev` runs a local cluster, with one child process per node. A node's `plan` holds its
-//! name and ports.
 
 use std::process::ExitStatus;
 
@@ -67,35 +64,25 @@ pub(super) fn startup_failure(
     let lines = node.log.last_lines();
     // A node that cannot start prints an `error: ` line and, optionally, a `hint: ` line.
     let find_prefixed = |prefix: &str| lines.iter().find_map(|line| line.strip_prefix(prefix));
-    let problem = match (find_prefixed("error: "), find_prefixed("hint: ")) {
-        (Some(error), hint) => {
-            let mut problem = Problem::new(
-                code_from_exit_status(status),
-                format!("{name} did not start: {error}"),
-            );
-            problem.hint = hint.map(str::to_owned);
-            problem
-        }
-        (None, _) => {
+    let (error, hint) = match find_prefixed("error: ") {
+        Some(error) => (error.to_owned(), find_prefixed("hint: ").map(str::to_owned)),
+        None => {
             show_last_lines(node, output);
-            let log = node.log.path().display();
-            Problem::new(
-                code_from_exit_status(status),
-                format!("{name} did not start: {status}"),
-            )
-            .with_hint(format!("see its log: {log}"))
+            let hint = format!("see its log: {}", node.log.path().display());
+            (status.to_string(), Some(hint))
         }
     };
-    problem.into()
+    Failure::Problem(Problem {
+        error: format!("{name} did not start: {error}"),
+        hint,
+        code: code_from_exit_status(status),
+    })
 }
 
-/// Returns the error category (`Code`) that has the process's exit code, or `Internal` if none has.
 fn code_from_exit_status(status: ExitStatus) -> Code {
     let matches_status = |code: &Code| status.code() == Some(i32::from(code.exit_code()));
-    Code::ALL
-        .into_iter()
-        .find(matches_status)
-        .unwrap_or(Code::Internal)
+    let code = Code::ALL.into_iter().find(matches_status);
+    code.unwrap_or(Code::Internal)
 }
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
-//! Prints the node table and example commands once a `quorate dev` cluster, a local cluster for
-//! development, is up. Its *cores* are the Raft members, and its *replicants* serve MQTT clients.
+//! Prints the node table and example commands once a `quorate dev` cluster is up.
 
 use std::ffi::OsStr;
-use std::path::Path;
 
 use super::process::NodeProcess;
 use crate::terminal::{Cell, Failure, Output, Table};
@@ -20,7 +18,6 @@ pub(super) fn show(nodes: &[NodeProcess], output: &Output) -> Result<(), Failure
     output.line("\nPress Ctrl-C to stop the cluster.")
 }
 
-/// In a `quorate dev` cluster, replicants serve MQTT and cores (the Raft members) do not.
 const fn is_replicant(node: &NodeProcess) -> bool {
     node.plan.mqtt_port.is_some()
 }
@@ -53,8 +50,6 @@ fn example_commands(nodes: &[NodeProcess]) -> Vec<String> {
     let on_node = |node: &NodeProcess, command: &str| {
         format!("{command} --dir {}", shell_quote(node.dir.as_os_str()))
     };
-    // The third example is about membership: a token to add a core if there is a single node, a
-    // leave if there are only cores, and otherwise a token to add a replicant.
     let third = match (cores.len(), nodes.len()) {
         (1, 1) => on_node(first, "token create --role core"),
         (core_count, node_count) if core_count == node_count => on_node(last, "node leave"),
@@ -77,15 +72,11 @@ fn program_name() -> String {
         .map(|dir| dir.join("quorate"))
         .find(|file| file.is_file());
     match on_path.and_then(|file| file.canonicalize().ok()) {
-        Some(on_path) if is_same_file(&on_path, &current_exe) => "quorate".to_owned(),
+        Some(on_path) if current_exe.canonicalize().is_ok_and(|exe| exe == on_path) => {
+            "quorate".to_owned()
+        }
         _ => shell_quote(current_exe.as_os_str()),
     }
-}
-
-fn is_same_file(on_path: &Path, current_exe: &Path) -> bool {
-    current_exe
-        .canonicalize()
-        .is_ok_and(|current_exe| current_exe == on_path)
 }
 
 /// Quotes `text` for a shell if necessary. Invalid UTF-8 is replaced, since the result is only

@@ -13,7 +13,6 @@ pub(crate) struct BrokerMetricsHandle {
 }
 
 impl BrokerMetricsHandle {
-    /// Publishes the metrics of the broker that has just started.
     pub(super) fn attach(&self, metrics: &Arc<Metrics>) {
         // A process starts at most one broker, so the cell is still empty.
         let _ = self.broker.set(Arc::clone(metrics));

@@ -1,5 +1,4 @@
-//! Reloads the MQTT listeners' certificates and the SCRAM user file (the MQTT users' credentials)
-//! when they change on disk.
+//! Reloads the MQTT listeners' certificates and the SCRAM user file when they change on disk.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -16,17 +15,16 @@ pub(super) async fn watch(config: &Config, broker: &Broker) -> Infallible {
     if certificates.is_empty() && users.is_empty() {
         return std::future::pending().await;
     }
-    let mut previous_mtimes = (
-        modification_times(&certificates),
-        modification_times(&users),
-    );
-    loop {
-        // `file_reload` is the polling interval.
-        tokio::time::sleep(config.cluster.timing.values().file_reload).await;
-        let mtimes = (
+    let read_mtimes = || {
+        (
             modification_times(&certificates),
             modification_times(&users),
-        );
+        )
+    };
+    let mut previous_mtimes = read_mtimes();
+    loop {
+        tokio::time::sleep(config.cluster.timing.values().file_reload).await;
+        let mtimes = read_mtimes();
         if mtimes.0 != previous_mtimes.0 {
             reload_certificates(broker);
         }
@@ -53,8 +51,6 @@ fn reload_users(broker: &Broker) {
     }
 }
 
-/// Returns each TLS listener's certificate and key files, and its CA file for verifying client
-/// certificates, if it has one.
 fn certificate_files(config: &Config) -> impl Iterator<Item = &Path> {
     let listeners = config.listeners.enabled.iter();
     listeners

@@ -1,5 +1,4 @@
-//! Runs the node's MQTT broker: starts it once the node holds a lease (the cluster's time-limited
-//! permission to serve clients), and drains it on shutdown.
+//! Runs the node's MQTT broker: starts it once the node holds a lease, and drains it on shutdown.
 //!
 //! `file_reload` reloads certificates and users, and `broker_metrics` exposes the broker's counters
 //! to the admin API.
@@ -14,23 +13,18 @@ use quorate_admin::api::{Code, Problem};
 use quorate_broker::{Broker, BrokerConfig, ListenerError, Peers, StartError};
 use quorate_conf::Config;
 use quorate_wiring::{ClusterControlPlane, ClusterHandle};
-use ring::rand::{SecureRandom, SystemRandom};
 use tokio::task::JoinError;
 
-/// How often startup checks whether the node is still *fenced*: without a lease, and so not allowed
-/// to serve clients.
+use crate::platform::random_seed;
+
 const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long shutdown waits for the broker's last changes to the cluster state, such as disconnects,
 /// to be committed by Raft.
 const PROPOSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the broker is checked for having stopped.
 const BROKER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves MQTT from when the node first holds a lease until `stop` completes. If no listeners are
 /// enabled, it only waits for `stop`.
-///
-/// `cluster` gives access to the replicated cluster state. `peers` holds the links to the brokers
-/// of other nodes, and knows whether this node has a lease.
 pub(crate) async fn serve(
     config: Config,
     cluster: ClusterHandle,
@@ -49,11 +43,8 @@ pub(crate) async fn serve(
             () = tokio::time::sleep(FENCE_POLL_INTERVAL) => {}
         }
     }
-    let broker_config = BrokerConfig::new(&config, hash_seed()?);
-    // How long a SUBACK may wait for the other nodes to learn of the subscription.
+    let broker_config = BrokerConfig::new(&config, random_seed());
     let visibility_wait = config.subscribe.visibility_wait.get();
-    // The broker changes the cluster state through the control plane, which queues proposals for
-    // the `proposer` task to submit.
     let (control_plane, proposer) = ClusterControlPlane::new(cluster, visibility_wait);
     let mut proposer = tokio::spawn(proposer);
     let broker = Broker::start_with_peers(broker_config, control_plane, peers);
@@ -90,8 +81,6 @@ async fn wait_for_broker_exit(broker: &Broker) {
     }
 }
 
-/// Converts a startup error into a `Problem`: a message for the operator, with a category and,
-/// where possible, a hint.
 fn start_problem(error: &StartError) -> Problem {
     let problem = |code| Problem::new(code, format!("cannot start the MQTT broker: {error}"));
     match error {
@@ -125,13 +114,4 @@ pub(crate) fn exit_problem(task_result: Result<Result<(), Problem>, JoinError>) 
         Ok(Err(problem)) => problem,
         Err(panic) => Problem::new(Code::Internal, format!("the MQTT broker failed: {panic}")),
     }
-}
-
-/// Returns a random seed for the broker's hashing, so that clients cannot craft colliding keys.
-fn hash_seed() -> Result<u64, Problem> {
-    let mut seed = [0; 8];
-    let filled = SystemRandom::new().fill(&mut seed);
-    filled
-        .map_err(|_| Problem::new(Code::Internal, "the system random number generator failed"))?;
-    Ok(u64::from_le_bytes(seed))
 }

@@ -104,7 +104,10 @@ impl Output {
             }
             Failure::Configuration(error) => {
                 for problem in error.problems() {
-                    self.problem(&from_config_problem(problem));
+                    self.write_labelled(Tone::Bad, "error", problem.message());
+                    if let Some(hint) = problem.hint() {
+                        self.hint(hint);
+                    }
                 }
                 ExitCode::from(Code::Configuration.exit_code())
             }
@@ -119,7 +122,6 @@ impl Output {
         let _ = io::stderr().lock().write_all(text.as_bytes());
     }
 
-    /// Prints an error, followed by its hint if it has one.
     pub(crate) fn problem(&self, problem: &Problem) {
         self.write_labelled(Tone::Bad, "error", &problem.error);
         if let Some(hint) = &problem.hint {
@@ -157,15 +159,5 @@ impl Output {
     fn write_labelled(&self, tone: Tone, label: &str, text: &str) {
         let label = self.stderr_palette.paint(tone, &format!("{label}:"));
         self.write_stderr(&format!("{label} {}\n", one_line(text)));
-    }
-}
-
-/// Converts the configuration crate's `Problem` into the admin API's type of the same name, which
-/// also has a `Code`: the error category that determines the exit code.
-fn from_config_problem(problem: &quorate_conf::Problem) -> Problem {
-    Problem {
-        error: problem.message().to_owned(),
-        hint: problem.hint().map(str::to_owned),
-        code: Code::Configuration,
     }
 }

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Problem, Secret};
+use super::{Code, Problem, Secret};
 use crate::client::{AdminClient, ClientError};
 
 /// Request to join another core's cluster.
@@ -59,6 +59,17 @@ pub struct OperationResult {
     pub message: String,
     /// Why the operation failed; null if it succeeded.
     pub error: Option<Problem>,
+}
+
+impl OperationResult {
+    /// Returns the summary if the operation succeeded.
+    pub fn into_result(self) -> Result<String, Problem> {
+        if self.ok {
+            return Ok(self.message);
+        }
+        let fallback = Problem::new(Code::Internal, self.message);
+        Err(self.error.unwrap_or(fallback))
+    }
 }
 
 impl AdminClient {

@@ -34,45 +34,29 @@ pub enum ClientError {
     Problem(Problem),
 }
 
-impl ClientError {
-    /// The error's category, which determines the CLI's exit code.
-    fn code(&self) -> Code {
-        match self {
-            Self::NotRunning { .. } | Self::ConnectionRefused { .. } | Self::Unreachable { .. } => {
-                Code::Unavailable
-            }
-            Self::PermissionDenied { .. } => Code::NotAllowed,
-            Self::PathTooLong(_) => Code::Configuration,
-            Self::TimedOut { .. } => Code::TryAgain,
-            Self::InvalidResponse { .. } => Code::Internal,
-            Self::Problem(problem) => problem.code,
-        }
-    }
-
-    fn hint(&self) -> Option<&'static str> {
-        match self {
-            Self::NotRunning { .. } => {
-                Some("run `quorate node start`, or pass the node's data directory with --dir PATH")
-            }
-            Self::ConnectionRefused { .. } => {
-                Some("start the node, or check admin.bind in its configuration")
-            }
-            Self::PermissionDenied { .. } => Some("run this command as the node's user"),
-            Self::PathTooLong(_) => Some("use a data directory with a shorter path"),
-            Self::TimedOut { .. } => Some("run `quorate cluster status` to check for a quorum"),
-            Self::InvalidResponse { .. } => Some("check that this is a node's admin address"),
-            Self::Unreachable { .. } | Self::Problem(_) => None,
-        }
-    }
-}
-
 impl From<ClientError> for Problem {
     fn from(error: ClientError) -> Self {
-        let (code, hint, message) = (error.code(), error.hint(), error.to_string());
-        match (error, hint) {
-            (ClientError::Problem(problem), _) => problem,
-            (_, Some(hint)) => Self::new(code, message).with_hint(hint),
-            (_, None) => Self::new(code, message),
+        let message = error.to_string();
+        let problem = |code| Self::new(code, message);
+        match error {
+            ClientError::NotRunning { .. } => problem(Code::Unavailable).with_hint(
+                "run `quorate node start`, or pass the node's data directory with --dir PATH",
+            ),
+            ClientError::ConnectionRefused { .. } => problem(Code::Unavailable)
+                .with_hint("start the node, or check admin.bind in its configuration"),
+            ClientError::PermissionDenied { .. } => {
+                problem(Code::NotAllowed).with_hint("run this command as the node's user")
+            }
+            ClientError::PathTooLong(_) => {
+                problem(Code::Configuration).with_hint("use a data directory with a shorter path")
+            }
+            ClientError::Unreachable { .. } => problem(Code::Unavailable),
+            ClientError::TimedOut { .. } => problem(Code::TryAgain)
+                .with_hint("run `quorate cluster status` to check for a quorum"),
+            ClientError::InvalidResponse { .. } => {
+                problem(Code::Internal).with_hint("check that this is a node's admin address")
+            }
+            ClientError::Problem(problem) => problem,
         }
     }
 }

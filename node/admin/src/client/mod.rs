@@ -1,19 +1,35 @@
-//! The HTTP side of [`AdminClient`]. The calls of each resource are in `api`.
+//! The HTTP side of [`AdminClient`]: one HTTP/1.1 request per connection, with limits on time and
+//! size. The calls of each resource are in `api`.
 
 mod error;
-mod request;
 mod url;
 
+use std::fmt;
+use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use hyper::Method;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Bytes;
+use hyper::client::conn::http1;
+use hyper::header::{CONTENT_TYPE, HOST, RETRY_AFTER};
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::time::timeout;
 
 pub use self::error::ClientError;
 pub use self::url::UrlError;
+use crate::problem::{Code, Problem};
+use crate::socket_path;
+
+/// Large enough for the longest membership history (1,000 events), or for the status of a cluster
+/// with tens of thousands of nodes.
+const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 
 /// Timeout for requests that only read state.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,11 +45,17 @@ pub struct AdminClient {
     target: Target,
 }
 
-/// Where the admin API listens.
 #[derive(Debug, Clone)]
 enum Target {
     Unix(PathBuf),
     Tcp { authority: String },
+}
+
+struct RawResponse {
+    status: StatusCode,
+    /// Whether there was a `Retry-After` header, which marks a 503 as retryable.
+    has_retry_after: bool,
+    body: Bytes,
 }
 
 impl AdminClient {
@@ -89,10 +111,155 @@ impl AdminClient {
         Ok((response.status.is_success(), text))
     }
 
+    /// Sends a request and decodes the JSON response. A non-2xx status becomes an error.
+    async fn call<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+        time_limit: Duration,
+    ) -> Result<T, ClientError> {
+        let response = self.exchange(method, path, body, time_limit).await?;
+        if !response.status.is_success() {
+            return Err(ClientError::Problem(self.parse_problem(&response)));
+        }
+        // Treat the empty body of `204 No Content` as `null`, which deserialises to `()`.
+        let json: &[u8] = if response.body.is_empty() {
+            b"null"
+        } else {
+            &response.body
+        };
+        serde_json::from_slice(json).map_err(|error| self.invalid_response(error))
+    }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+        time_limit: Duration,
+    ) -> Result<RawResponse, ClientError> {
+        let host = match &self.target {
+            Target::Unix(_) => "localhost",
+            Target::Tcp { authority } => authority,
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(HOST, host)
+            .header(CONTENT_TYPE, "application/json")
+            .body(Full::from(body))
+            .map_err(|error| self.invalid_response(error))?;
+        let response = timeout(time_limit, self.send(request)).await;
+        response.map_err(|_| ClientError::TimedOut {
+            target: self.address(),
+            after: time_limit,
+        })?
+    }
+
+    async fn send(&self, request: Request<Full<Bytes>>) -> Result<RawResponse, ClientError> {
+        match &self.target {
+            Target::Unix(path) => {
+                socket_path::check_length(path)?;
+                let stream = UnixStream::connect(path).await;
+                let stream = stream.map_err(|error| self.target.connect_error(error))?;
+                self.send_over(stream, request).await
+            }
+            Target::Tcp { authority } => {
+                let stream = TcpStream::connect(authority).await;
+                let stream = stream.map_err(|error| self.target.connect_error(error))?;
+                self.send_over(stream, request).await
+            }
+        }
+    }
+
+    async fn send_over<S>(
+        &self,
+        stream: S,
+        request: Request<Full<Bytes>>,
+    ) -> Result<RawResponse, ClientError>
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| self.invalid_response(error))?;
+        let read_response = async {
+            let response = sender
+                .send_request(request)
+                .await
+                .map_err(|error| self.invalid_response(error))?;
+            let (head, body) = response.into_parts();
+            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+            Ok(RawResponse {
+                status: head.status,
+                has_retry_after: head.headers.contains_key(RETRY_AFTER),
+                body: body
+                    .map_err(|error| self.invalid_response(error))?
+                    .to_bytes(),
+            })
+        };
+        // The connection future performs the I/O and must be polled. Its result is ignored because
+        // the response future reports failures more precisely.
+        let drive_connection = async {
+            let _ = connection.await;
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            result = read_response => result,
+            () = drive_connection => Err(self.invalid_response("connection closed")),
+        }
+    }
+
+    /// Falls back to the HTTP status if the body is something else, such as a proxy's error page.
+    fn parse_problem(&self, response: &RawResponse) -> Problem {
+        serde_json::from_slice(&response.body).unwrap_or_else(|_| {
+            let code = Code::from_status(response.status, response.has_retry_after);
+            Problem::new(
+                code,
+                format!("{} returned {}", self.target, response.status),
+            )
+            .with_hint("check that this is a node's admin address")
+        })
+    }
+
     fn invalid_response(&self, reason: impl ToString) -> ClientError {
         ClientError::InvalidResponse {
             target: self.address(),
             reason: reason.to_string(),
+        }
+    }
+}
+
+impl Target {
+    /// Classifies a failure to connect. A socket file that is missing, or that nothing listens on,
+    /// means that the node is not running.
+    fn connect_error(&self, source: io::Error) -> ClientError {
+        match (self, source.kind()) {
+            (Self::Unix(path), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
+                ClientError::NotRunning {
+                    socket: path.clone(),
+                }
+            }
+            (Self::Unix(path), ErrorKind::PermissionDenied) => ClientError::PermissionDenied {
+                socket: path.clone(),
+            },
+            (Self::Tcp { .. }, ErrorKind::ConnectionRefused) => ClientError::ConnectionRefused {
+                target: self.to_string(),
+            },
+            _ => ClientError::Unreachable {
+                target: self.to_string(),
+                source,
+            },
+        }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unix(path) => path.display().fmt(formatter),
+            Self::Tcp { authority } => write!(formatter, "http://{authority}"),
         }
     }
 }

@@ -41,7 +41,6 @@ impl HttpError {
         }
     }
 
-    /// An error caused by an invalid request.
     pub(super) fn invalid_request(status: StatusCode, error: impl Into<String>) -> Self {
         Self::new(status, Code::Usage, error)
     }

@@ -71,7 +71,7 @@ pub async fn serve_unix(
     handlers: OpenApiRouter,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let (listener, file) = socket.into_parts();
+    let (listener, file) = (socket.listener, socket.path);
     let mut connections = Connections::new(router(handlers, Exposure::Unix));
     connections.accept_until(&listener, shutdown).await;
     // Remove the file before draining, so that clients find a working socket or none.
@@ -93,7 +93,6 @@ pub async fn serve_tcp(
     if !address.ip().is_loopback() {
         return Err(BindError::NotLoopback(address));
     }
-    // Browsers can reach loopback TCP, so `Exposure::Loopback` also checks the `Host` header.
     let mut connections = Connections::new(router(handlers, Exposure::Loopback));
     connections.accept_until(&listener, shutdown).await;
     drop(listener);

@@ -20,8 +20,8 @@ const STAGING_DIR: &str = ".sock";
 
 #[derive(Debug)]
 pub struct AdminSocket {
-    listener: UnixListener,
-    path: PathBuf,
+    pub(super) listener: UnixListener,
+    pub(super) path: PathBuf,
 }
 
 impl AdminSocket {
@@ -40,10 +40,6 @@ impl AdminSocket {
             listener,
             path: path.to_owned(),
         })
-    }
-
-    pub(super) fn into_parts(self) -> (UnixListener, PathBuf) {
-        (self.listener, self.path)
     }
 }
 
