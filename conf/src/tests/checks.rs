@@ -1,35 +1,21 @@
 //! Tests for the validation of node, cluster, transport and admin settings.
 
-use std::fs;
+use super::fixture::with_flags;
+use crate::Discovery;
 
-use crate::{ConfigError, Discovery, LoadedConfig, Sources, load};
-
-/// Loads the defaults with the given `--set key=value` overrides.
-fn load_with(overrides: &[&str]) -> Result<LoadedConfig, ConfigError> {
-    load(&Sources {
-        overrides: overrides
-            .iter()
-            .map(|setting| (*setting).to_owned())
-            .collect(),
-        ..Sources::default()
-    })
+#[track_caller]
+fn assert_rejected(settings: &[&str], message: &str, hint: &str) {
+    assert_eq!(single_problem(settings), (message.into(), hint.into()));
 }
 
-/// Loads a configuration that must have exactly one problem, and returns its message and hint.
-fn single_problem(overrides: &[&str]) -> (String, String) {
-    let error = load_with(overrides).unwrap_err();
+/// Returns the message and the hint of a configuration's only problem.
+fn single_problem(settings: &[&str]) -> (String, String) {
+    let error = with_flags(settings).load().unwrap_err();
     let [problem] = error.problems() else {
         panic!("{error}");
     };
     let hint = problem.hint().unwrap_or_default();
     (problem.message().to_owned(), hint.to_owned())
-}
-
-fn assert_rejected(overrides: &[&str], message: &str, hint: &str) {
-    assert_eq!(
-        single_problem(overrides),
-        (message.to_owned(), hint.to_owned())
-    );
 }
 
 #[test]
@@ -49,9 +35,9 @@ fn replicant_requires_discovery_with_seeds() {
         "set cluster.static.seeds, such as [\"core1@10.0.0.1\", \"core2@10.0.0.2:4370\"]",
     );
     let seeds = "cluster.static.seeds=core1@10.0.0.1,core2@10.0.0.2:5000";
-    let replicant = load_with(&["node.roles=replicant", token, strategy, seeds]).unwrap();
-    let Discovery::Static(list) = replicant.config.discovery else {
-        panic!("{:?}", replicant.config.discovery);
+    let replicant = with_flags(&["node.roles=replicant", token, strategy, seeds]).config();
+    let Discovery::Static(list) = replicant.discovery else {
+        panic!("{:?}", replicant.discovery);
     };
     let addresses: Vec<String> = list.seeds.iter().map(|seed| seed.dial_address()).collect();
     assert_eq!(addresses, ["10.0.0.1:4370", "10.0.0.2:5000"]);
@@ -59,7 +45,7 @@ fn replicant_requires_discovery_with_seeds() {
 
 #[test]
 fn discovery_requires_cookie_and_bootstrap_requires_discovery() {
-    assert!(load_with(&["node.roles=core"]).is_ok());
+    assert!(with_flags(&["node.roles=core"]).load().is_ok());
     let seeds = "cluster.static.seeds=core1@10.0.0.1";
     let cookie = "node.cookie=0123456789abcdef0123";
     let bind = "transport.bind=127.0.0.1:4370";
@@ -80,7 +66,7 @@ fn discovery_requires_cookie_and_bootstrap_requires_discovery() {
             "set the same node.cookie on all nodes; generate one with `openssl rand -hex 32`",
         );
         let with_cookie = [&overrides[..], &[cookie]].concat();
-        assert!(load_with(&with_cookie).is_ok());
+        assert!(with_flags(&with_cookie).load().is_ok());
     }
     assert_rejected(
         &["cluster.bootstrap_expect=3"],
@@ -137,51 +123,37 @@ fn invalid_strategy_values_are_rejected() {
 
 #[test]
 fn selected_strategy_requires_its_settings() {
-    let problem_with = |name: &str, extra_setting: &str| {
-        let strategy = format!("cluster.discovery_strategy={name}");
-        let cookie = "node.cookie=0123456789abcdef0123";
-        single_problem(&[
-            &strategy,
-            cookie,
-            extra_setting,
-            "transport.bind=127.0.0.1:1",
-        ])
-        .0
-    };
-    for (name, extra_setting, message) in [
+    for (setting, message) in [
         (
-            "dns",
-            "cluster.dns.port=1",
-            "cluster.dns.name: the `dns` strategy requires a name to resolve",
+            "dns.port=1",
+            "dns.name: the `dns` strategy requires a name to resolve",
+        ),
+        ("mcast.ports=", "mcast.ports: at least one port is required"),
+        (
+            "etcd.server=",
+            "etcd.server: at least one server is required",
         ),
         (
-            "mcast",
-            "cluster.mcast.ports=",
-            "cluster.mcast.ports: at least one port is required",
+            "etcd.server=https://etcd",
+            "etcd.server: an https:// server requires a CA certificate",
         ),
         (
-            "etcd",
-            "cluster.etcd.server=",
-            "cluster.etcd.server: at least one server is required",
+            "etcd.user=root",
+            "etcd.user: also requires cluster.etcd.password",
         ),
-        (
-            "etcd",
-            "cluster.etcd.server=https://etcd",
-            "cluster.etcd.server: an https:// server requires a CA certificate",
-        ),
-        (
-            "etcd",
-            "cluster.etcd.user=root",
-            "cluster.etcd.user: also requires cluster.etcd.password",
-        ),
-        (
-            "etcd",
-            "cluster.etcd.key=/k",
-            "cluster.etcd.key: also requires cluster.etcd.cert",
-        ),
+        ("etcd.key=/k", "etcd.key: also requires cluster.etcd.cert"),
     ] {
-        let actual = problem_with(name, extra_setting);
-        assert!(actual.starts_with(message), "{actual}");
+        let (strategy, _) = setting.split_once('.').unwrap();
+        let (actual, _) = single_problem(&[
+            &format!("cluster.discovery_strategy={strategy}"),
+            "node.cookie=0123456789abcdef0123",
+            &format!("cluster.{setting}"),
+            "transport.bind=127.0.0.1:1",
+        ]);
+        assert!(
+            actual.starts_with(&format!("cluster.{message}")),
+            "{actual}"
+        );
     }
 }
 
@@ -214,7 +186,11 @@ fn advertising_wildcard_address_is_rejected() {
          (--set node.name)",
         "set transport.advertise, or use a reachable host in node.name",
     );
-    assert!(load_with(&["node.name=a@::", "transport.advertise=[::1]:1"]).is_ok());
+    assert!(
+        with_flags(&["node.name=a@::", "transport.advertise=[::1]:1"])
+            .load()
+            .is_ok()
+    );
 }
 
 #[test]
@@ -231,7 +207,7 @@ fn advertising_port_0_is_rejected() {
         "use the port on which peers reach this node",
     );
     let behind_a_proxy = ["transport.bind=127.0.0.1:0", "transport.advertise=h:1"];
-    assert!(load_with(&behind_a_proxy).is_ok());
+    assert!(with_flags(&behind_a_proxy).load().is_ok());
 }
 
 #[test]
@@ -250,7 +226,7 @@ fn dial_override_rejects_wildcard_and_port_0() {
 
 #[test]
 fn udp_transport_and_tcp_admin_may_share_port_number() {
-    assert!(load_with(&["admin.bind=127.0.0.1:4370"]).is_ok());
+    assert!(with_flags(&["admin.bind=127.0.0.1:4370"]).load().is_ok());
 }
 
 #[test]
@@ -262,7 +238,11 @@ fn admin_api_must_bind_loopback() {
         "set admin.bind to 127.0.0.1:18083 and access it from this machine",
     );
     for loopback in ["127.0.0.2:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
-        assert!(load_with(&[&format!("admin.bind={loopback}")]).is_ok());
+        assert!(
+            with_flags(&[&format!("admin.bind={loopback}")])
+                .load()
+                .is_ok()
+        );
     }
 }
 
@@ -292,9 +272,9 @@ fn weak_cookie_is_allowed_only_on_loopback() {
             ),
             hint,
         );
-        assert!(load_with(&[&cookie, loopback]).is_ok());
+        assert!(with_flags(&[&cookie, loopback]).load().is_ok());
     }
-    assert!(load_with(&["node.cookie=0123456789abcdef"]).is_ok());
+    assert!(with_flags(&["node.cookie=0123456789abcdef"]).load().is_ok());
 }
 
 #[test]
@@ -324,33 +304,27 @@ fn transport_ca_cert_and_key_must_be_set_together() {
 
 #[test]
 fn transport_certificates_must_be_readable_files() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = |name: &str| dir.path().join(name).display().to_string();
-    fs::write(path("cert"), "").unwrap();
-    let error = load_with(&[
-        &format!("transport.ca={}", path("none")),
-        &format!("transport.cert={}", path("cert")),
-        &format!("transport.key={}", path("")),
-    ])
-    .unwrap_err();
-    let expected = format!(
-        "transport.ca: cannot read {}: No such file or directory (os error 2) \
-         (--set transport.ca)\n\
-         transport.key: {} is a directory, not a file (--set transport.key)",
-        path("none"),
-        path("")
-    );
-    assert_eq!(error.to_string(), expected);
+    let fixture = with_flags(&[
+        "transport.ca=DIR/none",
+        "transport.cert=DIR/cert",
+        "transport.key=DIR/",
+    ]);
+    let expected = [
+        "transport.ca: cannot read DIR/none: No such file or directory (os error 2) \
+         (--set transport.ca)",
+        "transport.key: DIR/ is a directory, not a file (--set transport.key)",
+    ];
+    assert_eq!(fixture.touch("cert").problems(), expected);
 }
 
 #[test]
 fn all_problems_are_reported_together() {
-    let error = load_with(&[
+    let problems = with_flags(&[
         "node.nmae=x",
         "node.roles=replicant",
         "admin.bind=0.0.0.0:1",
         "transport.bind=127.0.0.1:0",
     ])
-    .unwrap_err();
-    assert_eq!(error.problems().len(), 4, "{error}");
+    .problems();
+    assert_eq!(problems.len(), 4, "{problems:?}");
 }

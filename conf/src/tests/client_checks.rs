@@ -1,22 +1,17 @@
 //! Tests for the validation of `[listeners]`, `[mqtt]` and `[auth]` settings.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
-
 use super::fixture::{Fixture, fixture};
 
 /// A fixture with a TLS listener on port 1 whose certificate and key files exist.
 fn with_tls(section: &str) -> Fixture {
     let fixture = fixture().touch("cert").touch("key");
-    let fixture = fixture.set_in_dir(&format!("{section}.cert=DIR/cert"));
-    let fixture = fixture.set_in_dir(&format!("{section}.key=DIR/key"));
+    let fixture = fixture.set(&format!("{section}.cert=DIR/cert"));
+    let fixture = fixture.set(&format!("{section}.key=DIR/key"));
     fixture.set(&format!("{section}.bind=127.0.0.1:1"))
 }
 
 const DISABLE_DEFAULT_LISTENER: &str = "listeners.tcp.default.enabled=false";
 
-/// A node with only the `core` role runs Raft but serves no MQTT clients; that requires the
-/// `replicant` role.
 #[test]
 fn core_only_node_rejects_listeners() {
     let core = || fixture().set("node.roles=core");
@@ -51,7 +46,7 @@ fn tls_listener_requires_cert_and_key() {
         let expected = ["cert", "key"].map(|name| missing(kind, name, "FILE:1"));
         assert_eq!(neither.problems(), expected);
         let cert_only = fixture().touch("cert");
-        let cert_only = cert_only.set_in_dir(&format!("listeners.{kind}.a.cert=DIR/cert"));
+        let cert_only = cert_only.set(&format!("listeners.{kind}.a.cert=DIR/cert"));
         let origin = format!("--set listeners.{kind}.a.cert");
         assert_eq!(cert_only.problems(), [missing(kind, "key", &origin)]);
     }
@@ -60,9 +55,9 @@ fn tls_listener_requires_cert_and_key() {
 #[test]
 fn unreadable_files_are_rejected() {
     let fixture = with_tls("listeners.tls.a")
-        .set_in_dir("listeners.tls.a.cert=DIR/none")
-        .set_in_dir("listeners.tls.a.client_ca=DIR/none")
-        .set_in_dir("auth.scram_users=DIR/none");
+        .set("listeners.tls.a.cert=DIR/none")
+        .set("listeners.tls.a.client_ca=DIR/none")
+        .set("auth.scram_users=DIR/none");
     let expected = [
         "listeners.tls.a.cert",
         "listeners.tls.a.client_ca",
@@ -94,10 +89,10 @@ fn world_readable_secret_files_cause_warnings() {
     let fixture = with_tls("listeners.tls.a")
         .touch("users")
         .set(DISABLE_DEFAULT_LISTENER)
-        .set_in_dir("auth.scram_users=DIR/users");
+        .set("auth.scram_users=DIR/users");
     assert_eq!(fixture.warnings(), [""; 0]);
     for name in ["cert", "key", "users"] {
-        fs::set_permissions(fixture.path_in_dir(name), Permissions::from_mode(0o644)).unwrap();
+        fixture.set_mode(name, 0o644);
     }
     let expected = ["key", "users"].map(|name| {
         format!(
@@ -111,26 +106,24 @@ fn world_readable_secret_files_cause_warnings() {
 #[test]
 fn conflicting_binds_are_rejected() {
     let hint = "change the port or address of one of them";
-    for (overrides, expected) in [
+    for (setting, expected) in [
         (
-            &["listeners.tcp.a.max_connections=1"][..],
+            "listeners.tcp.a.max_connections=1",
             "listeners.tcp.a.bind and listeners.tcp.default.bind both use TCP port 1883 \
              (0.0.0.0:1883 and 0.0.0.0:1883)",
         ),
         (
-            &["listeners.ws.a.bind=127.0.0.1:18083"],
+            "listeners.ws.a.bind=127.0.0.1:18083",
             "admin.bind and listeners.ws.a.bind both use TCP port 18083 (127.0.0.1:18083 and \
              127.0.0.1:18083)",
         ),
         (
-            &["listeners.ws.a.bind=[::]:1883"],
+            "listeners.ws.a.bind=[::]:1883",
             "listeners.tcp.default.bind and listeners.ws.a.bind both use TCP port 1883 \
              (0.0.0.0:1883 and [::]:1883)",
         ),
     ] {
-        let fixture = overrides
-            .iter()
-            .fold(fixture(), |fixture, setting| fixture.set(setting));
+        let fixture = fixture().set(setting);
         assert_eq!(fixture.problems(), [format!("{expected}; {hint}")]);
     }
     let quic = with_tls("listeners.quic.a").set("listeners.quic.a.bind=127.0.0.1:4370");
@@ -178,11 +171,9 @@ fn disabling_anonymous_access_requires_auth_method() {
     );
     // Valid: SCRAM users, a node that serves no clients, and client certificates.
     for valid in [
-        fixture()
-            .touch("users")
-            .set_in_dir("auth.scram_users=DIR/users"),
+        fixture().touch("users").set("auth.scram_users=DIR/users"),
         fixture().set("node.roles=core"),
-        with_tls("listeners.tls.a").set_in_dir("listeners.tls.a.client_ca=DIR/cert"),
+        with_tls("listeners.tls.a").set("listeners.tls.a.client_ca=DIR/cert"),
     ] {
         assert!(valid.set("auth.allow_anonymous=false").load().is_ok());
     }
@@ -190,29 +181,27 @@ fn disabling_anonymous_access_requires_auth_method() {
 
 #[test]
 fn limits_below_max_packet_size_cause_warnings() {
-    for (overrides, expected) in [
+    for (setting, expected) in [
         (
-            &["mqtt.max_queue_bytes=64KB"][..],
+            "mqtt.max_queue_bytes=64KB",
             "mqtt.max_queue_bytes: 64KB is less than mqtt.max_packet_size, which is 1MB: a \
              single large message can fill a session's queue (--set mqtt.max_queue_bytes); set \
              it to 1MB or more",
         ),
         (
-            &["mqtt.max_partial_packet_bytes=64KB"],
+            "mqtt.max_partial_packet_bytes=64KB",
             "mqtt.max_partial_packet_bytes: 64KB is less than mqtt.max_packet_size, which is \
              1MB: a client that sends a large packet slowly will be disconnected (--set \
              mqtt.max_partial_packet_bytes); set it to 1MB or more",
         ),
         (
-            &["listeners.ws.a.max_message_size=64KB"],
+            "listeners.ws.a.max_message_size=64KB",
             "listeners.ws.a.max_message_size: 64KB is less than mqtt.max_packet_size, which is \
              1MB, and most clients send a packet as one message (--set \
              listeners.ws.a.max_message_size); remove listeners.ws.a.max_message_size",
         ),
     ] {
-        let fixture = overrides
-            .iter()
-            .fold(fixture(), |fixture, setting| fixture.set(setting));
+        let fixture = fixture().set(setting);
         assert_eq!(fixture.warnings(), [expected]);
     }
     let equal = fixture().set("mqtt.max_queue_bytes=1048576");

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 
 use crate::sections::schema::children;
-use crate::{ConfigError, LoadedConfig, Problem, Sources, load};
+use crate::{Config, ConfigError, LoadedConfig, Problem, Sources, load};
 
 pub(crate) struct Fixture {
     dir: TempDir,
@@ -22,13 +22,17 @@ pub(crate) fn fixture() -> Fixture {
     }
 }
 
+/// A fixture with a `--set` flag for each of `settings`.
+pub(crate) fn with_flags(settings: &[&str]) -> Fixture {
+    settings.iter().copied().fold(fixture(), Fixture::set)
+}
+
 /// The keys of `section` as a hint lists them, so that adding a key changes no test.
 pub(crate) fn keys_of(section: &[&str]) -> String {
     children(section).join(", ")
 }
 
 impl Fixture {
-    /// Path of the configuration file.
     pub(crate) fn config_path(&self) -> PathBuf {
         self.path_in_dir("quorate.toml")
     }
@@ -39,16 +43,9 @@ impl Fixture {
 
     /// Creates an empty file with mode 0600, for keys that must name an existing file.
     pub(crate) fn touch(self, name: &str) -> Self {
-        let path = self.path_in_dir(name);
-        fs::write(&path, "").unwrap();
-        fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
+        fs::write(self.path_in_dir(name), "").unwrap();
+        self.set_mode(name, 0o600);
         self
-    }
-
-    /// Like `set`, but replaces `DIR` with the temporary directory.
-    pub(crate) fn set_in_dir(self, setting: &str) -> Self {
-        let setting = setting.replace("DIR", &self.dir.path().display().to_string());
-        self.set(&setting)
     }
 
     /// Writes the configuration file.
@@ -63,14 +60,28 @@ impl Fixture {
         self
     }
 
-    /// Adds a `--set key=value` flag.
+    /// Adds a `--set key=value` flag, in which `DIR` stands for the temporary directory.
     pub(crate) fn set(mut self, setting: &str) -> Self {
-        self.sources.overrides.push(setting.into());
+        let dir = self.dir.path().display().to_string();
+        self.sources.overrides.push(setting.replace("DIR", &dir));
         self
     }
 
     pub(crate) fn load(&self) -> Result<LoadedConfig, ConfigError> {
         load(&self.sources)
+    }
+
+    pub(crate) fn config(&self) -> Config {
+        self.load().unwrap().config
+    }
+
+    pub(crate) fn origin(&self, key: &str) -> String {
+        let origin = self.load().unwrap().origins.get(key).to_string();
+        origin.replace(&self.config_path().display().to_string(), "FILE")
+    }
+
+    pub(crate) fn set_mode(&self, name: &str, mode: u32) {
+        fs::set_permissions(self.path_in_dir(name), Permissions::from_mode(mode)).unwrap();
     }
 
     /// Loads an invalid configuration and returns its problems as `message; hint`, with the file's

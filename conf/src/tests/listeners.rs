@@ -1,10 +1,15 @@
 //! Tests for loading `[listeners.KIND.NAME]` sections.
 
-use super::fixture::{Fixture, fixture, keys_of};
+use super::fixture::{Fixture, fixture, keys_of, with_flags};
 use crate::{Listener, ListenerKind, TlsVersion, Verify};
 
 fn enabled_listeners(fixture: &Fixture) -> Vec<Listener> {
-    fixture.load().unwrap().config.listeners.enabled
+    fixture.config().listeners.enabled
+}
+
+fn only_listener(fixture: &Fixture) -> Listener {
+    let [listener] = <[Listener; 1]>::try_from(enabled_listeners(fixture)).unwrap();
+    listener
 }
 
 /// Describes each enabled listener by ID and address, such as `tcp.default 0.0.0.0:1883`.
@@ -16,19 +21,17 @@ fn describe_listeners(fixture: &Fixture) -> Vec<String> {
     descriptions.collect()
 }
 
-/// A fixture whose only enabled listener is `KIND.a`, with its TLS files created. `set` adds a
-/// `--set` flag; `set_in_dir` does the same after expanding `DIR`.
+/// A fixture whose only enabled listener is `KIND.a`, with its TLS files created.
 fn with_tls(kind: &str) -> Fixture {
     let fixture = fixture().touch("cert").touch("key").touch("ca");
-    let fixture = fixture.set_in_dir(&format!("listeners.{kind}.a.cert=DIR/cert"));
+    let fixture = fixture.set(&format!("listeners.{kind}.a.cert=DIR/cert"));
     fixture
-        .set_in_dir(&format!("listeners.{kind}.a.key=DIR/key"))
+        .set(&format!("listeners.{kind}.a.key=DIR/key"))
         .set("listeners.tcp.default.enabled=false")
 }
 
 #[test]
 fn default_tcp_listener_exists_unless_core_only() {
-    // A core is a Raft member. Only a node with the replicant role serves MQTT clients by default.
     for (roles, expected) in [
         ("core,replicant", &["tcp.default 0.0.0.0:1883"][..]),
         ("core", &[]),
@@ -36,9 +39,7 @@ fn default_tcp_listener_exists_unless_core_only() {
         let fixture = fixture().set(&format!("node.roles={roles}"));
         assert_eq!(describe_listeners(&fixture), expected);
     }
-    let [listener] = &enabled_listeners(&fixture())[..] else {
-        panic!("expected exactly one listener");
-    };
+    let listener = only_listener(&fixture());
     assert_eq!(listener.common.max_connections.get(), 1_000_000);
     assert_eq!(listener.common.max_connect_rate, None);
     assert_eq!(listener.common.first_packet_timeout.to_string(), "15s");
@@ -84,34 +85,20 @@ fn listener_keys_merge_across_layers() {
         .env("QUORATE_LISTENERS__TCP__DEFAULT__MAX_MESSAGES_RATE", "9")
         .set("listeners.tcp.default.max_connect_rate=off")
         .set("listeners.tcp.default.first_packet_timeout=3s");
-    let [listener] = &enabled_listeners(&fixture)[..] else {
-        panic!("expected exactly one listener");
-    };
+    let listener = only_listener(&fixture);
     assert_eq!(listener.common.max_connections.get(), 1_000);
     assert_eq!(listener.common.max_connect_rate, None);
     assert_eq!(listener.common.max_messages_rate.unwrap().get(), 9);
     assert_eq!(listener.common.max_bytes_rate.unwrap().bytes(), 64 << 10);
     assert_eq!(listener.common.first_packet_timeout.to_string(), "3s");
-    let origins = fixture.load().unwrap().origins;
-    for (key, expected) in [
-        ("bind", format!("{}:2", fixture.config_path().display())),
-        (
-            "proxy_protocol",
-            format!("{}:6", fixture.config_path().display()),
-        ),
-        (
-            "max_connections",
-            "env QUORATE_LISTENERS__TCP__DEFAULT__MAX_CONNECTIONS".to_owned(),
-        ),
-        (
-            "max_connect_rate",
-            "--set listeners.tcp.default.max_connect_rate".to_owned(),
-        ),
-        ("enabled", "default".to_owned()),
-    ] {
-        let key = format!("listeners.tcp.default.{key}");
-        assert_eq!(origins.get(&key).to_string(), expected, "{key}");
-    }
+    let origin = |key: &str| fixture.origin(&format!("listeners.tcp.default.{key}"));
+    assert_eq!(origin("bind"), "FILE:2");
+    assert_eq!(origin("proxy_protocol"), "FILE:6");
+    let variable = "env QUORATE_LISTENERS__TCP__DEFAULT__MAX_CONNECTIONS";
+    assert_eq!(origin("max_connections"), variable);
+    let flag = "--set listeners.tcp.default.max_connect_rate";
+    assert_eq!(origin("max_connect_rate"), flag);
+    assert_eq!(origin("enabled"), "default");
 }
 
 #[test]
@@ -120,7 +107,7 @@ fn disabled_listener_keys_are_not_validated() {
         .file("[listeners.tls.a]\nenabled = false\nverify = \"x\"\n")
         .set("listeners.tcp.default.enabled=false")
         .set("listeners.tcp.default.bind=x");
-    let listeners = fixture.load().unwrap().config.listeners;
+    let listeners = fixture.config().listeners;
     assert_eq!(listeners.enabled, []);
     let disabled: Vec<String> = listeners.disabled.iter().map(ToString::to_string).collect();
     assert_eq!(disabled, ["tcp.default", "tls.a"]);
@@ -134,9 +121,7 @@ fn tls_settings_load_for_tls_wss_and_quic() {
         ("quic", TlsVersion::V1_3),
     ] {
         let fixture = with_tls(kind);
-        let [listener] = &enabled_listeners(&fixture)[..] else {
-            panic!("expected exactly one listener");
-        };
+        let listener = only_listener(&fixture);
         let tls = listener.tls.as_ref().unwrap();
         assert_eq!(tls.cert, fixture.path_in_dir("cert"));
         assert_eq!(tls.key, fixture.path_in_dir("key"));
@@ -147,78 +132,51 @@ fn tls_settings_load_for_tls_wss_and_quic() {
         assert_eq!(is_quic, kind == "quic");
     }
     let tls_1_3 = with_tls("tls").set("listeners.tls.a.min_tls_version=1.3");
-    let min_version = enabled_listeners(&tls_1_3)[0]
-        .tls
-        .as_ref()
-        .unwrap()
-        .min_version;
+    let min_version = only_listener(&tls_1_3).tls.unwrap().min_version;
     assert_eq!(min_version, TlsVersion::V1_3);
 }
 
 #[test]
 fn verify_defaults_to_required_when_client_ca_is_set() {
+    let flag = "--set listeners.tls.a.verify";
     for (has_ca, verify, expected, origin) in [
         (false, None, "none", "default"),
-        (false, Some("none"), "none", "--set listeners.tls.a.verify"),
+        (false, Some("none"), "none", flag),
         (true, None, "required", "from listeners.tls.a.client_ca"),
-        (
-            true,
-            Some("required"),
-            "required",
-            "--set listeners.tls.a.verify",
-        ),
-        (
-            true,
-            Some("optional"),
-            "optional",
-            "--set listeners.tls.a.verify",
-        ),
-        (true, Some("none"), "none", "--set listeners.tls.a.verify"),
+        (true, Some("required"), "required", flag),
+        (true, Some("optional"), "optional", flag),
+        (true, Some("none"), "none", flag),
     ] {
         let mut fixture = with_tls("tls");
         if has_ca {
-            fixture = fixture.set_in_dir("listeners.tls.a.client_ca=DIR/ca");
+            fixture = fixture.set("listeners.tls.a.client_ca=DIR/ca");
         }
         if let Some(verify) = verify {
             fixture = fixture.set(&format!("listeners.tls.a.verify={verify}"));
         }
-        let loaded = fixture.load().unwrap();
-        let tls = loaded.config.listeners.enabled[0].tls.as_ref().unwrap();
+        let tls = only_listener(&fixture).tls.unwrap();
         assert_eq!(tls.verify.as_str(), expected, "{has_ca} {verify:?}");
         assert_eq!(tls.verifying_ca().is_some(), expected != "none");
-        let actual_origin = loaded.origins.get("listeners.tls.a.verify").to_string();
+        let actual_origin = fixture.origin("listeners.tls.a.verify");
         assert_eq!(actual_origin, origin, "{has_ca} {verify:?}");
     }
 }
 
 #[test]
 fn websocket_message_size_defaults_from_packet_size() {
-    let path_and_size = |fixture: Fixture| {
-        let listeners = enabled_listeners(&fixture);
-        let websocket = listeners
-            .iter()
-            .find_map(|listener| listener.websocket.as_ref())
-            .unwrap();
-        (
-            websocket.path.clone(),
-            websocket.max_message_size.to_string(),
-        )
+    let path_and_size = |settings: &[&str]| {
+        let fixture = with_flags(settings).file("[listeners.ws.a]");
+        let websocket = enabled_listeners(&fixture).remove(1).websocket.unwrap();
+        format!("{} {}", websocket.path, websocket.max_message_size)
     };
     // The default is `mqtt.max_packet_size` (1MB unless set) plus 64KB.
-    let ws = || fixture().file("[listeners.ws.a]");
-    assert_eq!(
-        path_and_size(ws()),
-        ("/mqtt".to_owned(), "1088KB".to_owned())
-    );
-    let larger = ws().set("mqtt.max_packet_size=2MB");
-    assert_eq!(path_and_size(larger).1, "2112KB");
-    let explicit = ws()
-        .set("listeners.ws.a.max_message_size=3MB")
-        .set("listeners.ws.a.path=/a/b");
-    assert_eq!(
-        path_and_size(explicit),
-        ("/a/b".to_owned(), "3MB".to_owned())
-    );
+    assert_eq!(path_and_size(&[]), "/mqtt 1088KB");
+    assert_eq!(path_and_size(&["mqtt.max_packet_size=2MB"]), "/mqtt 2112KB");
+    let explicit = [
+        "listeners.ws.a.max_message_size=3MB",
+        "listeners.ws.a.path=/a/b",
+    ];
+    assert_eq!(path_and_size(&explicit), "/a/b 3MB");
 }
 
 #[test]
@@ -274,22 +232,20 @@ fn unknown_keys_get_suggestions() {
         "`listeners.ws.a` is a section, not a key (--set listeners.ws.a); set one of its keys: \
          {keys}"
     );
+    for (key, intended) in [
+        ("listeners.tcp.a.bnid", "listeners.tcp.a.bind"),
+        ("listeners.tpc.a.bind", "listeners.tcp.a.bind"),
+        ("listener.tcp.a.bind", "listeners.tcp.a.bind"),
+        (
+            "node.max_connections",
+            "listeners.tcp.default.max_connections",
+        ),
+        ("mqtt.max_inflght", "mqtt.max_inflight"),
+    ] {
+        let expected = format!("unknown key `{key}` (--set {key}); did you mean `{intended}`?");
+        assert_eq!(fixture().set(&format!("{key}=1")).problems(), [expected]);
+    }
     for (setting, expected) in [
-        (
-            "listeners.tcp.a.bnid=x",
-            "unknown key `listeners.tcp.a.bnid` (--set listeners.tcp.a.bnid); \
-             did you mean `listeners.tcp.a.bind`?",
-        ),
-        (
-            "listeners.tpc.a.bind=x",
-            "unknown key `listeners.tpc.a.bind` (--set listeners.tpc.a.bind); \
-             did you mean `listeners.tcp.a.bind`?",
-        ),
-        (
-            "listener.tcp.a.bind=x",
-            "unknown key `listener.tcp.a.bind` (--set listener.tcp.a.bind); \
-             did you mean `listeners.tcp.a.bind`?",
-        ),
         (
             "listeners.tcp.a.path=x",
             "unknown key `listeners.tcp.a.path` (--set listeners.tcp.a.path); \
@@ -319,16 +275,6 @@ fn unknown_keys_get_suggestions() {
             "`listeners` is a section, not a key (--set listeners); its subsections are \
              listeners.tcp.default, listeners.tls.default, listeners.ws.default, \
              listeners.wss.default, listeners.quic.default",
-        ),
-        (
-            "node.max_connections=1",
-            "unknown key `node.max_connections` (--set node.max_connections); \
-             did you mean `listeners.tcp.default.max_connections`?",
-        ),
-        (
-            "mqtt.max_inflght=1",
-            "unknown key `mqtt.max_inflght` (--set mqtt.max_inflght); \
-             did you mean `mqtt.max_inflight`?",
         ),
     ] {
         assert_eq!(fixture().set(setting).problems(), [expected]);

@@ -1,8 +1,7 @@
 //! Tests for loading a configuration: layer precedence, value parsing, error messages and secrets.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 
 use proptest::prelude::*;
 use quorate_model::cluster::member::Roles;
@@ -34,7 +33,7 @@ fn empty_sources_yield_defaults() {
 /// `Default` knows nothing of the defaults that loading derives from other keys.
 #[test]
 fn declared_defaults_match_derived_ones() {
-    let config = fixture().file("[listeners.ws.a]").load().unwrap().config;
+    let config = fixture().file("[listeners.ws.a]").config();
     assert_eq!(config.mqtt, MqttConfig::default());
     assert_eq!(
         config.transport.advertise,
@@ -59,7 +58,7 @@ fn k8s_suffix_follows_address_type_unless_set() {
             .set("cluster.discovery_strategy=k8s")
             .set("cluster.k8s.address_type=hostname")
             .set(setting);
-        let Discovery::K8s(k8s) = fixture.load().unwrap().config.discovery else {
+        let Discovery::K8s(k8s) = fixture.config().discovery else {
             panic!("expected the k8s strategy");
         };
         assert_eq!(k8s.suffix, expected);
@@ -69,18 +68,16 @@ fn k8s_suffix_follows_address_type_unless_set() {
 #[test]
 fn later_layers_win() {
     let file = fixture().file("node.name = \"file@h\"\nlog.level = \"warn\"");
-    assert_eq!(file.load().unwrap().config.node.name.as_str(), "file@h");
+    assert_eq!(file.config().node.name.as_str(), "file@h");
     let env = file.env("QUORATE_NODE__NAME", "env@h");
-    assert_eq!(env.load().unwrap().config.node.name.as_str(), "env@h");
+    assert_eq!(env.config().node.name.as_str(), "env@h");
     let flag = env.set("node.name=flag@h").set("node.name=last@h");
     let loaded = flag.load().unwrap();
     assert_eq!(loaded.config.node.name.as_str(), "last@h");
     assert_eq!(loaded.config.log.level.as_str(), "warn");
-    let origins = loaded.origins;
-    assert_eq!(origins.get("node.name").to_string(), "--set node.name");
-    let file_line = format!("{}:2", flag.config_path().display());
-    assert_eq!(origins.get("log.level").to_string(), file_line);
-    assert_eq!(origins.get("log.format").to_string(), "default");
+    assert_eq!(flag.origin("node.name"), "--set node.name");
+    assert_eq!(flag.origin("log.level"), "FILE:2");
+    assert_eq!(flag.origin("log.format"), "default");
 }
 
 #[test]
@@ -109,12 +106,12 @@ fn roles_accept_arrays_and_comma_separated_strings() {
         ("[\"replicant\", \"core\"]", Roles::Both),
     ] {
         let env = fixture().env("QUORATE_NODE__ROLES", text);
-        assert_eq!(env.load().unwrap().config.node.roles, roles, "{text}");
+        assert_eq!(env.config().node.roles, roles, "{text}");
         let flag = fixture().set(&format!("node.roles={text}"));
-        assert_eq!(flag.load().unwrap().config.node.roles, roles, "{text}");
+        assert_eq!(flag.config().node.roles, roles, "{text}");
     }
     let file = fixture().file("[node]\nroles = [\"core\", \"replicant\"]");
-    assert_eq!(file.load().unwrap().config.node.roles, Roles::Both);
+    assert_eq!(file.config().node.roles, Roles::Both);
     assert_eq!(
         fixture().env("QUORATE_NODE__ROLES", "cor").problems(),
         ["node.roles: unknown value `cor` (env QUORATE_NODE__ROLES); did you mean `core`?"]
@@ -132,9 +129,9 @@ fn string_keys_keep_values_that_look_like_other_types() {
         ("1979-05-27", "1979-05-27"),
     ] {
         let flag = fixture().set(&format!("cluster.name={input}"));
-        assert_eq!(flag.load().unwrap().config.cluster.name.as_str(), expected);
+        assert_eq!(flag.config().cluster.name.as_str(), expected);
         let env = fixture().env("QUORATE_CLUSTER__NAME", input);
-        assert_eq!(env.load().unwrap().config.cluster.name.as_str(), expected);
+        assert_eq!(env.config().cluster.name.as_str(), expected);
     }
     let message = "a node name must be name@host, such as core1@10.0.0.1; the @ is missing";
     assert_eq!(
@@ -142,13 +139,7 @@ fn string_keys_keep_values_that_look_like_other_types() {
         [format!("node.name: {message} (--set node.name)")]
     );
     let with_equals_signs = fixture().set("node.cookie=abcdefghijklmnop=q==");
-    let cookie = with_equals_signs
-        .load()
-        .unwrap()
-        .config
-        .node
-        .cookie
-        .unwrap();
+    let cookie = with_equals_signs.config().node.cookie.unwrap();
     assert_eq!(cookie.reveal(), "abcdefghijklmnop=q==");
 }
 
@@ -159,7 +150,7 @@ fn dial_is_merged_entry_by_entry() {
         .file("[transport.dial]\n\"a@h\" = \"h:1\"\n\"b@h\" = \"h:2\"")
         .env("QUORATE_TRANSPORT__DIAL", "{ \"b@h\" = \"h:3\" }")
         .set("transport.dial.\"c@10.0.0.1\"=h:4");
-    let dial = fixture.load().unwrap().config.transport.dial;
+    let dial = fixture.config().transport.dial;
     let dial: Vec<_> = dial
         .iter()
         .map(|(name, target)| format!("{name} {target}"))
@@ -319,43 +310,32 @@ fn cookie_never_appears_in_output() {
 
 #[test]
 fn cookie_is_read_from_file() {
-    let fixture = fixture();
-    let path = fixture.path_in_dir("cookie");
-    fs::write(&path, "0123456789abcdef\n").unwrap();
-    let fixture = fixture.set(&format!("node.cookie=file://{}", path.display()));
-    let loaded = fixture.load().unwrap();
-    assert_eq!(
-        loaded.config.node.cookie.unwrap().reveal(),
-        "0123456789abcdef"
-    );
+    let fixture = fixture().set("node.cookie=file://DIR/cookie");
+    fs::write(fixture.path_in_dir("cookie"), "0123456789abcdef\n").unwrap();
+    let cookie = fixture.config().node.cookie.unwrap();
+    assert_eq!(cookie.reveal(), "0123456789abcdef");
 }
 
 #[test]
 fn world_readable_secret_files_cause_warnings() {
-    let set_mode = |path: &Path, bits| fs::set_permissions(path, Permissions::from_mode(bits));
-    let fixture = fixture();
-    let pki = ["ca", "cert", "key"].map(|name| {
-        let path = fixture.path_in_dir(name);
-        fs::write(&path, "").unwrap();
-        set_mode(&path, 0o644).unwrap();
-        format!("{name} = \"{}\"\n", path.display())
+    let mut fixture = fixture().file("node.cookie = \"0123456789abcdef\"");
+    fixture.set_mode("quorate.toml", 0o604);
+    for name in ["ca", "cert", "key"] {
+        fixture = fixture
+            .touch(name)
+            .set(&format!("transport.{name}=DIR/{name}"));
+        fixture.set_mode(name, 0o644);
+    }
+    let expected = [("FILE", "0604"), ("DIR/key", "0644")].map(|(path, mode)| {
+        format!(
+            "{path} contains a secret but is readable by other users (mode {mode}); \
+             chmod 600 {path}"
+        )
     });
-    let key = fixture.path_in_dir("key");
-    let fixture = fixture.file(&format!(
-        "node.cookie = \"0123456789abcdef\"\n[transport]\n{}",
-        pki.concat()
-    ));
-    set_mode(&fixture.config_path(), 0o604).unwrap();
-    let warnings = fixture.load().unwrap().warnings;
-    let warnings: Vec<_> = warnings.iter().map(|warning| warning.message()).collect();
-    let expected = [(fixture.config_path(), "0604"), (key.clone(), "0644")].map(|(path, mode)| {
-        let path = path.display();
-        format!("{path} contains a secret but is readable by other users (mode {mode})")
-    });
-    assert_eq!(warnings, expected);
-    set_mode(&fixture.config_path(), 0o600).unwrap();
-    set_mode(&key, 0o600).unwrap();
-    assert_eq!(fixture.load().unwrap().warnings, []);
+    assert_eq!(fixture.warnings(), expected);
+    fixture.set_mode("quorate.toml", 0o600);
+    fixture.set_mode("key", 0o600);
+    assert_eq!(fixture.warnings(), [""; 0]);
 }
 
 #[test]
@@ -367,14 +347,9 @@ fn every_key_can_be_set_by_variable_and_flag() {
         let flag = fixture().set(&format!("{path}={default}"));
         for fixture in [env, flag] {
             if let Err(error) = fixture.load() {
-                let unknown_key_phrases = ["unknown key", "unknown section", "unknown environment"];
-                let error = error.to_string();
-                assert!(
-                    !unknown_key_phrases
-                        .iter()
-                        .any(|phrase| error.contains(phrase)),
-                    "{error}"
-                );
+                for phrase in ["unknown key", "unknown section", "unknown environment"] {
+                    assert!(!error.to_string().contains(phrase), "{error}");
+                }
             }
         }
     }

@@ -28,8 +28,8 @@ fn every_line_shows_its_origin() {
         .set("transport.dial.\"core3@127.0.0.1\"=localhost:9998")
         .set("listeners.tcp.default.enabled=false")
         .env("QUORATE_LISTENERS__TLS__A__MAX_CONNECT_RATE", "500")
-        .set_in_dir("listeners.tls.a.cert=DIR/cert")
-        .set_in_dir("listeners.tls.a.key=DIR/key");
+        .set("listeners.tls.a.cert=DIR/cert")
+        .set("listeners.tls.a.key=DIR/key");
     let path = fixture.config_path().display().to_string();
     let dir = fixture.path_in_dir("").display().to_string();
     let output = fixture.load().unwrap().show(true);
@@ -133,16 +133,16 @@ fn output_loads_as_the_same_configuration() {
         .set("mqtt.server_reference=a \"b\"")
         .set("broker.threads=3")
         .set("auth.allow_anonymous=false")
-        .set_in_dir("auth.scram_users=DIR/users");
+        .set("auth.scram_users=DIR/users");
     for file in ["ca", "cert", "key"] {
-        original = original.set_in_dir(&format!("transport.{file}=DIR/{file}"));
+        original = original.set(&format!("transport.{file}=DIR/{file}"));
     }
     for kind in ["tls", "wss", "quic"] {
         let section = format!("listeners.{kind}.a");
         original = original
-            .set_in_dir(&format!("{section}.cert=DIR/cert"))
-            .set_in_dir(&format!("{section}.key=DIR/key"))
-            .set_in_dir(&format!("{section}.client_ca=DIR/ca"));
+            .set(&format!("{section}.cert=DIR/cert"))
+            .set(&format!("{section}.key=DIR/key"))
+            .set(&format!("{section}.client_ca=DIR/ca"));
     }
     let output = original.load().unwrap().show(false);
     let reloaded = super::fixture::fixture().file(&output).load().unwrap();

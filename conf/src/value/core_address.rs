@@ -1,4 +1,4 @@
-//! The node name and transport port of a core (a Raft member), written as `NAME@HOST[:PORT]`.
+//! The node name and transport port of a core, written as `NAME@HOST[:PORT]`.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use quorate_model::cluster::node_name::{NodeName, NodeNameError};
 use thiserror::Error;
+
+use super::host_port::HostPort;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoreAddress {
@@ -29,12 +31,7 @@ impl CoreAddress {
 
     /// Returns `host:port` in the form that a resolver accepts.
     pub fn dial_address(&self) -> String {
-        let (host, port) = (self.name.host(), self.port.unwrap_or(Self::DEFAULT_PORT));
-        if host.contains(':') {
-            format!("[{host}]:{port}")
-        } else {
-            format!("{host}:{port}")
-        }
+        HostPort::for_node(&self.name, self.port.unwrap_or(Self::DEFAULT_PORT)).to_string()
     }
 }
 
@@ -79,11 +76,10 @@ fn parse_port(text: &str) -> Result<u16, CoreAddressError> {
 
 impl fmt::Display for CoreAddress {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, host) = (self.name.name(), self.name.host());
+        let name = self.name.name();
         match self.port {
-            Some(port) if host.contains(':') => write!(formatter, "{name}@[{host}]:{port}"),
-            Some(port) => write!(formatter, "{name}@{host}:{port}"),
-            None => write!(formatter, "{name}@{host}"),
+            Some(_) => write!(formatter, "{name}@{}", self.dial_address()),
+            None => write!(formatter, "{name}@{}", self.name.host()),
         }
     }
 }

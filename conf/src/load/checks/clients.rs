@@ -2,7 +2,7 @@
 
 use quorate_model::cluster::member::Roles;
 
-use super::findings::Findings;
+use super::Findings;
 use crate::diagnostics::Problem;
 use crate::sections::Config;
 use crate::sections::listeners::{Listener, Verify};

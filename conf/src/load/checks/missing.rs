@@ -1,7 +1,7 @@
 //! Keys that other keys make mandatory. These checks need no valid configuration, so their results
 //! are reported together with invalid values.
 
-use super::findings::Findings;
+use super::Findings;
 use crate::diagnostics::Problem;
 use crate::load::layers::Layers;
 

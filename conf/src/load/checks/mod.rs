@@ -1,12 +1,13 @@
 //! Rules that span several keys or need the file system.
 
 mod clients;
-mod findings;
 mod missing;
 mod node;
 mod sockets;
 
-use self::findings::Findings;
+use std::fs::File;
+use std::path::Path;
+
 pub(super) use self::missing::missing_keys;
 use crate::diagnostics::{Origins, Problem};
 use crate::sections::Config;
@@ -18,4 +19,45 @@ pub(super) fn run(config: &Config, origins: &Origins) -> (Vec<Problem>, Vec<Prob
     findings.errors.extend(sockets::collisions(config));
     clients::check(config, &mut findings);
     (findings.errors, findings.warnings)
+}
+
+/// The results of checks, each with the origin of the key that it concerns.
+struct Findings<'a> {
+    origins: &'a Origins,
+    errors: Vec<Problem>,
+    warnings: Vec<Problem>,
+}
+
+impl<'a> Findings<'a> {
+    fn new(origins: &'a Origins) -> Self {
+        Self {
+            origins,
+            errors: Vec::new(),
+            warnings: Vec::new(),
+        }
+    }
+
+    fn reject(&mut self, key: &str, message: &str, hint: &str) {
+        let problem = Problem::new(message).with_hint(hint);
+        self.errors.push(problem.at(key, self.origins));
+    }
+
+    fn warn(&mut self, key: &str, message: &str, hint: &str) {
+        let problem = Problem::new(message).with_hint(hint);
+        self.warnings.push(problem.at(key, self.origins));
+    }
+
+    /// Rejects `key` if it is set and `path` is not a readable file.
+    fn require_readable(&mut self, key: &str, path: &Path) {
+        if !self.origins.contains(key) {
+            return;
+        }
+        let message = match File::open(path).and_then(|file| file.metadata()) {
+            Ok(metadata) if !metadata.is_dir() => return,
+            Ok(_) => format!("{} is a directory, not a file", path.display()),
+            Err(error) => format!("cannot read {}: {error}", path.display()),
+        };
+        self.errors
+            .push(Problem::new(message).at(key, self.origins));
+    }
 }

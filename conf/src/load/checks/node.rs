@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_model::cluster::member::Roles;
 
-use super::findings::Findings;
+use super::Findings;
 use crate::diagnostics::{Origin, Problem};
 use crate::load::secrets::{cookie_weakness, permission_warning};
 use crate::sections::Config;
