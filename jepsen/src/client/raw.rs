@@ -9,10 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use quorate_checkers::history::{Event, Message, Response};
 use rumqttc::v5::mqttbytes::v5::{
     Connect, ConnectProperties, ConnectReturnCode, Disconnect, DisconnectReasonCode, Filter,
@@ -25,7 +26,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval_at};
 
-use super::connection::{ConnectOptions, ConnectionState, lock, to_last_will, to_qos};
+use super::connection::{ConnectOptions, ConnectionState, to_last_will, to_qos};
 use super::payload;
 use super::tracker::{PendingRequest, RequestTracker, is_accepted};
 
@@ -63,7 +64,7 @@ pub(super) struct StateReporter {
 
 impl StateReporter {
     pub(super) fn connected(&self, session_present: bool) {
-        let tracker = lock(&self.tracker);
+        let tracker = self.tracker.lock();
         let response = Response::Connected { session_present };
         tracker.recorder.ok(self.connect_operation, response);
         self.state
@@ -71,7 +72,7 @@ impl StateReporter {
     }
 
     pub(super) fn closed(&self, reason: &str) {
-        let mut tracker = lock(&self.tracker);
+        let mut tracker = self.tracker.lock();
         // Closed before the CONNACK, so the outcome of the connect is unknown. Setting `is_closed`
         // stops `close` from also recording a lost connection.
         if *self.state.borrow() == ConnectionState::Connecting && !tracker.is_closed {
@@ -192,8 +193,8 @@ impl Driver {
     /// them and records the outcome of the unacknowledged publishes as unknown.
     fn resume(&mut self, session_present: bool) -> io::Result<()> {
         let session = Arc::clone(&self.session);
-        let mut session = lock(&session);
-        let recorder = lock(&self.reporter.tracker).recorder.clone();
+        let mut session = session.lock();
+        let recorder = self.reporter.tracker.lock().recorder.clone();
         if !session_present {
             let session = std::mem::take(&mut *session);
             let in_flight = session.in_flight.values();
@@ -202,7 +203,7 @@ impl Driver {
             }
             return Ok(());
         }
-        let connection = lock(&self.reporter.tracker).connection_id();
+        let connection = self.reporter.tracker.lock().connection_id();
         let mut publishes: Vec<(&u16, &mut InFlightPublish)> =
             session.in_flight.iter_mut().collect();
         publishes.sort_by_key(|(_, pending)| pending.operation);
@@ -263,7 +264,7 @@ impl Driver {
 
     fn send_request(&mut self, request: Request) -> io::Result<()> {
         let session = Arc::clone(&self.session);
-        let mut session = lock(&session);
+        let mut session = session.lock();
         let packet_id = session.next_packet_id();
         let packet = match request {
             Request::Publish { operation, message } => {
@@ -295,7 +296,7 @@ impl Driver {
             Request::Disconnect => return Ok(()),
         };
         self.write_packet(&packet)?;
-        let mut tracker = lock(&self.reporter.tracker);
+        let mut tracker = self.reporter.tracker.lock();
         // The request just written is the oldest one in the tracker's queue of unsent requests.
         match packet {
             // QoS 1 and 2 publishes outlive the connection, so the session state tracks them
@@ -308,7 +309,7 @@ impl Driver {
 
     fn handle_packet(&mut self, packet: Packet) -> io::Result<()> {
         let session = Arc::clone(&self.session);
-        let mut session = lock(&session);
+        let mut session = session.lock();
         match &packet {
             Packet::Publish(publish) => {
                 let packet_id = publish.pkid;
@@ -322,7 +323,7 @@ impl Driver {
                         self.write_packet(&Packet::PubRec(PubRec::new(packet_id, None)))?;
                         // Without DUP, a known packet ID is a new message: the node may have
                         // started a new session that reuses the ID.
-                        lock(&session.awaiting_rel).insert(packet_id) || !publish.dup
+                        session.awaiting_rel.lock().insert(packet_id) || !publish.dup
                     }
                 };
                 if !is_new {
@@ -330,7 +331,7 @@ impl Driver {
                 }
             }
             Packet::PubRel(pubrel) => {
-                lock(&session.awaiting_rel).remove(&pubrel.pkid);
+                session.awaiting_rel.lock().remove(&pubrel.pkid);
                 return self.write_packet(&Packet::PubComp(PubComp::new(pubrel.pkid, None)));
             }
             Packet::PubRec(ack) if is_accepted(&packet) => {
@@ -359,10 +360,13 @@ impl Driver {
             _ => {}
         }
         drop(session);
-        let finished_read = lock(&self.reporter.tracker).handle_packet(&packet);
+        let finished_read = self.reporter.tracker.lock().handle_packet(&packet);
         if let Some(filter) = finished_read {
             // `ReadCleanup` tracks this UNSUBSCRIBE, which is sent ahead of any queued requests.
-            lock(&self.reporter.tracker).enqueue_front(PendingRequest::ReadCleanup);
+            self.reporter
+                .tracker
+                .lock()
+                .enqueue_front(PendingRequest::ReadCleanup);
             self.send_request(Request::Unsubscribe { filter })?;
         }
         Ok(())
@@ -371,7 +375,7 @@ impl Driver {
     /// Records the outcome of a publish: `ok` if the node accepted it, otherwise unknown, because
     /// the node may have timed out on a publish that still takes effect later.
     fn record_ack(&self, operation: u64, ack: &Packet) {
-        let tracker = lock(&self.reporter.tracker);
+        let tracker = self.reporter.tracker.lock();
         match is_accepted(ack) {
             true => tracker.recorder.ok(operation, Response::Done),
             false => tracker.recorder.info(operation, format!("{ack:?}")),

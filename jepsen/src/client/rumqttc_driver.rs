@@ -8,7 +8,7 @@ use rumqttc::v5::mqttbytes::v5::Packet;
 use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
 use tokio::task::JoinHandle;
 
-use super::connection::{ConnectOptions, lock, to_last_will};
+use super::connection::{ConnectOptions, to_last_will};
 use super::raw::StateReporter;
 use super::tracker::PendingRequest;
 
@@ -43,7 +43,7 @@ async fn drive(mut event_loop: EventLoop, client: AsyncClient, reporter: StateRe
                 reporter.connected(connack.session_present);
             }
             Ok(Event::Incoming(packet)) => {
-                let mut tracker = lock(&reporter.tracker);
+                let mut tracker = reporter.tracker.lock();
                 if let Some(filter) = tracker.handle_packet(&packet) {
                     tracker.enqueue(PendingRequest::ReadCleanup);
                     if client.try_unsubscribe(filter).is_err() {
@@ -53,7 +53,7 @@ async fn drive(mut event_loop: EventLoop, client: AsyncClient, reporter: StateRe
             }
             Ok(Event::Outgoing(
                 Outgoing::Publish(id) | Outgoing::Subscribe(id) | Outgoing::Unsubscribe(id),
-            )) => lock(&reporter.tracker).mark_sent(id),
+            )) => reporter.tracker.lock().mark_sent(id),
             Ok(Event::Outgoing(_)) => {}
             // Stop here, because polling again would reconnect.
             Err(error) => return reporter.closed(&error.to_string()),
