@@ -46,7 +46,7 @@ pub enum Event {
     Crashed { node: String, cause: String },
     /// An injected fault reached a new stage.
     Fault { fault_id: u32, stage: FaultStage },
-    /// The digest of a node's replicated state at a revision (Raft log index).
+    /// The digest of a node's replicated state at a revision.
     View {
         node: String,
         revision: u64,

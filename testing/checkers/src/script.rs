@@ -1,5 +1,4 @@
-//! A builder that scripts short histories for unit tests. A history is the record of client
-//! operations and faults in a test run; the checkers verify properties against it.
+//! A builder that scripts short histories for unit tests.
 //!
 //! Each event advances the clock by one millisecond. Operations succeed immediately unless their
 //! method says otherwise. The caller numbers the connections, and names each message with an `id`.
@@ -104,22 +103,16 @@ impl Script {
     }
 
     pub(crate) fn subscribe(self, connection: u32, filter: &str, qos: u8) -> Self {
-        let filter = filter.to_owned();
-        let script = self.invoke(Action::Subscribe {
-            connection,
-            filter,
-            qos,
-        });
-        script.complete(Response::Done)
+        self.subscribe_unanswered(connection, filter, qos)
+            .complete(Response::Done)
     }
 
-    /// Sends a SUBSCRIBE that gets no SUBACK.
-    pub(crate) fn subscribe_unanswered(self, connection: u32, filter: &str) -> Self {
+    pub(crate) fn subscribe_unanswered(self, connection: u32, filter: &str, qos: u8) -> Self {
         let filter = filter.to_owned();
         self.invoke(Action::Subscribe {
             connection,
             filter,
-            qos: 1,
+            qos,
         })
     }
 
@@ -136,12 +129,8 @@ impl Script {
 
     /// Sends SUBSCRIBE and UNSUBSCRIBE; the SUBACK arrives after both.
     pub(crate) fn subscribe_and_unsubscribe(self, connection: u32, filter: &str) -> Self {
+        let script = self.subscribe_unanswered(connection, filter, 1);
         let filter = filter.to_owned();
-        let script = self.invoke(Action::Subscribe {
-            connection,
-            filter: filter.clone(),
-            qos: 1,
-        });
         let operation = script.last_operation;
         let script = script.invoke(Action::Unsubscribe { connection, filter });
         script.record(Event::Ok {
@@ -174,7 +163,6 @@ impl Script {
         })
     }
 
-    /// Returns the ID of the operation that published the message `id`.
     fn publish_operation(&self, id: &str) -> u64 {
         let operation = self.entries.iter().find_map(|entry| match &entry.event {
             Event::Invoke {
@@ -303,8 +291,6 @@ impl Script {
         })
     }
 
-    /// Records that `node` reports `digest` as the hash of its replicated state at `revision`, a
-    /// Raft log index.
     pub(crate) fn view(self, node: &str, revision: u64, digest: &str) -> Self {
         self.record(Event::View {
             node: node.to_owned(),
@@ -313,7 +299,6 @@ impl Script {
         })
     }
 
-    /// Records an operator's command, which failed if `error` is set.
     pub(crate) fn admin_command(self, description: &str, error: Option<&str>) -> Self {
         self.record(Event::AdminCommand {
             description: description.to_owned(),
@@ -321,7 +306,6 @@ impl Script {
         })
     }
 
-    /// Records that the run enters `phase`.
     pub(crate) fn phase(self, phase: Phase) -> Self {
         self.record(Event::Phase(phase))
     }

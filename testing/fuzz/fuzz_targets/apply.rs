@@ -1,12 +1,12 @@
 //! Fuzzes `ClusterState::apply`, the Raft state machine. Any batch of commands that decodes must
 //! leave a valid state, and two replicas with different hash seeds must stay identical.
 //!
-//! Each fuzz input is a sequence of Raft entry payloads. A revision is the index of an entry.
+//! Each fuzz input is a sequence of Raft entry payloads.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use quorate_model::frame::{self, Format};
 use quorate_model::ids::Revision;
-use quorate_model::protocol::frame::{self, Format};
 use quorate_model::protocol::wire;
 use quorate_model::state::ClusterState;
 
@@ -27,13 +27,11 @@ fuzz_target!(|bodies: Vec<Vec<u8>>| {
             right.skip(revision);
             continue;
         };
-        // The encoded `entry` is needed only for the chain hash, a hash of all entries applied.
         let applied = left.apply(revision, &batch, &entry);
         assert_eq!(applied, right.apply(revision, &batch, &entry));
         assert_eq!(applied.outcomes.len(), batch.requests.len());
         left.validate();
     }
-    // The digest is a hash of the state.
     assert_eq!(left.digest(), right.digest());
     assert_eq!(left.chain_hash(), right.chain_hash());
 });

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_model::protocol::frame::{self, Format};
+use quorate_model::frame::{self, Format};
 
 /// An arbitrary frame kind, at version 1.
 const FORMAT: Format = Format::new(*b"FUZZ", 1);

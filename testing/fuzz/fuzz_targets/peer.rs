@@ -5,18 +5,15 @@
 use libfuzzer_sys::fuzz_target;
 use quorate_core::fuzzing;
 use quorate_fuzz::input_variants;
-use quorate_model::protocol::frame::Format;
+use quorate_model::frame::Format;
 
-// A frame's format is a four-byte tag that identifies its kind, and a version.
 const REQUEST_FORMAT: Format = Format::new(*b"QPRQ", 1);
 const RESPONSE_FORMAT: Format = Format::new(*b"QPRS", 1);
-/// The sending node's ID. It matches the golden files (committed samples of the wire format), so
-/// that they are valid seed inputs.
+/// The sending node's ID. It matches the golden files, so that they are valid seed inputs.
 const SENDER_ID: u64 = 0x1122_3344_5566_7788;
 
 fuzz_target!(|bytes: &[u8]| {
-    // `input_variants` also wraps the input in a frame with a valid checksum, which the fuzzer
-    // could not guess. Rejecting an input is fine; only a panic is a failure.
+    // Rejecting an input is fine; only a panic is a failure.
     for input in input_variants(REQUEST_FORMAT, bytes) {
         let _ = fuzzing::peer_request(SENDER_ID, &input);
     }

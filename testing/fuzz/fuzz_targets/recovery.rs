@@ -13,11 +13,11 @@ use arbitrary::Arbitrary;
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use openraft::EmptyNode;
-use quorate_model::protocol::frame::{self, Format};
+use quorate_model::frame::{self, Format};
 use quorate_raft_store::types::LeaderId;
 use quorate_raft_store::{
-    Capture, Engine, Machine, MachineError, MemoryEngine, Payload, SnapshotEncoder,
-    StoreConfig, Tree, Write, open,
+    Capture, Engine, Machine, MachineError, MemoryEngine, Payload, SnapshotEncoder, StoreConfig,
+    Tree, Write, open,
 };
 
 openraft::declare_raft_types!(
@@ -145,7 +145,6 @@ impl Machine for NoopMachine {
         Ok(())
     }
 
-    /// Called instead of `apply` for a blank or joint membership entry.
     fn skip(&mut self, _: u64) {}
 
     fn apply_voters(&mut self, _: u64, _: &BTreeSet<u64>) {}
@@ -153,7 +152,6 @@ impl Machine for NoopMachine {
     fn capture(&self) -> Capture {
         Capture {
             encoder: Box::new(EmptySnapshot),
-            // `None` means that the snapshot covers all applied entries.
             last_index: None,
         }
     }
@@ -162,7 +160,6 @@ impl Machine for NoopMachine {
         Ok(())
     }
 
-    /// Installs the state that `restore` decoded from a snapshot.
     fn replace(&mut self, _: ()) {}
 }
 

@@ -1,11 +1,11 @@
-//! Fuzzes restoring the cluster state (the Raft state machine) from snapshot chunks. A snapshot
-//! must either be rejected or produce a valid state that survives another snapshot round trip.
+//! Fuzzes restoring the cluster state from snapshot chunks. A snapshot must either be rejected or
+//! produce a valid state that survives another snapshot round trip.
 //!
 //! The first argument of `restore` is a hash seed, which must not affect the state's digest.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use quorate_model::protocol::frame::{self, Format};
+use quorate_model::frame::{self, Format};
 use quorate_model::state::ClusterState;
 
 /// The tag and format version in the header of a snapshot chunk.
@@ -22,7 +22,6 @@ fuzz_target!(|bodies: Vec<Vec<u8>>| {
     let Ok(state) = ClusterState::restore(1, &framed) else {
         return;
     };
-    // Panics if the restored state violates an invariant.
     state.validate();
     let mut snapshot = state.snapshot();
     let chunks: Vec<Vec<u8>> = std::iter::from_fn(|| snapshot.next_chunk()).collect();

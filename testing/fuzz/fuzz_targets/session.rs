@@ -215,15 +215,11 @@ impl<'a> Driver<'a> {
         let topic = TOPICS[usize::from(flags >> 2 & 3)];
         let subscription_id = NonZeroU32::new(u32::from(flags >> 4 & 3));
         self.handle(Input::Delivery(Delivery {
-            // The message has no MQTT properties.
             message: &MessageRef::new(meta, topic, &[], &payload),
             qos,
             retain: flags & 64 != 0,
             subscription_ids: subscription_id.as_slice(),
-            // The shared subscription group that the message matched, if any.
             group: (flags & 128 != 0).then_some(GroupNumber(NonZeroU64::MIN)),
-            // Only a message read from the cluster's replicated message log has a position in it,
-            // or a lease (a guard that has the message redelivered if dropped unacknowledged).
             log_position: None,
             lease: None,
             is_redelivery: false,
@@ -238,7 +234,6 @@ impl<'a> Driver<'a> {
             5 | 6 => self.deliver(),
             7 => {
                 self.outbox.capacity = usize::from(self.next_byte());
-                // `Activity` restarts the keep-alive timer; `Writable` resumes sending.
                 self.handle(Input::Activity);
                 self.handle(Input::Writable);
             }

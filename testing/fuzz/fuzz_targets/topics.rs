@@ -18,7 +18,6 @@ fuzz_target!(|input: (Vec<String>, Vec<String>, Vec<u8>)| {
     valid_filters.sort_by(|a, b| a.pattern().cmp(b.pattern()));
     valid_filters.dedup_by(|a, b| a.pattern() == b.pattern());
 
-    // The hash seed is arbitrary.
     let mut index = FilterIndex::new(7);
     for filter in &valid_filters {
         index.insert(filter.pattern(), filter.pattern().to_owned());
@@ -29,7 +28,6 @@ fuzz_target!(|input: (Vec<String>, Vec<String>, Vec<u8>)| {
             assert!(index.remove(filter.pattern()).is_some());
         }
     }
-    // Panics if an internal invariant of the index is broken.
     index.validate();
     assert_eq!(index.len(), valid_filters.len());
 

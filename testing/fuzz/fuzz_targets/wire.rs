@@ -1,19 +1,13 @@
-//! Fuzzes the wire encoding of changes to the cluster state. A node sends its commands in a
-//! *request*, the Raft leader writes several requests as one *batch*, and each request has an
-//! *outcome*. Any input must either be rejected or decode to a value that survives a round trip.
-//!
-//! Each value is encoded as a *frame*: a header with a format and a checksum, followed by the body.
-//! The fuzzer cannot guess a checksum, so `input_variants` yields the input both unchanged and
-//! wrapped in a valid frame of the given format.
+//! Fuzzes the wire encoding of changes to the cluster state. Any input must either be rejected or
+//! decode to a value that survives a round trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use quorate_fuzz::input_variants;
-use quorate_model::protocol::frame::Format;
+use quorate_model::frame::Format;
 use quorate_model::protocol::wire;
 
-// Each format is a four-letter tag and a version. These are copies of private constants in
-// `quorate_model::protocol` and must match them.
+// The formats are copies of private constants in `quorate_model::protocol` and must match them.
 const BATCH_FORMAT: Format = Format::new(*b"QBAT", 1);
 /// A batch frame compressed with LZ4. `decode_batch` accepts both this and `BATCH_FORMAT`.
 const COMPRESSED_FORMAT: Format = Format::new(*b"QLZ4", 1);

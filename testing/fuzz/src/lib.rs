@@ -1,9 +1,6 @@
 //! Helpers shared by the fuzz targets.
-//!
-//! Most decoders under test read *frames*: a body behind a header that holds a format tag, a
-//! version and a checksum.
 
-use quorate_model::protocol::frame::{self, Format, HEADER_BYTES};
+use quorate_model::frame::{self, Format, HEADER_BYTES};
 
 /// Returns three variants of a fuzz input, two of them with a valid frame checksum, which a fuzzer
 /// cannot guess:

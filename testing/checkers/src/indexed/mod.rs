@@ -1,14 +1,9 @@
 //! Turns the chronological event list of a fault-injection test run into an [`IndexedHistory`],
 //! which groups the events by connection, session, message and fault for the property checkers.
 //!
-//! As in Jepsen, each client operation appears as an `Invoke` event followed by `Ok`, `Fail` or
-//! `Info` (outcome unknown).
-//!
 //! A session records each subscription as two periods. The one in `subscriptions` lasts from SUBACK
 //! to UNSUBSCRIBE, when messages *must* arrive. The one in `requested_filters` lasts from SUBSCRIBE
 //! to UNSUBACK, when messages *may* arrive.
-//!
-//! The record types are defined in `records`.
 
 mod records;
 
@@ -23,7 +18,7 @@ use crate::history::{
     Action, Entry, Event, FaultEffect, FaultStage, Message, Micros, Phase, Response, StateDump,
 };
 
-/// The history of a run, grouped by subject. Build it with [`IndexedHistory::from_entries`].
+/// The history of a run, grouped by subject.
 #[derive(Debug, Default)]
 pub struct IndexedHistory {
     /// By connection ID.
@@ -32,13 +27,9 @@ pub struct IndexedHistory {
     /// Published messages and wills, by message ID.
     pub messages: BTreeMap<String, SentMessage>,
     pub subscribe_requests: Vec<SubscribeRequest>,
-    /// Reads of a topic's retained message, which a client makes by subscribing to the topic.
     pub reads: Vec<RetainedRead>,
     pub faults: Vec<Fault>,
-    /// Reports from the nodes, each with a hash of the node's replicated state and the revision
-    /// (Raft log index) of that state.
     pub views: Vec<View>,
-    /// The cluster's tables of subscription routes and clients, each as listed by one node.
     pub state_dumps: Vec<StateDump>,
     /// Time, node and cause of each unexpected node exit.
     pub crashes: Vec<(Micros, String, String)>,
@@ -48,7 +39,6 @@ pub struct IndexedHistory {
     pub phases: BTreeMap<Phase, Micros>,
     /// The time at which the run finished or was aborted, or else of the last entry.
     pub end: Micros,
-    /// Number of operations that clients invoked.
     pub operations_invoked: usize,
     pub operations_succeeded: usize,
     /// Every invoked operation, by operation ID. IDs increase in order of invocation.
@@ -204,10 +194,7 @@ impl IndexedHistory {
                         node: node.clone(),
                         is_persistent: *is_persistent,
                         connect_sent_at: at,
-                        connected_at: None,
-                        closed: None,
-                        session: None,
-                        session_present: false,
+                        ..Connection::default()
                     },
                 );
                 if let Some(will) = will {
@@ -281,7 +268,6 @@ impl IndexedHistory {
         }
     }
 
-    /// Records a message: the will of a CONNECT if `is_will` is set, and otherwise a PUBLISH.
     fn add_message(&mut self, at: Micros, connection: u32, message: &Message, is_will: bool) {
         let sent = SentMessage {
             message: message.clone(),
@@ -309,7 +295,6 @@ impl IndexedHistory {
         }
     }
 
-    /// Records the successful response to an operation.
     fn complete(&mut self, at: Micros, operation_id: u64, response: &Response) {
         // Operations are never removed, because a message may be retransmitted after its
         // acknowledgement.
@@ -392,13 +377,8 @@ impl IndexedHistory {
                 self.end_session(at, &client);
                 self.sessions.push(Session {
                     client: client.clone(),
-                    node: node.clone(),
                     is_persistent,
-                    connections: Vec::new(),
-                    subscriptions: Vec::new(),
-                    requested_filters: Vec::new(),
-                    received: Vec::new(),
-                    ended_at: None,
+                    ..Session::default()
                 });
                 self.sessions.len() - 1
             }
@@ -432,29 +412,30 @@ impl IndexedHistory {
     }
 
     fn apply_fault_stage(&mut self, at: Micros, fault_id: u32, stage: &FaultStage) {
-        if let FaultStage::Injected {
-            description,
-            nodes,
-            effect,
-        } = stage
-        {
-            self.fault_indices.insert(fault_id, self.faults.len());
-            self.faults.push(Fault {
-                description: description.clone(),
-                nodes: nodes.clone(),
-                effect: *effect,
-                span: at..Micros::MAX,
-                evidence: None,
-            });
-        }
-        let Some(index) = self.fault_indices.get(&fault_id) else {
-            return;
-        };
-        let fault = &mut self.faults[*index];
-        match stage {
-            FaultStage::Injected { .. } => {}
-            FaultStage::Confirmed { evidence } => fault.evidence = Some(evidence.clone()),
-            FaultStage::Healed => fault.span.end = at,
+        let index = self.fault_indices.get(&fault_id).copied();
+        match (stage, index) {
+            (
+                FaultStage::Injected {
+                    description,
+                    nodes,
+                    effect,
+                },
+                _,
+            ) => {
+                self.fault_indices.insert(fault_id, self.faults.len());
+                self.faults.push(Fault {
+                    description: description.clone(),
+                    nodes: nodes.clone(),
+                    effect: *effect,
+                    span: at..Micros::MAX,
+                    evidence: None,
+                });
+            }
+            (FaultStage::Confirmed { evidence }, Some(index)) => {
+                self.faults[index].evidence = Some(evidence.clone());
+            }
+            (FaultStage::Healed, Some(index)) => self.faults[index].span.end = at,
+            (_, None) => {}
         }
     }
 
@@ -465,6 +446,29 @@ impl IndexedHistory {
 
     pub fn publisher_connection(&self, sent: &SentMessage) -> Option<&Connection> {
         self.connections.get(&sent.connection)
+    }
+
+    /// The client ID and node of a connection, for reports.
+    pub fn client_and_node(&self, connection: u32) -> (&str, &str) {
+        match self.connections.get(&connection) {
+            Some(connection) => (&connection.client, &connection.node),
+            None => ("?", "?"),
+        }
+    }
+
+    /// The connections that the client of `connection` started after that one and by `until`.
+    /// Connection IDs increase in the order of the attempts.
+    pub fn reconnections(
+        &self,
+        connection: u32,
+        until: Micros,
+    ) -> impl Iterator<Item = &Connection> {
+        let (client, _) = self.client_and_node(connection);
+        let later = self.connections.range(connection + 1..);
+        later
+            .map(|(_, later)| later)
+            .take_while(move |later| later.connect_sent_at <= until)
+            .filter(move |later| later.client == client)
     }
 
     /// Whether the session is still connected at the end of the history.

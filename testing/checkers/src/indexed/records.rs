@@ -1,6 +1,6 @@
 //! The records into which a test run's history is grouped: connections, sessions, subscriptions,
-//! messages and faults. The checkers verify the run against them. All times are as observed by the
-//! clients, and connections are referred to by a `u32` ID.
+//! messages and faults. All times are as observed by the clients, and connections are referred to
+//! by a `u32` ID.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use crate::history::{FaultEffect, Message, Micros, ReceivedMessage};
 use crate::topics;
 
 /// One connection attempt of a client, whether or not it succeeded.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Connection {
     pub client: String,
     pub node: String,
@@ -34,7 +34,7 @@ pub enum CloseReason {
 }
 
 /// An MQTT session, which may span several connections.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Session {
     pub client: String,
     /// The node of the most recent connection.
@@ -112,7 +112,6 @@ pub struct RetainedRead {
     pub response: Option<(Micros, String)>,
 }
 
-/// A fault injected by the test harness.
 #[derive(Debug)]
 pub struct Fault {
     pub description: String,
@@ -123,7 +122,7 @@ pub struct Fault {
     pub evidence: Option<String>,
 }
 
-/// A node's report of the digest (hash) of its replicated state at a revision (Raft log index).
+/// A node's report of the digest of its replicated state at a revision.
 #[derive(Debug)]
 pub struct View {
     pub at: Micros,
@@ -132,7 +131,25 @@ pub struct View {
     pub digest: String,
 }
 
+impl Connection {
+    /// Whether the connection had not been closed by `at`.
+    pub fn outlives(&self, at: Micros) -> bool {
+        self.closed.is_none_or(|(closed_at, _)| at < closed_at)
+    }
+}
+
 impl Session {
+    /// The received messages, except those sent as retained messages for a new subscription.
+    pub fn live_messages(&self) -> impl Iterator<Item = &(Micros, ReceivedMessage)> {
+        self.received.iter().filter(|(_, message)| !message.retain)
+    }
+
+    /// The subscriptions that are still in effect at the end of the history.
+    pub fn active_subscriptions(&self) -> impl Iterator<Item = &Subscription> {
+        let subscriptions = self.subscriptions.iter();
+        subscriptions.filter(|subscription| subscription.until.is_none())
+    }
+
     /// Whether the client has sent a SUBSCRIBE for `filter` that no UNSUBACK has ended since.
     pub(super) fn has_requested(&self, filter: &str) -> bool {
         let mut filters = self.requested_filters.iter();

@@ -6,8 +6,6 @@
 
 use super::{Span, Specification};
 
-/// Each span is one operation (its `step`) with its invocation and completion times. It is pending
-/// if it never completed. `specification` is the sequential model that the steps must obey.
 pub(super) fn is_linearizable<S: Specification>(
     specification: &S,
     spans: &[Span<S::Step>],
@@ -58,14 +56,9 @@ fn respects_real_time<T>(spans: &[Span<T>], order: &[usize]) -> bool {
 }
 
 fn is_legal<S: Specification>(specification: &S, spans: &[Span<S::Step>], order: &[usize]) -> bool {
-    let mut state = specification.initial();
-    order.iter().all(
-        |&index| match specification.apply(&state, &spans[index].step) {
-            Some(next) => {
-                state = next;
-                true
-            }
-            None => false,
-        },
-    )
+    let apply = |state: S::State, &index: &usize| specification.apply(&state, &spans[index].step);
+    order
+        .iter()
+        .try_fold(specification.initial(), apply)
+        .is_some()
 }

@@ -19,7 +19,7 @@ pub struct Claims {
     pub granted: BTreeSet<u64>,
 }
 
-/// A node and its incarnation, a counter that increases whenever the node restarts or rejoins.
+/// A node and its incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeIncarnation {
     pub node: u64,

@@ -7,7 +7,6 @@ use super::Specification;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Register;
 
-/// A register operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegisterStep {
     /// `None` removes the value.
@@ -28,7 +27,6 @@ impl Specification for Register {
         None
     }
 
-    /// Returns the state after `step`, or `None` if `step` is impossible in `state`.
     fn apply(&self, state: &Self::State, step: &Self::Step) -> Option<Self::State> {
         match step {
             RegisterStep::Write(value) => Some(*value),

@@ -1,9 +1,5 @@
 //! Tests the linearizability checkers against the brute-force reference, on random histories and on
 //! known anomalies.
-//!
-//! A history is a list of spans: operations with the times of their invocation and completion. It
-//! is checked against one of two specifications. `Register` holds a single value. `Claims` models
-//! which node owns a client ID, where a node's incarnation counts its restarts.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -51,6 +47,13 @@ fn is_violation<S: Specification>(specification: &S, spans: &[Span<S::Step>]) ->
     has_violation
 }
 
+fn assert_balanced(linearizable_count: u64) {
+    assert!(
+        (RANDOM_HISTORIES / 20..RANDOM_HISTORIES * 19 / 20).contains(&linearizable_count),
+        "unbalanced sample: {linearizable_count} histories are linearizable"
+    );
+}
+
 /// Compares the search with brute force on random histories. Returns how many were linearizable.
 fn compare_with_brute_force<S: Specification>(
     seed: u64,
@@ -80,23 +83,17 @@ fn compare_with_brute_force<S: Specification>(
 #[test]
 fn search_matches_brute_force_for_registers() {
     let linearizable_count = compare_with_brute_force(1, &Register, |rng, _| match rng.below(6) {
-        // `Write(None)` clears the register, and `Expire(n)` does so if its value is less than `n`.
         0 => RegisterStep::Write(None),
         1 => RegisterStep::Expire(rng.below(3)),
         2 | 3 => RegisterStep::Write(Some(rng.below(3))),
         _ => RegisterStep::Read([None, Some(0), Some(1), Some(2)][rng.below(4) as usize]),
     });
-    assert!(
-        (RANDOM_HISTORIES / 20..RANDOM_HISTORIES * 19 / 20).contains(&linearizable_count),
-        "unbalanced sample: {linearizable_count} histories are linearizable"
-    );
+    assert_balanced(linearizable_count);
 }
 
-/// A claim is a compare-and-set on the owner of a client ID; the epoch is its version number.
 #[test]
 fn search_matches_brute_force_for_claims() {
     let specification = Claims {
-        // The epochs that successful claims return in the generated histories.
         granted: [0, 1].into(),
     };
     let random_epoch = |rng: &mut Rng| [None, Some(0), Some(1), Some(7)][rng.below(4) as usize];
@@ -128,17 +125,13 @@ fn search_matches_brute_force_for_claims() {
                     _ => Some(ReleaseResponse::Conflict(random_epoch(rng))),
                 },
             },
-            // Registering a new incarnation releases the claims of the node's earlier ones.
             5 => ClaimsStep::Register(random_owner(rng)),
             _ => {
                 let owner = random_owner(rng);
                 ClaimsStep::Read(random_epoch(rng).map(|epoch| Ownership { owner, epoch }))
             }
         });
-    assert!(
-        (RANDOM_HISTORIES / 20..RANDOM_HISTORIES * 19 / 20).contains(&linearizable_count),
-        "unbalanced sample: {linearizable_count} histories are linearizable"
-    );
+    assert_balanced(linearizable_count);
 }
 
 #[test]
@@ -207,50 +200,33 @@ fn claim_anomalies_are_rejected() {
         granted: [5, 6].into(),
     };
     let two_owners = [span(0, 1, claim(1, None, 5)), span(2, 3, claim(2, None, 6))];
+    let release = ClaimsStep::Release {
+        node: 1,
+        epoch: 5,
+        response: Some(ReleaseResponse::Released),
+    };
     let released_twice = [
         span(0, 1, claim(1, None, 5)),
-        span(
-            2,
-            3,
-            ClaimsStep::Release {
-                node: 1,
-                epoch: 5,
-                response: Some(ReleaseResponse::Released),
-            },
-        ),
-        span(
-            4,
-            5,
-            ClaimsStep::Release {
-                node: 1,
-                epoch: 5,
-                response: Some(ReleaseResponse::Released),
-            },
-        ),
+        span(2, 3, release),
+        span(4, 5, release),
     ];
-    let conflict_while_unowned = [span(
-        0,
-        1,
-        ClaimsStep::Claim {
-            owner: owner(1),
-            expected: None,
-            response: Some(ClaimResponse::Conflict(Some(6))),
-        },
-    )];
+    let conflict = ClaimsStep::Claim {
+        owner: owner(1),
+        expected: None,
+        response: Some(ClaimResponse::Conflict(Some(6))),
+    };
+    let conflict_while_unowned = [span(0, 1, conflict)];
     for history in [&two_owners[..], &released_twice, &conflict_while_unowned] {
         assert!(is_violation(&specification, history), "{history:?}");
     }
+    let second_owner = Ownership {
+        owner: owner(2),
+        epoch: 6,
+    };
     let takeover = [
         span(0, 1, claim(1, None, 5)),
         span(2, 3, claim(2, Some(5), 6)),
-        span(
-            4,
-            5,
-            ClaimsStep::Read(Some(Ownership {
-                owner: owner(2),
-                epoch: 6,
-            })),
-        ),
+        span(4, 5, ClaimsStep::Read(Some(second_owner))),
     ];
     assert!(!is_violation(&specification, &takeover));
 }
@@ -288,8 +264,5 @@ fn unique_value_checker_matches_brute_force() {
         assert_eq!(is_accepted, is_linearizable(&Register, &steps), "{spans:?}");
         linearizable_count += u64::from(is_accepted);
     }
-    assert!(
-        (RANDOM_HISTORIES / 20..RANDOM_HISTORIES * 19 / 20).contains(&linearizable_count),
-        "unbalanced sample: {linearizable_count} histories are linearizable"
-    );
+    assert_balanced(linearizable_count);
 }

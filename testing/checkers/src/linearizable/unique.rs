@@ -48,9 +48,8 @@ impl ValueGroup {
     }
 }
 
-/// Returns the first contradiction found, if any. Each span is one operation (`step`) with the
-/// times of its invocation and response. Reads without a response are ignored; a write without a
-/// response counts only if its value was read.
+/// Returns the first contradiction found, if any. Reads without a response are ignored; a write
+/// without a response counts only if its value was read.
 ///
 /// # Panics
 ///

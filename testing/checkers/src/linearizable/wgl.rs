@@ -1,11 +1,5 @@
 //! The Wing and Gong linearizability search, with Lowe's memoisation.
 //!
-//! The input is a list of *spans*: operations with the times of their call and return. A span
-//! without a return may take effect at any later time, or never. A span's `step` is the operation
-//! itself, together with the response that its client observed. A `Specification` defines the
-//! sequential behaviour that the operations must match: its `apply` returns the next state, or
-//! `None` if the observed response is impossible in the current state.
-//!
 //! The search walks calls and returns in time order and tries to linearize each pending call. On
 //! reaching the return of a call that is not yet linearized, it backtracks. Each pair of
 //! (linearized calls, state) is visited only once.
@@ -15,7 +9,6 @@ use hashbrown::HashSet;
 
 use super::{Span, Specification};
 
-/// The result of the search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Linearizable,

@@ -1,5 +1,4 @@
-//! Checks, in the recorded history of a test run, that every acknowledged message reached all
-//! matching QoS 1 and QoS 2 subscriptions.
+//! Checks that every acknowledged message reached all matching QoS 1 and QoS 2 subscriptions.
 
 use super::{CheckResult, Tolerance, missing_deliveries};
 use crate::indexed::IndexedHistory;
@@ -16,43 +15,22 @@ mod tests {
     use super::super::SECOND;
     use super::*;
     use crate::history::FaultEffect;
-    use crate::properties::BlackBox;
     use crate::script::Script;
-
-    fn check(history: &IndexedHistory) -> CheckResult {
-        super::check(history, &BlackBox(history))
-    }
-
-    /// Checks a hand-written history. In a `Script`, the leading number of a step identifies a
-    /// connection, the trailing one is a QoS, and `rep1` and `rep2` are broker nodes.
-    fn violation_count(script: &Script) -> usize {
-        let result = check(&script.to_history());
-        result.violations.len()
-    }
 
     #[test]
     fn lost_acknowledged_message_is_a_violation() {
-        let script = || {
-            Script::new()
-                .connect(1, "subscriber", "rep1")
-                .subscribe(1, "t/#", 1)
-                .connect(2, "publisher", "rep2")
-        };
-        let lost = script()
-            .publish(2, "m1", "t/1", 1)
-            .acknowledge("m1")
-            .finish();
-        assert_eq!(violation_count(&lost), 1);
-        let delivered = script()
-            .publish(2, "m1", "t/1", 1)
-            .acknowledge("m1")
-            .receive(1, "m1")
-            .finish();
-        assert_eq!(violation_count(&delivered), 0);
-        let unacknowledged = script().publish(2, "m1", "t/1", 1).finish();
-        assert_eq!(violation_count(&unacknowledged), 0);
-        let other_topic = script().publish(2, "m1", "u", 1).acknowledge("m1").finish();
-        assert_eq!(violation_count(&other_topic), 0);
+        let script = Script::new()
+            .connect(1, "subscriber", "rep1")
+            .subscribe(1, "t/#", 1)
+            .connect(2, "publisher", "rep2");
+        let unacknowledged = script.clone().publish(2, "m1", "t/1", 1);
+        let lost = unacknowledged.clone().acknowledge("m1");
+        let delivered = lost.clone().receive(1, "m1");
+        let other_topic = script.publish(2, "m1", "u", 1).acknowledge("m1");
+        assert_eq!(lost.finish().violations(check), 1);
+        assert_eq!(delivered.finish().violations(check), 0);
+        assert_eq!(unacknowledged.finish().violations(check), 0);
+        assert_eq!(other_topic.finish().violations(check), 0);
     }
 
     #[test]
@@ -68,7 +46,7 @@ mod tests {
                 script.publish(2, id, "t", 2).acknowledge(id)
             });
             let script = script.receive(1, "m1").receive(1, last_received).abort(1);
-            assert_eq!(violation_count(&script.finish()), expected);
+            assert_eq!(script.finish().violations(check), expected);
         }
     }
 
@@ -86,6 +64,6 @@ mod tests {
             .heal()
             .resume(3, "subscriber", "rep1")
             .finish();
-        assert_eq!(violation_count(&script), 1);
+        assert_eq!(script.violations(check), 1);
     }
 }

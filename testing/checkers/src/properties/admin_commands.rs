@@ -1,17 +1,15 @@
 //! Checks that every admin command in the history succeeded, such as a join, leave or removal of a
 //! node. The test harness issues them only while no other fault is active.
 
-use super::{CheckResult, format_seconds};
+use super::{CheckResult, Tolerance, format_seconds};
 use crate::indexed::IndexedHistory;
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     for (at, command, error) in &history.admin_commands {
         result.checked += 1;
         if let Some(reason) = error {
             let description = format!("At {}, {command} failed: {reason}.", format_seconds(*at));
-            // The slice is empty because there are no subjects (clients, topics and so on) by which
-            // a report could select related history entries.
             result.add_violation(*at..*at, &[], description);
         }
     }
@@ -25,10 +23,9 @@ mod tests {
 
     #[test]
     fn failed_command_is_a_violation() {
-        // `Script` builds a history. The second argument is the command's error, if any.
         let script = Script::new().admin_command("a join", None);
         let script = script.admin_command("a leave", Some("there is no leader"));
-        let result = check(&script.to_history());
+        let result = script.check(check);
         assert_eq!((result.checked, result.violations.len()), (2, 1));
     }
 }

@@ -1,13 +1,12 @@
-//! Checks, from the recorded history of a fault-injection run, that clients of healthy nodes are
-//! unaffected by faults elsewhere: they stay connected, and their CONNECT, SUBSCRIBE and PUBLISH
-//! packets are answered in time.
+//! Checks that clients of healthy nodes are unaffected by faults elsewhere: they stay connected,
+//! and their CONNECT, SUBSCRIBE and PUBLISH packets are answered in time.
 //!
 //! A node is *disrupted*, and so excused, while it is crashed or unreachable and for
 //! `DISCONNECT_GRACE` afterwards, the time it may take to notice what it missed.
 
 use std::collections::BTreeMap;
 
-use super::{CheckResult, DISCONNECT_GRACE, SECOND, format_seconds};
+use super::{CheckResult, DISCONNECT_GRACE, SECOND, Tolerance, format_seconds};
 use crate::history::Micros;
 use crate::indexed::{CloseReason, Connection, IndexedHistory};
 
@@ -29,14 +28,13 @@ struct ClientRequest<'a> {
     answered_at: Option<Micros>,
 }
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     for (connection_id, connection) in &history.connections {
         let Some(connected_at) = connection.connected_at else {
             continue;
         };
         result.checked += 1;
-        // `Lost` means that the node or the network closed the connection, not the client.
         let Some((closed_at, CloseReason::Lost)) = connection.closed else {
             continue;
         };
@@ -45,17 +43,16 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
             closed_at..closed_at + 1,
             DISCONNECT_GRACE,
         );
-        if !is_disrupted && !is_taken_over(history, *connection_id, connection, closed_at) {
-            result.add_violation(
-                connected_at..closed_at,
-                &[&connection.client, &connection.node],
-                format!(
-                    "{} was disconnected from {} at {}, although no fault affected that node.",
-                    connection.client,
-                    connection.node,
-                    format_seconds(closed_at)
-                ),
+        // MQTT requires the old connection to be closed when the client starts a new one.
+        let mut takeovers = history.reconnections(*connection_id, closed_at);
+        if !is_disrupted && takeovers.next().is_none() {
+            let Connection { client, node, .. } = connection;
+            let at = format_seconds(closed_at);
+            let description = format!(
+                "{client} was disconnected from {node} at {at}, although no fault affected that \
+                 node."
             );
+            result.add_violation(connected_at..closed_at, &[client, node], description);
         }
     }
     for request in client_requests(history) {
@@ -63,22 +60,6 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     }
     check_connect_time(&mut result, history);
     result
-}
-
-/// Whether the same client had started a newer connection by `closed_at`, in which case MQTT
-/// requires the old one to be closed. Connection IDs increase in the order of the attempts.
-fn is_taken_over(
-    history: &IndexedHistory,
-    connection_id: u32,
-    connection: &Connection,
-    closed_at: Micros,
-) -> bool {
-    let later = history
-        .connections
-        .range(connection_id + 1..)
-        .map(|(_, later)| later);
-    let mut later = later.take_while(|later| later.connect_sent_at <= closed_at);
-    later.any(|later| later.client == connection.client)
 }
 
 /// The subscribes, and the QoS 1 and 2 publishes that were sent only once. Wills are not
@@ -120,10 +101,7 @@ fn check_response_time(
     let Some(connection) = history.connections.get(&request.connection) else {
         return;
     };
-    let outlives_deadline = connection
-        .closed
-        .is_none_or(|(closed_at, _)| deadline < closed_at)
-        && deadline < history.end;
+    let outlives_deadline = connection.outlives(deadline) && deadline < history.end;
     // No answer is owed if the connection or the run ended before the deadline, or if the node was
     // disrupted.
     if !outlives_deadline
@@ -171,10 +149,7 @@ fn check_connect_time(result: &mut CheckResult, history: &IndexedHistory) {
             && !history.is_disrupted(nodes, first_attempt_at..connected_at, DISCONNECT_GRACE)
         {
             let (last_node, attempts) = (&connection.node, nodes.len());
-            let (start, end) = (
-                format_seconds(first_attempt_at),
-                format_seconds(connected_at),
-            );
+            let [start, end] = [first_attempt_at, connected_at].map(format_seconds);
             let description = format!(
                 "{client} started connecting at {start} but was accepted by {last_node} only at {end}, \
                  on attempt {attempts}, although no fault affected the nodes it tried."
@@ -195,31 +170,24 @@ mod tests {
     use crate::history::FaultEffect;
     use crate::script::Script;
 
-    // A `Script` builds a history step by step. The first argument of `connect`, `publish` and the
-    // like is a connection ID; `publish` then takes the message ID, topic and QoS.
-
     #[test]
     fn disconnect_without_fault_or_takeover_is_a_violation() {
-        // `expected` is the number of violations. The client is connected to the node `rep1`.
         for (faulty_node, expected) in [("core1", 1), ("rep1", 0)] {
             let script = Script::new()
                 .connect(1, "client", "rep1")
                 .inject_fault("killed", &[faulty_node], FaultEffect::Crash)
                 .lose_connection(1);
-            let result = check(&script.to_history());
-            assert_eq!(result.violations.len(), expected, "{faulty_node}");
+            assert_eq!(script.violations(check), expected, "{faulty_node}");
         }
         let taken_over = Script::new()
             .connect(1, "client", "rep1")
             .connect(2, "client", "rep2")
             .lose_connection(1);
-        let result = check(&taken_over.to_history());
-        assert_eq!(result.violations.len(), 0);
+        assert_eq!(taken_over.violations(check), 0);
     }
 
     #[test]
     fn rejection_is_a_violation_unless_a_disk_is_full() {
-        // A full disk is recognised by a fault description that ends with "is full".
         for (description, expected) in [("core1 is killed", 1), ("the disk of core1 is full", 0)] {
             let script = Script::new()
                 .connect(1, "client", "rep1")
@@ -228,8 +196,7 @@ mod tests {
                 .reject("m1")
                 .wait(RESPONSE_TIMEOUT)
                 .finish();
-            let result = check(&script.to_history());
-            assert_eq!(result.violations.len(), expected, "{description}");
+            assert_eq!(script.violations(check), expected, "{description}");
         }
     }
 
@@ -241,13 +208,12 @@ mod tests {
                 .connect(1, "client", "rep1")
                 .inject_fault("partition", &[faulty_node], FaultEffect::Unreachable)
                 .publish(1, "m1", "t", 1)
-                .subscribe_unanswered(1, "t")
+                .subscribe_unanswered(1, "t", 1)
                 .connect_unanswered(2, "other", "rep1")
                 .wait(RESPONSE_TIMEOUT)
                 .connect(3, "other", "rep1")
                 .finish();
-            let result = check(&script.to_history());
-            assert_eq!(result.violations.len(), expected, "{faulty_node}");
+            assert_eq!(script.violations(check), expected, "{faulty_node}");
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Finds a small counterexample in a non-linearizable register history and describes it. Shared by
 //! the checkers that model a property as a register.
 //!
-//! A `Span` is one read or write with its invocation and completion times. `unique::check`, a fast
-//! check that relies on every write having a distinct value, finds the contradiction. `wgl::check`,
-//! the general Wing and Gong search, then confirms it.
+//! `unique::check`, a fast check that relies on every write having a distinct value, finds the
+//! contradiction. `wgl::check`, the general Wing and Gong search, then confirms it.
 
 use std::ops::Range;
 
+use super::CheckResult;
 use crate::history::Micros;
 use crate::linearizable::Span;
 use crate::linearizable::register::{Register, RegisterStep};
@@ -15,13 +15,45 @@ use crate::linearizable::wgl::{self, Verdict};
 
 const MAX_SEARCH_STEPS: usize = 1_000_000;
 
+/// The reads and writes of one register, each with a description for reports.
+#[derive(Default)]
+pub(super) struct RegisterHistory<V> {
+    spans: Vec<Span<Access<V>>>,
+    descriptions: Vec<String>,
+}
+
+impl<V: Ord + Clone> RegisterHistory<V> {
+    pub(super) fn add(
+        &mut self,
+        invoked: Micros,
+        completed: Option<Micros>,
+        step: Access<V>,
+        description: String,
+    ) {
+        self.spans.push(Span {
+            invoked,
+            completed,
+            step,
+        });
+        self.descriptions.push(description);
+    }
+
+    pub(super) fn operation_count(&self) -> usize {
+        self.spans.len()
+    }
+
+    /// Reports `problem`, followed by a counterexample, unless the history is linearizable.
+    pub(super) fn check(&self, result: &mut CheckResult, subject: &str, problem: &str) {
+        result.checked += self.spans.len() as u64;
+        if let Some((span, counterexample)) = find_contradiction(&self.spans, &self.descriptions) {
+            result.add_violation(span, &[subject], format!("{problem}: {counterexample}."));
+        }
+    }
+}
+
 /// Returns the time range and a description of operations that cannot be linearized, in order of
-/// completion, or `None` if the history is linearizable. `descriptions[i]` describes `spans[i]`.
-///
-/// # Panics
-///
-/// If the general search, run as a cross-check on those few operations, finds no violation.
-pub(super) fn find_contradiction<V: Ord + Clone>(
+/// completion. Panics if the general search, run on those few operations, does not confirm it.
+fn find_contradiction<V: Ord + Clone>(
     spans: &[Span<Access<V>>],
     descriptions: &[String],
 ) -> Option<(Range<Micros>, String)> {
@@ -31,8 +63,7 @@ pub(super) fn find_contradiction<V: Ord + Clone>(
         Contradiction::Interleaved { first, second } => {
             // A group is the write and the reads of one value, and each of these two groups must be
             // ordered before the other. Three operations per group show this: the write, the first
-            // to complete and the last to be invoked. The last two are given as (time, index into
-            // `spans`).
+            // to complete and the last to be invoked.
             let groups = [first, second].into_iter();
             groups
                 .flat_map(|group| [group.write, group.first_completed.1, group.last_invoked.1])

@@ -14,11 +14,7 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
         // For each stream (publisher connection, topic and QoS): the most recently published
         // message received so far, and when it arrived.
         let mut latest = BTreeMap::<(u32, &str, u8), (&SentMessage, u64)>::new();
-        for (received_at, received) in session
-            .received
-            .iter()
-            .filter(|(_, received)| !received.retain)
-        {
+        for (received_at, received) in session.live_messages() {
             let Some(sent) = history.messages.get(&received.id) else {
                 continue;
             };
@@ -46,23 +42,16 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
             let newest = latest.entry(stream).or_insert((sent, *received_at));
             if sent.sequence < newest.0.sequence {
                 let (later, later_received_at) = *newest;
-                // A violation has a time span, the messages and clients involved, and a
-                // description.
-                result.add_violation(
-                    sent.sent_at..*received_at,
-                    &[&sent.message.id, &later.message.id, &session.client],
-                    format!(
-                        "{} on {} received {} at {}, after {} at {}, which was published later to \
-                         the same topic, {}.",
-                        session.client,
-                        session.node,
-                        sent.message.id,
-                        format_seconds(*received_at),
-                        later.message.id,
-                        format_seconds(later_received_at),
-                        sent.message.topic,
-                    ),
+                let Session { client, node, .. } = session;
+                let (id, later_id) = (&sent.message.id, &later.message.id);
+                let [at, later_at] = [*received_at, later_received_at].map(format_seconds);
+                let description = format!(
+                    "{client} on {node} received {id} at {at}, after {later_id} at {later_at}, \
+                     which was published later to the same topic, {}.",
+                    sent.message.topic
                 );
+                let span = sent.sent_at..*received_at;
+                result.add_violation(span, &[id, later_id, client], description);
             } else {
                 *newest = (sent, *received_at);
             }
@@ -83,17 +72,10 @@ fn has_shared_subscription(session: &Session, topic: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::properties::BlackBox;
     use crate::script::Script;
-
-    fn check(history: &IndexedHistory) -> CheckResult {
-        super::check(history, &BlackBox(history))
-    }
 
     #[test]
     fn reordering_within_a_topic_is_a_violation() {
-        // The first argument of each step is the connection, here to node `rep1`. The last argument
-        // of `subscribe` and `publish` is the QoS, and `m1` to `m3` are message IDs.
         let script = || {
             Script::new()
                 .connect(1, "subscriber", "rep1")
@@ -110,8 +92,7 @@ mod tests {
             let script = order
                 .iter()
                 .fold(script(), |script, id| script.receive(1, id));
-            let result = check(&script.finish().to_history());
-            assert_eq!(result.violations.len(), expected, "{order:?}");
+            assert_eq!(script.finish().violations(check), expected, "{order:?}");
         }
     }
 }

@@ -1,29 +1,22 @@
 //! Checks that every received message was really published, is unmodified, and matches a filter
 //! that the receiver had subscribed to.
 
-use super::{CheckResult, format_seconds};
+use super::{CheckResult, Tolerance, format_seconds};
 use crate::history::{Micros, ReceivedMessage};
 use crate::indexed::{IndexedHistory, Session};
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     for session in &history.sessions {
         for (received_at, received) in &session.received {
             result.checked += 1;
             if let Some(problem) = find_problem(history, session, *received_at, received) {
-                // The arguments are the time span, the IDs involved and the description.
-                result.add_violation(
-                    *received_at..*received_at,
-                    &[&received.id, &session.client],
-                    format!(
-                        "{} on {} received {} on {} at {}, {problem}.",
-                        session.client,
-                        session.node,
-                        received.id,
-                        received.topic,
-                        format_seconds(*received_at)
-                    ),
-                );
+                let Session { client, node, .. } = session;
+                let ReceivedMessage { id, topic, .. } = received;
+                let at = format_seconds(*received_at);
+                let description =
+                    format!("{client} on {node} received {id} on {topic} at {at}, {problem}.");
+                result.add_violation(*received_at..*received_at, &[id, client], description);
             }
         }
     }
@@ -41,8 +34,6 @@ fn find_problem(
         return Some("but it was never published");
     };
     let message = &sent.message;
-    // A matching filter allows the delivery if its SUBSCRIBE was sent before the message arrived,
-    // unless the message was published after the filter's UNSUBACK.
     let is_subscribed = session
         .requested_filters
         .iter()
@@ -66,9 +57,6 @@ mod tests {
 
     #[test]
     fn unpublished_or_unsubscribed_message_is_a_violation() {
-        // A `Script` builds a history. Each step starts with a connection number. `connect` then
-        // takes a client ID and a node, `subscribe` a filter and a QoS, and `publish` a message ID,
-        // a topic and a QoS.
         let script = || {
             Script::new()
                 .connect(1, "subscriber", "rep1")
@@ -77,13 +65,15 @@ mod tests {
                 .publish(1, "m2", "u", 1)
         };
         for (id, expected) in [("m1", 0), ("m2", 1), ("corrupt", 1)] {
-            let result = check(&script().receive(1, id).finish().to_history());
-            assert_eq!(result.violations.len(), expected, "{id}");
+            assert_eq!(
+                script().receive(1, id).finish().violations(check),
+                expected,
+                "{id}"
+            );
         }
         let unsubscribed = Script::new().connect(1, "client", "rep1");
         let unsubscribed = unsubscribed.publish(1, "m1", "t", 1).receive(1, "m1");
-        let result = check(&unsubscribed.to_history());
-        assert_eq!(result.violations.len(), 1);
+        assert_eq!(unsubscribed.violations(check), 1);
     }
 
     #[test]
@@ -96,8 +86,7 @@ mod tests {
             .publish(1, "m2", "t", 1);
         for (id, expected) in [("m1", 0), ("m2", 1)] {
             let script = script.clone().receive(1, id);
-            let result = check(&script.to_history());
-            assert_eq!(result.violations.len(), expected, "{id}");
+            assert_eq!(script.violations(check), expected, "{id}");
         }
     }
 }

@@ -1,6 +1,5 @@
-//! Finds messages that a subscriber should have received but did not, in the recorded history of a
-//! fault-injection test run. Shared by the delivery checkers, each of which supplies its own rule
-//! for when a delivery is required.
+//! Finds messages that a subscriber should have received but did not. Shared by the delivery
+//! checkers, each of which supplies its own rule for when a delivery is required.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,8 +51,7 @@ pub(super) fn check(
                 let is_still_subscribed = subscription
                     .until
                     .is_none_or(|until| tolerance.is_dispatched(required_at..until));
-                // Whether a later message of the same stream has arrived. `sequence` is the
-                // position in the order of sending.
+                // Whether a later message of the same stream has arrived.
                 let has_later_message = newest
                     .get(&stream(sent))
                     .is_some_and(|newest_sequence| sent.sequence < *newest_sequence);
@@ -107,10 +105,7 @@ fn newest_received<'a>(
     session: &Session,
 ) -> BTreeMap<Stream<'a>, usize> {
     let mut newest = BTreeMap::new();
-    let live_messages = session
-        .received
-        .iter()
-        .filter(|(_, received)| !received.retain);
+    let live_messages = session.live_messages();
     for sent in live_messages.filter_map(|(_, received)| history.messages.get(&received.id)) {
         let sequence: &mut usize = newest.entry(stream(sent)).or_default();
         *sequence = sent.sequence.max(*sequence);
@@ -148,10 +143,7 @@ fn report_violation(
     required_at: Micros,
 ) {
     let message = &sent.message;
-    let publisher = history.publisher_connection(sent);
-    let (publisher_client, publisher_node) = publisher.map_or(("?", "?"), |connection| {
-        (&connection.client, &connection.node)
-    });
+    let (publisher_client, publisher_node) = history.client_and_node(sent.connection);
     let ack_clause = match sent.acknowledged_at {
         Some(acknowledged_at) => format!(", acknowledged at {}", format_seconds(acknowledged_at)),
         None => String::new(),

@@ -42,15 +42,16 @@ pub const SECOND: Micros = 1_000_000;
 /// clients. Checkers treat the node as disrupted until then.
 const DISCONNECT_GRACE: Micros = 15 * SECOND;
 
+type Checker = fn(&IndexedHistory, &dyn Tolerance) -> CheckResult;
+
 /// A guarantee and the function that checks it.
 #[derive(Debug)]
 pub struct Property {
     pub name: &'static str,
     pub description: &'static str,
-    checker: fn(&IndexedHistory, &dyn Tolerance) -> CheckResult,
+    checker: Checker,
 }
 
-/// The result of checking one property.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 pub struct CheckResult {
     /// Number of cases examined that could have violated the property.
@@ -90,16 +91,11 @@ impl CheckResult {
         self.violations.push(Violation {
             description,
             span,
-            subjects: subjects
-                .iter()
-                .map(|subject| (*subject).to_owned())
-                .collect(),
+            subjects: subjects.iter().copied().map(String::from).collect(),
         });
     }
 }
 
-/// Every property. In the descriptions, a revision is a Raft log index, a core is a node that runs
-/// Raft, and a route records that a node has subscribers for a topic filter.
 pub const ALL: &[Property] = &[
     Property {
         name: "acknowledged delivery",
@@ -128,18 +124,18 @@ pub const ALL: &[Property] = &[
         name: "message integrity",
         description: "Clients receive only messages that were published, unmodified and matching \
                       their subscriptions.",
-        checker: |history, _| message_integrity::check(history),
+        checker: message_integrity::check,
     },
     Property {
         name: "one owner",
         description: "Once a client has connected again, its older connection is no longer served.",
-        checker: |history, _| one_owner::check(history),
+        checker: one_owner::check,
     },
     Property {
         name: "retained linearizability",
         description: "Retained messages are linearizable: a new subscriber receives the most \
                       recently acknowledged one.",
-        checker: |history, _| retained_linearizability::check(history),
+        checker: retained_linearizability::check,
     },
     Property {
         name: "retained convergence",
@@ -161,13 +157,13 @@ pub const ALL: &[Property] = &[
     Property {
         name: "equal views",
         description: "Two nodes that have applied the same revision have the same state.",
-        checker: |history, _| equal_views::check(history),
+        checker: equal_views::check,
     },
     Property {
         name: "no stale entries",
         description: "At the end of the run, every node lists exactly the routes and clients that \
                       exist.",
-        checker: |history, _| no_stale_entries::check(history),
+        checker: no_stale_entries::check,
     },
     Property {
         name: "session persistence",
@@ -178,29 +174,40 @@ pub const ALL: &[Property] = &[
     Property {
         name: "admin commands",
         description: "Admin commands to join, leave, remove and inspect nodes succeed.",
-        checker: |history, _| admin_commands::check(history),
+        checker: admin_commands::check,
     },
     Property {
         name: "no crash",
         description: "No node exits unexpectedly unless its disk fails, and every node stops on \
                       request.",
-        checker: |history, _| no_crash::check(history),
+        checker: no_crash::check,
     },
     Property {
         name: "recovery",
         description: "Within 30 s of the last fault, all nodes are serving with the same state and \
                       accept connections and messages.",
-        checker: |history, _| recovery::check(history),
+        checker: recovery::check,
     },
     Property {
         name: "availability",
         description: "No client is disconnected or waits over 15 s for an acknowledgement unless \
                       a fault affects its own node or a majority of cores.",
-        checker: |history, _| availability::check(history),
+        checker: availability::check,
     },
 ];
 
-/// Formats a time as seconds for violation messages.
 fn format_seconds(time: Micros) -> String {
     format!("{:.3} s", time as f64 / SECOND as f64)
+}
+
+#[cfg(test)]
+impl crate::script::Script {
+    fn check(&self, checker: Checker) -> CheckResult {
+        let history = self.to_history();
+        checker(&history, &BlackBox(&history))
+    }
+
+    fn violations(&self, checker: Checker) -> usize {
+        self.check(checker).violations.len()
+    }
 }

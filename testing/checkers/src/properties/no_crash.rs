@@ -1,10 +1,10 @@
 //! Checks that no node exits unexpectedly.
 
-use super::{CheckResult, format_seconds};
+use super::{CheckResult, Tolerance, format_seconds};
 use crate::indexed::IndexedHistory;
 
 /// An exit caused by an injected disk failure is expected, and is not recorded as a crash.
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
     // The whole run counts as one check.
     let mut result = CheckResult {
         checked: 1,
@@ -31,8 +31,7 @@ mod tests {
             (during_shutdown, 1),
             (Script::new().finish(), 0),
         ] {
-            let result = check(&script.to_history());
-            assert_eq!(result.violations.len(), expected);
+            assert_eq!(script.violations(check), expected);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Checks, in the recorded history of a test run, that no session receives a message twice.
+//! Checks that no session receives a message twice.
 //!
 //! A second copy is allowed if it is a QoS 1 redelivery with the DUP flag, if the publisher
 //! retransmitted the message and the broker could not be expected to deduplicate it, or if the
@@ -19,11 +19,7 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
     for session in &history.sessions {
         let mut received_times = BTreeMap::new();
         // Retained messages are legitimately sent again for each new subscription.
-        for (received_at, received) in session
-            .received
-            .iter()
-            .filter(|(_, received)| !received.retain)
-        {
+        for (received_at, received) in session.live_messages() {
             result.checked += 1;
             let Some(previous_at) = received_times.insert(received.id.as_str(), *received_at)
             else {
@@ -81,18 +77,10 @@ pub(super) fn may_be_republished(sent: &SentMessage, session: &Session) -> bool 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::properties::BlackBox;
     use crate::script::Script;
-
-    fn check(history: &IndexedHistory) -> CheckResult {
-        super::check(history, &BlackBox(history))
-    }
 
     #[test]
     fn duplicate_is_a_violation_unless_redelivery_is_allowed() {
-        // In these scripts, the first argument of each step is a connection number, and `rep1` and
-        // `rep2` are nodes. `m1` is a message ID and `t` a topic; the number after it is the QoS.
-        // `expected` is the number of violations.
         for (qos, has_dup_flag, expected) in
             [(2, false, 1), (1, false, 1), (1, true, 0), (2, true, 1)]
         {
@@ -105,8 +93,11 @@ mod tests {
                 true => script.receive_duplicate(1, "m1"),
                 false => script.receive(1, "m1"),
             };
-            let result = check(&script.finish().to_history());
-            assert_eq!(result.violations.len(), expected, "{qos} {has_dup_flag}");
+            assert_eq!(
+                script.finish().violations(check),
+                expected,
+                "{qos} {has_dup_flag}"
+            );
         }
         // The publisher reconnects to `node` and retransmits a QoS 2 message.
         for (is_persistent, node, expected) in
@@ -124,8 +115,11 @@ mod tests {
                 .abort(2)
                 .resume(4, "publisher", node)
                 .retransmit(4, "m1");
-            let result = check(&script.receive(1, "m1").to_history());
-            assert_eq!(result.violations.len(), expected, "{is_persistent} {node}");
+            assert_eq!(
+                script.receive(1, "m1").violations(check),
+                expected,
+                "{is_persistent} {node}"
+            );
         }
         // The subscriber reconnects and gets a redelivery, before or after it reads the original.
         for (qos, expected) in [(1, 0), (2, 1)] {
@@ -135,13 +129,9 @@ mod tests {
                 .publish(1, "m1", "t", qos)
                 .resume(2, "subscriber", "rep1");
             let late_read = script.clone().receive_duplicate(2, "m1").receive(1, "m1");
-            assert_eq!(check(&late_read.to_history()).violations.len(), 0);
+            assert_eq!(late_read.violations(check), 0);
             let redelivered = script.receive(1, "m1").receive_duplicate(2, "m1");
-            assert_eq!(
-                check(&redelivered.to_history()).violations.len(),
-                expected,
-                "{qos}"
-            );
+            assert_eq!(redelivered.violations(check), expected, "{qos}");
         }
     }
 }

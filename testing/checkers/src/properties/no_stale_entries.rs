@@ -1,10 +1,9 @@
 //! Checks the route and client tables that nodes list at the end of a test run: they must contain
-//! every connected client and its subscriptions, and nothing left over from disconnected clients. A
-//! *route* records that a node has subscribers for a topic filter.
+//! every connected client and its subscriptions, and nothing left over from disconnected clients.
 
 use std::collections::BTreeSet;
 
-use super::CheckResult;
+use super::{CheckResult, Tolerance};
 use crate::history::Micros;
 use crate::indexed::IndexedHistory;
 
@@ -21,10 +20,9 @@ struct Expected<'a> {
     allowed: BTreeSet<TableEntry<'a>>,
 }
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     let (routes, clients) = (expected_routes(history), expected_clients(history));
-    // A dump is one node's listing of the tables, which cover the whole cluster.
     for dump in &history.state_dumps {
         let listed = dump.routes.iter().flat_map(|(filter, nodes)| {
             let nodes = nodes.iter();
@@ -51,12 +49,8 @@ fn expected_clients(history: &IndexedHistory) -> Expected<'_> {
 }
 
 fn expected_routes(history: &IndexedHistory) -> Expected<'_> {
-    // `until` is when a subscription ended, or `None` if it is still in effect.
     let granted = history.connected_sessions().flat_map(|session| {
-        let granted = session
-            .subscriptions
-            .iter()
-            .filter(|subscription| subscription.until.is_none());
+        let granted = session.active_subscriptions();
         granted.map(|subscription| (subscription.filter.as_str(), session.node.as_str()))
     });
     // A subscription may be in effect even if its SUBACK was lost.
@@ -85,26 +79,14 @@ impl Expected<'_> {
     ) {
         result.checked += self.required.union(listed).count() as u64;
         let kind = self.kind;
-        let stale = listed.difference(&self.allowed).map(|entry| {
-            let (name, owner) = entry;
-            (
-                entry,
-                format!("{node} lists a stale {kind}: {name} on {owner}."),
-            )
-        });
-        let missing = self.required.difference(listed).map(|entry| {
-            let (name, owner) = entry;
-            (
-                entry,
-                format!("{node} is missing the {kind} {name} on {owner}."),
-            )
-        });
-        for ((name, owner), description) in stale.chain(missing) {
-            result.add_violation(
-                last_request_time(history, name)..history.end,
-                &[name, owner],
-                description,
-            );
+        let stale = listed.difference(&self.allowed);
+        let stale = stale.map(|entry| (entry, format!("lists a stale {kind}:")));
+        let missing = self.required.difference(listed);
+        let missing = missing.map(|entry| (entry, format!("is missing the {kind}")));
+        for ((name, owner), problem) in stale.chain(missing) {
+            let span = last_request_time(history, name)..history.end;
+            let description = format!("{node} {problem} {name} on {owner}.");
+            result.add_violation(span, &[name, owner], description);
         }
     }
 }
@@ -136,8 +118,6 @@ mod tests {
 
     #[test]
     fn stale_and_missing_entries_are_violations() {
-        // A step's first argument is the connection number. The subscriptions have QoS 1, and
-        // `abort` closes a connection without DISCONNECT.
         let script = || {
             Script::new()
                 .connect(1, "online", "rep1")
@@ -154,8 +134,7 @@ mod tests {
         ] {
             // Node `core1` lists these routes and clients as belonging to node `rep1`.
             let script = script().state_dump("core1", "rep1", routes, clients);
-            let result = check(&script.to_history());
-            assert_eq!(result.violations.len(), expected, "{result:?}");
+            assert_eq!(script.violations(check), expected, "{routes:?} {clients:?}");
         }
     }
 }

@@ -1,21 +1,17 @@
-//! Checks, from the recorded history of a fault-injection run, that the cluster converges in time
-//! once all faults are healed, and then accepts every connection and message.
-//!
-//! The history marks when the run reached each `Phase`. `Converged` means that all nodes serve the
-//! same state and all clients are connected; `Finished` that the run ended without being aborted.
+//! Checks that the cluster converges in time once all faults are healed, and then accepts every
+//! connection and message.
 
-use super::{CheckResult, SECOND, format_seconds};
+use super::{CheckResult, SECOND, Tolerance, format_seconds};
 use crate::history::{Micros, Phase};
 use crate::indexed::IndexedHistory;
 
 const RECOVERY_TIMEOUT: Micros = 30 * SECOND;
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     let Some(healed_at) = history.phase(Phase::Healed) else {
         return result;
     };
-    // `checked` counts the cases examined; the recovery time is the first.
     result.checked = 1;
     let converged_at = history.phase(Phase::Converged);
     let end = converged_at.unwrap_or(history.end);
@@ -26,7 +22,6 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
             None => "The cluster had still not recovered",
         };
         let elapsed = format_seconds(end - healed_at);
-        // A violation has a time span, the clients, nodes or messages involved, and a description.
         result.add_violation(
             healed_at..end,
             &[],
@@ -70,10 +65,7 @@ fn check_requests_after_recovery(
     for sent in final_messages {
         result.checked += 1;
         if sent.acknowledged_at.is_none() {
-            let publisher = history.publisher_connection(sent);
-            let (client, node) = publisher.map_or(("?", "?"), |connection| {
-                (&connection.client, &connection.node)
-            });
+            let (client, node) = history.client_and_node(sent.connection);
             let (id, at) = (&sent.message.id, format_seconds(sent.sent_at));
             let description = format!(
                 "After recovery, {node} never acknowledged {id}, which {client} published \
@@ -97,13 +89,11 @@ mod tests {
             (40 * SECOND, Phase::Finished, 1),
             (5 * SECOND, Phase::Aborted, 0),
         ] {
-            // A `Script` builds a history by hand.
             let script = Script::new()
                 .phase(Phase::Healed)
                 .wait(elapsed)
                 .phase(final_phase);
-            let result = check(&script.to_history());
-            assert_eq!(result.violations.len(), expected);
+            assert_eq!(script.violations(check), expected);
         }
     }
 }

@@ -1,6 +1,5 @@
-//! Checks the recorded history of a fault-injection run: once the faults have ended and the cluster
-//! has converged, all nodes must return the same retained message for a topic, and no acknowledged
-//! message may have been replaced by an older one.
+//! Checks that once the faults have ended and the cluster has converged, all nodes return the same
+//! retained message for a topic, and no acknowledged message has been replaced by an older one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +34,7 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
         result.checked += reads.len() as u64;
         let values: BTreeSet<Option<&str>> = reads.iter().map(|read| returned_id(read)).collect();
         let observations = reads.iter().map(|read| {
-            let connection = history.connections.get(&read.connection);
-            let node = connection.map_or("?", |connection| &connection.node);
+            let (_, node) = history.client_and_node(read.connection);
             format!("{node} has {}", returned_id(read).unwrap_or("nothing"))
         });
         let first_read_at = reads[0].sent_at;
@@ -95,17 +93,10 @@ fn find_lost_write<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::properties::BlackBox;
     use crate::script::Script;
-
-    fn check(history: &IndexedHistory) -> CheckResult {
-        super::check(history, &BlackBox(history))
-    }
 
     #[test]
     fn disagreement_or_lost_write_is_a_violation() {
-        // Numbers are connections, `rep1` and `rep2` are nodes, `m1` and `m2` are message IDs and
-        // `r` is the topic. `read` names the message returned; `expected` counts violations.
         let script = || {
             Script::new()
                 .connect(1, "first", "rep1")
@@ -118,8 +109,7 @@ mod tests {
         };
         for (reads, expected) in [(["m2", "m2"], 0), (["m1", "m2"], 1), (["m1", "m1"], 1)] {
             let script = script().read(1, "r", reads[0]).read(2, "r", reads[1]);
-            let result = check(&script.to_history());
-            assert_eq!(result.violations.len(), expected, "{reads:?}");
+            assert_eq!(script.violations(check), expected, "{reads:?}");
         }
         // `m1` is never acknowledged, so it may overwrite `m2`, but only within `MAX_WRITE_DELAY`.
         for (delay, expected) in [(SECOND, 0), (MAX_WRITE_DELAY, 1)] {
@@ -131,11 +121,9 @@ mod tests {
                 .acknowledge("m2")
                 .phase(Phase::Converged)
                 .read(1, "r", "m1");
-            let result = check(&script.to_history());
-            assert_eq!(result.violations.len(), expected, "{delay}");
+            assert_eq!(script.violations(check), expected, "{delay}");
         }
         let nothing_retained = script().read_nothing(1, "r").read_nothing(2, "r");
-        let result = check(&nothing_retained.to_history());
-        assert_eq!(result.violations.len(), 1);
+        assert_eq!(nothing_retained.violations(check), 1);
     }
 }

@@ -1,5 +1,5 @@
-//! Checks, in the recorded history of a test run, that a client reconnecting to its persistent
-//! session always gets Session Present, on any node and after any fault.
+//! Checks that a client reconnecting to its persistent session always gets Session Present, on any
+//! node and after any fault.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,6 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
         .values()
         .filter(|connection| connection.is_persistent)
     {
-        // Skip connection attempts that were never accepted.
         let Some(connected_at) = connection.connected_at else {
             continue;
         };
@@ -46,30 +45,21 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
 mod tests {
     use super::*;
     use crate::history::FaultEffect;
-    use crate::properties::BlackBox;
     use crate::script::Script;
-
-    fn check(history: &IndexedHistory) -> CheckResult {
-        super::check(history, &BlackBox(history))
-    }
 
     #[test]
     fn lost_session_is_a_violation_even_if_its_node_crashed() {
-        // `core1` is a Raft member and `rep1` the client's node. `resume` records a CONNACK with
-        // Session Present, and `connect_persistent` one without. The numbers identify connections;
-        // `abort` closes one without a DISCONNECT.
         for faulty_node in ["core1", "rep1"] {
             let script = Script::new()
                 .resume(1, "client", "rep1")
                 .abort(1)
                 .inject_fault("killed", &[faulty_node], FaultEffect::Crash)
                 .connect_persistent(2, "client", "rep1");
-            let result = check(&script.to_history());
-            assert_eq!(result.violations.len(), 1, "{faulty_node}");
+            assert_eq!(script.violations(check), 1, "{faulty_node}");
         }
         let resumed = Script::new().resume(1, "client", "rep1").abort(1);
         let resumed = resumed.resume(2, "client", "rep1");
-        let result = check(&resumed.to_history());
+        let result = resumed.check(check);
         assert_eq!((result.checked, result.violations.len()), (1, 0));
     }
 }

@@ -1,5 +1,4 @@
-//! Checks, in the recorded history of a test run, that each message reaches exactly one member of
-//! every matching shared subscription group.
+//! Checks that each message reaches exactly one member of every matching shared subscription group.
 //!
 //! A group is *persistent* once a member with a persistent session has subscribed with QoS 1 or 2.
 //! The cluster then stores the group's messages, so a node fault is no excuse for losing them. A
@@ -148,14 +147,11 @@ fn is_only_for_group(sent: &SentMessage, filter: &str, members: &[&Session]) -> 
     matches_group && !matches_non_shared
 }
 
-/// The time from which the group is persistent, if it is. Subscriptions that ended (`until` is set)
-/// are ignored.
+/// The time from which the group is persistent, if it is.
 fn persistent_since(members: &[&Session], filter: &str) -> Option<Micros> {
     let persistent = members.iter().filter(|member| member.is_persistent);
-    let subscriptions = persistent.flat_map(|member| &member.subscriptions);
-    let active = subscriptions.filter(|subscription| {
-        subscription.filter == filter && subscription.qos > 0 && subscription.until.is_none()
-    });
+    let subscriptions = persistent.flat_map(|member| member.active_subscriptions());
+    let active = subscriptions.filter(|active| active.filter == filter && active.qos > 0);
     active.map(|subscription| subscription.since).min()
 }
 
@@ -168,9 +164,8 @@ fn stable_member_since(
 ) -> Option<Micros> {
     history.phase(Phase::Finished)?;
     let still_connected = members.iter().filter(|member| history.is_connected(member));
-    let subscriptions = still_connected.flat_map(|member| &member.subscriptions);
-    let active = subscriptions
-        .filter(|subscription| subscription.filter == filter && subscription.until.is_none());
+    let subscriptions = still_connected.flat_map(|member| member.active_subscriptions());
+    let active = subscriptions.filter(|active| active.filter == filter);
     active.map(|subscription| subscription.since).min()
 }
 
@@ -183,7 +178,6 @@ fn is_excused_by_fault<'a>(
     let publisher = history.publisher_connection(sent);
     nodes.extend(publisher.map(|connection| connection.node.as_str()));
     let accepted_at = sent.acknowledged_at.unwrap_or(sent.sent_at);
-    // The last argument counts each fault as active for that long after it was healed.
     history.is_disrupted(&nodes, sent.sent_at..accepted_at + FAULT_GRACE, FAULT_GRACE)
 }
 
@@ -209,17 +203,10 @@ fn report_violation(result: &mut CheckResult, group: &str, sent: &SentMessage, r
 mod tests {
     use super::*;
     use crate::history::FaultEffect;
-    use crate::properties::BlackBox;
     use crate::script::Script;
-
-    fn check(history: &IndexedHistory) -> CheckResult {
-        super::check(history, &BlackBox(history))
-    }
 
     #[test]
     fn persistent_group_must_receive_messages_despite_faults() {
-        // A `Script` builds a history. Each step names its connection by number first; the last
-        // argument of `subscribe` and `publish` is the QoS. "rep1" and "rep2" are nodes.
         let script = || {
             Script::new()
                 .connect_persistent(1, "first", "rep1")
@@ -235,15 +222,13 @@ mod tests {
         let redelivered = script().receive_duplicate(2, "m1");
         let original_and_redelivered = script().receive(1, "m1").receive_duplicate(2, "m1");
         let duplicated = script().receive(1, "m1").receive(2, "m1");
-        // Each history with its expected number of violations.
         for (script, expected) in [
             (lost, 1),
             (redelivered, 0),
             (original_and_redelivered, 0),
             (duplicated, 1),
         ] {
-            let result = check(&script.finish().to_history());
-            assert_eq!(result.violations.len(), expected);
+            assert_eq!(script.finish().violations(check), expected);
         }
     }
 
@@ -262,8 +247,7 @@ mod tests {
         let delivered_once = script().receive(2, "m1");
         let duplicated = script().receive(2, "m1").receive(1, "m1");
         for (script, expected) in [(lost, 1), (delivered_once, 0), (duplicated, 1)] {
-            let result = check(&script.finish().to_history());
-            assert_eq!(result.violations.len(), expected);
+            assert_eq!(script.finish().violations(check), expected);
         }
     }
 }

@@ -26,9 +26,7 @@ pub(super) fn owed_since(
     let publisher = history.publisher_connection(sent)?;
     // The node is assumed to have read the PUBLISH if the publisher's connection stayed open
     // for `READ_GRACE` after sending it.
-    let was_read_by_node = publisher
-        .closed
-        .is_none_or(|(closed_at, _)| sent_at + READ_GRACE < closed_at);
+    let was_read_by_node = publisher.outlives(sent_at + READ_GRACE);
     // A node may hold back a message that it cannot acknowledge yet, and drop it when the
     // publisher disconnects.
     let may_be_held = sent.message.qos > 0 && sent.acknowledged_at.is_none();
@@ -38,14 +36,8 @@ pub(super) fn owed_since(
     let mut connections = session.connections.iter();
     let subscriber = connections.find_map(|id| {
         let connection = &history.connections[id];
-        let stayed_open = connection
-            .closed
-            .is_none_or(|(closed_at, _)| sent_at + READ_GRACE < closed_at);
-        let was_connected = stayed_open
-            && connection
-                .connected_at
-                .is_some_and(|connected_at| connected_at <= sent_at);
-        was_connected.then_some(connection)
+        let was_connected = connection.connected_at.is_some_and(|at| at <= sent_at);
+        (was_connected && connection.outlives(sent_at + READ_GRACE)).then_some(connection)
     })?;
     // Faults that only cause delay do not excuse the loss of an acknowledged message. The
     // acknowledgement guarantees nothing to a QoS 0 subscription, so it is ignored there.
@@ -63,16 +55,8 @@ pub(super) fn owed_since(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::properties::BlackBox;
     use crate::script::Script;
 
-    fn check(history: &IndexedHistory) -> CheckResult {
-        super::check(history, &BlackBox(history))
-    }
-
-    // `Script` builds a history. The first argument of a client step is the connection's number.
-    // `connect` also takes a client ID and a node, `subscribe` a filter and a QoS, and `publish` a
-    // message ID, a topic and a QoS. `abort` closes the connection without a DISCONNECT.
     #[test]
     fn lost_qos_0_message_is_a_violation_unless_a_fault_preceded_it() {
         let script = |has_fault: bool| {
@@ -89,8 +73,7 @@ mod tests {
             script.publish(2, "m1", "t", 0).finish()
         };
         for (has_fault, expected) in [(false, 1), (true, 0)] {
-            let result = check(&script(has_fault).to_history());
-            assert_eq!(result.violations.len(), expected, "{result:?}");
+            assert_eq!(script(has_fault).violations(check), expected, "{has_fault}");
         }
     }
 
@@ -103,8 +86,7 @@ mod tests {
             .publish(2, "m1", "t", 1)
             .wait(2 * READ_GRACE);
         for (script, expected) in [(script.clone(), 1), (script.abort(2), 0)] {
-            let result = check(&script.finish().to_history());
-            assert_eq!(result.violations.len(), expected, "{result:?}");
+            assert_eq!(script.finish().violations(check), expected);
         }
     }
 }

@@ -56,16 +56,9 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
 fn count_deliveries(history: &IndexedHistory) -> BTreeMap<&str, BTreeMap<usize, usize>> {
     let mut deliveries = BTreeMap::<&str, BTreeMap<usize, usize>>::new();
     for (index, session) in history.sessions.iter().enumerate() {
-        for (_, received) in session
-            .received
-            .iter()
-            .filter(|(_, received)| !received.retain)
-        {
-            if history
-                .messages
-                .get(&received.id)
-                .is_some_and(|sent| sent.is_will)
-            {
+        for (_, received) in session.live_messages() {
+            let sent = history.messages.get(&received.id);
+            if sent.is_some_and(|sent| sent.is_will) {
                 let sessions = deliveries.entry(&received.id).or_default();
                 *sessions.entry(index).or_default() += 1;
             }
@@ -83,13 +76,14 @@ pub(super) fn must_publish_will(
     // Whether the client's node was crashed or unreachable during `window` or just before it.
     let is_disrupted = |window| history.is_disrupted(&[&connection.node], window, FAULT_GRACE);
     match connection.closed {
-        // The connection is still open.
         None => Some(false),
         // The client sent DISCONNECT. The will may still be published if the rest of the cluster
-        // does not learn of the DISCONNECT in time.
+        // does not learn of the DISCONNECT in time, or before the client reaches another node.
         Some((closed_at, CloseReason::Disconnected)) => {
-            let is_certain = !is_disrupted(closed_at..closed_at + FAULT_GRACE)
-                && !reconnects_elsewhere(history, connection_id, connection, closed_at);
+            let deadline = closed_at + FAULT_GRACE;
+            let mut reconnections = history.reconnections(connection_id, deadline);
+            let is_certain = !is_disrupted(closed_at..deadline)
+                && reconnections.all(|later| later.node == connection.node);
             is_certain.then_some(false)
         }
         // The client closed the connection without DISCONNECT.
@@ -102,37 +96,20 @@ pub(super) fn must_publish_will(
     }
 }
 
-/// Whether the client reconnected to another node, which may not have known of the DISCONNECT yet.
-fn reconnects_elsewhere(
-    history: &IndexedHistory,
-    connection_id: u32,
-    connection: &Connection,
-    disconnected_at: Micros,
-) -> bool {
-    let later = history
-        .connections
-        .range(connection_id + 1..)
-        .map(|(_, later)| later);
-    let mut within_grace =
-        later.take_while(|later| later.connect_sent_at <= disconnected_at + FAULT_GRACE);
-    within_grace.any(|later| later.client == connection.client && later.node != connection.node)
-}
-
 /// Whether the session had a single connection, which stayed open until the end.
 fn stayed_connected(history: &IndexedHistory, session: &Session) -> bool {
     session.connections.len() == 1 && history.is_connected(session)
 }
 
 /// Whether `session` subscribed to the will's topic before the will was due, and never
-/// unsubscribed. Shared subscriptions (those with a group) do not count, because another member may
-/// receive the will. `will_owner` is the connection that registered the will.
+/// unsubscribed. Shared subscriptions do not count, because another member may receive the will.
+/// `will_owner` is the connection that registered the will.
 fn is_subscribed(session: &Session, will_owner: &Connection, will: &SentMessage) -> bool {
     let due_at = will_owner
         .closed
         .map_or(Micros::MAX, |(closed_at, _)| closed_at);
-    session.subscriptions.iter().any(|subscription| {
-        subscription.until.is_none()
-            && subscription.since <= due_at
+    session.active_subscriptions().any(|subscription| {
+        subscription.since <= due_at
             && subscription.group().is_none()
             && subscription.matches(&will.message.topic)
     })
@@ -167,55 +144,32 @@ fn report_violation(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::properties::BlackBox;
     use crate::script::Script;
-
-    fn check(history: &IndexedHistory) -> CheckResult {
-        super::check(history, &BlackBox(history))
-    }
 
     #[test]
     fn missing_duplicate_or_unexpected_will_is_a_violation() {
-        // A step's first argument is the connection number. The subscription has QoS 1, `rep1` and
-        // `rep2` are nodes, and `w1` is the message ID of the will.
         let script = || {
             Script::new()
                 .connect(1, "subscriber", "rep1")
                 .subscribe(1, "w/#", 1)
                 .connect_with_will(2, "device", "rep2", "w1", "w/device")
         };
-        let finish = |script: Script| script.finish().to_history();
-        for (history, expected) in [
-            (finish(script().abort(2).receive(1, "w1")), 0),
-            (finish(script().abort(2)), 1),
-            (
-                finish(script().abort(2).receive(1, "w1").receive(1, "w1")),
-                1,
-            ),
-            (finish(script().disconnect(2)), 0),
-            (finish(script().disconnect(2).receive(1, "w1")), 1),
-            (
-                finish(
-                    script()
-                        .disconnect(2)
-                        .connect(3, "device", "rep2")
-                        .receive(1, "w1"),
-                ),
-                1,
-            ),
-            (
-                finish(
-                    script()
-                        .disconnect(2)
-                        .connect(3, "device", "rep1")
-                        .receive(1, "w1"),
-                ),
-                0,
-            ),
-            (finish(script().receive(1, "w1")), 1),
+        let aborted = || script().abort(2);
+        let disconnected = || script().disconnect(2);
+        let reconnected = |node| disconnected().connect(3, "device", node);
+        for (case, script, deliveries, expected) in [
+            ("aborted", aborted(), 1, 0),
+            ("aborted", aborted(), 0, 1),
+            ("aborted", aborted(), 2, 1),
+            ("disconnected", disconnected(), 0, 0),
+            ("disconnected", disconnected(), 1, 1),
+            ("back on the same node", reconnected("rep2"), 1, 1),
+            ("back on another node", reconnected("rep1"), 1, 0),
+            ("still connected", script(), 1, 1),
         ] {
-            let result = check(&history);
-            assert_eq!(result.violations.len(), expected, "{result:?}");
+            let script = (0..deliveries).fold(script, |script, _| script.receive(1, "w1"));
+            let violations = script.finish().violations(check);
+            assert_eq!(violations, expected, "{case}, {deliveries} deliveries");
         }
     }
 }

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
+use quorate_checkers::rng::Rng;
 use quorate_transport::{Environment, Resolve};
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
 use crate::engine::runtime::NodeContext;
-use quorate_checkers::rng::Rng;
 
 /// Builds the transport environment of the current process, seeded from that process's RNG.
 pub fn environment() -> Environment {

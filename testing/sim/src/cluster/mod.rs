@@ -2,12 +2,10 @@
 //! scenarios build on them.
 //!
 //! A [`machine`] and its [`storage`] survive crashes. Each boot creates a [`process`], which is the
-//! node's platform and gives it a simulated [`socket`] and transport [`environment`]. [`world`]
-//! holds the state of the whole run.
+//! node's platform and gives it a simulated [`socket`] and transport [`environment`].
 
 pub mod environment;
 pub mod machine;
 pub mod process;
 pub mod socket;
 pub mod storage;
-pub mod world;

@@ -26,16 +26,17 @@ use quorate_transport::{NoForwarding, TransportConfig};
 use crate::cluster::environment::environment;
 use crate::cluster::machine::{Machine, PORT};
 use crate::cluster::socket::SimSocket;
-use crate::cluster::world::{ClusterScenario, World};
 use crate::engine::driver::{Driver, Host};
 use crate::engine::event::HostEvent;
 use crate::engine::oracle::NO_UNEXPECTED_EXIT;
 use crate::engine::process_disk::{DiskInterceptor, ProcessDisk};
 use crate::engine::runtime::{NodeContext, lock};
+use crate::engine::scenario::Scenario;
+use crate::engine::world::World;
 
 const DEAD: &str = "the process is dead";
 
-pub struct Process<S: ClusterScenario> {
+pub struct Process<S: Scenario> {
     pub machine: Arc<Machine>,
     pub world: Arc<World<S>>,
     /// 1 for the machine's first process.
@@ -46,7 +47,7 @@ pub struct Process<S: ClusterScenario> {
     is_dead: AtomicBool,
 }
 
-impl<S: ClusterScenario> Process<S> {
+impl<S: Scenario> Process<S> {
     /// Adds `machine` to the simulation. Each of its processes executes `main`, which returns only
     /// if the node fails, and has its own random stream, derived from `seed` and `label`.
     pub fn install<F: Future<Output = String> + 'static>(
@@ -190,7 +191,7 @@ pub fn transport() -> TransportConfig {
     }
 }
 
-impl<S: ClusterScenario> DiskInterceptor for Process<S> {
+impl<S: Scenario> DiskInterceptor for Process<S> {
     fn intercept(
         &self,
         operation: &'static str,
@@ -203,9 +204,9 @@ impl<S: ClusterScenario> DiskInterceptor for Process<S> {
     }
 }
 
-struct SimPlatform<S: ClusterScenario>(Arc<Process<S>>);
+struct SimPlatform<S: Scenario>(Arc<Process<S>>);
 
-impl<S: ClusterScenario> Platform for SimPlatform<S> {
+impl<S: Scenario> Platform for SimPlatform<S> {
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
         let bytes = self.0.machine.storage.load_identity();
         let identity = bytes.map(|bytes| NodeIdentity::decode(&bytes)).transpose();
@@ -282,7 +283,7 @@ impl<S: ClusterScenario> Platform for SimPlatform<S> {
     }
 }
 
-impl<S: ClusterScenario> replicant::Platform for SimPlatform<S> {
+impl<S: Scenario> replicant::Platform for SimPlatform<S> {
     fn load_identity(&self) -> Result<Option<ReplicantIdentity>, replicant::DiskError> {
         let bytes = self.0.machine.storage.load_identity();
         let identity = bytes.map(|bytes| ReplicantIdentity::decode(&bytes));

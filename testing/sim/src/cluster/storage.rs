@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use quorate_checkers::rng::Rng;
 use quorate_model::ids::NodeId;
 
 use crate::engine::disk::SimDisk;
 use crate::engine::runtime::lock;
-use quorate_checkers::rng::Rng;
 
 #[derive(Debug, Default)]
 pub struct MachineStorage {
@@ -26,12 +26,10 @@ impl MachineStorage {
         lock(&self.identity).replace(bytes);
     }
 
-    /// Returns the disk of the metadata Raft group, creating it if needed.
     pub fn open_store(&self, node: NodeId) -> Arc<SimDisk> {
         self.open(node, 0, || format!("the store of {node}"))
     }
 
-    /// Returns one disk per message log shard, creating them if needed.
     pub fn open_shards(&self, node: NodeId, shards: u8) -> Vec<Arc<SimDisk>> {
         let shard_numbers = 1..=shards;
         let disks = shard_numbers
@@ -45,7 +43,6 @@ impl MachineStorage {
         Arc::clone(store.or_insert_with(|| Arc::new(SimDisk::new(name()))))
     }
 
-    /// Whether `node` has a disk for the metadata group.
     pub fn has_store(&self, node: NodeId) -> bool {
         lock(&self.stores).contains_key(&(node, 0))
     }
@@ -55,7 +52,6 @@ impl MachineStorage {
         lock(&self.stores).retain(|(owner, _), _| Some(*owner) == node);
     }
 
-    /// Sets whether the syncs of the existing stores fail.
     pub fn set_failing(&self, failing: bool) {
         for store in lock(&self.stores).values() {
             store.set_failing(failing);

@@ -56,7 +56,6 @@ impl SimCpu {
         }
     }
 
-    /// Returns the total CPU time charged so far.
     pub fn total(&self) -> Duration {
         lock(&self.usage).total
     }

@@ -12,10 +12,10 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Mutex;
 
+use quorate_checkers::rng::Rng;
 use quorate_raft_store::{Engine, StoreError, Tree, Write};
 
 use crate::engine::runtime::lock;
-use quorate_checkers::rng::Rng;
 
 /// Values by tree (keyspace) and key.
 type Rows = BTreeMap<(Tree, Vec<u8>), Vec<u8>>;
@@ -60,7 +60,6 @@ impl SimDisk {
         (survived, unsynced.len())
     }
 
-    /// Whether the disk holds batches whose sync failed.
     pub fn has_failed_batches(&self) -> bool {
         !lock(&self.state).failed_batches.is_empty()
     }
@@ -75,7 +74,6 @@ impl SimDisk {
             .collect()
     }
 
-    /// Sets whether syncs fail with an I/O error.
     pub fn set_failing(&self, failing: bool) {
         lock(&self.state).failing = failing;
     }

@@ -7,8 +7,8 @@
 use std::future::Future;
 use std::net::IpAddr;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use quorate_checkers::history::Micros;
@@ -17,23 +17,16 @@ use quorate_checkers::rng::Rng;
 use crate::engine::clock::{EPOCH, SimClock};
 use crate::engine::event::{HostEvent, NO_MACHINE};
 use crate::engine::fault::{Conditions, Fault, FaultKind};
-use crate::engine::network::NetworkFaults;
-use crate::engine::oracle::{NO_PANICS, NO_UNEXPECTED_EXIT, Oracle};
+use crate::engine::oracle::{NO_PANICS, NO_UNEXPECTED_EXIT};
 use crate::engine::panics;
 use crate::engine::runtime::{PauseGate, lock};
 use crate::engine::scenario::Scenario;
+use crate::engine::world::World;
 
 /// The simulated time that one step takes. It is also the minimum latency, so a message always
 /// arrives in a later step than the one in which it was sent.
 pub const TICK: Duration = Duration::from_millis(2);
 const MAX_LATENCY: Duration = Duration::from_millis(6);
-
-/// The state that the driver shares with the machines.
-pub trait SharedState<S: Scenario> {
-    fn oracle(&self) -> &Mutex<Oracle<S>>;
-
-    fn network_faults(&self) -> &NetworkFaults;
-}
 
 /// A machine, as faults act on it. It outlives its processes.
 pub trait Host {
@@ -101,7 +94,7 @@ pub trait Stepper: Sized {
 }
 
 pub struct Driver<S: Scenario> {
-    world: Arc<dyn SharedState<S>>,
+    world: Arc<World<S>>,
     sim: turmoil::Sim<'static>,
     /// Machine numbers start at 1.
     hosts: Vec<Arc<dyn Host>>,
@@ -116,7 +109,7 @@ pub struct Driver<S: Scenario> {
 }
 
 impl<S: Scenario> Driver<S> {
-    pub fn new(world: Arc<dyn SharedState<S>>, mut rng: Rng, max_sync_ms: u64) -> Self {
+    pub fn new(world: Arc<World<S>>, mut rng: Rng, max_sync_ms: u64) -> Self {
         let sim = turmoil::Builder::new()
             .rng_seed(rng.next_u64())
             .epoch(SystemTime::UNIX_EPOCH + EPOCH)
@@ -284,7 +277,7 @@ impl<S: Scenario> Driver<S> {
         if next.delay_ms != previous.delay_ms {
             self.set_max_latency(next.delay_ms.map_or(MAX_LATENCY, Duration::from_millis));
         }
-        let faults = self.world.network_faults();
+        let faults = &self.world.network_faults;
         faults
             .loss_permille
             .store(next.loss_permille, Ordering::Relaxed);
@@ -364,7 +357,7 @@ impl<S: Scenario> Driver<S> {
     }
 
     fn observe(&self, machine: u64, event: HostEvent) {
-        lock(self.world.oracle()).observe_host(machine, event);
+        lock(&self.world.oracle).observe_host(machine, event);
     }
 }
 
@@ -375,7 +368,7 @@ impl<S: Scenario> Stepper for Driver<S> {
 
     fn step(&mut self) -> Option<()> {
         let result = self.sim.step();
-        let mut oracle = lock(self.world.oracle());
+        let mut oracle = lock(&self.world.oracle);
         oracle.set_time(self.sim.elapsed());
         if let Some(detail) = panics::first_panic() {
             oracle.fail(NO_PANICS, detail);

@@ -1,6 +1,6 @@
 //! The part of the simulator that all scenarios share.
 //!
-//! - [`scenario`] is what a scenario must provide.
+//! - [`scenario`] is what a scenario must provide, and [`world`] holds the state of one run.
 //! - [`driver`] steps simulated time and applies each [`fault`] to the [`network`] and to each
 //!   machine's [`clock`], [`disk`] and tasks ([`runtime`]).
 //! - [`oracle`] receives every [`event`], counts [`coverage`] and checks the invariants.
@@ -21,3 +21,4 @@ pub mod report;
 pub mod runner;
 pub mod runtime;
 pub mod scenario;
+pub mod world;

@@ -136,7 +136,6 @@ impl Endpoint {
         let endpoint = self.clone();
         quorate_core::spawn(async move {
             let reply = response.await;
-            // `true` marks the message as a reply.
             endpoint.send(from, true, call_id, &reply);
         });
     }
@@ -182,7 +181,6 @@ impl Link for SimLink {
                 endpoint: endpoint.clone(),
                 call_id,
             };
-            // `false` marks the message as a request.
             endpoint.send(to, false, call_id, &request);
             match tokio::time::timeout(timeout, receiver).await {
                 Ok(Ok(reply)) => Ok(reply),
@@ -274,14 +272,11 @@ mod tests {
         faults.duplicate_permille.store(300, Ordering::Relaxed);
         let mut sim = turmoil::Builder::new().rng_seed(1).build();
         let result = Arc::new(Mutex::new(None));
-        // The context holds what a node's tasks share: its RNG and a switch that pauses them,
-        // which stays off here.
         let context = |node| NodeContext::new(Rng::new(node), Arc::default());
         let (server_faults, server) = (faults.clone(), context(1));
         sim.host(address(1), move || {
             let faults = server_faults.clone();
             server.scope(async move {
-                // Both nodes are in their first incarnation.
                 let endpoint = Endpoint::bind(faults, 1).await?;
                 let echo = |_, request: Bytes| async move { request }.boxed();
                 endpoint.run(echo).await;

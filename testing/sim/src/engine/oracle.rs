@@ -1,7 +1,6 @@
 //! The test oracle: receives every event of a run, checks the invariants and keeps the first
 //! violation.
 
-use std::fmt;
 use std::hash::Hash;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::engine::coverage::Coverage;
 use crate::engine::event::{Event, HostEvent, NO_MACHINE};
 use crate::engine::panics;
-use crate::engine::scenario::{Invariant, Scenario};
+use crate::engine::scenario::{Invariant, Invariants, Scenario};
 
 // The invariants that the engine checks in every scenario.
 pub const NO_PANICS: &str = "no panics";
@@ -29,7 +28,6 @@ pub struct Violation {
     pub detail: String,
 }
 
-/// The result of one run.
 #[derive(Debug, Clone, Default)]
 pub struct Outcome {
     pub violation: Option<Violation>,
@@ -47,7 +45,7 @@ pub struct Outcome {
 pub struct Oracle<S: Scenario> {
     pub record: S::Record,
     pub coverage: Coverage,
-    invariants: Vec<Box<dyn Invariant<S>>>,
+    invariants: Invariants<S>,
     violation: Option<Violation>,
     trace: Xxh3,
     event_count: u64,
@@ -106,14 +104,17 @@ impl<S: Scenario> Oracle<S> {
     fn check(&mut self, check: impl Fn(&mut Box<dyn Invariant<S>>) -> Result<(), String>) {
         if self.violation.is_none() {
             let at = self.now();
-            self.violation = self.invariants.iter_mut().find_map(|invariant| {
-                let detail = check(invariant).err()?;
-                Some(Violation {
-                    at,
-                    invariant: invariant.name(),
-                    detail,
-                })
-            });
+            self.violation =
+                self.invariants
+                    .iter_mut()
+                    .find_map(|&mut (name, ref mut invariant)| {
+                        let detail = check(invariant).err()?;
+                        Some(Violation {
+                            at,
+                            invariant: name,
+                            detail,
+                        })
+                    });
         }
     }
 
@@ -166,12 +167,6 @@ impl<S: Scenario> Oracle<S> {
             coverage: self.coverage.clone(),
             timeline: self.timeline.take().unwrap_or_default(),
         }
-    }
-}
-
-impl<S: Scenario> fmt::Debug for Oracle<S> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "Oracle({:?})", self.violation)
     }
 }
 

@@ -18,8 +18,7 @@ pub trait DiskInterceptor: Send + Sync + 'static {
     ) -> Result<(), StoreError>;
 }
 
-/// A simulated disk as one node process sees it. `Engine` is the key-value interface beneath the
-/// Raft store, and a `Tree` is one of its keyspaces.
+/// A simulated disk as one node process sees it.
 pub struct ProcessDisk<I> {
     disk: Arc<SimDisk>,
     interceptor: Arc<I>,

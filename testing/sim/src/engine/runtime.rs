@@ -16,15 +16,14 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-use quorate_core::WallClock;
-use quorate_core::{TaskContext, set_context_provider};
+use quorate_checkers::rng::Rng;
+use quorate_core::{TaskContext, WallClock, set_context_provider};
 use quorate_model::ids::Timestamp;
 
 use crate::engine::clock::SimClock;
 use crate::engine::cpu::SimCpu;
 use crate::engine::driver::TICK;
 use crate::engine::panics;
-use quorate_checkers::rng::Rng;
 
 thread_local! {
     /// The node whose task is being polled on this thread. Set only for the duration of a poll, so
@@ -94,8 +93,6 @@ impl NodeContext {
         // A panic fails the run and becomes `Pending`, so that it does not unwind into tokio.
         let mut poll = || panics::poll_catching(|| poll(cx));
         let result = match &self.cpu {
-            // `run` charges the poll's CPU time to the node. It closes the gate once that time is
-            // ahead of simulated time by `TICK`, the length of one simulation step.
             Some(cpu) => cpu.run(&self.gate, TICK, poll),
             None => poll(),
         };
@@ -106,16 +103,13 @@ impl NodeContext {
     /// Returns the context of the running task. Panics outside a simulated node.
     pub fn current() -> Self {
         let current = CURRENT.with_borrow(Clone::clone);
-        assert!(current.is_some(), "not inside a simulated node");
-        current.unwrap_or_else(|| unreachable!())
+        current.unwrap_or_else(|| panic!("not inside a simulated node"))
     }
 
-    /// The node's wall clock.
     pub fn wall_now(&self) -> Timestamp {
         self.clock.now()
     }
 
-    /// Calls `f` with the node's RNG.
     pub fn with_rng<T>(&self, f: impl FnOnce(&mut Rng) -> T) -> T {
         f(&mut lock(&self.rng))
     }
@@ -175,12 +169,6 @@ impl PauseGate {
 pub struct Scoped<F> {
     context: NodeContext,
     future: Pin<Box<F>>,
-}
-
-impl<F> fmt::Debug for Scoped<F> {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("Scoped")
-    }
 }
 
 impl<F: Future> Future for Scoped<F> {

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::hash::Hash;
 
+use quorate_checkers::rng::Rng;
+
 use crate::engine::coverage::Coverage;
 use crate::engine::event::{Event, HostEvent};
 use crate::engine::oracle::Outcome;
@@ -16,9 +18,13 @@ pub trait Scenario: Clone + fmt::Display + Send + Sync + 'static {
     type Record: Default + Send;
     /// What the invariants check at the end of a run.
     type Summary;
+    /// The scenario's own part of the [`World`](crate::engine::world::World).
+    type State: Default + Send + Sync;
 
     /// If several invariants fail at once, the first in this list is reported.
-    fn invariants() -> Vec<Box<dyn Invariant<Self>>>;
+    fn invariants() -> Invariants<Self>;
+
+    fn snapshots(&self) -> SnapshotPolicy;
 
     fn record(record: &mut Self::Record, coverage: &mut Coverage, event: &Event<Self::Observation>);
 
@@ -38,10 +44,11 @@ pub trait Scenario: Clone + fmt::Display + Send + Sync + 'static {
     }
 }
 
+/// Invariants with their names.
+pub type Invariants<S> = Vec<(&'static str, Box<dyn Invariant<S>>)>;
+
 /// A property that must hold in every run. An `Err` describes the violation.
 pub trait Invariant<S: Scenario>: Send {
-    fn name(&self) -> &'static str;
-
     /// Checks one event as it happens.
     fn observe(&mut self, _event: &Event<S::Observation>) -> Result<(), String> {
         Ok(())
@@ -53,10 +60,38 @@ pub trait Invariant<S: Scenario>: Send {
     }
 }
 
+/// An invariant that needs only the summary of the completed run.
+pub struct AtEnd<T>(pub fn(&T) -> Result<(), String>);
+
+impl<S: Scenario> Invariant<S> for AtEnd<S::Summary> {
+    fn check_final(&mut self, summary: &S::Summary) -> Result<(), String> {
+        (self.0)(summary)
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotPolicy {
     /// Minimum log size before a snapshot is built.
     pub min_log_bytes: u64,
     /// Number of entries kept in the log after a snapshot.
     pub tail_entries: u64,
+}
+
+impl SnapshotPolicy {
+    pub fn random(rng: &mut Rng) -> Self {
+        Self {
+            min_log_bytes: *rng.pick(&[4_000, 20_000, 200_000]),
+            tail_entries: *rng.pick(&[0, 4, 50]),
+        }
+    }
+}
+
+impl fmt::Display for SnapshotPolicy {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "snapshots from {} bytes of log, {} entries kept",
+            self.min_log_bytes, self.tail_entries
+        )
+    }
 }

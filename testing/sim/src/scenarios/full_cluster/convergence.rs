@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_core::CoreNode;
-use quorate_core::{Core, Role};
+use quorate_core::{Core, CoreNode, Role};
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::view::ClusterView;
@@ -108,8 +107,7 @@ pub fn final_state(machines: &[Arc<Machine>], client_count: u32) -> RunSummary {
     }
 }
 
-/// Finds the first running core that is a cluster member. Returns its handle to the Raft group
-/// (`Core`), which only members have, and the node itself (`CoreNode`).
+/// Finds the first running core that is a cluster member.
 fn first_core(machines: &[Arc<Machine>]) -> Option<(Core, CoreNode)> {
     let mut nodes = machines.iter().filter_map(|machine| machine.core_node());
     nodes.find_map(|node| Some((node.core()?, node)))
@@ -121,7 +119,6 @@ pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
         return Vec::new();
     };
     let sessions = core.read_stale(|state| state.sessions_snapshot()).value;
-    // Each shard's usage is the range of offsets that it stores, and their size in bytes.
     let shards = node.message_log_usage().into_iter().zip(0..);
     let untrimmed = shards.filter_map(|((stored, _), shard)| {
         // The lowest offset in this shard that any session still needs.
@@ -160,8 +157,8 @@ fn routes(view: &ClusterView) -> BTreeSet<Route> {
             target,
             node: member.map(|member| node_name(member.machine)),
             filter,
-            // A route to clients is stale once its node has restarted or rejoined, which starts a
-            // new incarnation. A route to log readers is not tied to an incarnation.
+            // A route to clients is stale once its node has restarted or rejoined. A route to log
+            // readers is not tied to an incarnation.
             is_alive: member.is_some_and(|member| {
                 member.is_up && (log_reader.is_some() || member.incarnation == incarnation.get())
             }),
@@ -174,7 +171,6 @@ fn routes(view: &ClusterView) -> BTreeSet<Route> {
 fn retained_ids(view: &ClusterView) -> BTreeMap<String, String> {
     let all_topics = TopicFilter::new("#").unwrap_or_else(|error| panic!("{error}"));
     let mut retained = BTreeMap::new();
-    // Scan from the first topic, without a limit. Returning `true` continues the scan.
     view.for_each_retained(&all_topics, None, usize::MAX, |topic, entry| {
         let message_id = String::from_utf8_lossy(&entry.message.payload).into_owned();
         retained.insert(topic.as_str().to_owned(), message_id);
@@ -184,7 +180,6 @@ fn retained_ids(view: &ClusterView) -> BTreeMap<String, String> {
 }
 
 fn check_broker(machine: &Machine) -> Result<(), String> {
-    // Only nodes with the replicant role run a broker. A core may have that role as well.
     if !machine.roles.is_replicant() {
         return Ok(());
     }

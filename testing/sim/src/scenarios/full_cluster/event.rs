@@ -24,7 +24,6 @@ pub enum Observation {
         divergences: u64,
     },
     /// A periodic sample, taken on a core, of the `(machine, incarnation)` pairs that have routes.
-    /// A route records that a node has subscribers for a topic filter.
     RouteOwners {
         incarnations: BTreeSet<(u64, u64)>,
     },
@@ -83,8 +82,7 @@ pub struct AppliedState {
     pub cursors: Vec<Cursor>,
 }
 
-/// A persistent session's read position in one shard (partition) of the message log, the replicated
-/// store of messages for such sessions.
+/// A persistent session's read position in one shard of the message log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Cursor {
     pub session: u64,

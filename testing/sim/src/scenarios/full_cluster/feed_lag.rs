@@ -14,10 +14,9 @@ use quorate_wiring::ClusterHandle;
 use crate::cluster::machine::Machine;
 use crate::engine::driver::{Stepper, TICK};
 use crate::engine::runtime::lock;
-use crate::scenarios::full_cluster::World;
-use crate::scenarios::full_cluster::convergence;
 use crate::scenarios::full_cluster::plan::FullClusterPlan;
 use crate::scenarios::full_cluster::run::Cluster;
+use crate::scenarios::full_cluster::{World, convergence};
 
 /// Time allowed for replicants to spread evenly over the cores. Rendezvous hashing assigns each
 /// replicant a core, but one that started before all cores had joined may still poll another.
@@ -26,7 +25,6 @@ const REBALANCE_WAIT: Duration = Duration::from_secs(45);
 const WARM_UP: Duration = Duration::from_secs(1);
 const MEASURE_DURATION: Duration = Duration::from_secs(4);
 
-/// The results of one benchmark run.
 #[derive(Debug, Clone, Default)]
 pub struct FeedLag {
     pub replicants: u64,
@@ -71,7 +69,6 @@ fn run_benchmark(cluster: &mut Cluster) -> Option<FeedLag> {
     cluster.driver.set_max_latency(TICK);
     cluster.wait_for_nodes()?;
     cluster.run_for(REBALANCE_WAIT)?;
-    // Starts the load; see `add_routes`.
     cluster
         .world
         .state

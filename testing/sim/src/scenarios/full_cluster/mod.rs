@@ -28,12 +28,12 @@ use self::invariants::RunSummary;
 use self::plan::FullClusterPlan;
 use self::record::Record;
 use crate::cluster;
-use crate::cluster::world::ClusterScenario;
 use crate::engine::coverage::Coverage;
 use crate::engine::oracle::Outcome;
-use crate::engine::scenario::{Invariant, Scenario, SnapshotPolicy};
+use crate::engine::scenario::{Invariants, Scenario, SnapshotPolicy};
+use crate::engine::world;
 
-pub type World = cluster::world::World<FullClusterPlan>;
+pub type World = world::World<FullClusterPlan>;
 pub type Process = cluster::process::Process<FullClusterPlan>;
 
 #[derive(Debug, Default)]
@@ -46,9 +46,14 @@ impl Scenario for FullClusterPlan {
     type Observation = Observation;
     type Record = Record;
     type Summary = RunSummary;
+    type State = State;
 
-    fn invariants() -> Vec<Box<dyn Invariant<Self>>> {
+    fn invariants() -> Invariants<Self> {
         invariants::all()
+    }
+
+    fn snapshots(&self) -> SnapshotPolicy {
+        self.snapshots
     }
 
     fn record(record: &mut Record, coverage: &mut Coverage, event: &Event) {
@@ -75,13 +80,5 @@ impl Scenario for FullClusterPlan {
             return None;
         }
         Some(shrunk)
-    }
-}
-
-impl ClusterScenario for FullClusterPlan {
-    type State = State;
-
-    fn snapshots(&self) -> SnapshotPolicy {
-        self.snapshots
     }
 }

@@ -29,9 +29,6 @@ impl Observer {
         }
     }
 
-    /// Reports the state's revision, the hash of its view (the part that all nodes
-    /// replicate), the changed `members`, and each persistent session's cursors (read offsets in
-    /// the shards of the message store).
     fn report(&self, state: &ClusterState, members: Vec<MemberStatus>) {
         let sessions = state.sessions_snapshot();
         let cursors = sessions.cursors().map(|(session, position)| Cursor {
@@ -49,7 +46,6 @@ impl Observer {
 }
 
 impl ApplyObserver for Observer {
-    /// Called after each Raft entry. `applied` is `None` for blank and Raft membership entries.
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
         self.broker_observer.applied(state, applied);
         // A benchmark run measures replication lag and skips the checks.
@@ -65,7 +61,6 @@ impl ApplyObserver for Observer {
         self.report(state, members.collect());
     }
 
-    /// Resolves once the production observer has acted on every entry applied before this call.
     fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
         self.broker_observer.wait_until_processed()
     }

@@ -6,11 +6,11 @@
 
 use std::fmt;
 
+use quorate_checkers::rng::Rng;
 use quorate_model::retained::QoS;
 
 use crate::engine::fault::{Fault, FaultKind};
 use crate::engine::scenario::SnapshotPolicy;
-use quorate_checkers::rng::Rng;
 
 /// Maximum fault duration. A node is marked down when it has not renewed its lease for 6 s, so some
 /// faults last beyond that point.
@@ -31,34 +31,31 @@ pub struct FullClusterPlan {
     pub replicants: u64,
     /// Whether cores also serve MQTT clients.
     pub cores_serve: bool,
-    /// Number of reactors (event loops) per broker.
+    /// Number of reactors per broker.
     pub reactors: usize,
     /// Maximum duration of a disk sync.
     pub max_sync_ms: u64,
     /// Maximum time a SUBACK waits for all nodes to learn of its subscription. Longer than any
     /// fault, so that a SUBACK always guarantees that every node routes messages to the subscriber.
     pub visibility_wait_ms: u64,
-    /// The Raft log size at which a snapshot is built, and how many entries are kept after it.
     pub snapshots: SnapshotPolicy,
     /// Duration of the load stage, which begins once all nodes are serving. Faults and client
     /// behaviours stop when the stage ends.
     pub load_ms: u64,
     pub clients: Vec<ClientPlan>,
     pub faults: Vec<Fault>,
-    /// Set only for the benchmark of replication lag: the number of routes (a topic filter and its
-    /// subscribed node) added per second. Each node then runs on its own simulated CPU.
+    /// Set only for the benchmark of replication lag: the number of routes added per second. Each
+    /// node then runs on its own simulated CPU.
     pub benchmark_rate: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientPlan {
-    /// Number of the client, starting at 1. Its MQTT client ID is derived from this.
     pub id: u32,
     /// The machine that the client connects to next. The client updates this when it moves.
     pub machine: u64,
     pub subscriptions: Vec<SubscriptionPlan>,
     pub publishing: Option<PublishPlan>,
-    /// Whether the client uses a session that outlives its connection.
     pub is_persistent: bool,
     pub has_will: bool,
     pub behaviour: Option<Behaviour>,
@@ -104,7 +101,6 @@ impl ClientPlan {
         }
     }
 
-    /// The session expiry interval that the client requests, in seconds.
     pub const fn session_expiry_s(&self) -> u32 {
         match (self.is_persistent, self.behaviour) {
             (false, _) => 0,
@@ -142,10 +138,7 @@ impl FullClusterPlan {
             reactors: rng.between(1, 2) as usize,
             max_sync_ms: *rng.pick(&[1, 3, 8]),
             visibility_wait_ms: 60_000,
-            snapshots: SnapshotPolicy {
-                min_log_bytes: *rng.pick(&[4_000, 20_000, 200_000]),
-                tail_entries: *rng.pick(&[0, 4, 50]),
-            },
+            snapshots: SnapshotPolicy::random(&mut rng),
             load_ms,
             clients: Vec::new(),
             faults: Vec::new(),
@@ -344,7 +337,7 @@ impl fmt::Display for FullClusterPlan {
         writeln!(
             formatter,
             "full-cluster seed {}: {} cores{}, {} replicants, {} reactors each, load for {:.3} s, syncs up \
-             to {} ms, snapshots from {} bytes of log, {} entries kept",
+             to {} ms, {}",
             self.seed,
             self.cores,
             if self.cores_serve {
@@ -356,8 +349,7 @@ impl fmt::Display for FullClusterPlan {
             self.reactors,
             self.load_ms as f64 / 1000.0,
             self.max_sync_ms,
-            self.snapshots.min_log_bytes,
-            self.snapshots.tail_entries,
+            self.snapshots,
         )?;
         for client in &self.clients {
             writeln!(formatter, "  {client:?}")?;

@@ -28,7 +28,6 @@ pub(super) async fn run_node(process: Arc<Process>) -> String {
         Err(error) => return error,
     };
     process.machine.set_node(handle.clone());
-    // Only a node with the replicant role runs a broker; a core may have that role too.
     if !process.machine.roles.is_replicant() {
         return handle.failed().await;
     }

@@ -83,8 +83,7 @@ impl Cluster {
         let world = Arc::new(World::new(plan, Vec::new(), record_timeline));
         let plan = &world.plan;
         let rng = Rng::derive(plan.seed, &[204]);
-        let mut driver =
-            Driver::<FullClusterPlan>::new(Arc::<World>::clone(&world), rng, plan.max_sync_ms);
+        let mut driver = Driver::new(Arc::clone(&world), rng, plan.max_sync_ms);
         let mut machines = Vec::new();
         for id in plan.machines() {
             let roles = match (id <= plan.cores, plan.cores_serve) {

@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use quorate_broker::{BrokerConfig, Peers};
+use quorate_checkers::rng::Rng;
 use quorate_conf::{ByteSize, HumanDuration, Listener, MqttConfig};
 use quorate_core::{BootstrapMode, NodeSettings};
 use quorate_model::cluster::ClusterName;
@@ -19,12 +20,9 @@ use crate::cluster::machine::initial_endpoint;
 use crate::cluster::process::transport;
 use crate::engine::runtime::NodeContext;
 use crate::scenarios::full_cluster::Process;
-use quorate_checkers::rng::Rng;
 
 const CLUSTER_NAME: &str = "mesh";
 
-/// Key derived from the *cookie*, the shared secret that admits nodes to the cluster. Cached
-/// because key derivation is deliberately slow.
 static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER_NAME));
 
 pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
@@ -48,7 +46,6 @@ pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
     ReplicantSettings {
         name: machine.name(),
         cluster_name: ClusterName::new(CLUSTER_NAME).unwrap_or_else(|error| panic!("{error}")),
-        // A fixed list, so only the receiving end of the channel is kept.
         discovered_cores: watch::channel(Some(core_addresses.collect())).1,
         advertise: vec![machine.endpoint()],
         version: String::from("sim"),

@@ -10,11 +10,9 @@ use quorate_model::ids::ClusterId;
 use tokio::sync::watch;
 
 use crate::cluster::machine::initial_endpoint;
-use crate::scenarios::membership::Process;
-use crate::scenarios::membership::World;
+use crate::scenarios::membership::{Process, World};
 
 pub struct FakeDiscovery {
-    /// This machine's ID, starting at 1.
     machine: u64,
     world: Arc<World>,
 }
@@ -45,7 +43,6 @@ impl BootstrapDiscovery for FakeDiscovery {
         watch::channel(addresses).1
     }
 
-    /// The number of cores needed to form the cluster.
     fn expected_cores(&self) -> Option<u16> {
         self.world
             .plan

@@ -77,15 +77,12 @@ pub struct AppliedState {
     pub membership_events: Vec<EventKind>,
 }
 
-/// A member as recorded in the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct MemberRecord {
     pub id: NodeId,
     pub name: NodeName,
-    /// Increases whenever the node restarts or rejoins.
     pub incarnation: u64,
     pub is_up: bool,
-    /// Whether the member is in the process of leaving the cluster.
     pub retiring: bool,
     pub addresses: Vec<String>,
 }

@@ -25,7 +25,7 @@ pub struct LogChecker {
     topic_by_offset: BTreeMap<Offset, String>,
     offset_by_topic: BTreeMap<String, Offset>,
     acknowledged: Vec<String>,
-    /// Messages before this offset may have been trimmed (deleted from the shard).
+    /// Messages before this offset may have been trimmed.
     trim_offset: Offset,
     /// Unacknowledged messages waiting to be retransmitted.
     retransmissions: Vec<TestMessage>,
@@ -42,8 +42,7 @@ impl LogChecker {
     }
 
     /// Takes a message to retransmit, and advances the epoch in its ID as if the publishing client
-    /// had reconnected to another node. An *epoch* is the revision at which a node
-    /// took over that client.
+    /// had reconnected to another node.
     pub fn take_retransmission(&mut self) -> Option<TestMessage> {
         let mut message = self.retransmissions.pop()?;
         message.id.epoch = Epoch::new(message.id.epoch.revision().next());

@@ -62,7 +62,6 @@ impl LogWorkload {
             .then(|| lock(&world.state.log_checker).take_retransmission())
             .flatten();
         // The publisher of this message never sees the acknowledgement, even if the write succeeds.
-        // The topic prefix tells the checker not to check its order.
         let unacked = self.next_message(RETRANSMIT_PREFIX);
         let regular: Vec<TestMessage> = (0..count).map(|_| self.next_message("")).collect();
         let mut messages = MessageWriter::default();
@@ -102,8 +101,6 @@ impl LogWorkload {
                 self.process.boot_count, self.sequence
             ),
             // The log deduplicates by this ID, which stands for a QoS 2 message that awaits PUBREL.
-            // `epoch` increases when the publisher moves to another node, so `take_retransmission`
-            // advances it.
             id: PublishId {
                 unreleased: UnreleasedId {
                     session: SessionId::new(session),
@@ -143,7 +140,6 @@ impl LogWorkload {
             if should_trim && !batch.is_empty() && world.is_load_running() {
                 let trim = Command::Trim {
                     before: next,
-                    // A trim can also drop the deduplication state of nodes and sessions.
                     removed_nodes: Vec::new(),
                     ended_sessions: Vec::new(),
                 };

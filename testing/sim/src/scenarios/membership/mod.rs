@@ -4,14 +4,12 @@
 //! - `plan` generates the admin actions, faults and crash points from a seed; `run` executes them
 //!   and uses `convergence` to decide when the cluster has settled.
 //! - `process` starts a core, with a fake `discovery` if the plan bootstraps the cluster.
-//! - `operator`, `admin_client` and `ca_rotator` administer the nodes, coordinated by
-//!   `admin_state`.
+//! - `operator` and `admin_client` administer the nodes, coordinated by `admin_state`.
 //! - `settings_workload` and `log_workload` generate writes; `log_checker` verifies the log.
 //! - Each node's `observer` reports an `event` stream for the `invariants` and the `record`.
 
 pub mod admin_client;
 pub mod admin_state;
-pub mod ca_rotator;
 pub mod convergence;
 pub mod discovery;
 pub mod event;
@@ -35,12 +33,12 @@ use self::log_checker::LogChecker;
 use self::plan::MembershipPlan;
 use self::record::Record;
 use crate::cluster;
-use crate::cluster::world::ClusterScenario;
 use crate::engine::coverage::Coverage;
 use crate::engine::oracle::Outcome;
-use crate::engine::scenario::{Invariant, Scenario, SnapshotPolicy};
+use crate::engine::scenario::{Invariants, Scenario, SnapshotPolicy};
+use crate::engine::world;
 
-pub type World = cluster::world::World<MembershipPlan>;
+pub type World = world::World<MembershipPlan>;
 pub type Process = cluster::process::Process<MembershipPlan>;
 
 #[derive(Debug, Default)]
@@ -53,9 +51,14 @@ impl Scenario for MembershipPlan {
     type Observation = Observation;
     type Record = Record;
     type Summary = RunSummary;
+    type State = State;
 
-    fn invariants() -> Vec<Box<dyn Invariant<Self>>> {
+    fn invariants() -> Invariants<Self> {
         invariants::all()
+    }
+
+    fn snapshots(&self) -> SnapshotPolicy {
+        self.snapshots
     }
 
     fn record(record: &mut Record, coverage: &mut Coverage, event: &Event) {
@@ -86,13 +89,5 @@ impl Scenario for MembershipPlan {
             return None;
         }
         Some(shrunk)
-    }
-}
-
-impl ClusterScenario for MembershipPlan {
-    type State = State;
-
-    fn snapshots(&self) -> SnapshotPolicy {
-        self.snapshots
     }
 }

@@ -12,7 +12,7 @@ use quorate_model::cluster::rules::JoinRefusal;
 use quorate_model::state::reply::Rejection;
 use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
 
-use crate::engine::runtime::{NodeContext, lock};
+use crate::engine::runtime::NodeContext;
 use crate::scenarios::membership::Process;
 use crate::scenarios::membership::event::Observation;
 use crate::scenarios::membership::plan::Goal;
@@ -45,7 +45,7 @@ impl Operator {
             if self.process.world.plan.discovery.is_some() {
                 continue;
             }
-            let goal = lock(&self.process.world.state.admin).goal(self.process.machine.id);
+            let goal = self.process.admin().goal(self.process.machine.id);
             // `Phase::Member` refers to any cluster, and `is_member` to the target cluster only.
             match (self.node.phase(), goal) {
                 (Phase::Joining, _) => {
@@ -65,13 +65,13 @@ impl Operator {
         }
     }
 
-    /// Publishes the node's status to the shared admin state and to the oracle, which checks the
-    /// run's invariants. Returns whether the node is a member of the target cluster.
+    /// Publishes the node's status to the shared admin state and to the oracle. Returns whether the
+    /// node is a member of the target cluster.
     fn report_status(&mut self) -> bool {
         let identity = self.node.identity();
         let machine_id = self.process.machine.id;
         let membership = identity.membership();
-        let mut admin = lock(&self.process.world.state.admin);
+        let mut admin = self.process.admin();
         // With discovery, the first cluster seen is the target, and a second one is a violation.
         if self.process.world.plan.discovery.is_some()
             && let Some(cluster) = membership.map(|membership| membership.cluster)
@@ -136,16 +136,15 @@ impl Operator {
         if self.node.leave().await.is_ok() {
             self.wait_for_operation().await;
             let machine = &self.process.machine;
-            lock(&self.process.world.state.admin).record_aborted_join(machine.id, machine.name());
+            self.process
+                .admin()
+                .record_aborted_join(machine.id, machine.name());
         }
     }
 
     /// Gives the pending join another member's address to try.
     async fn suggest_another_core(&self) {
-        let members: Vec<String> = {
-            let admin = lock(&self.process.world.state.admin);
-            admin.members.values().cloned().collect()
-        };
+        let members: Vec<String> = self.process.admin().members.values().cloned().collect();
         if members.is_empty() {
             return;
         }
@@ -170,7 +169,7 @@ impl Operator {
             return tokio::time::sleep(RETRY_DELAY).await;
         };
         for _ in 0..MAX_TOKEN_POLLS {
-            let token = lock(&self.process.world.state.admin).token(request_id);
+            let token = self.process.admin().token(request_id);
             let Some(token) = token else {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
@@ -194,7 +193,7 @@ impl Operator {
     /// Requests a token from a random member and independently picks a member to join through.
     /// Returns the token request ID and that member's address.
     fn prepare_join(&self) -> Option<(u64, String)> {
-        let mut admin = lock(&self.process.world.state.admin);
+        let mut admin = self.process.admin();
         let members: Vec<u64> = admin.members.keys().copied().collect();
         if members.is_empty() {
             return None;
@@ -233,7 +232,9 @@ impl Operator {
             if outcome.as_ref().is_err_and(is_name_taken) {
                 // An earlier, aborted join of this machine may hold the name; queue its removal.
                 let machine = &self.process.machine;
-                lock(&self.process.world.state.admin).handle_name_taken(machine.id, machine.name());
+                self.process
+                    .admin()
+                    .handle_name_taken(machine.id, machine.name());
             }
             let outcome = outcome.unwrap_or_else(|error| format!("operation failed: {error}"));
             self.process.log(outcome);

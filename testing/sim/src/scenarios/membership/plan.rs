@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use quorate_checkers::rng::Rng;
 use quorate_core::FaultPoint;
 
-use crate::cluster::world::CrashPoint;
 use crate::engine::fault::{Fault, FaultKind};
 use crate::engine::scenario::SnapshotPolicy;
-use quorate_checkers::rng::Rng;
+use crate::engine::world::CrashPoint;
 
 /// Time by which every machine has formed its initial single-node cluster.
 const STARTUP_MS: u64 = 1_500;
@@ -22,7 +22,6 @@ pub struct MembershipPlan {
     pub load_ms: u64,
     /// Maximum duration of a disk sync, outside slow-disk faults.
     pub max_sync_ms: u64,
-    /// The Raft log size at which a snapshot is built, and how many entries are kept after it.
     pub snapshots: SnapshotPolicy,
     pub actions: Vec<ScheduledAction>,
     /// Crashes that are triggered by a protocol step.
@@ -42,7 +41,6 @@ pub struct DiscoveryPlan {
     pub discovered_at_ms: Vec<Vec<u64>>,
 }
 
-/// An admin action and the time at which it starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScheduledAction {
     pub at_ms: u64,
@@ -60,7 +58,7 @@ pub enum AdminAction {
     ForceLeave { machine: u64, next_goal: Goal },
     /// Changes the machine's address while it is down.
     ChangeAddress { machine: u64 },
-    /// Rotates the cluster's certificate authority.
+    /// Replaces the cluster's certificate authority.
     RotateCa,
 }
 
@@ -81,10 +79,7 @@ impl MembershipPlan {
         let machines = *rng.pick(&[3, 3, 4, 4, 5]);
         let load_ms = rng.between(15_000, 25_000);
         let max_sync_ms = *rng.pick(&[1, 3, 8]);
-        let snapshots = SnapshotPolicy {
-            min_log_bytes: *rng.pick(&[4_000, 20_000, 200_000]),
-            tail_entries: *rng.pick(&[0, 4, 50]),
-        };
+        let snapshots = SnapshotPolicy::random(&mut rng);
         let mut planner = Planner {
             rng,
             machines,
@@ -95,7 +90,6 @@ impl MembershipPlan {
         };
         planner.plan_actions();
         planner.plan_faults();
-        // One seed in five also rotates the certificate authority (CA).
         let rotates_ca = seed % 5 == 2;
         if rotates_ca {
             planner.plan_rotation();
@@ -336,14 +330,12 @@ impl fmt::Display for MembershipPlan {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             formatter,
-            "membership seed {}: {} machines, load for {:.3} s, syncs up to {} ms, snapshots from {} \
-             bytes of log, {} entries kept",
+            "membership seed {}: {} machines, load for {:.3} s, syncs up to {} ms, {}",
             self.seed,
             self.machines,
             self.load_ms as f64 / 1000.0,
             self.max_sync_ms,
-            self.snapshots.min_log_bytes,
-            self.snapshots.tail_entries,
+            self.snapshots,
         )?;
         if let Some(discovery) = &self.discovery {
             writeln!(formatter, "  discovery: {discovery:?}")?;

@@ -1,7 +1,7 @@
 //! What each process of the membership scenario runs: a core, and the tasks that administer it and
 //! generate load.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, MutexGuard};
 use std::time::Duration;
 
 use quorate_core::{BootstrapMode, CoreConfig, CoreNode, NodeSettings};
@@ -9,14 +9,13 @@ use quorate_transport::CookieKey;
 use quorate_wiring::ClusterHandle;
 
 use crate::engine::runtime::lock;
-use crate::scenarios::membership::Process;
 use crate::scenarios::membership::admin_client::AdminClient;
-use crate::scenarios::membership::ca_rotator::CaRotator;
+use crate::scenarios::membership::admin_state::AdminState;
 use crate::scenarios::membership::discovery::FakeDiscovery;
 use crate::scenarios::membership::log_workload::LogWorkload;
 use crate::scenarios::membership::observer::Observer;
 use crate::scenarios::membership::operator::Operator;
-use crate::scenarios::membership::settings_workload::SettingsWorkload;
+use crate::scenarios::membership::{Process, settings_workload};
 
 /// Cluster name in runs that bootstrap through discovery.
 const BOOTSTRAP_CLUSTER_NAME: &str = "together";
@@ -35,8 +34,8 @@ pub(super) async fn run_node(process: Arc<Process>) -> String {
     process.machine.set_node(ClusterHandle::Core(node.clone()));
     quorate_core::spawn(Operator::new(Arc::clone(&process), node.clone()).run());
     quorate_core::spawn(AdminClient::new(Arc::clone(&process), node.clone()).run());
-    quorate_core::spawn(CaRotator::new(Arc::clone(&process), node.clone()).run());
-    quorate_core::spawn(SettingsWorkload::new(Arc::clone(&process), node.clone()).run());
+    quorate_core::spawn(AdminClient::new(Arc::clone(&process), node.clone()).run_ca_rotations());
+    quorate_core::spawn(settings_workload::run(Arc::clone(&process), node.clone()));
     LogWorkload::start(&process, &node);
     node.failed().await
 }
@@ -63,6 +62,10 @@ fn adjust_config(config: CoreConfig) -> CoreConfig {
 }
 
 impl Process {
+    pub(super) fn admin(&self) -> MutexGuard<'_, AdminState> {
+        lock(&self.world.state.admin)
+    }
+
     pub(super) fn is_live_member(&self) -> bool {
         let node = self.machine.core_node().filter(|_| !self.is_dead());
         node.is_some_and(|node| self.is_in_target_cluster(&node))
@@ -70,7 +73,7 @@ impl Process {
 
     /// Whether `node` is in the cluster that all machines are meant to join.
     pub(super) fn is_in_target_cluster(&self, node: &CoreNode) -> bool {
-        let target = lock(&self.world.state.admin).target_cluster;
+        let target = self.admin().target_cluster;
         let identity = node.identity();
         let cluster = identity.membership().map(|membership| membership.cluster);
         cluster.is_some() && cluster == target

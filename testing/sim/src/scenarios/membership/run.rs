@@ -29,8 +29,7 @@ pub(super) fn run(plan: &MembershipPlan, record_timeline: bool) -> Outcome {
         record_timeline,
     ));
     let rng = Rng::derive(plan.seed, &[102]);
-    let mut driver =
-        Driver::<MembershipPlan>::new(Arc::<World>::clone(&world), rng, plan.max_sync_ms);
+    let mut driver = Driver::new(Arc::clone(&world), rng, plan.max_sync_ms);
     let mut machines = Vec::new();
     for id in plan.machines() {
         let machine = Arc::new(Machine::new(id, Roles::Core, SUBNETS, None));

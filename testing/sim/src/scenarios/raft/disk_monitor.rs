@@ -7,9 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quorate_raft_store::StoreError;
 
 use crate::engine::process_disk::DiskInterceptor;
-use crate::engine::runtime::lock;
+use crate::scenarios::raft::World;
 use crate::scenarios::raft::event::Observation;
-use crate::scenarios::raft::node::World;
 
 pub struct DiskMonitor {
     node: u64,
@@ -29,10 +28,6 @@ impl DiskMonitor {
     pub fn has_failed(&self) -> bool {
         self.has_failed.load(Ordering::Relaxed)
     }
-
-    fn observe(&self, observation: Observation) {
-        lock(&self.world.oracle).observe(self.node, observation);
-    }
 }
 
 impl DiskInterceptor for DiskMonitor {
@@ -42,13 +37,15 @@ impl DiskInterceptor for DiskMonitor {
         perform: impl FnOnce() -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         if self.has_failed() {
-            self.observe(Observation::FailedDiskUsed { operation });
+            self.world
+                .observe(self.node, Observation::FailedDiskUsed { operation });
         }
         let result = perform();
         if let Err(error) = &result {
             self.has_failed.store(true, Ordering::Relaxed);
             let error = error.to_string();
-            self.observe(Observation::DiskFailed { error });
+            self.world
+                .observe(self.node, Observation::DiskFailed { error });
         }
         result
     }

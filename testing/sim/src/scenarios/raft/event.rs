@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
 
+use quorate_checkers::linearizable::claims::Ownership;
 use quorate_core::CoreMetrics;
 use quorate_model::ids::NodeId;
 use quorate_model::state::change::Change;
@@ -10,7 +11,6 @@ use quorate_model::state::reply::{Replies, RequestOutcome};
 
 use crate::engine::event::{self, HostEvent};
 use crate::scenarios::raft::history::{Action, OperationId, Outcome};
-use quorate_checkers::linearizable::claims::Ownership;
 
 pub type Event = event::Event<Observation>;
 
@@ -21,7 +21,7 @@ pub enum Observation {
     Started {
         incarnation: u64,
     },
-    /// The core (the node's Raft service) finished starting and now takes part in Raft.
+    /// The core finished starting and now takes part in Raft.
     Ready,
     /// The core stopped itself after a fatal error.
     Stopped {
@@ -39,9 +39,7 @@ pub enum Observation {
     Fault {
         description: String,
     },
-    /// An entry was applied.
     Applied(StateSummary),
-    /// The state was restored from a snapshot.
     Restored(StateSummary),
     /// The node considers itself the leader of `term`.
     BecameLeader {
@@ -61,7 +59,6 @@ pub enum Observation {
         id: OperationId,
         action: Action,
     },
-    /// A client operation finished.
     Completed {
         id: OperationId,
         outcome: Outcome,
@@ -80,9 +77,8 @@ pub struct StateSummary {
     pub revision: u64,
     /// Running hash of all entries applied so far.
     pub chain_hash: u128,
-    /// Hash of the whole cluster state.
     pub state_digest: u128,
-    /// Hash of the view, the part of the state that is replicated to non-Raft nodes.
+    /// Hash of the view.
     pub view_digest: u128,
     /// The changes that the entry made; empty after a restore.
     pub changes: Vec<Change>,

@@ -128,7 +128,7 @@ impl History {
     }
 
     /// Groups reads and writes by object, so that each object can be checked as a read/write
-    /// register. A `Span` is an operation with the interval in which it may have taken effect.
+    /// register.
     pub fn registers(&self) -> BTreeMap<Object, Vec<Span<RegisterStep>>> {
         let mut registers: BTreeMap<Object, Vec<Span<RegisterStep>>> = BTreeMap::new();
         for operation in &self.operations {

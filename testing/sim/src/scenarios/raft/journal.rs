@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use quorate_checkers::linearizable::claims::Ownership;
+
 use crate::scenarios::raft::event::StateSummary;
 use crate::scenarios::raft::history::Object;
 use crate::scenarios::raft::object_names::{self, Effect};
-use quorate_checkers::linearizable::claims::Ownership;
 
 #[derive(Debug, Default)]
 pub struct Journal {
@@ -51,7 +52,6 @@ impl Journal {
         value_as_of(self.registers.get(&object)?, revision)
     }
 
-    /// The node that owns the client ID, and so serves the client, as of `revision`.
     pub fn owner_at(&self, client: u32, revision: u64) -> Option<Ownership> {
         value_as_of(self.owners.get(&client)?, revision)
     }
@@ -102,4 +102,16 @@ impl Journal {
 fn value_as_of<T: Copy>(changes: &[(u64, Option<T>)], revision: u64) -> Option<T> {
     let end = changes.partition_point(|(changed_at, _)| *changed_at <= revision);
     changes[..end].last().and_then(|(_, value)| *value)
+}
+
+#[cfg(test)]
+impl Journal {
+    /// A journal of `(revision, value)` writes to `Object::Setting(0)`.
+    pub(super) fn from_writes(writes: &[(u64, u64)]) -> Self {
+        let mut journal = Self::default();
+        for (revision, value) in writes {
+            journal.set(*revision, Object::Setting(0), Some(*value));
+        }
+        journal
+    }
 }

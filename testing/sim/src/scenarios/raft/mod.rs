@@ -21,21 +21,41 @@ pub mod plan_file;
 mod run;
 pub mod workload;
 
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Mutex;
+
 use self::event::{Event, Observation};
 use self::invariants::RunRecord;
+use self::node::MembershipChange;
 use self::oracle::Record;
 use self::plan::Plan;
 use crate::engine::coverage::Coverage;
 use crate::engine::oracle::Outcome;
-use crate::engine::scenario::{Invariant, Scenario};
+use crate::engine::scenario::{Invariants, Scenario, SnapshotPolicy};
+use crate::engine::world;
+
+pub type World = world::World<Plan>;
+
+#[derive(Debug, Default)]
+pub struct State {
+    /// Queued membership changes, executed by whichever node is the leader.
+    pub membership_changes: Mutex<VecDeque<MembershipChange>>,
+    /// The nodes that have completed a write and a read since the faults ended.
+    pub recovered: Mutex<BTreeSet<u64>>,
+}
 
 impl Scenario for Plan {
     type Observation = Observation;
     type Record = Record;
     type Summary = RunRecord;
+    type State = State;
 
-    fn invariants() -> Vec<Box<dyn Invariant<Self>>> {
+    fn invariants() -> Invariants<Self> {
         invariants::all()
+    }
+
+    fn snapshots(&self) -> SnapshotPolicy {
+        self.snapshots
     }
 
     fn record(record: &mut Record, coverage: &mut Coverage, event: &Event) {

@@ -1,18 +1,20 @@
-//! One machine of the simulator's Raft scenario, and the process that runs on it: a `Core` (the
-//! production Raft service that replicates the cluster state) and clients that read and write
-//! through it. What the process does is reported to the *oracle*, which checks the invariants.
+//! One machine of the simulator's Raft scenario, and the process that runs on it: a `Core` and
+//! clients that read and write through it.
 //!
 //! The machine (disk, clock, and the gate that pauses its tasks) outlives its processes. Each
 //! process is a new *incarnation* with its own RNG, so its random values do not depend on how long
 //! the previous one ran.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quorate_checkers::linearizable::claims::NodeIncarnation;
+use quorate_checkers::rng::Rng;
 use quorate_core::{CompactionConfig, Core, CoreConfig, IoMode, Role};
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
@@ -22,34 +24,17 @@ use quorate_model::state::command::Command;
 
 use crate::engine::clock::SimClock;
 use crate::engine::disk::SimDisk;
-use crate::engine::network::{Endpoint, NetworkFaults, SimLink};
+use crate::engine::driver::Host;
+use crate::engine::network::{Endpoint, SimLink, address};
 use crate::engine::process_disk::ProcessDisk;
 use crate::engine::runtime::{NodeContext, PauseGate, lock};
+use crate::scenarios::raft::World;
 use crate::scenarios::raft::disk_monitor::DiskMonitor;
 use crate::scenarios::raft::event::{Members, Observation};
 use crate::scenarios::raft::history::Object;
 use crate::scenarios::raft::invariants::FinalState;
 use crate::scenarios::raft::observer::Observer;
-use crate::scenarios::raft::oracle::Oracle;
-use crate::scenarios::raft::plan::Plan;
 use crate::scenarios::raft::workload::{self, Client};
-use quorate_checkers::linearizable::claims::NodeIncarnation;
-use quorate_checkers::rng::Rng;
-
-/// State shared by all nodes of one run and by the driver, the loop that advances simulated time
-/// and injects faults.
-#[derive(Debug)]
-pub struct World {
-    pub plan: Plan,
-    /// Receives all events and checks the invariants.
-    pub oracle: Mutex<Oracle>,
-    pub network_faults: Arc<NetworkFaults>,
-    /// Queued membership changes, executed by whichever node is the leader.
-    pub membership_changes: Mutex<VecDeque<MembershipChange>>,
-    /// The nodes that have completed a write and a read since the faults ended.
-    pub recovered: Mutex<BTreeSet<u64>>,
-    load_finished: AtomicBool,
-}
 
 #[derive(Debug, Clone)]
 pub enum MembershipChange {
@@ -58,28 +43,6 @@ pub enum MembershipChange {
     Remove(u64),
 }
 
-impl World {
-    pub fn new(plan: Plan, record_timeline: bool) -> Self {
-        Self {
-            plan,
-            oracle: Mutex::new(Oracle::new(record_timeline)),
-            network_faults: Arc::default(),
-            membership_changes: Mutex::default(),
-            recovered: Mutex::default(),
-            load_finished: AtomicBool::new(false),
-        }
-    }
-
-    pub fn is_load_phase(&self) -> bool {
-        !self.load_finished.load(Ordering::Relaxed)
-    }
-
-    pub fn finish_load(&self) {
-        self.load_finished.store(true, Ordering::Relaxed);
-    }
-}
-
-#[derive(Debug)]
 pub struct Node {
     pub id: u64,
     pub disk: Arc<SimDisk>,
@@ -123,9 +86,7 @@ impl Node {
     /// Captures the running core's state for the end-of-run checks.
     pub fn final_state(&self, objects: &BTreeSet<Object>) -> Option<FinalState> {
         let core = self.core()?;
-        // The index of the last entry that compaction has removed from the Raft log.
         let purged = core.metrics().purged.map_or(0, Revision::get);
-        // Reads this node's own copy of the state, without consulting the leader.
         let values = core.read_stale(|state| {
             let read_object = |object: &Object| (*object, workload::read_object(state, *object));
             objects.iter().map(read_object).collect()
@@ -138,23 +99,16 @@ impl Node {
         })
     }
 
-    /// Drops the handle to the core after its process has ended.
-    pub fn clear_core(&self) {
-        lock(&self.core).take();
-    }
-
     /// Runs one incarnation of the node. Returns when the core fails.
     pub async fn run(self: Arc<Self>) -> turmoil::Result {
         let process = NodeIncarnation {
             node: self.id,
             incarnation: self.incarnation.fetch_add(1, Ordering::Relaxed) + 1,
         };
-        // The labels select an independent random stream of the run's seed.
         let rng = Rng::derive(
             self.world.plan.seed,
             &[1, process.node, process.incarnation],
         );
-        // The context gives every task of this process its RNG and its pause gate.
         let node = self.clone();
         let context = NodeContext::new(rng, self.gate.clone())
             .after_each_poll(move || node.observe_metrics());
@@ -254,8 +208,7 @@ impl Node {
         config
     }
 
-    /// Delays each disk sync by a random time of up to `sync_ms`. In `Paced` mode, the store awaits
-    /// the given hook between a write and its sync.
+    /// Delays each disk sync by a random time of up to `sync_ms`.
     fn io_mode(self: &Arc<Self>) -> IoMode {
         let node = self.clone();
         IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
@@ -267,12 +220,12 @@ impl Node {
 
     /// Records that the core stopped, which is a violation unless its disk failed.
     fn handle_stop(&self, disk_monitor: &DiskMonitor, error: &str) -> turmoil::Result {
-        self.clear_core();
+        self.forget_process();
         self.observe(Observation::Stopped {
             error: error.to_owned(),
         });
         if !disk_monitor.has_failed() {
-            lock(&self.world.oracle).fail(
+            self.world.fail(
                 "nodes stop only on disk failure",
                 format!("node {} stopped: {error}", self.id),
             );
@@ -299,11 +252,11 @@ impl Node {
         for number in 0..clients {
             quorate_core::spawn(new_client(number).run());
         }
-        while self.world.is_load_phase() {
+        while self.world.is_load_running() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         probe.probe_until_available().await;
-        lock(&self.world.recovered).insert(self.id);
+        lock(&self.world.state.recovered).insert(self.id);
     }
 
     /// Initialises the Raft group, then commits the command that creates the cluster state.
@@ -312,7 +265,7 @@ impl Node {
         let voters = (1..=plan.founders).map(NodeId::new).collect();
         if let Err(error) = core.form(voters).await {
             let detail = format!("initialising the Raft group failed: {error}");
-            return lock(&self.world.oracle).fail("cluster formation succeeds", detail);
+            return self.world.fail("cluster formation succeeds", detail);
         }
         let command = Command::Form {
             id: ClusterId::new(u128::from(plan.seed) + 1),
@@ -322,7 +275,7 @@ impl Node {
         // No retry is needed, as faults start later; a second `Form` would be rejected anyway.
         if let Err(error) = core.propose(command).await {
             let detail = format!("the Form command failed: {error}");
-            lock(&self.world.oracle).fail("cluster formation succeeds", detail);
+            self.world.fail("cluster formation succeeds", detail);
         }
     }
 
@@ -333,7 +286,7 @@ impl Node {
             if core.metrics().role != Role::Leader {
                 continue;
             }
-            let Some(change) = lock(&self.world.membership_changes).pop_front() else {
+            let Some(change) = lock(&self.world.state.membership_changes).pop_front() else {
                 continue;
             };
             let before = Members::from_metrics(&core.metrics());
@@ -358,7 +311,37 @@ impl Node {
     }
 
     fn observe(&self, observation: Observation) {
-        lock(&self.world.oracle).observe(self.id, observation);
+        self.world.observe(self.id, observation);
+    }
+}
+
+impl Host for Node {
+    fn address(&self) -> IpAddr {
+        address(self.id)
+    }
+
+    fn gate(&self) -> &PauseGate {
+        &self.gate
+    }
+
+    fn clock(&self) -> &SimClock {
+        &self.clock
+    }
+
+    fn set_max_sync_ms(&self, max_sync_ms: u64) {
+        self.sync_ms.store(max_sync_ms, Ordering::Relaxed);
+    }
+
+    fn set_broken_disk(&self, is_broken: bool) {
+        self.disk.set_failing(is_broken);
+    }
+
+    fn lose_power(&self, rng: &mut Rng) -> (usize, usize) {
+        self.disk.lose_power(rng)
+    }
+
+    fn forget_process(&self) {
+        lock(&self.core).take();
     }
 }
 
@@ -370,13 +353,11 @@ fn founding_member(node: u64) -> Member {
         id: NodeId::new(node),
         name: NodeName::new(name).unwrap_or_else(|error| panic!("{error}")),
         roles: Roles::Core,
-        // A placeholder for the node's public key.
         key: [0; 32],
         addresses: Vec::new(),
         version: "sim".to_owned(),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
-        // The node is not leaving the cluster.
         retiring: false,
     }
 }

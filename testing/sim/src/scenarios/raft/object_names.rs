@@ -87,7 +87,6 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         }
         Change::RouteAdded { origin, filter } => {
             let object = route_object(origin.node, filter)?;
-            // A route's value is the incarnation (restart count) of the node that added it.
             Some(Effect::Set(object, Some(origin.incarnation.get())))
         }
         Change::RouteRemoved { node, filter } => {

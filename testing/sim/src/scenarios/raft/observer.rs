@@ -9,10 +9,8 @@ use quorate_model::state::reply::Applied;
 use crate::engine::oracle::validate_periodically;
 use crate::engine::runtime::lock;
 use crate::scenarios::raft::event::{Observation, StateSummary};
-use crate::scenarios::raft::node::World;
-use crate::scenarios::raft::workload;
+use crate::scenarios::raft::{World, workload};
 
-#[derive(Debug)]
 pub struct Observer {
     node: u64,
     world: Arc<World>,
@@ -45,12 +43,13 @@ impl ApplyObserver for Observer {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
         validate_periodically(state);
         let summary = self.summarize(state, applied);
-        lock(&self.world.oracle).observe(self.node, Observation::Applied(summary));
+        self.world.observe(self.node, Observation::Applied(summary));
     }
 
     fn restored(&self, state: &ClusterState) {
         state.validate();
         let summary = self.summarize(state, None);
-        lock(&self.world.oracle).observe(self.node, Observation::Restored(summary));
+        self.world
+            .observe(self.node, Observation::Restored(summary));
     }
 }

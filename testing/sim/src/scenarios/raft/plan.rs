@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use quorate_checkers::rng::Rng;
+
 use crate::engine::fault::{Fault, FaultKind};
 use crate::engine::scenario::SnapshotPolicy;
-use quorate_checkers::rng::Rng;
 
 /// No fault starts before this time, so that the cluster can form.
 const FIRST_FAULT_MS: u64 = 3_000;
@@ -32,8 +33,7 @@ pub struct Load {
     pub clients_per_node: u64,
     /// Maximum delay between two operations of a client.
     pub think_ms: u64,
-    /// Percentage of operations that read a setting (a replicated key-value pair), a retained
-    /// message or a route (a topic filter and a node that subscribes to it).
+    /// Percentage of operations that read a setting, a retained message or a route.
     pub read_percent: u64,
     /// Percentage of operations that claim, release or read the ownership of an MQTT client ID.
     pub claim_percent: u64,
@@ -54,10 +54,7 @@ impl Plan {
             claim_percent: rng.between(10, 30),
             value_bytes: *rng.pick(&[0, 20, 200]),
         };
-        let snapshots = SnapshotPolicy {
-            min_log_bytes: *rng.pick(&[4_000, 20_000, 200_000]),
-            tail_entries: *rng.pick(&[0, 4, 50]),
-        };
+        let snapshots = SnapshotPolicy::random(&mut rng);
         let sync_ms = *rng.pick(&[1, 3, 8]);
         let mut planner = FaultPlanner {
             rng,
@@ -95,15 +92,14 @@ impl fmt::Display for Plan {
         writeln!(
             formatter,
             "seed {}: {} cores and {} spare, load for {:.3} s, {} clients per node, \
-             syncs up to {} ms, snapshots from {} bytes of log, {} entries kept",
+             syncs up to {} ms, {}",
             self.seed,
             self.founders,
             self.spares,
             self.load_ms as f64 / 1000.0,
             self.load.clients_per_node,
             self.sync_ms,
-            self.snapshots.min_log_bytes,
-            self.snapshots.tail_entries,
+            self.snapshots,
         )?;
         for fault in &self.faults {
             writeln!(formatter, "  {fault}")?;
@@ -130,8 +126,6 @@ impl FaultPlanner {
     /// Adds one random failure episode, which may combine several overlapping faults.
     fn add_episode(&mut self) {
         let start_ms = self.rng.between(FIRST_FAULT_MS, self.load_ms - 2_000);
-        // Each of the 17 values is equally likely, so an episode that matches two values is twice
-        // as common. The last arm matches 14 and 15.
         match self.rng.below(17) {
             0 | 1 => self.crash(start_ms),
             2 | 16 => self.full_outage(start_ms),
@@ -181,11 +175,7 @@ impl FaultPlanner {
         let count = self.random_minority_size();
         let nodes = self.random_nodes(count);
         let duration_ms = self.rng.between(100, 5_000);
-        let kind = if self.rng.percent(60) {
-            FaultKind::PowerLoss(nodes)
-        } else {
-            FaultKind::Kill(nodes)
-        };
+        let kind = outage(nodes, self.rng.percent(60));
         self.add(start_ms, duration_ms, kind);
     }
 
@@ -202,11 +192,7 @@ impl FaultPlanner {
                 self.add(start_ms, 1_500, FaultKind::SlowDisk { node, max_ms });
             }
             let duration_ms = self.rng.between(100, 2_000);
-            let kind = if is_power_loss {
-                FaultKind::PowerLoss(vec![node])
-            } else {
-                FaultKind::Kill(vec![node])
-            };
+            let kind = outage(vec![node], is_power_loss);
             self.add(outage_ms, duration_ms, kind);
         }
     }
@@ -269,11 +255,7 @@ impl FaultPlanner {
         let mut next_ms = start_ms + self.rng.between(0, 1_000);
         while next_ms < start_ms + duration_ms {
             let downtime_ms = self.rng.between(20, 300);
-            let kind = if self.rng.percent(50) {
-                FaultKind::PowerLoss(vec![bridge])
-            } else {
-                FaultKind::Kill(vec![bridge])
-            };
+            let kind = outage(vec![bridge], self.rng.percent(50));
             self.add(next_ms, downtime_ms, kind);
             next_ms += self.rng.between(400, 2_000);
         }
@@ -354,6 +336,13 @@ impl FaultPlanner {
             1 => self.isolate(change_ms + 50),
             _ => {}
         }
+    }
+}
+
+fn outage(nodes: Vec<u64>, is_power_loss: bool) -> FaultKind {
+    match is_power_loss {
+        true => FaultKind::PowerLoss(nodes),
+        false => FaultKind::Kill(nodes),
     }
 }
 

@@ -1,23 +1,19 @@
 //! Executes one plan of the Raft scenario.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_checkers::rng::Rng;
 use quorate_core::{CoreMetrics, Role};
 
-use crate::engine::clock::SimClock;
-use crate::engine::driver::{Driver, Host, SharedState, Stepper};
+use crate::engine::driver::{Driver, Stepper};
 use crate::engine::fault::FaultKind;
-use crate::engine::network::{NetworkFaults, address};
 use crate::engine::oracle::Outcome;
-use crate::engine::runtime::{PauseGate, lock};
+use crate::engine::runtime::lock;
+use crate::scenarios::raft::World;
 use crate::scenarios::raft::invariants::RunRecord;
-use crate::scenarios::raft::node::{MembershipChange, Node, World};
-use crate::scenarios::raft::oracle::Oracle;
+use crate::scenarios::raft::node::{MembershipChange, Node};
 use crate::scenarios::raft::plan::Plan;
 
 /// Time allowed for recovery: a few seconds for an election, plus a snapshot transfer or a change
@@ -26,9 +22,9 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(super) fn run(plan: &Plan, record_timeline: bool) -> Outcome {
-    let world = Arc::new(World::new(plan.clone(), record_timeline));
-    let mut driver = Driver::<Plan>::new(
-        Arc::<World>::clone(&world),
+    let world = Arc::new(World::new(plan.clone(), Vec::new(), record_timeline));
+    let mut driver = Driver::new(
+        Arc::clone(&world),
         Rng::derive(plan.seed, &[2]),
         plan.sync_ms,
     );
@@ -60,11 +56,11 @@ fn drive(driver: &mut Driver<Plan>, world: &World, nodes: &[Arc<Node>]) -> Optio
     driver.start_load(world.plan.load_ms, &world.plan.faults);
     while driver.is_load_phase() {
         let started = driver.apply_faults().into_iter();
-        lock(&world.membership_changes).extend(started.filter_map(membership_change));
+        lock(&world.state.membership_changes).extend(started.filter_map(membership_change));
         driver.step()?;
     }
     driver.heal();
-    world.finish_load();
+    world.end_load();
     driver.wait_until(SETTLE_TIMEOUT, CHECK_INTERVAL, |_| {
         has_recovered(world, nodes)
     })
@@ -98,7 +94,7 @@ fn has_recovered(world: &World, nodes: &[Arc<Node>]) -> bool {
         return false;
     }
     metrics.len() == all_nodes.len()
-        && *lock(&world.recovered) == all_nodes
+        && *lock(&world.state.recovered) == all_nodes
         && metrics.iter().all(|metrics| {
             metrics.applied == leader.last_log && metrics.last_log == leader.last_log
         })
@@ -107,7 +103,7 @@ fn has_recovered(world: &World, nodes: &[Arc<Node>]) -> bool {
 /// Queues the membership changes that make every node a voter, undoing those of the plan. Does
 /// nothing while earlier changes are still queued.
 fn promote_all_nodes(world: &World, leader: &CoreMetrics, all_nodes: &BTreeSet<u64>) {
-    let mut changes = lock(&world.membership_changes);
+    let mut changes = lock(&world.state.membership_changes);
     if !changes.is_empty() {
         return;
     }
@@ -118,44 +114,4 @@ fn promote_all_nodes(world: &World, leader: &CoreMetrics, all_nodes: &BTreeSet<u
     let non_members = all_nodes.iter().filter(|node| !is_member(node));
     changes.extend(non_members.map(|node| MembershipChange::AddLearner(*node)));
     changes.push_back(MembershipChange::ChangeVoters(all_nodes.clone()));
-}
-
-impl SharedState<Plan> for World {
-    fn oracle(&self) -> &Mutex<Oracle> {
-        &self.oracle
-    }
-
-    fn network_faults(&self) -> &NetworkFaults {
-        &self.network_faults
-    }
-}
-
-impl Host for Node {
-    fn address(&self) -> IpAddr {
-        address(self.id)
-    }
-
-    fn gate(&self) -> &PauseGate {
-        &self.gate
-    }
-
-    fn clock(&self) -> &SimClock {
-        &self.clock
-    }
-
-    fn set_max_sync_ms(&self, max_sync_ms: u64) {
-        self.sync_ms.store(max_sync_ms, Ordering::Relaxed);
-    }
-
-    fn set_broken_disk(&self, is_broken: bool) {
-        self.disk.set_failing(is_broken);
-    }
-
-    fn lose_power(&self, rng: &mut Rng) -> (usize, usize) {
-        self.disk.lose_power(rng)
-    }
-
-    fn forget_process(&self) {
-        self.clear_core();
-    }
 }

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_checkers::linearizable::claims::{NodeIncarnation, Ownership};
+use quorate_checkers::rng::Rng;
 use quorate_core::{Core, ProposeError};
 use quorate_model::ids::{Epoch, NodeId, Revision};
 use quorate_model::retained::RetainedQuota;
@@ -17,10 +19,7 @@ use quorate_model::state::reply::{Rejection, Reply};
 
 use crate::engine::runtime::lock;
 use crate::scenarios::raft::history::{Action, Object, Outcome, Response};
-use crate::scenarios::raft::node::World;
-use crate::scenarios::raft::object_names;
-use quorate_checkers::linearizable::claims::{NodeIncarnation, Ownership};
-use quorate_checkers::rng::Rng;
+use crate::scenarios::raft::{World, object_names};
 
 /// How long clients use one set of objects.
 const WINDOW_MS: u64 = 2_500;
@@ -39,12 +38,6 @@ pub struct Client {
     index: u64,
     /// The last known ownership epoch of each MQTT client ID; `None` if it had no owner.
     epochs: BTreeMap<u32, Option<u64>>,
-}
-
-impl std::fmt::Debug for Client {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_tuple("Client").field(&self.index).finish()
-    }
 }
 
 impl Client {
@@ -66,7 +59,7 @@ impl Client {
     }
 
     pub async fn run(mut self) {
-        while self.world.is_load_phase() {
+        while self.world.is_load_running() {
             let action = self.choose_action();
             self.perform(action).await;
             let think_ms = self.rng.below(self.world.plan.load.think_ms + 1);
@@ -112,10 +105,8 @@ impl Client {
         if self.rng.percent(10) {
             return Action::Write(object, None);
         }
-        // A node can write only its own routes, and a route's value is the incarnation that added
-        // it.
+        // A route's value is the incarnation that added it.
         let value = match object {
-            Object::Route(_, node) if node != self.process.node => return Action::Read(object),
             Object::Route(..) => self.process.incarnation,
             _ => lock(&self.world.oracle).unique_value(),
         };
@@ -134,7 +125,6 @@ impl Client {
                 client,
                 epoch: known_epoch.unwrap_or_default(),
             },
-            // The claim succeeds only if the client ID's current epoch equals `expected`.
             _ => Action::Claim {
                 client,
                 expected: known_epoch,
@@ -223,7 +213,6 @@ impl Client {
         Ok((committed.revision, response))
     }
 
-    /// Performs a linearizable read.
     async fn read(&self, object: Object) -> Result<(Revision, Response), FailureEffect> {
         let read = self
             .core
@@ -233,8 +222,6 @@ impl Client {
         Ok((read.revision, read.value))
     }
 
-    /// Reads the local state, which may miss recent writes. The result is checked only against the
-    /// state at the revision that it reports.
     fn read_stale(&self, object: Object) -> Result<(Revision, Response), FailureEffect> {
         let stale = self.core.read_stale(|state| read_object(state, object));
         Ok((stale.revision, stale.value))

@@ -1,10 +1,6 @@
-//! One node of the simulator's bootstrap scenario, in which new cores (Raft nodes) agree on which
-//! of them creates the cluster. A node has durable state, which survives crashes, and the volatile
-//! state of its running process.
-//!
-//! The cores *probe* each other in rounds, asking for each other's state. Each gives a durable
-//! *promise* to support one *founder*, which forms the cluster once it has `expected_cores`
-//! promises, including its own.
+//! One node of the simulator's bootstrap scenario, in which new cores agree on which of them
+//! creates the cluster. A node has durable state, which survives crashes, and the volatile state of
+//! its running process.
 
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
@@ -16,9 +12,7 @@ use quorate_model::timing::Timing;
 pub(super) struct Node {
     /// Zero-based index of the node in the simulation.
     pub(super) id: u64,
-    /// Whether the node is a core or a replicant (non-Raft node).
     roles: Roles,
-    /// The configured number of cores that form the cluster.
     expected_cores: u16,
     pub(super) disk: Disk,
     /// `None` while the node is down.
@@ -47,7 +41,6 @@ pub(super) struct Process {
     pub(super) probes: RoundProgress,
 }
 
-/// The state of the current round of probes.
 #[derive(Default)]
 pub(super) struct RoundProgress {
     /// This node's own promise when the round began.

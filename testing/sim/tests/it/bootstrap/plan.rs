@@ -1,9 +1,9 @@
 //! Generates, from a seed, the plan of one simulated *bootstrap*, in which new nodes try to form
 //! one cluster: when they start, when they discover each other, and which faults occur.
 //!
-//! Each core (Raft node) promises its support to one founder, which forms the cluster once it has
-//! enough promises. Replicants (non-Raft nodes) only answer queries from other nodes. Nodes are
-//! numbered from 0, cores first.
+//! Each core promises its support to one founder, which forms the cluster once it has enough
+//! promises. Replicants only answer queries from other nodes. Nodes are numbered from 0, cores
+//! first.
 
 use std::fmt;
 
@@ -23,13 +23,10 @@ pub(crate) struct BootstrapPlan {
     pub expected_cores: u16,
     pub cores: u64,
     pub replicants: u64,
-    /// When each node starts.
     pub start_times_ms: Vec<u64>,
     /// Element `[a][b]` is the time from which node `a` knows the address of node `b`.
     pub discovery_times_ms: Vec<Vec<u64>>,
-    /// Network messages lost, per thousand.
     pub loss_permille: u64,
-    /// Maximum delay of a network message.
     pub max_delay_ms: u64,
     /// Maximum duration of a disk sync.
     pub max_sync_ms: u64,
@@ -55,7 +52,6 @@ pub(crate) enum BootstrapFaultKind {
 
 impl BootstrapPlan {
     pub(crate) fn new(seed: u64) -> Self {
-        // The label (300) separates this random stream from the others derived from the seed.
         let mut rng = Rng::derive(seed, &[300]);
         let expected_cores = *rng.pick(&[2_u16, 3, 3, 3, 5]);
         let quorum = u64::from(expected_cores);

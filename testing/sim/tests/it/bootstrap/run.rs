@@ -1,12 +1,10 @@
-//! Event loop of the simulator's bootstrap scenario, in which new cores (Raft nodes) agree on which
-//! of them creates the cluster. They probe each other in rounds. A core that proposes itself is a
+//! Event loop of the simulator's bootstrap scenario, in which new cores agree on which of them
+//! creates the cluster. They probe each other in rounds. A core that proposes itself is a
 //! *founder*, and forms the cluster once enough cores have durably *promised* to support it and no
-//! other. Replicants (nodes outside Raft) only answer probes.
+//! other. Replicants only answer probes.
 //!
 //! A probe asks a node for its state, and may also ask for its promise. A core holds at most one
 //! promise, which names a founder and the cluster to be formed; a founder first promises itself.
-//! A node's `disk` (its promise and cluster) survives a crash. Its `process` does not, and is
-//! `None` while the node is down.
 //!
 //! A run starts with a phase of crashes, partitions and message loss. It fails if two clusters
 //! form, or if some core has not joined a cluster by the deadline.
@@ -92,7 +90,6 @@ struct PendingWrite {
 /// An update of a node's durable state. Its preconditions are checked again when it is synced.
 #[derive(Clone)]
 enum DiskUpdate {
-    /// Gives this promise.
     Promise(BootstrapPromise),
     /// Discards this promise, so that the node is free to give another.
     Release(BootstrapPromise),
@@ -106,7 +103,6 @@ pub(crate) fn run(plan: &BootstrapPlan) -> BootstrapOutcome {
     let nodes = plan.cores + plan.replicants;
     let mut run = Run {
         plan,
-        // 301 is an arbitrary label that keeps this stream apart from others of the same seed.
         rng: Rng::derive(plan.seed, &[301]),
         now_ms: 0,
         events: BinaryHeap::new(),
@@ -289,7 +285,7 @@ impl Run<'_> {
     }
 
     /// Responds with the state of node `to`. If the node can give the requested promise, it makes
-    /// that promise durable first. `may_promise` holds unless it has already given a different one.
+    /// that promise durable first.
     fn handle_probe(&mut self, from: u64, to: u64, round: u64, requested: Option<PromiseIndex>) {
         let node = &self.nodes[to as usize];
         let Some(process) = &node.process else {

@@ -3,9 +3,7 @@
 //!
 //! - `session` tracks packet IDs and unacknowledged packets across connections.
 //! - `socket` encodes and decodes packets on a non-blocking socket.
-//! - `behaviour` implements the periodic actions, such as reconnecting and resubscribing.
 
-mod behaviour;
 mod session;
 mod socket;
 
@@ -19,14 +17,14 @@ use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, Publish, Publi
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-use session::{ClientSession, Publication};
-use socket::PacketSocket;
 
+use self::session::{ClientSession, Publication};
+use self::socket::PacketSocket;
 use crate::cluster::machine::Machine;
 use crate::engine::event::NO_MACHINE;
 use crate::scenarios::full_cluster::World;
 use crate::scenarios::full_cluster::event::{Observation, node_name};
-use crate::scenarios::full_cluster::plan::{ClientPlan, PublishPlan, SubscriptionPlan};
+use crate::scenarios::full_cluster::plan::{Behaviour, ClientPlan, PublishPlan, SubscriptionPlan};
 
 /// Maximum number of unacknowledged QoS 1 and 2 messages.
 const MAX_IN_FLIGHT: usize = 8;
@@ -100,7 +98,6 @@ impl Client {
         let brokers = machines
             .iter()
             .filter(|machine| machine.roles.is_replicant());
-        // 202 is an arbitrary label that, with the ID, gives this client its own random stream.
         let mut rng = Rng::derive(world.plan.seed, &[202, u64::from(plan.id)]);
         Self {
             last_id: plan.id * IDS_PER_CLIENT,
@@ -137,7 +134,6 @@ impl Client {
         self.final_publish_sent && self.is_settled()
     }
 
-    /// Describes the client's state, to explain why it has not settled.
     pub fn describe(&self) -> String {
         let connection = self.connection.as_ref();
         let connection =
@@ -207,7 +203,7 @@ impl Client {
         // These actions get no response, so they can reuse the operation ID of the CONNECT.
         match reason {
             CloseReason::Graceful => {
-                self.invoke(connection.into(), Action::Disconnect { connection })
+                self.invoke(connection.into(), Action::Disconnect { connection });
             }
             CloseReason::Abrupt => self.invoke(connection.into(), Action::Abort { connection }),
             CloseReason::ByBroker(reason) => {
@@ -222,12 +218,8 @@ impl Client {
     fn connect(&mut self, now_ms: u64) {
         self.next_connect_ms = now_ms + self.rng.between(50, 400);
         let preferred = self.plan.machine;
-        let Some(machine) = self
-            .machines
-            .iter()
-            .find(|machine| machine.id == preferred)
-            .cloned()
-        else {
+        let mut machines = self.machines.iter();
+        let Some(machine) = machines.find(|machine| machine.id == preferred).cloned() else {
             return;
         };
         let Some(stream) = machine.connect() else {
@@ -273,13 +265,10 @@ impl Client {
     }
 
     fn pick_random_machine(&mut self) {
-        let machines = self.machines.iter().map(|machine| machine.id);
-        let machines: Vec<u64> = machines.collect();
-        self.plan.machine = *self.rng.pick(&machines);
+        self.plan.machine = self.rng.pick(&self.machines).id;
     }
 
-    /// Closes the current connection and schedules the next. `CloseReason::ByBroker` holds the
-    /// broker's reason code, if it sent one.
+    /// Closes the current connection and schedules the next.
     fn disconnect(&mut self, now_ms: u64, reason: CloseReason) {
         let Some(mut connection) = self.connection.take() else {
             return;
@@ -315,7 +304,7 @@ impl Client {
                         false
                     }
                     Packet::PubAck(ack) => {
-                        ack.packet_id.get() == PROBE_PACKET_ID && !is_error(ack.reason)
+                        ack.packet_id.get() == PROBE_PACKET_ID && !ack.reason.is_error()
                     }
                     // Report only the messages that the cluster stores: those at QoS 1 or 2 for a
                     // persistent session. Other messages may keep arriving until the old node
@@ -374,7 +363,7 @@ impl Client {
             Packet::Publish(publish) => self.on_publish(publish),
             Packet::PubRel(pubrel) => self.session.on_pubrel(socket, pubrel.packet_id),
             Packet::PubAck(ack) => self.on_publish_ack(ack.packet_id, ack.reason),
-            Packet::PubRec(ack) if is_error(ack.reason) => {
+            Packet::PubRec(ack) if ack.reason.is_error() => {
                 self.on_publish_ack(ack.packet_id, ack.reason);
             }
             Packet::PubRec(ack) => {
@@ -389,7 +378,7 @@ impl Client {
                 let requested = self.session.on_suback(suback.packet_id);
                 for (subscription, reason) in requested.into_iter().zip(suback.reasons.iter()) {
                     let operation = self.filter_operations[&subscription.filter];
-                    match is_error(reason) {
+                    match reason.is_error() {
                         // A refused subscription is requested again.
                         true => self.subscribe(&[subscription]),
                         false => self.complete(operation, Response::Done),
@@ -461,7 +450,6 @@ impl Client {
                 qos: QoS::AtLeastOnce,
                 is_retained: false,
             };
-            // The last argument is the DUP flag.
             session::send_publish(
                 &mut connection.socket,
                 &probe,
@@ -474,7 +462,7 @@ impl Client {
     fn on_publish_ack(&mut self, packet_id: PacketId, reason: ReasonCode) {
         if let Some(message_id) = self.session.finish_publish(packet_id) {
             let operation = u64::from(message_id);
-            match is_error(reason) {
+            match reason.is_error() {
                 true => self.record(Event::Fail {
                     operation,
                     reason: format!("{reason:?}"),
@@ -488,7 +476,6 @@ impl Client {
         let Some(connection) = &mut self.connection else {
             return;
         };
-        // The session acknowledges the message, and returns `false` for a QoS 2 retransmission.
         if !self.session.on_publish(&mut connection.socket, publish) {
             return;
         }
@@ -503,8 +490,6 @@ impl Client {
         self.record(Event::Received(received));
     }
 
-    /// Publishes a message and performs the plan's periodic action (`behaviour`), each if it is
-    /// due.
     fn generate_load(&mut self, now_ms: u64) {
         if let Some(publishing) = self.plan.publishing.clone()
             && now_ms >= self.next_publish_ms
@@ -521,11 +506,52 @@ impl Client {
         let Some(behaviour) = self.plan.behaviour else {
             return;
         };
-        if self.next_action_ms == 0 {
+        if now_ms >= self.next_action_ms {
+            let is_scheduled = self.next_action_ms != 0;
             self.next_action_ms = now_ms + self.rng.between(100, 2 * behaviour.interval_ms());
-        } else if now_ms >= self.next_action_ms {
-            self.next_action_ms = now_ms + self.rng.between(100, 2 * behaviour.interval_ms());
-            self.perform(now_ms, behaviour);
+            if is_scheduled {
+                self.perform(now_ms, behaviour);
+            }
+        }
+    }
+
+    fn perform(&mut self, now_ms: u64, behaviour: Behaviour) {
+        match behaviour {
+            Behaviour::Reconnect { .. } => {
+                let is_graceful = self.rng.percent(30);
+                let reason = if is_graceful {
+                    CloseReason::Graceful
+                } else {
+                    CloseReason::Abrupt
+                };
+                self.disconnect(now_ms, reason);
+            }
+            Behaviour::GoOffline { .. } => {
+                self.disconnect(now_ms, CloseReason::Graceful);
+                let expiry_ms = u64::from(self.plan.session_expiry_s()) * 1_000;
+                self.next_connect_ms = now_ms + self.rng.between(100, 2 * expiry_ms);
+            }
+            Behaviour::Takeover { .. } => {
+                // Leave the old connection open: the cluster must close it.
+                self.old_connections.extend(self.connection.take());
+                self.pick_random_machine();
+                self.next_connect_ms = now_ms;
+            }
+            Behaviour::Resubscribe { .. } => {
+                // Skip this round while any packet awaits an acknowledgement.
+                if !self.session.is_idle() || self.plan.subscriptions.is_empty() {
+                    return;
+                }
+                let subscription = self.rng.pick(&self.plan.subscriptions).clone();
+                self.invoke_for_filter(&subscription.filter, |connection, filter| {
+                    Action::Unsubscribe { connection, filter }
+                });
+                // The client subscribes again when the UNSUBACK arrives.
+                if let Some(connection) = &mut self.connection {
+                    self.session
+                        .unsubscribe(&mut connection.socket, &subscription);
+                }
+            }
         }
     }
 
@@ -568,8 +594,4 @@ impl Client {
 
 pub fn client_id(id: u32) -> String {
     format!("client-{id}")
-}
-
-const fn is_error(reason: ReasonCode) -> bool {
-    reason as u8 >= 0x80
 }

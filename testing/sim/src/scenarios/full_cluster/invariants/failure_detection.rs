@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorate_checkers::history::Micros;
+
 use super::{FullClusterPlan, Invariant, RunSummary};
 use crate::engine::event::HostEvent;
 use crate::engine::fault::FaultKind;
 use crate::scenarios::full_cluster::event::{AppliedState, Event, Observation};
-use quorate_checkers::history::Micros;
 
 /// Maximum time from a crash until the node's routes are removed. A lease takes 6 s to expire, the
 /// leader checks leases twice a second, and a renewal relayed by another core may be a second old.
@@ -32,10 +33,6 @@ pub(super) struct FailureDetection {
 }
 
 impl Invariant<FullClusterPlan> for FailureDetection {
-    fn name(&self) -> &'static str {
-        "failure detection"
-    }
-
     fn observe(&mut self, event: &Event) -> Result<(), String> {
         match &event.observation {
             Observation::Host(HostEvent::Crashed) => {

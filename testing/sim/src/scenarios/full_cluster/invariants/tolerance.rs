@@ -71,12 +71,7 @@ impl Tolerance for RunSummary {
     }
 
     fn may_be_duplicate(&self, delivery: Delivery<'_>) -> bool {
-        let Delivery {
-            session,
-            sent,
-            received_at,
-            ..
-        } = delivery;
+        let (session, sent, received_at) = (delivery.session, delivery.sent, delivery.received_at);
         // The message log stores a QoS 2 message only once, under any fault.
         let is_from_log = session.is_persistent
             && session.subscriptions.iter().any(|subscription| {
@@ -93,12 +88,7 @@ impl Tolerance for RunSummary {
     /// At QoS 2 the broker discards a retransmission, so only a client that subscribed after the
     /// original was published can receive it late.
     fn may_be_reordered(&self, delivery: Delivery<'_>) -> bool {
-        let Delivery {
-            session,
-            sent,
-            received_at,
-            ..
-        } = delivery;
+        let (session, sent, received_at) = (delivery.session, delivery.sent, delivery.received_at);
         let was_subscribed = session.subscriptions.iter().any(|subscription| {
             (subscription.since..subscription.until.unwrap_or(Micros::MAX)).contains(&sent.sent_at)
                 && subscription.matches(&sent.message.topic)
@@ -191,9 +181,8 @@ impl Tolerance for RunSummary {
     }
 
     fn may_miss_or_repeat_will(&self, will: &SentMessage, session: &Session) -> bool {
-        let is_subscribed = session.subscriptions.iter().any(|subscription| {
-            subscription.until.is_none()
-                && subscription.matches(&will.message.topic)
+        let is_subscribed = session.active_subscriptions().any(|subscription| {
+            subscription.matches(&will.message.topic)
                 && self.failures.is_up_since(&session.node, subscription.since)
         });
         !(is_subscribed && session.connections.len() == 1 && self.history.is_connected(session))

@@ -26,10 +26,6 @@ struct UnmatchedWrites {
 }
 
 impl Invariant<Plan> for AtMostOnceApply {
-    fn name(&self) -> &'static str {
-        "at-most-once apply"
-    }
-
     fn observe(&mut self, event: &Event) -> Result<(), String> {
         let Observation::Applied(summary) = &event.observation else {
             return Ok(());
@@ -37,8 +33,6 @@ impl Invariant<Plan> for AtMostOnceApply {
         self.original_replies
             .entry(summary.revision)
             .or_insert_with(|| new_replies(summary));
-        // These are the replies to retries. Each names the revision at which its request first took
-        // effect.
         for replies in summary.deduplicated_replies() {
             let original = self.original_replies.get(&replies.revision.get());
             if !original.is_some_and(|original| original.contains(replies)) {
@@ -56,8 +50,7 @@ impl Invariant<Plan> for AtMostOnceApply {
         let mut unmatched = count_writes(&record.history);
         for (object, changes) in record.journal.registers() {
             for (revision, value) in changes {
-                // A route (a node's subscription to a topic filter) is also removed without a
-                // write, when its node restarts.
+                // A route is also removed without a write, when its node restarts.
                 let may_be_route_expiry = matches!(object, Object::Route(..)) && value.is_none();
                 let writes = unmatched.entry((object, *value)).or_default();
                 if !may_be_route_expiry && !writes.take(*revision) {

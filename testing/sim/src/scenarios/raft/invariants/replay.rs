@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_checkers::linearizable::claims::{NodeIncarnation, Ownership};
+
 use crate::scenarios::raft::history::{Action, History, Object, Operation, Outcome, Response};
 use crate::scenarios::raft::journal::Journal;
-use quorate_checkers::linearizable::claims::{NodeIncarnation, Ownership};
 
 #[derive(Debug)]
 pub(super) struct Replay<'a> {
-    /// The changes that were actually committed at each revision.
     journal: &'a Journal,
     /// The values that acknowledged operations wrote, by object and revision.
     effects: BTreeMap<Object, BTreeMap<u64, BTreeSet<Response>>>,
@@ -73,7 +73,6 @@ impl<'a> Replay<'a> {
         Some((*revision, values))
     }
 
-    /// Replays an acknowledged operation.
     fn add(&mut self, operation: &Operation, revision: u64, response: Response) {
         let process = operation.process;
         let effect = match (operation.action, response) {
@@ -219,17 +218,12 @@ fn owning_process(object: Object, value: Response) -> Option<NodeIncarnation> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::state::change::Change;
 
     use super::*;
-    use crate::scenarios::raft::event::StateSummary;
-    use crate::scenarios::raft::object_names;
 
     const SETTING: Object = Object::Setting(0);
-    /// The route of node 1 for topic filter number 0.
     const ROUTE: Object = Object::Route(0, 1);
     const CLIENT: Object = Object::Client(0);
-    /// A claim of client ID number 0 that succeeds only if the ID has no owner.
     const CLAIM: Action = Action::Claim {
         client: 0,
         expected: None,
@@ -270,27 +264,6 @@ mod tests {
             history.complete(id, outcome);
         }
         Replay::new(&history, journal).allows(object, value)
-    }
-
-    /// Builds a journal from `(revision, value)` writes to the setting.
-    fn journal(writes: &[(u64, u64)]) -> Journal {
-        let mut journal = Journal::default();
-        for (revision, value) in writes {
-            let set = Change::SettingSet {
-                key: object_names::setting_key(0),
-                value: value.to_string(),
-            };
-            journal.record(&StateSummary {
-                revision: *revision,
-                chain_hash: 0,
-                state_digest: 0,
-                view_digest: 0,
-                changes: vec![set],
-                outcomes: Vec::new(),
-                owners: Vec::new(),
-            });
-        }
-        journal
     }
 
     fn done(revision: u64) -> Option<(u64, Response)> {
@@ -345,7 +318,7 @@ mod tests {
         ];
         let final_value = Response::Value(Some(9));
         for (revision, is_allowed) in [(7, false), (8, true), (9, true)] {
-            let journal = journal(&[(revision, 9)]);
+            let journal = Journal::from_writes(&[(revision, 9)]);
             assert_eq!(
                 allows_with_journal(&journal, &writes, SETTING, final_value),
                 is_allowed

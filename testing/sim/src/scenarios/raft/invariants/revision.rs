@@ -32,7 +32,7 @@ fn check_read_value(operation: &Operation, journal: &Journal) -> Result<(), Stri
 }
 
 /// Checks that revisions respect real time. Considers only acknowledged operations, and skips
-/// `ReadStale`, a local read that is allowed to lag.
+/// `ReadStale`.
 fn check_real_time_order(history: &History) -> Result<(), String> {
     let mut by_completion: Vec<(u64, &Operation)> = history
         .operations()
@@ -82,14 +82,12 @@ fn revision_of(operation: &Operation) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::state::change::Change;
 
     use super::*;
-    use crate::scenarios::raft::event::StateSummary;
+
     use crate::scenarios::raft::history::Outcome;
     use quorate_checkers::linearizable::claims::NodeIncarnation;
 
-    /// The issuer of every operation: node 1, before any restart.
     const PROCESS: NodeIncarnation = NodeIncarnation {
         node: 1,
         incarnation: 1,
@@ -98,22 +96,7 @@ mod tests {
 
     /// Returns a journal in which revisions 1 and 2 set the values 1 and 2.
     fn journal() -> Journal {
-        let mut journal = Journal::default();
-        for revision in 1..=2 {
-            journal.record(&StateSummary {
-                revision,
-                chain_hash: 0,
-                state_digest: 0,
-                view_digest: 0,
-                changes: vec![Change::SettingSet {
-                    key: crate::scenarios::raft::object_names::setting_key(0),
-                    value: revision.to_string(),
-                }],
-                outcomes: Vec::new(),
-                owners: Vec::new(),
-            });
-        }
-        journal
+        Journal::from_writes(&[(1, 1), (2, 2)])
     }
 
     /// Builds a history from `(invoked_at, completed_at, action, revision, response)` tuples.
@@ -140,13 +123,8 @@ mod tests {
     /// A read that returns `value` at `revision`. Like a write, it takes one unit of time.
     fn read(invoked_at: u64, revision: u64, value: u64) -> (u64, u64, Action, u64, Response) {
         let response = Response::Value(Some(value));
-        (
-            invoked_at,
-            invoked_at + 1,
-            Action::Read(OBJECT),
-            revision,
-            response,
-        )
+        let action = Action::Read(OBJECT);
+        (invoked_at, invoked_at + 1, action, revision, response)
     }
 
     #[test]

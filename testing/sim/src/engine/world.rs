@@ -1,23 +1,14 @@
 //! The state that the machines, the clients and the driver of one run share.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use quorate_core::FaultPoint;
 
-use crate::engine::driver::SharedState;
 use crate::engine::network::NetworkFaults;
 use crate::engine::oracle::Oracle;
 use crate::engine::runtime::lock;
-use crate::engine::scenario::{Scenario, SnapshotPolicy};
-
-/// A scenario that runs complete nodes.
-pub trait ClusterScenario: Scenario {
-    /// The scenario's own part of the [`World`].
-    type State: Default + Send + Sync;
-
-    fn snapshots(&self) -> SnapshotPolicy;
-}
+use crate::engine::scenario::Scenario;
 
 /// Crashes a process when it reaches a given protocol step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,11 +23,11 @@ pub struct CrashPoint {
     pub down_ms: u64,
 }
 
-pub struct World<S: ClusterScenario> {
+pub struct World<S: Scenario> {
     pub plan: S,
     pub state: S::State,
     pub oracle: Mutex<Oracle<S>>,
-    pub network_faults: NetworkFaults,
+    pub network_faults: Arc<NetworkFaults>,
     /// The crash points that have not triggered yet.
     crash_points: Mutex<Vec<CrashPoint>>,
     /// Triggered crash points with their machine IDs. The driver has yet to kill these processes.
@@ -44,13 +35,13 @@ pub struct World<S: ClusterScenario> {
     load_finished: AtomicBool,
 }
 
-impl<S: ClusterScenario> World<S> {
+impl<S: Scenario> World<S> {
     pub fn new(plan: S, crash_points: Vec<CrashPoint>, record_timeline: bool) -> Self {
         Self {
             plan,
             state: S::State::default(),
             oracle: Mutex::new(Oracle::new(record_timeline)),
-            network_faults: NetworkFaults::default(),
+            network_faults: Arc::default(),
             crash_points: Mutex::new(crash_points),
             triggered_crashes: Mutex::default(),
             load_finished: AtomicBool::new(false),
@@ -96,15 +87,5 @@ impl<S: ClusterScenario> World<S> {
     pub fn end_load(&self) {
         self.load_finished.store(true, Ordering::Relaxed);
         lock(&self.crash_points).clear();
-    }
-}
-
-impl<S: ClusterScenario> SharedState<S> for World<S> {
-    fn oracle(&self) -> &Mutex<Oracle<S>> {
-        &self.oracle
-    }
-
-    fn network_faults(&self) -> &NetworkFaults {
-        &self.network_faults
     }
 }
