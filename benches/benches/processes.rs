@@ -7,7 +7,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
 #[path = "support/callers.rs"]
-#[allow(dead_code, reason = "shared with the `commits` benchmark")]
 mod callers;
 #[path = "support/quic_node.rs"]
 mod quic_node;

@@ -170,9 +170,6 @@ impl CoreConfig {
             election_timeout_min: lease / 2,
             election_timeout_max: lease,
             enable_pre_vote: Some(true),
-            // A leader that can send but not receive would keep its followers from electing
-            // another, so it pauses its heartbeats for long enough to allow an election.
-            quorum_loss_probe_interval: Some(lease * 5),
             // The commit index on disk may be lower than what a leader acknowledged before it
             // restarted. If it resumed its term, it could serve stale reads.
             enable_leader_restore: Some(false),

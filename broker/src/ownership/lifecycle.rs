@@ -233,7 +233,7 @@ mod tests {
         };
         entry.propose(leave, Continuation::Nothing, &mut fixture.turn);
         run(&mut fixture, |lifecycle| {
-            lifecycle.end_taken_over_session(session)
+            lifecycle.end_taken_over_session(session);
         });
         assert!(fixture.proposed().is_empty());
         let effects = fixture.turn.take_effects();

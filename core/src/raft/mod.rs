@@ -4,6 +4,7 @@
 //! - `group`: state shared by those tasks, leader lookup and leader transfer.
 //! - `propose`: batches commands into Raft entries and applies each exactly once.
 //! - `read`: linearizable reads using a read index.
+//! - `check_quorum`: silences a leader that has lost its quorum.
 //! - `membership`: changes to voters and learners.
 //! - `compaction`, `snapshot`: when to take snapshots, and how to transfer them.
 //! - `network`, `peer`, `server`, `wire`: outgoing RPCs, incoming RPCs and their format.
@@ -11,6 +12,7 @@
 //! - `batching`, `io_mode`, `types`: batch growth, where disk I/O runs, openraft type aliases.
 
 pub(crate) mod batching;
+pub(crate) mod check_quorum;
 pub(crate) mod compaction;
 pub(crate) mod group;
 pub(crate) mod io_mode;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::{self, BoxFuture, Either, select};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
@@ -19,6 +19,7 @@ use quorate_raft_store::SnapshotFile;
 use quorate_transport::Link;
 use tokio::sync::Semaphore;
 
+use crate::raft::check_quorum::QuorumGate;
 use crate::raft::peer::Peer;
 use crate::raft::snapshot::sender;
 use crate::raft::types::{LogId, Snapshot, TypeConfig, Vote};
@@ -41,11 +42,13 @@ pub(crate) struct PeerNetworkFactory {
     /// Size limit for a whole encoded message.
     pub(crate) max_message_bytes: usize,
     pub(crate) heartbeat_interval: Duration,
+    pub(crate) quorum_gate: QuorumGate,
 }
 
 pub(crate) struct PeerNetwork {
     peer: Peer,
     heartbeat_interval: Duration,
+    quorum_gate: QuorumGate,
     /// One permit for each of `PIPELINE_BYTES`.
     window: Semaphore,
 }
@@ -58,6 +61,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
         PeerNetwork {
             peer: Peer::new(node, Arc::clone(&self.link), self.max_message_bytes),
             heartbeat_interval: self.heartbeat_interval,
+            quorum_gate: self.quorum_gate.clone(),
             window: Semaphore::new(PIPELINE_BYTES as usize),
         }
     }
@@ -94,6 +98,9 @@ impl PeerNetwork {
         &self,
         append: &EncodedAppend,
     ) -> CallResult<AppendEntriesResponse<TypeConfig>> {
+        self.quorum_gate
+            .check()
+            .map_err(|lost| Unreachable::new(&lost))?;
         let timeout = if append.request.len() > LARGE_APPEND_BYTES {
             LARGE_APPEND_TIMEOUT
         } else {

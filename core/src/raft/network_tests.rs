@@ -61,6 +61,7 @@ async fn peer_network(link: Arc<dyn Link>) -> PeerNetwork {
         link,
         max_message_bytes: 1 << 20,
         heartbeat_interval: TIMEOUT,
+        quorum_gate: Default::default(),
     };
     factory.new_client(PEER.get(), &EmptyNode::new()).await
 }

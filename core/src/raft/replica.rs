@@ -21,6 +21,7 @@ use tokio::sync::{Mutex, SetOnce, watch};
 use crate::clock::WallClock;
 use crate::config::{CoreConfig, millis};
 use crate::metrics::{CoreMetrics, ProposalCounters, ProposalMetrics, role_from_state};
+use crate::raft::check_quorum::QuorumGate;
 use crate::raft::group::Group;
 use crate::raft::io_mode::{IoHandle, IoMode};
 use crate::raft::network::PeerNetworkFactory;
@@ -114,10 +115,12 @@ impl ReplicaBuilder {
             quorate_raft_store::open(engine, state.machine, store_config)?;
         let (health, meter, log_reader) = (log.health(), log.meter(), log.reader());
         let io = io.start_worker(worker)?;
+        let quorum_gate = QuorumGate::default();
         let network_factory = PeerNetworkFactory {
             link: Arc::clone(&link),
             max_message_bytes: config.limits.message_bytes,
             heartbeat_interval: config.heartbeat_interval,
+            quorum_gate: quorum_gate.clone(),
         };
         let id = config.node.get();
         let raft = Raft::new(id, Arc::new(raft_config), network_factory, log, state_store).await;
@@ -125,6 +128,7 @@ impl ReplicaBuilder {
             Some(error) => StartError::Store(error),
             None => StartError::Raft(error.to_string()),
         })?;
+        quorum_gate.attach(&raft);
         let group = Arc::new(Group::new(config, raft, link));
         let limits = &group.config.limits;
         let proposal_queue = Arc::new(ProposalQueue::new(limits.clone()));

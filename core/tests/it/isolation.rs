@@ -56,8 +56,8 @@ async fn isolated_leader_serves_only_stale_reads() {
     stop_all(cores, &network).await;
 }
 
-/// The followers still receive the leader's heartbeats, so they never start an election unless the
-/// leader pauses them (`quorum_loss_probe_interval`).
+/// The followers still receive the leader's heartbeats and the retries of its uncommitted entry, so
+/// they never start an election unless the leader pauses both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_inbound_traffic_blocked_is_replaced() {
     let network = MemoryNetwork::default();
@@ -77,6 +77,9 @@ async fn leader_with_inbound_traffic_blocked_is_replaced() {
     // the responses to its own calls.
     network.detach(old_leader.node());
     drop_flags[cores.iter().position(is_old_leader).unwrap()].store(true, Ordering::SeqCst);
+    let uncommitted = set_setting("other", "value");
+    let proposal = old_leader.propose_with_timeout(uncommitted, Duration::from_millis(100));
+    assert!(proposal.await.is_err());
 
     write_setting(other, "k", "after").await;
     assert_ne!(other.metrics().leader, Some(old_leader.node()));

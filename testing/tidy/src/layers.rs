@@ -12,7 +12,7 @@ pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("raft-store", "model"),
     ("transport", "model"),
     ("conf", "model"),
-    ("admin", "model"),
+    ("admin", ""),
     ("discovery", "model conf"),
     ("core", "model transport raft-store conf"),
     ("replicant", "model transport"),
@@ -45,12 +45,12 @@ const TOOLS: &[(&str, &str)] = &[
 const FOR_TESTS: &str = "faults test-support";
 
 /// External crates, and the only workspace crates that may use them outside tests.
-const CONFINED: &[(&str, &str)] = &[("openraft", "raft-store core sim"), ("sled", "raft-store")];
+const CONFINED: &[(&str, &str)] = &[("openraft", "raft-store core"), ("sled", "raft-store")];
 
 /// Crates without clocks, randomness, I/O or tasks, and the external crates that provide those.
 const PURE: &str = "model mqtt checkers";
 const IMPURE: &str =
-    "tokio futures mio socket2 quinn hyper rustls ring rand getrandom time libc rustix tracing";
+    "tokio futures mio socket2 quinn hyper rustls ring rand getrandom libc rustix tracing";
 
 pub(crate) fn short_name(package: &str) -> &str {
     package.strip_prefix("quorate-").unwrap_or(package)
