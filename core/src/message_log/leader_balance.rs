@@ -55,7 +55,7 @@ fn transfer_target(core: &Core, shard: &Shard) -> Option<(NodeId, Revision)> {
     });
     let staying_cores: Vec<NodeId> = cores.into_iter().collect();
     // Wait while a core that joined or left has yet to be added to or removed from the shard.
-    if staying_cores.is_empty() || staying_cores.len() != metrics.voters.len() {
+    if staying_cores.is_empty() || !staying_cores.iter().eq(&metrics.voters) {
         return None;
     }
     // Successive shards prefer different cores.

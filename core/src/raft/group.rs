@@ -199,9 +199,11 @@ impl LeaderSearch {
         let delay = (INITIAL_BACKOFF * 2_u32.pow(doublings)).min(MAX_BACKOFF);
         tokio::select! {
             biased;
-            changed = self.metrics.changed() => if changed.is_err() {
+            changed = self.metrics.changed() => match changed {
+                // A new leader refuses writes until a quorum has acknowledged it, so retry soon.
+                Ok(()) => self.failures = 1,
                 // openraft has stopped. Avoid spinning until the caller sees the stop signal.
-                tokio::time::sleep(MAX_BACKOFF).await;
+                Err(_) => tokio::time::sleep(MAX_BACKOFF).await,
             },
             () = tokio::time::sleep(delay) => {}
         }

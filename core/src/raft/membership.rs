@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
-use openraft::{ChangeMembers, EmptyNode};
+use openraft::{ChangeMembers, EmptyNode, Precondition};
 use quorate_model::ids::NodeId;
 use tokio::time::Instant;
 
@@ -78,7 +78,7 @@ pub(crate) async fn add_learner(group: &Group, node: NodeId) -> Result<(), Membe
             return Ok(Attempt::Done);
         }
         let change = ChangeMembers::AddNodes(BTreeMap::from([(node.get(), EmptyNode::new())]));
-        propose_change(group, change).await
+        propose_change(group, &metrics, change).await
     })
     .await
 }
@@ -105,7 +105,7 @@ pub(crate) async fn change_voters(
         check_caught_up(&metrics, voters)?;
         // Demoted voters stay as learners: they keep receiving the log until they are removed, and
         // can be promoted again.
-        propose_change(group, ChangeMembers::ReplaceAllVoters(target)).await
+        propose_change(group, &metrics, ChangeMembers::ReplaceAllVoters(target)).await
     })
     .await
 }
@@ -125,7 +125,7 @@ pub(crate) async fn remove(group: &Group, node: NodeId) -> Result<(), Membership
             return Err(MembershipError::StillVoter { node });
         }
         let change = ChangeMembers::RemoveNodes(BTreeSet::from([node.get()]));
-        propose_change(group, change).await
+        propose_change(group, &metrics, change).await
     })
     .await
 }
@@ -157,11 +157,23 @@ where
 /// Submits `change` to openraft and waits for it to be committed.
 async fn propose_change(
     group: &Group,
+    metrics: &RaftMetrics,
     change: ChangeMembers<u64, EmptyNode>,
 ) -> Result<Attempt, MembershipError> {
+    // A leader must commit an entry of its own term first. Otherwise two leaders could leave a joint
+    // configuration in opposite directions, with disjoint quorums. openraft does not check this.
+    let Some(last_applied) = metrics.last_applied else {
+        return Ok(Attempt::Retry);
+    };
+    let leads_applied_term = Precondition::CommittedLeaderId {
+        committed_leader_id: last_applied.leader_id,
+    };
     // `true` is openraft's `retain`: a demoted voter stays in the group as a learner.
-    let result = group.raft.change_membership(change, true).await;
-    match result {
+    match group
+        .raft
+        .change_membership_if(change, true, [leads_applied_term])
+        .await
+    {
         // The change counts as done only once the metrics show it, which the next attempt checks.
         Ok(_) => Ok(Attempt::Retry),
         Err(RaftError::APIError(
@@ -177,10 +189,9 @@ async fn propose_change(
                 let node = NodeId::new(error.node_id);
                 Err(MembershipError::UnknownNode { node })
             }
-            // Another change, or the leader's first entry, has yet to commit.
+            // Another change has yet to commit.
             _ => Ok(Attempt::Retry),
         },
-        // The membership changed between the two steps of joint consensus.
         Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => Ok(Attempt::Retry),
         Err(RaftError::Fatal(_)) => Err(MembershipError::Stopped),
     }

@@ -1,5 +1,6 @@
 //! openraft's network layer: sends Raft's RPCs to the other members of the group.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
 use quorate_raft_store::SnapshotFile;
 use quorate_transport::Link;
@@ -126,15 +128,21 @@ impl PeerNetwork {
         &self,
         appends: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send,
     ) -> impl Stream<Item = CallResult<StreamAppendResult<TypeConfig>>> + Send {
-        let responses = appends.map(move |rpc| async move {
+        // The last log ID of each append whose response has not been yielded yet.
+        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
+        let record = Arc::clone(&unanswered);
+        let responses = appends.map(move |rpc| {
             let append = EncodedAppend::new(&rpc);
-            let bytes = append.request.len().min(PIPELINE_BYTES as usize) as u32;
-            let _permits = self.window.acquire_many(bytes).await;
-            let response = self.append(&append).await;
-            (append, response)
+            record.lock().push_back(append.last_log_id);
+            async move {
+                let bytes = append.request.len().min(PIPELINE_BYTES as usize) as u32;
+                let _permits = self.window.acquire_many(bytes).await;
+                let response = self.append(&append).await;
+                (append, response)
+            }
         });
         let responses = responses.buffered(PIPELINE_DEPTH).enumerate();
-        responses.then(move |(position, (append, response))| async move {
+        let results = responses.then(move |(position, (append, response))| async move {
             let response = match response? {
                 // A link may reorder calls, so this append may have overtaken the previous one,
                 // which has since succeeded. openraft would take the conflict for a lost log.
@@ -142,6 +150,14 @@ impl PeerNetwork {
                 response => response,
             };
             Ok(response.into_stream_result(append.prev_log_id, append.last_log_id))
+        });
+        // openraft takes a success to acknowledge every append with that last log ID, including a
+        // later, empty one, and would confirm reads with it. Leave it to the later response.
+        results.filter(move |result| {
+            let mut unanswered = unanswered.lock();
+            let last_log_id = unanswered.pop_front();
+            let is_ambiguous = unanswered.front() == last_log_id.as_ref();
+            future::ready(!(is_ambiguous && matches!(result, Ok(Ok(_)))))
         })
     }
 

@@ -172,3 +172,18 @@ async fn snapshot_transfer_fails_if_peer_repeats_chunk_request() {
         assert!(result.is_err(), "{index}");
     }
 }
+
+/// A response proves leadership only as of the time at which its own append was sent.
+#[tokio::test(start_paused = true)]
+async fn success_is_withheld_until_a_later_append_with_the_same_end_has_succeeded() {
+    let last_log_id = Some(LogId::new_term_index(1, 1));
+    let appends = stream::repeat_with(move || AppendEntriesRequest {
+        vote: Vote::new_committed(1, LEADER.get()),
+        prev_log_id: last_log_id,
+        entries: Vec::new(),
+        leader_commit: last_log_id,
+    });
+    let network = peer_network(Arc::new(FixedResponseLink(PeerResponse::Appended))).await;
+    let results: Vec<_> = network.pipeline(appends.take(2)).collect().await;
+    assert_eq!(results, [Ok(Ok(last_log_id))]);
+}

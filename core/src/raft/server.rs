@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::LogIdOptionExt as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::raft::{
@@ -15,14 +16,14 @@ use openraft::raft::{
 };
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, RwLock};
 
 use crate::config::MAX_REQUEST_BYTES;
 use crate::raft::group::Group;
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::read::rounds::ReadRounds;
 use crate::raft::snapshot::receiver::{SnapshotReceiver, ValidatorFactory};
-use crate::raft::types::{LogId, Snapshot, TypeConfig, Vote};
+use crate::raft::types::{LogId, Raft, Snapshot, TypeConfig, Vote};
 use crate::raft::wire::check;
 use crate::raft::wire::message::{Append, PeerRequest, PeerResponse, Refusal, SnapshotBegin};
 use crate::raft::wire::raft::{WireEntry, WireLogId, WireVote};
@@ -32,6 +33,8 @@ pub(crate) struct PeerServer {
     leader_queue: Arc<LeaderQueue>,
     leader_reads: ReadRounds,
     snapshot_receiver: Arc<Mutex<SnapshotReceiver>>,
+    /// Shared by appends, and held exclusively while a snapshot is installed.
+    log_access: Arc<RwLock<()>>,
 }
 
 impl PeerServer {
@@ -47,6 +50,7 @@ impl PeerServer {
             leader_queue,
             leader_reads,
             snapshot_receiver: Arc::new(Mutex::new(SnapshotReceiver::new(limit, new_validator))),
+            log_access: Arc::default(),
         }
     }
 
@@ -107,6 +111,7 @@ impl PeerServer {
             entries: entries.collect(),
             leader_commit: append.leader_commit.map(LogId::from),
         };
+        let _shared = self.log_access.read().await;
         match self.group.raft.append_entries(request).await {
             Ok(AppendEntriesResponse::Success) => Ok(PeerResponse::Appended),
             Ok(AppendEntriesResponse::Conflict) => Ok(PeerResponse::Conflict),
@@ -158,13 +163,13 @@ impl PeerServer {
             meta: received.meta,
             snapshot: received.file,
         };
-        let raft = self.group.raft.clone();
+        let (raft, log_access) = (self.group.raft.clone(), Arc::clone(&self.log_access));
         // Installing may take longer than the leader waits for this RPC. A separate task finishes
         // even if the RPC is cancelled, so that the leader's retry finds the result instead of
         // sending the snapshot again.
         let installation = crate::spawn(async move {
-            let result = raft.install_full_snapshot(received.vote, snapshot).await;
-            let vote = result.map_err(|_| Refusal::Stopped)?.vote;
+            let _exclusive = log_access.write().await;
+            let vote = install(&raft, received.vote, snapshot).await?;
             // A vote higher than the sender's means that openraft rejected the snapshot.
             if vote <= received.vote {
                 snapshot_receiver.record_installed(from, transfer_id, WireVote::from(&vote));
@@ -190,6 +195,32 @@ impl PeerServer {
             outcome: wire::encode_outcome(&outcome),
         })
     }
+}
+
+/// Installs a snapshot from the leader with `vote`, and returns this node's vote afterwards. No
+/// append may run concurrently.
+async fn install(raft: &Raft, vote: Vote, snapshot: Snapshot) -> Result<Vote, Refusal> {
+    // openraft panics if it installs a snapshot while log writes are pending, or one that ends
+    // within the entries that this leader has sent. A heartbeat waits for the writes and commits
+    // those entries, after which openraft ignores such a snapshot.
+    let last_log_id = snapshot.meta.last_log_id;
+    let heartbeat = AppendEntriesRequest {
+        vote,
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: last_log_id,
+    };
+    raft.append_entries(heartbeat)
+        .await
+        .map_err(|_| Refusal::Stopped)?;
+    let committed = raft.with_raft_state(|state| state.local_committed().copied());
+    let committed = committed.await.map_err(|_| Refusal::Stopped)?;
+    if last_log_id > committed && last_log_id.index() <= committed.index() {
+        let detail = String::from("the snapshot contradicts a committed entry");
+        return Err(Refusal::Malformed { detail });
+    }
+    let response = raft.install_full_snapshot(vote, snapshot).await;
+    Ok(response.map_err(|_| Refusal::Stopped)?.vote)
 }
 
 fn vote_response(

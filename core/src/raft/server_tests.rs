@@ -12,7 +12,7 @@ use quorate_raft_store::{MemoryEngine, SnapshotFile};
 use super::*;
 use crate::raft::io_mode::IoMode;
 use crate::raft::wire::message::{RequestVote, SnapshotChunk};
-use crate::raft::wire::raft::{WireLogId, WireMembership, WireSnapshotMeta};
+use crate::raft::wire::raft::{WireBody, WireLogId, WireMembership, WireSnapshotMeta};
 use crate::state::core::Core;
 use crate::{CoreConfig, MemoryNetwork, NoObserver, SystemClock};
 
@@ -159,5 +159,39 @@ async fn late_vote_request_from_a_finished_election_starts_no_campaign() {
 
     tokio::time::sleep(leader_lease * 10).await;
     assert_eq!(core.metrics().term, 6);
+    core.shutdown().await;
+}
+
+/// The leader missed the acknowledgements of some entries, purged them and now sends a snapshot.
+#[tokio::test]
+async fn snapshot_that_ends_within_the_received_log_is_accepted() {
+    let core = start_follower().await;
+    let entry = |index| WireEntry {
+        id: WireLogId { term: 5, index },
+        body: WireBody::Blank,
+    };
+    let append = Append {
+        vote: vote(5),
+        prev_log_id: None,
+        entries: (0..3).map(entry).collect(),
+        leader_commit: None,
+    };
+    assert_eq!(
+        call(&core, PeerRequest::Append(append)).await,
+        PeerResponse::Appended
+    );
+    send_snapshot_without_finish(&core).await;
+    let installed = PeerResponse::SnapshotFinished { vote: vote(5) };
+    assert_eq!(call(&core, FINISH).await, installed);
+    let heartbeat = Append {
+        vote: vote(5),
+        prev_log_id: Some(entry(2).id),
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    assert_eq!(
+        call(&core, PeerRequest::Append(heartbeat)).await,
+        PeerResponse::Appended
+    );
     core.shutdown().await;
 }

@@ -22,6 +22,9 @@ pub(crate) fn check_append(from: NodeId, append: &Append) -> Result<(), Refusal>
     let mut previous = append.prev_log_id;
     if let Some(previous) = previous {
         check_term_and_index(previous.term, previous.index)?;
+        if previous.term > append.vote.term {
+            return malformed("the previous entry's term is higher than the leader's");
+        }
     }
     for entry in &append.entries {
         check_consecutive(previous, entry.id)?;
