@@ -87,8 +87,8 @@ impl FilterMix {
             .collect()
     }
 
-    /// Returns a random filter. `shape`, in `0..20`, selects the wildcard pattern; 0 has no
-    /// wildcard.
+    /// Returns a random filter. `shape`, in `0..20`, selects the wildcard pattern. Each value is
+    /// 5 % of the mix described on [`FilterMix`], so the first 14 have no wildcard.
     fn random_filter(&mut self, shape: usize) -> String {
         let tenant = self.random_below(TENANTS);
         let site = self.random_below(SITES_PER_TENANT);

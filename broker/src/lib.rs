@@ -12,7 +12,7 @@
 //! *effect*, which the event loop runs before the next packet.
 //!
 //! A module imports only the modules that follow it in this table. To read the crate, start at
-//! `Reactor::turn` and go down.
+//! `Reactor::run_turn` and go down.
 //!
 //! | Layer | Modules |
 //! | --- | --- |

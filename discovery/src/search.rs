@@ -1,7 +1,7 @@
 //! The background task that polls a discovery strategy for the addresses of cores and publishes the
 //! latest result. While enabled, the task also keeps the local core registered with the strategy.
 //!
-//! A failed lookup never discards the addresses found earlier.
+//! A successful lookup replaces the addresses found earlier; a failed one leaves them in place.
 
 use std::sync::Arc;
 use std::time::Duration;

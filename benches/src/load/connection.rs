@@ -161,11 +161,11 @@ impl Connection {
         let mut rest = &buffer[..end];
         let next_frame_bytes = loop {
             match split(rest, MAX_VARIABLE_INTEGER)? {
-                Split::Complete { frame, bytes } => {
+                Split::Complete { frame, len } => {
                     let packet = decode(context.version, frame)?;
                     check_refusal(&packet)?;
                     handler.on_packet(client, &packet, now_ns, &mut self.out)?;
-                    rest = &rest[bytes..];
+                    rest = &rest[len..];
                 }
                 Split::Partial { total } => break total.unwrap_or_default(),
             }

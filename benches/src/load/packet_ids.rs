@@ -24,11 +24,10 @@ pub enum AckState {
 
 /// The broker sent an acknowledgement that its packet ID was not waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("an unexpected {state:?} for packet ID {packet_id}")]
+#[error("an unexpected {received:?} for packet ID {packet_id}")]
 pub struct UnexpectedAck {
     pub packet_id: u16,
-    /// The type of acknowledgement that was received.
-    pub state: AckState,
+    pub received: AckState,
 }
 
 impl PacketIds {
@@ -73,7 +72,7 @@ impl PacketIds {
         let Some(state) = state.filter(|state| **state == from) else {
             return Err(UnexpectedAck {
                 packet_id: id.get(),
-                state: from,
+                received: from,
             });
         };
         *state = to;

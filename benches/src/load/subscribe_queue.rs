@@ -122,10 +122,10 @@ mod tests {
         let mut packets = Vec::new();
         let mut out = Vec::new();
         while queue.write_next(version, &mut out) {
-            let Ok(Split::Complete { frame, bytes }) = split(&out, usize::MAX) else {
+            let Ok(Split::Complete { frame, len }) = split(&out, usize::MAX) else {
                 panic!("expected a complete frame");
             };
-            assert_eq!(bytes, out.len());
+            assert_eq!(len, out.len());
             let Ok(Packet::Subscribe(packet)) = decode(version, frame) else {
                 panic!("expected a SUBSCRIBE");
             };

@@ -102,10 +102,10 @@ mod tests {
         let id = PacketId::new(0x1234).filter(|_| qos != QoS::AtMostOnce);
         let mut out = b"before".to_vec();
         template.write(id, HEADER, &mut out);
-        let Ok(Split::Complete { frame, bytes }) = split(&out[6..], usize::MAX) else {
+        let Ok(Split::Complete { frame, len }) = split(&out[6..], usize::MAX) else {
             panic!("expected a complete frame");
         };
-        assert_eq!(bytes, out.len() - 6);
+        assert_eq!(len, out.len() - 6);
         let Ok(Packet::Publish(publish)) = decode(version, frame) else {
             panic!("expected a PUBLISH");
         };

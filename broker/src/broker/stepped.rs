@@ -101,6 +101,6 @@ impl SteppedBroker {
 
     /// Runs one iteration of a reactor's event loop without blocking.
     pub fn turn(&mut self, reactor: usize) -> io::Result<()> {
-        self.reactors[reactor].turn(&mut self.events, Some(Duration::ZERO))
+        self.reactors[reactor].run_turn(&mut self.events, Some(Duration::ZERO))
     }
 }

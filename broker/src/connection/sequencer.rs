@@ -97,7 +97,7 @@ impl Sequencer {
 
     /// Whether a packet that was just read has to be queued.
     pub(crate) fn must_wait(&self, frame: Frame<'_>, barriers: Barriers) -> bool {
-        let is_unordered = frame.is_acknowledgement() || frame.is_ping();
+        let is_unordered = frame.is_acknowledgement() || frame.is_pingreq();
         !is_unordered && (self.has_queued_packets() || self.is_blocked(frame, barriers))
     }
 

@@ -159,8 +159,8 @@ impl ForwardHandler<'_> {
             let load = self.forwarder.peer_load(*node);
             // QoS 0 messages are dropped if the peer is both congested and unreachable, or if its
             // send queue is full.
-            let is_unreachable = matches!(load, Load::CongestedUnreachable | Load::Full);
-            if is_unreachable && message.meta.qos == QoS::AtMostOnce {
+            let drops_qos0 = matches!(load, Load::CongestedUnreachable | Load::Full);
+            if drops_qos0 && message.meta.qos == QoS::AtMostOnce {
                 let not_forwarded = &self.shared.metrics.not_forwarded;
                 not_forwarded.fetch_add(1, Ordering::Relaxed);
                 continue;

@@ -91,7 +91,7 @@ impl PacketHandler<'_> {
             return self.pause(key, PauseReason::NodeFull);
         }
         let (frame, len) = match frame::split(bytes, max_packet_bytes) {
-            Ok(Split::Complete { frame, bytes }) => (frame, bytes),
+            Ok(Split::Complete { frame, len }) => (frame, len),
             Ok(Split::Partial { .. }) => return Next::Wait,
             // The valid packets queued before the malformed one take effect first.
             Err(_) if connection.sequencer.has_queued_packets() => {

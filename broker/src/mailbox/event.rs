@@ -40,10 +40,11 @@ pub(crate) enum ReactorEvent {
     },
     /// A newly accepted socket for this reactor to serve.
     NewSocket(AcceptedSocket),
-    /// A batch of messages forwarded by another node.
+    /// A batch of messages forwarded by another node. Posted by `receive_loop` in
+    /// `cluster/peer_driver.rs`.
     PeerBatch(ReceivedBatch),
     /// Another node has acknowledged forwarded batches. The IDs identify the publishes that were
-    /// waiting for that acknowledgement.
+    /// waiting for that acknowledgement. Posted by the same loop, through `notify_reactors`.
     PeerAcked(Vec<PendingAckId>),
     /// Batches that this reactor forwarded to a node that went down before acknowledging them.
     /// Their group messages are passed to other members.

@@ -1,5 +1,6 @@
-//! The sending end of a link. This module only buffers; a separate task writes the frames to the
-//! peer, either directly or relayed through a third node. A link outlives its connections.
+//! The sending end of a link. This module only buffers; the `send_loop` task in
+//! `cluster/peer_driver.rs` writes the frames to the peer, either directly or relayed through a
+//! third node. A link outlives its connections.
 //!
 //! A batch stays buffered until the peer acknowledges it, so that it can be resent after a
 //! reconnect, and the buffer's size drives backpressure on publishers. Links are one-way: the peer
@@ -48,7 +49,7 @@ pub(crate) struct PeerEvents {
     pub(crate) load_changed: bool,
 }
 
-/// A batch that will never be acknowledged, because its destination node is down.
+/// A batch that will never be acknowledged, because its peer is down or has a new incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UnackedBatch {
     /// Encoded messages; decode them with [`read_messages`](super::read_messages).
@@ -264,7 +265,7 @@ impl PeerSender {
         }
     }
 
-    /// Closes the link, because the cluster has marked the peer down, and returns the
+    /// Closes the link, because the peer is down or has a new incarnation, and returns the
     /// unacknowledged batches.
     pub(crate) fn close(&self) -> PeerEvents {
         let mut events = PeerEvents::default();

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::RwLockReadGuard;
 use pending_acks::PendingAcks;
-use plan::{Plan, Refusal, Retention};
+use plan::{Plan, Refusal, RetainAction};
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
@@ -167,16 +167,16 @@ impl PublishHandler<'_> {
             .meta
             .retain
             .then(|| retained::retain_command(shared, message, now));
-        let retention = match &retain {
-            None => Retention::NotRequested,
+        let retain_action = match &retain {
+            None => RetainAction::NotRequested,
             Some(_) if !origin.is_delivered && shared.proposals.is_at_hard_limit() => {
-                Retention::Overloaded
+                RetainAction::Overloaded
             }
-            Some(command) if retained::exceeds_quota(shared, command) => Retention::OverQuota,
-            Some(_) => Retention::Propose,
+            Some(command) if retained::exceeds_quota(shared, command) => RetainAction::OverQuota,
+            Some(_) => RetainAction::Propose,
         };
         let router = shared.router.read();
-        match self.plan(message, origin, retention, &router) {
+        match self.plan(message, origin, retain_action, &router) {
             Ok(plan) => self.execute(message, origin, &plan, retain, router),
             Err(refusal) => {
                 drop(router);
@@ -189,7 +189,7 @@ impl PublishHandler<'_> {
         &mut self,
         message: &MessageRef<'_>,
         origin: &Origin,
-        retention: Retention,
+        retain_action: RetainAction,
         router: &Router,
     ) -> Result<Plan, Refusal> {
         let shared = self.shared;
@@ -199,7 +199,7 @@ impl PublishHandler<'_> {
             let source = self
                 .append_handler()
                 .source(message, origin.session, ack_token);
-            let plan = Plan::for_retransmission(message, retention, log_revision, source);
+            let plan = Plan::for_retransmission(message, retain_action, log_revision, source);
             return Ok(plan);
         }
         // Without either, only local subscribers can need the message.
@@ -214,7 +214,7 @@ impl PublishHandler<'_> {
                 .source(message, origin.session, ack_token)
         };
         let has_ack = ack_token.is_some();
-        Plan::new(message, has_ack, retention, destinations, source)
+        Plan::new(message, has_ack, retain_action, destinations, source)
     }
 
     /// Carries out `plan` under the same router lock that it was made under.
@@ -231,13 +231,15 @@ impl PublishHandler<'_> {
             .publisher
             .map(|publisher| self.expect_confirmations(publisher, plan, is_matched));
         let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
-        if let Some(command) = retain.filter(|_| plan.retention == Retention::Propose) {
+        if let Some(command) = retain.filter(|_| plan.retain_action == RetainAction::Propose) {
             // Propose while holding the router lock. A client that subscribes later misses the live
             // message, but its subscription then commits after this command, so it finds the
             // retained message.
             self.propose_retain(message, plan, command, publisher);
         }
         drop(router);
+        // `route` left the local recipients in `self.delivery`, and `plan` left the peers in
+        // `self.forwarder`.
         if plan.is_live {
             handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
                 .deliver_routed(message);
@@ -255,16 +257,17 @@ impl PublishHandler<'_> {
             }
             if let Some(view_revision) = plan
                 .log_revision
-                .filter(|_| plan.retention != Retention::Propose)
+                .filter(|_| plan.retain_action != RetainAction::Propose)
             {
                 appender.append(message, source, view_revision, ack_id);
             }
         }
-        match plan.retention {
-            Retention::NotRequested => self.confirm_locally(publisher),
+        match plan.retain_action {
+            // Sends the ack now, unless it waits for peers, the log or the lease.
+            RetainAction::NotRequested => self.confirm_locally(publisher),
             // The result of the retain command completes the publish.
-            Retention::Propose => {}
-            Retention::OverQuota | Retention::Overloaded => self.on_not_retained(publisher),
+            RetainAction::Propose => {}
+            RetainAction::OverQuota | RetainAction::Overloaded => self.on_not_retained(publisher),
         }
     }
 
@@ -423,14 +426,19 @@ impl PublishHandler<'_> {
             return;
         };
         match publisher.pending_ack {
-            Some(ack_id) => self.confirm(ack_id, 0),
+            Some(ack_id) => self.confirm(ack_id),
             None => self.accept(&publisher),
         }
     }
 
-    /// Records one confirmation, after requiring `extra` further ones, and acknowledges the publish
-    /// if it was the last.
-    pub(crate) fn confirm(&mut self, ack_id: PendingAckId, extra: usize) {
+    /// Records one confirmation, and acknowledges the publish if it was the last.
+    pub(crate) fn confirm(&mut self, ack_id: PendingAckId) {
+        self.confirm_and_expect(ack_id, 0);
+    }
+
+    /// Like `confirm`, but first requires `extra` further confirmations: one from each peer that
+    /// gets the message in place of a peer that went down.
+    pub(crate) fn confirm_and_expect(&mut self, ack_id: PendingAckId, extra: usize) {
         if let Some(publisher) = self.publishes.pending_acks.confirm(ack_id, extra) {
             self.accept(&publisher);
         }
@@ -440,7 +448,7 @@ impl PublishHandler<'_> {
     /// its entry may or may not be in the log.
     pub(crate) fn on_log_written(&mut self, waiter: LogWaiter, is_written: bool) {
         match waiter {
-            LogWaiter::Message(ack_id) if is_written => self.confirm(ack_id, 0),
+            LogWaiter::Message(ack_id) if is_written => self.confirm(ack_id),
             LogWaiter::Message(ack_id) => self.fail(ack_id),
             LogWaiter::Release { session, ack_token } => {
                 self.append_handler()

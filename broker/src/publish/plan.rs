@@ -8,7 +8,7 @@ use crate::forwarding::Destinations;
 use crate::persistent::{AppendSource, fits_into_log};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Retention {
+pub(super) enum RetainAction {
     NotRequested,
     Propose,
     /// The message is delivered but not retained.
@@ -22,7 +22,7 @@ pub(super) struct Plan {
     /// Whether subscribers and peers get the message now. False if they already have it.
     pub(super) is_live: bool,
     pub(super) peer_count: usize,
-    pub(super) retention: Retention,
+    pub(super) retain_action: RetainAction,
     /// Set if the message may be appended to the log. A retained message is appended only after its
     /// retain command has committed, and only if a persistent subscription matches by then.
     pub(super) append: Option<AppendSource>,
@@ -46,7 +46,7 @@ impl Plan {
     pub(super) fn new(
         message: &MessageRef<'_>,
         has_ack: bool,
-        retention: Retention,
+        retain_action: RetainAction,
         destinations: Destinations,
         source: impl FnOnce() -> Option<AppendSource>,
     ) -> Result<Self, Refusal> {
@@ -55,7 +55,9 @@ impl Plan {
             log_revision,
             ..
         } = destinations;
-        let append = may_need_log(retention, log_revision).then(source).flatten();
+        let append = may_need_log(retain_action, log_revision)
+            .then(source)
+            .flatten();
         // A QoS 1 or 2 message without an ack is a will. It is appended even if the log is full,
         // because it is published once and no client can retry it.
         let is_will = !has_ack && message.meta.qos != QoS::AtMostOnce;
@@ -65,14 +67,16 @@ impl Plan {
             return Err(Refusal::RoutesUnknown);
         }
         if has_ack
-            && (retention == Retention::Overloaded || is_unloggable || destinations.is_peer_full)
+            && (retain_action == RetainAction::Overloaded
+                || is_unloggable
+                || destinations.is_peer_full)
         {
             return Err(Refusal::NoCapacity);
         }
         Ok(Self {
             is_live: true,
             peer_count,
-            retention,
+            retain_action,
             append: append.filter(|_| !is_unloggable),
             log_revision,
         })
@@ -82,7 +86,7 @@ impl Plan {
     /// retained or appended to the log, which deduplicates it.
     pub(super) fn for_retransmission(
         message: &MessageRef<'_>,
-        retention: Retention,
+        retain_action: RetainAction,
         log_revision: Option<Revision>,
         source: Option<AppendSource>,
     ) -> Self {
@@ -91,8 +95,8 @@ impl Plan {
         Self {
             is_live: false,
             peer_count: 0,
-            retention,
-            append: append.filter(|_| may_need_log(retention, log_revision)),
+            retain_action,
+            append: append.filter(|_| may_need_log(retain_action, log_revision)),
             log_revision,
         }
     }
@@ -103,8 +107,8 @@ impl Plan {
     }
 }
 
-fn may_need_log(retention: Retention, log_revision: Option<Revision>) -> bool {
-    log_revision.is_some() || retention == Retention::Propose
+fn may_need_log(retain_action: RetainAction, log_revision: Option<Revision>) -> bool {
+    log_revision.is_some() || retain_action == RetainAction::Propose
 }
 
 #[cfg(test)]
@@ -115,12 +119,12 @@ mod tests {
     /// Returns the number of remote acks for a QoS 1 message.
     fn plan(
         has_ack: bool,
-        retention: Retention,
+        retain_action: RetainAction,
         destinations: Destinations,
     ) -> Result<usize, Refusal> {
         let message = message(QoS::AtLeastOnce, b"");
         let source = Some(AppendSource::default());
-        let plan = Plan::new(&message, has_ack, retention, destinations, || source);
+        let plan = Plan::new(&message, has_ack, retain_action, destinations, || source);
         plan.map(|plan| plan.remote_acks())
     }
 
@@ -132,22 +136,22 @@ mod tests {
             is_log_full: true,
             ..Destinations::default()
         };
-        let retention = Retention::NotRequested;
-        let result = plan(true, retention, destinations);
+        let retain_action = RetainAction::NotRequested;
+        let result = plan(true, retain_action, destinations);
         assert_eq!(result, Err(Refusal::NoCapacity));
         destinations.is_unknown = true;
-        let result = plan(true, retention, destinations);
+        let result = plan(true, retain_action, destinations);
         assert_eq!(result, Err(Refusal::RoutesUnknown));
         // A will goes to both peers and even to a full log.
-        assert_eq!(plan(false, retention, destinations), Ok(3));
+        assert_eq!(plan(false, retain_action, destinations), Ok(3));
     }
 
     #[test]
     fn retained_message_waits_for_the_log_without_a_known_subscription() {
         let none = Destinations::default();
-        assert_eq!(plan(true, Retention::Propose, none), Ok(1));
-        assert_eq!(plan(true, Retention::OverQuota, none), Ok(0));
-        let result = plan(true, Retention::Overloaded, none);
+        assert_eq!(plan(true, RetainAction::Propose, none), Ok(1));
+        assert_eq!(plan(true, RetainAction::OverQuota, none), Ok(0));
+        let result = plan(true, RetainAction::Overloaded, none);
         assert_eq!(result, Err(Refusal::NoCapacity));
     }
 
@@ -155,7 +159,7 @@ mod tests {
     fn retransmission_is_not_appended_without_a_deduplication_id() {
         let message = message(QoS::ExactlyOnce, b"");
         let source = Some(AppendSource::default());
-        let plan = Plan::for_retransmission(&message, Retention::Propose, None, source);
+        let plan = Plan::for_retransmission(&message, RetainAction::Propose, None, source);
         assert!(!plan.is_live && plan.append.is_none());
     }
 }

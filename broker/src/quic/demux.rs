@@ -20,6 +20,17 @@ use thiserror::Error;
 use super::packet_head::{is_failure_ack, packet_id, publish_topic_and_id};
 use super::subscriptions::Subscriptions;
 
+// MQTT packet types: the high four bits of the first byte.
+const PUBLISH: u8 = 3;
+const PUBACK: u8 = 4;
+const PUBREC: u8 = 5;
+const PUBREL: u8 = 6;
+const PUBCOMP: u8 = 7;
+const SUBSCRIBE: u8 = 8;
+const SUBACK: u8 = 9;
+const UNSUBSCRIBE: u8 = 10;
+const UNSUBACK: u8 = 11;
+
 /// Identifies a data stream. Keys are never reused within a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct StreamKey(pub(super) u64);
@@ -49,8 +60,8 @@ pub(super) struct Demux {
     streams: HashMap<StreamKey, DataStream>,
     /// The stream that awaits the response for each of the client's packet IDs.
     requests: HashMap<u16, StreamRef>,
-    /// The data stream of each unacknowledged outgoing message, by packet ID. Messages on the
-    /// control stream are not tracked.
+    /// The data stream of each unacknowledged delivery, by packet ID. Deliveries on the control
+    /// stream are not tracked.
     deliveries: HashMap<u16, StreamKey>,
     /// The data stream on which each topic filter was subscribed.
     subscriptions: Subscriptions,
@@ -60,7 +71,7 @@ pub(super) struct Demux {
 struct DataStream {
     /// Number of requests that await a response.
     pending_requests: usize,
-    /// Number of messages sent on the stream and not yet acknowledged.
+    /// Number of deliveries sent on the stream and not yet acknowledged.
     unacked_deliveries: usize,
     /// The client has finished sending on the stream.
     is_half_closed: bool,
@@ -91,35 +102,32 @@ impl Demux {
         frame: Frame<'_>,
     ) -> Result<(), StreamViolation> {
         let packet_type = frame.first_byte >> 4;
-        // Data streams allow PUBLISH and its acknowledgements (3 to 7), SUBSCRIBE (8) and
-        // UNSUBSCRIBE (10).
         if let StreamRef::Data(_) = source
-            && !matches!(packet_type, 3..=8 | 10)
+            && !matches!(
+                packet_type,
+                PUBLISH | PUBACK | PUBREC | PUBREL | PUBCOMP | SUBSCRIBE | UNSUBSCRIBE
+            )
         {
             return Err(StreamViolation::ControlOnlyPacket(packet_type));
         }
         match packet_type {
-            // PUBLISH.
-            3 => self.on_publish(source, frame),
-            // PUBACK or PUBCOMP.
-            4 | 7 => {
+            PUBLISH => self.on_publish(source, frame),
+            PUBACK | PUBCOMP => {
                 self.on_delivery_done(frame.body);
                 Ok(())
             }
-            // A PUBREC that rejects the message.
-            5 if is_failure_ack(frame.body) => {
+            PUBREC if is_failure_ack(frame.body) => {
                 self.on_delivery_done(frame.body);
                 Ok(())
             }
-            // PUBREL: the PUBCOMP goes to the stream on which the client continued the QoS 2 flow.
-            6 => {
+            // The PUBCOMP goes to the stream on which the client continued the QoS 2 flow.
+            PUBREL => {
                 if let Some(id) = packet_id(frame.body) {
                     self.set_request_stream(id, source);
                 }
                 Ok(())
             }
-            // SUBSCRIBE or UNSUBSCRIBE.
-            8 | 10 => self.on_subscription_change(source, frame),
+            SUBSCRIBE | UNSUBSCRIBE => self.on_subscription_change(source, frame),
             _ => Ok(()),
         }
     }
@@ -186,16 +194,15 @@ impl Demux {
         let Some(id) = packet_id(frame.body) else {
             return StreamRef::Control;
         };
-        // 3 PUBLISH, 4 PUBACK, 5 PUBREC, 6 PUBREL, 7 PUBCOMP, 9 SUBACK, 11 UNSUBACK.
         match frame.first_byte >> 4 {
-            3 => self.route_message(frame),
-            4 | 7 | 9 | 11 => self.complete_request(id),
-            5 if is_failure_ack(frame.body) => self.complete_request(id),
-            5 => self
+            PUBLISH => self.route_message(frame),
+            PUBACK | PUBCOMP | SUBACK | UNSUBACK => self.complete_request(id),
+            PUBREC if is_failure_ack(frame.body) => self.complete_request(id),
+            PUBREC => self
                 .requests
                 .get(&id)
                 .map_or(StreamRef::Control, |target| *target),
-            6 => self
+            PUBREL => self
                 .deliveries
                 .get(&id)
                 .map_or(StreamRef::Control, |key| StreamRef::Data(*key)),
@@ -239,7 +246,7 @@ impl Demux {
         stream.is_none_or(|stream| stream.is_half_closed && stream.pending_requests == 0)
     }
 
-    /// Removes the stream. Returns whether it had unanswered requests or unacknowledged messages,
+    /// Removes the stream. Returns whether it had unanswered requests or unacknowledged deliveries,
     /// which the client may never receive.
     pub(super) fn close(&mut self, key: StreamKey) -> bool {
         self.half_close(key);

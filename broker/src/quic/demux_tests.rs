@@ -33,10 +33,7 @@ fn encoded(packet: &Packet<'_>) -> Vec<u8> {
 
 fn frame(bytes: &[u8]) -> Frame<'_> {
     match split(bytes, usize::MAX).unwrap() {
-        Split::Complete {
-            frame,
-            bytes: length,
-        } if length == bytes.len() => frame,
+        Split::Complete { frame, len: length } if length == bytes.len() => frame,
         other => panic!("{other:?}"),
     }
 }

@@ -23,10 +23,7 @@ pub(super) fn split_packets<'a, E>(
     let mut offset = 0;
     while offset < bytes.len() {
         match split(&bytes[offset..], max_packet_bytes) {
-            Ok(Split::Complete {
-                frame,
-                bytes: length,
-            }) => {
+            Ok(Split::Complete { frame, len: length }) => {
                 if let Err(error) = on_packet(frame, &bytes[offset..offset + length]) {
                     return (offset, Some(SplitError::Refused(error)));
                 }

@@ -147,7 +147,7 @@ impl Reactor {
         let mut events = Events::with_capacity(MAX_EVENTS_PER_POLL);
         while !self.is_finished() {
             let was_draining = self.turn.is_draining();
-            self.turn(&mut events, self.poll_timeout())?;
+            self.run_turn(&mut events, self.poll_timeout())?;
             if self.turn.is_draining() && !was_draining {
                 // This turn handled the shutdown request. Tell the other reactors: each waits for
                 // the rest to get this far before it exits, because they may still send it
@@ -161,7 +161,7 @@ impl Reactor {
     }
 
     /// Runs one turn: waits up to `timeout` for events, handles them and writes the output.
-    pub(crate) fn turn(
+    pub(crate) fn run_turn(
         &mut self,
         events: &mut Events,
         timeout: Option<Duration>,
@@ -185,6 +185,8 @@ impl Reactor {
         self.disconnect_each(overflowed, DisconnectReason::new(ReasonCode::QuotaExceeded));
         self.checkpoint_handler().run_urgent();
         self.send_queued();
+        // A connection is *dirty* if it has output to write. A write can let its session send more,
+        // which makes it dirty again.
         while let Some(dirty) = self.connections.take_dirty() {
             dirty.into_iter().for_each(|key| self.write(key));
         }
@@ -318,6 +320,7 @@ impl Reactor {
     /// Handles a packet, and applies backpressure if it added to a full proposal queue.
     #[inline]
     fn handle_packet(&mut self, key: ConnectionKey, frame: Frame<'_>) {
+        // Clear the flag, so that the check below sees only this packet's proposals.
         self.turn.take_has_proposed();
         let session = self.connections.session(key);
         match session {
@@ -532,7 +535,9 @@ impl Reactor {
             Effect::ConfirmPublish {
                 ack_id,
                 fallback_peers,
-            } => self.publish_handler().confirm(ack_id, fallback_peers),
+            } => self
+                .publish_handler()
+                .confirm_and_expect(ack_id, fallback_peers),
             Effect::Abandon(continuation) => self.on_proposal_result(ProposalResult {
                 continuation,
                 reply: None,
@@ -625,7 +630,7 @@ impl Reactor {
             ReactorEvent::PeerBatch(batch) => self.on_peer_batch(&batch),
             ReactorEvent::PeerAcked(ack_ids) => {
                 let mut handler = self.publish_handler();
-                ack_ids.into_iter().for_each(|id| handler.confirm(id, 0));
+                ack_ids.into_iter().for_each(|id| handler.confirm(id));
             }
             ReactorEvent::UnackedBatches(batches) => {
                 for batch in batches {
@@ -890,7 +895,7 @@ impl Reactor {
             return self.claim_handler().refuse_all();
         }
         for ack_id in self.publishes.take_withheld() {
-            self.publish_handler().confirm(ack_id, 0);
+            self.publish_handler().confirm(ack_id);
         }
         for event in mem::take(&mut self.withheld_events) {
             self.on_mailbox_event(event);

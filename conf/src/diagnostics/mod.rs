@@ -1,4 +1,4 @@
-//! What the operator is told: problems, the origins of values, and suggestions for typos.
+//! Configuration errors: what is wrong, where the value was set, and suggestions for typos.
 
 mod origin;
 mod problem;

@@ -195,7 +195,9 @@ impl Lifecycle {
     }
 
     pub(crate) async fn discard_old_stores(&self) -> Result<(), DiskError> {
-        self.stores.discard_stores(&self.identity.get()).await
+        self.stores
+            .discard_former_stores(&self.identity.get())
+            .await
     }
 
     /// Takes on the identity that a join has granted and restarts as a member. The single identity

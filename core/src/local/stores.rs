@@ -45,7 +45,12 @@ impl Stores {
         }
     }
 
-    pub(crate) async fn discard_stores(&self, identity: &NodeIdentity) -> Result<(), DiskError> {
+    /// Deletes the stores of this node's former node IDs: all but that of its current membership,
+    /// if it has one.
+    pub(crate) async fn discard_former_stores(
+        &self,
+        identity: &NodeIdentity,
+    ) -> Result<(), DiskError> {
         let current_node = identity.membership().map(|membership| membership.node);
         run_blocking(&self.platform, move |platform| {
             platform.discard_stores_except(current_node)

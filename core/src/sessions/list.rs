@@ -127,7 +127,7 @@ async fn count_backlog(
         return client.to_group().is_none().then_some(total);
     };
     let mut filters = FilterSet::from_revisions(&retention_need.filters);
-    for (shard, cursor) in shards.iter().zip(retention_need.next) {
+    for (shard, cursor) in shards.iter().zip(retention_need.cursors) {
         let (untrimmed_offsets, limits) = (shard.retained(), (MAX_COUNTED_MESSAGES, deadline));
         let counted = shard.scan_backlog(
             cursor.max(untrimmed_offsets.start),

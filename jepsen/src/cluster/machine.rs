@@ -92,10 +92,22 @@ impl Machine {
         Ok(clock.set_offset(offset_ms)?)
     }
 
+    pub(crate) fn delay_disk_syncs(&mut self, ms: u64) -> anyhow::Result<()> {
+        self.set_disk_fault(&format!("slow {ms}"), false)
+    }
+
+    pub(crate) fn fail_disk_writes(&mut self) -> anyhow::Result<()> {
+        self.set_disk_fault("eio", true)
+    }
+
+    pub(crate) fn clear_disk_fault(&mut self) -> anyhow::Result<()> {
+        self.set_disk_fault("none", false)
+    }
+
     /// Sets the fault that the disk shim injects, such as `eio` (writes and syncs fail), `slow 50`
     /// (syncs take 50 ms longer) or `none`. `is_fatal` says whether the fault can make the node
     /// exit.
-    pub(crate) fn set_disk_fault(&mut self, fault: &str, is_fatal: bool) -> anyhow::Result<()> {
+    fn set_disk_fault(&mut self, fault: &str, is_fatal: bool) -> anyhow::Result<()> {
         self.is_disk_failing = is_fatal;
         self.had_disk_failure |= is_fatal;
         let disk = self.disk.as_ref().context("the node has no disk shim")?;
@@ -111,7 +123,7 @@ impl Machine {
             (Some(loop_disk), true) => Ok(loop_disk.fill()?),
             (Some(loop_disk), false) => Ok(loop_disk.free_space()?),
             (None, true) => self.set_disk_fault("enospc", true),
-            (None, false) => self.set_disk_fault("none", false),
+            (None, false) => self.clear_disk_fault(),
         }
     }
 

@@ -20,10 +20,6 @@ const MAX_ELECTION_MS: u64 = 4_000;
 /// skew.
 const CLOCK_TOLERANCE_S: i64 = 30;
 
-/// Evidence for a core that detected its full disk before a write failed. It keeps running and, if
-/// it is the leader, keeps its leadership.
-const DISK_FULL_EVIDENCE: &str = "the node rejects new messages";
-
 pub(crate) struct ActiveFault {
     /// Shown in the console output and the report.
     pub(crate) description: String,
@@ -194,10 +190,8 @@ impl ActiveFault {
                     let machine = &mut node.machine;
                     self.faulted_disk_calls_before = machine.faulted_disk_calls();
                     match mode {
-                        DiskFault::Slow { ms } => {
-                            machine.set_disk_fault(&format!("slow {ms}"), false)?;
-                        }
-                        DiskFault::IoErrors => machine.set_disk_fault("eio", true)?,
+                        DiskFault::Slow { ms } => machine.delay_disk_syncs(*ms)?,
+                        DiskFault::IoErrors => machine.fail_disk_writes()?,
                         DiskFault::Full => machine.set_disk_full(true)?,
                         DiskFault::PowerLoss => {
                             machine.cut_power()?;
@@ -231,8 +225,7 @@ impl ActiveFault {
         let Some(mut evidence) = self.evidence.clone() else {
             return Ok(());
         };
-        let can_depose = evidence != DISK_FULL_EVIDENCE;
-        if let Some((old_leader, term)) = self.leader_to_depose.filter(|_| can_depose) {
+        if let Some((old_leader, term)) = self.leader_to_depose {
             let is_new_leader =
                 |&(leader, new_term): &(usize, u64)| leader != old_leader && new_term > term;
             let Some((leader, new_term)) = cluster.leader().await.filter(is_new_leader) else {
@@ -247,8 +240,9 @@ impl ActiveFault {
         Ok(())
     }
 
-    /// Describes the fault's observable effect, or returns `None` if there is none yet.
-    async fn find_evidence(&self, cluster: &Cluster) -> anyhow::Result<Option<String>> {
+    /// Describes the fault's observable effect, or returns `None` if there is none yet. Clears
+    /// `leader_to_depose` if that effect causes no election.
+    async fn find_evidence(&mut self, cluster: &Cluster) -> anyhow::Result<Option<String>> {
         let mut nodes = self.nodes.iter().map(|node| &cluster.nodes[*node]);
         let evidence_if =
             |condition: bool, description: &str| condition.then(|| description.to_owned());
@@ -265,7 +259,12 @@ impl ActiveFault {
                 ..
             } => match nodes.clone().all(|node| !node.is_up()) {
                 true => Some("the process exited".to_owned()),
-                false => evidence_if(nodes.all(Node::reports_disk_full), DISK_FULL_EVIDENCE),
+                false if nodes.clone().all(Node::reports_disk_full) => {
+                    // The core keeps running and, if it is the leader, keeps its leadership.
+                    self.leader_to_depose = None;
+                    Some("the node rejects new messages".to_owned())
+                }
+                false => None,
             },
             FaultKind::Pause(_) => {
                 evidence_if(nodes.all(Node::is_paused), "the process is suspended")
@@ -336,7 +335,7 @@ impl ActiveFault {
                 FaultKind::Disk { mode, .. } => match mode {
                     DiskFault::PowerLoss => node.machine.restore_power()?,
                     DiskFault::Full => node.machine.set_disk_full(false)?,
-                    _ => node.machine.set_disk_fault("none", false)?,
+                    _ => node.machine.clear_disk_fault()?,
                 },
                 _ => {}
             }

@@ -38,7 +38,7 @@ pub struct OfflineSession {
 #[derive(Debug, PartialEq, Eq)]
 pub struct RetentionNeed {
     /// For each shard, the offset of the first message that the session may need.
-    pub next: Vec<Offset>,
+    pub cursors: Vec<Offset>,
     /// The filters served from the log, each with the revision at which it was subscribed.
     pub filters: Vec<(TopicFilter, Revision)>,
 }
@@ -128,14 +128,14 @@ impl SessionsSnapshot {
     /// subscriptions served from the log.
     pub fn retention_need(&self, client: &ClientId, shards: usize) -> Option<RetentionNeed> {
         let session = self.sessions.get(client)?;
-        let mut next = vec![Offset::default(); shards];
+        let mut cursors = vec![Offset::default(); shards];
         for cursor in session.cursors.iter() {
-            if let Some(next) = next.get_mut(usize::from(cursor.shard)) {
+            if let Some(next) = cursors.get_mut(usize::from(cursor.shard)) {
                 *next = cursor.next;
             }
         }
         let filters: Vec<_> = self.logged_filters(client).collect();
-        (!filters.is_empty()).then_some(RetentionNeed { next, filters })
+        (!filters.is_empty()).then_some(RetentionNeed { cursors, filters })
     }
 
     /// Scans up to `limit` sessions starting at `from`. Returns the offline ones whose lag exceeds

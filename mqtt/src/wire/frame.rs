@@ -30,7 +30,7 @@ impl Frame<'_> {
         self.first_byte >> 4 == 10
     }
 
-    pub const fn is_ping(self) -> bool {
+    pub const fn is_pingreq(self) -> bool {
         self.first_byte >> 4 == 12
     }
 
@@ -50,8 +50,8 @@ impl Frame<'_> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Split<'a> {
-    /// The first frame, and its size including the fixed header.
-    Complete { frame: Frame<'a>, bytes: usize },
+    /// The first frame, and its length in bytes, including the fixed header.
+    Complete { frame: Frame<'a>, len: usize },
     /// More input is needed. `total` is the frame's size, or `None` if even the fixed header is
     /// incomplete.
     Partial { total: Option<usize> },
@@ -81,7 +81,7 @@ pub fn split(bytes: &[u8], limit: usize) -> Result<Split<'_>, DecodeError> {
                 first_byte: *first_byte,
                 body,
             },
-            bytes: total,
+            len: total,
         },
         None => Split::Partial { total: Some(total) },
     })

@@ -192,7 +192,7 @@ fn without_cluster(config: &Config, this_node: ThisNode) -> ClusterStatus {
     }
 }
 
-/// Lists the members by name. One without a report did not respond, and is shown as down.
+/// Lists the members, sorted by name. One without a report did not respond, and is shown as down.
 fn member_statuses(members: &[Member], reports: &BTreeMap<NodeId, NodeReport>) -> Vec<NodeStatus> {
     // Lag is measured against the highest revision that any node reports.
     let max_applied = reports.values().map(|report| report.applied).max();

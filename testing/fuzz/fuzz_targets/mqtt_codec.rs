@@ -13,7 +13,7 @@ fn single_frame(bytes: &[u8]) -> Frame<'_> {
     match split(bytes, bytes.len()) {
         Ok(Split::Complete {
             frame,
-            bytes: frame_len,
+            len: frame_len,
         }) => {
             assert_eq!(frame_len, bytes.len());
             frame
@@ -38,7 +38,7 @@ fuzz_target!(|input: &[u8]| {
         1 => Version::V3_1_1,
         _ => Version::V5,
     };
-    while let Ok(Split::Complete { frame, bytes }) = split(stream, stream.len()) {
+    while let Ok(Split::Complete { frame, len }) = split(stream, stream.len()) {
         if let Ok(packet) = decode(version, frame) {
             assert_round_trip(version, &packet);
         }
@@ -46,6 +46,6 @@ fuzz_target!(|input: &[u8]| {
         if let Ok(connect) = decode_connect(frame) {
             assert_round_trip(connect.version, &Packet::Connect(connect));
         }
-        stream = &stream[bytes..];
+        stream = &stream[len..];
     }
 });

@@ -48,7 +48,7 @@ impl CheckingOutbox {
     fn assert_decodes(&self, bytes: &[u8]) {
         let Ok(Split::Complete {
             frame,
-            bytes: frame_len,
+            len: frame_len,
         }) = split(bytes, MAX_PACKET_BYTES)
         else {
             panic!("not a complete frame: {bytes:?}");
@@ -166,7 +166,7 @@ impl<'a> Driver<'a> {
         let bytes = self.remaining;
         let Ok(Split::Complete {
             frame,
-            bytes: frame_len,
+            len: frame_len,
         }) = split(bytes, MAX_PACKET_BYTES)
         else {
             return;

@@ -400,13 +400,13 @@ impl Client {
 
     fn read_packet(&mut self) -> io::Result<ReceivedPacket> {
         loop {
-            if let Split::Complete { frame, bytes } = split(&self.input, usize::MAX).unwrap() {
+            if let Split::Complete { frame, len } = split(&self.input, usize::MAX).unwrap() {
                 let received = ReceivedPacket {
                     version: self.version,
                     first_byte: frame.first_byte,
                     body: frame.body.to_vec(),
                 };
-                self.input.drain(..bytes);
+                self.input.drain(..len);
                 return Ok(received);
             }
             let mut bytes = [0; 4096];

@@ -140,10 +140,9 @@ impl RateLimiter {
 /// malformed packet; reporting a malformed one is left to the MQTT decoder.
 fn next_packet(bytes: &[u8]) -> Option<(bool, usize)> {
     match split(bytes, usize::MAX) {
-        Ok(Split::Complete {
-            frame,
-            bytes: length,
-        }) => Some((frame.first_byte >> 4 == PUBLISH_TYPE, length)),
+        Ok(Split::Complete { frame, len: length }) => {
+            Some((frame.first_byte >> 4 == PUBLISH_TYPE, length))
+        }
         Ok(Split::Partial { .. }) | Err(_) => None,
     }
 }

@@ -128,10 +128,11 @@ impl Enforcer {
             .is_none_or(|last| last + WARNING_INTERVAL <= Instant::now())
         {
             self.last_warning = Some(Instant::now());
-            let sessions = advances.values().map(Vec::len).max();
+            // A session can appear under several shards, so this is a lower bound on their number.
+            let max_sessions_per_shard = advances.values().map(Vec::len).max();
             tracing::warn!(
                 dropped,
-                sessions,
+                sessions = max_sessions_per_shard,
                 "backlog quota reached (sessions.max_backlog_messages or \
                  sessions.max_backlog_bytes); dropping the oldest messages of offline sessions"
             );
@@ -147,8 +148,10 @@ impl Enforcer {
 
 /// Commits the new cursors to the cluster state. Returns `false` if any proposal failed.
 async fn commit_advances(core: &Core, advances: CursorAdvances) -> bool {
+    let drops_messages = true;
     for (shard, sessions) in advances {
-        if let Err(error) = cursor_advance::advance_cursors(core, shard, sessions, true).await {
+        let advance = cursor_advance::advance_cursors(core, shard, sessions, drops_messages);
+        if let Err(error) = advance.await {
             tracing::debug!(shard, %error, "failed to drop excess backlog; will retry");
             return false;
         }
@@ -247,11 +250,12 @@ impl Backlog {
         }
     }
 
-    /// Whether the cached counts still apply. Dropping messages changes the epoch too, so a new
-    /// epoch is accepted if the cursors are where the last drop left them.
+    /// Whether the cached counts still apply. A session gets a new epoch when its client claims it,
+    /// which invalidates them, but also when this quota drops its messages, which does not. A new
+    /// epoch is therefore accepted if the cursors are where the last drop left them.
     fn is_valid_for(&self, session: &OfflineSession) -> bool {
         let is_same_cursor = |(cursor, counts): (&Offset, &ShardBacklog)| *cursor == counts.cursor;
-        let cursors = &session.need.next;
+        let cursors = &session.need.cursors;
         let cursors_unchanged = || cursors.iter().zip(&self.shards).all(is_same_cursor);
         self.shards.len() == cursors.len() && (self.epoch == session.epoch || cursors_unchanged())
     }
@@ -266,12 +270,15 @@ impl Backlog {
         (revision, deadline): (Revision, Instant),
     ) -> Result<(u64, Vec<(u8, Offset)>), StoreError> {
         if !self.is_valid_for(session) {
-            let cursors = session.need.next.iter().copied();
+            let cursors = session.need.cursors.iter().copied();
             self.shards = cursors.map(ShardBacklog::starting_at).collect();
         }
         self.epoch = session.epoch;
         let mut filters = FilterSet::from_revisions(&session.need.filters);
-        for ((shard, counts), cursor) in shards.iter().zip(&mut self.shards).zip(&session.need.next)
+        for ((shard, counts), cursor) in shards
+            .iter()
+            .zip(&mut self.shards)
+            .zip(&session.need.cursors)
         {
             counts.sync(*cursor, shard.trim_offset());
             while counts.counted_to < shard.end_offset() && Instant::now() < deadline {
@@ -484,7 +491,7 @@ mod tests {
             client: ClientId::new("a").unwrap(),
             epoch: Epoch::new(Revision::new(epoch)),
             need: RetentionNeed {
-                next: cursors.map(Offset::new).to_vec(),
+                cursors: cursors.map(Offset::new).to_vec(),
                 filters: Vec::new(),
             },
         };

@@ -52,8 +52,8 @@ struct Transfer {
 /// Validates the chunks of one snapshot as they arrive.
 pub(crate) trait ValidateChunks: Send {
     fn validate_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError>;
-    /// Checks that the snapshot is complete and returns its revision.
-    fn finish(&self) -> Result<Revision, RestoreError>;
+    /// Checks that the snapshot is complete and returns its last applied Raft index.
+    fn validate_end(&self) -> Result<Revision, RestoreError>;
 }
 
 pub(crate) type ValidatorFactory = fn() -> Box<dyn ValidateChunks>;
@@ -67,7 +67,7 @@ impl ValidateChunks for ChunkValidator {
         self.push(chunk)
     }
 
-    fn finish(&self) -> Result<Revision, RestoreError> {
+    fn validate_end(&self) -> Result<Revision, RestoreError> {
         self.finish()
     }
 }
@@ -77,7 +77,7 @@ impl ValidateChunks for ShardChunkValidator {
         self.push(chunk)
     }
 
-    fn finish(&self) -> Result<Revision, RestoreError> {
+    fn validate_end(&self) -> Result<Revision, RestoreError> {
         self.finish()
     }
 }
@@ -171,7 +171,7 @@ impl SnapshotReceiver {
         if current.chunks.len() as u64 != current.begin.chunk_count {
             return transfer_error("chunks are missing");
         }
-        let validation = current.validator.finish();
+        let validation = current.validator.validate_end();
         let begin = current.begin.clone();
         let chunks = std::mem::take(&mut current.chunks);
         self.current = None;

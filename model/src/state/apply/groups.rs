@@ -4,6 +4,7 @@
 //! Each group gets a session of its own, keyed by its `$share` filter and owned by no node, whose
 //! cursors the shard leaders advance as members consume messages. The group and each of its
 //! persistent members hold one reference to the `NodeId::LOG` route for the `$share` filter.
+//! `NodeId::LOG` is not a node: it stands for the message log in the route table.
 
 use crate::ids::{NodeId, Timestamp};
 use crate::retained::QoS;
@@ -74,9 +75,11 @@ fn create_group(
     let subscription = PersistentSubscription {
         since: tx.revision,
         params: SubscriptionParams {
+            // The highest QoS, so that only each member's own subscription downgrades a message.
             qos: QoS::ExactlyOnce,
             no_local: false,
             retain_as_published: true,
+            // This flag only marks a downgrade to QoS 0. The QoS above already selects the log.
             was_logged: false,
             id: 0,
         },

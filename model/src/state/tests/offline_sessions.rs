@@ -42,7 +42,7 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
         let (offline, resume_at) =
             sessions.scan_offline(&ClientId::min_value(), &log_ranges, (lag_threshold, 9));
         assert_eq!(resume_at, None);
-        let row = |s: OfflineSession| (s.client, s.need.next, s.need.filters[0].0.clone());
+        let row = |s: OfflineSession| (s.client, s.need.cursors, s.need.filters[0].0.clone());
         offline.into_iter().map(row).collect::<Vec<_>>()
     };
     let expected_offsets = vec![Offset::new(9), Offset::new(0)];

@@ -15,9 +15,9 @@ const NO_LIMIT: usize = usize::MAX;
 #[test]
 fn splits_off_one_packet_at_a_time() {
     let stream = parse_hex("30 04 0001'a' 00 c0 00");
-    for (start, first_byte, body, bytes) in [(0, 0x30, &stream[2..6], 6), (6, 0xc0, &[][..], 2)] {
+    for (start, first_byte, body, len) in [(0, 0x30, &stream[2..6], 6), (6, 0xc0, &[][..], 2)] {
         let frame = Frame { first_byte, body };
-        let complete = Split::Complete { frame, bytes };
+        let complete = Split::Complete { frame, len };
         assert_eq!(split(&stream[start..], NO_LIMIT), Ok(complete));
     }
 }
@@ -102,7 +102,7 @@ fn remaining_length_boundaries_match_the_standard() {
         let header = [&[0x30][..], &length].concat();
         let result = split(&header, NO_LIMIT).unwrap();
         match value {
-            0 => assert!(matches!(result, Split::Complete { bytes: 2, .. })),
+            0 => assert!(matches!(result, Split::Complete { len: 2, .. })),
             _ => assert_eq!(result, Split::Partial { total: Some(total) }),
         }
     }
@@ -121,9 +121,9 @@ fn split_in_chunks(stream: &[u8], chunk_sizes: &[usize]) -> Vec<(u8, Vec<u8>)> {
         rest = remainder;
         loop {
             match split(&buffer, NO_LIMIT).unwrap() {
-                Split::Complete { frame, bytes } => {
+                Split::Complete { frame, len } => {
                     frames.push((frame.first_byte, frame.body.to_vec()));
-                    buffer.drain(..bytes);
+                    buffer.drain(..len);
                 }
                 Split::Partial { total } => {
                     assert!(total.is_none_or(|total| total > buffer.len()));

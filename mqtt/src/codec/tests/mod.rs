@@ -91,7 +91,7 @@ pub(crate) fn decode_one(version: Version, bytes: &[u8]) -> Result<Packet<'_>, D
     match split(bytes, usize::MAX)? {
         Split::Complete {
             frame,
-            bytes: frame_len,
+            len: frame_len,
         } if frame_len == bytes.len() => decode(version, frame),
         other => panic!("{bytes:02x?} is not exactly one packet: {other:?}"),
     }

@@ -49,7 +49,7 @@ fn disconnect_may_have_only_a_reason_code() {
     let stream = parse_hex("e0 01 04 c0 00");
     let result = split(&stream, 1000);
     assert!(
-        matches!(result, Ok(Split::Complete { bytes: 3, .. })),
+        matches!(result, Ok(Split::Complete { len: 3, .. })),
         "{result:?}"
     );
 }

@@ -1,5 +1,7 @@
 //! Codec tests for PUBLISH: flags, packet ID, topic validation and MQTT 5 properties.
 //!
+//! The notation for packets is described in the parent module, `mod.rs`.
+//!
 //! Properties start with their identifier: 01 Payload Format Indicator, 02 Message Expiry Interval,
 //! 03 Content Type, 08 Response Topic, 09 Correlation Data, 0b Subscription Identifier, 23 Topic
 //! Alias and 26 User Property.

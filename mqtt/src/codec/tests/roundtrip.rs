@@ -23,10 +23,10 @@ fn check_frame(version: Version, frame: Frame<'_>) {
 
 /// Checks each frame of `stream`, stopping at the first incomplete or invalid fixed header.
 fn check_stream(version: Version, mut stream: &[u8]) {
-    while let Ok(Split::Complete { frame, bytes }) = split(stream, stream.len()) {
+    while let Ok(Split::Complete { frame, len }) = split(stream, stream.len()) {
         check_frame(version, frame);
         let _ = decode_connect(frame);
-        stream = &stream[bytes..];
+        stream = &stream[len..];
     }
 }
 

@@ -103,9 +103,9 @@ impl Connection {
     pub(super) async fn receive(&mut self) -> io::Result<Packet<'_>> {
         let (first_byte, body_bytes) = loop {
             let split = frame::split(&self.input[self.consumed..], usize::MAX).unwrap();
-            if let Split::Complete { frame, bytes } = split {
-                // `bytes` is the length of the whole packet, including its fixed header.
-                self.consumed += bytes;
+            if let Split::Complete { frame, len } = split {
+                // `len` is the length of the whole packet, including its fixed header.
+                self.consumed += len;
                 break (frame.first_byte, frame.body.len());
             }
             while !self.output.is_empty() {

@@ -18,7 +18,7 @@ use rustls::time_provider::TimeProvider;
 
 use crate::engine::runtime::NodeContext;
 
-/// Builds the transport environment of the current process, seeded from that process's RNG.
+/// Builds the transport environment of the current simulated node, seeded from that node's RNG.
 pub fn environment() -> Environment {
     let context = NodeContext::current();
     let mut quic_seed = [0; 32];

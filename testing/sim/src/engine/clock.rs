@@ -7,7 +7,7 @@ use quorate_core::WallClock;
 use quorate_model::ids::Timestamp;
 
 /// Wall-clock time at the start of every simulation, since the Unix epoch (January 2027).
-pub const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+pub const START_TIME: Duration = Duration::from_secs(1_800_000_000);
 
 #[derive(Debug, Default)]
 pub struct SimClock {
@@ -24,7 +24,7 @@ impl SimClock {
 impl WallClock for SimClock {
     fn now(&self) -> Timestamp {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
-        let millis = (EPOCH + elapsed).as_millis() as i64;
+        let millis = (START_TIME + elapsed).as_millis() as i64;
         let with_offset = millis.saturating_add(self.offset_ms.load(Ordering::Relaxed));
         Timestamp::new(with_offset.max(0) as u64)
     }

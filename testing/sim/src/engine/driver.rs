@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use quorate_checkers::history::Micros;
 use quorate_checkers::rng::Rng;
 
-use crate::engine::clock::{EPOCH, SimClock};
+use crate::engine::clock::{START_TIME, SimClock};
 use crate::engine::event::{HostEvent, NO_MACHINE};
 use crate::engine::fault::{Conditions, Fault, FaultKind};
 use crate::engine::oracle::{NO_PANICS, NO_UNEXPECTED_EXIT};
@@ -112,7 +112,7 @@ impl<S: Scenario> Driver<S> {
     pub fn new(world: Arc<World<S>>, mut rng: Rng, max_sync_ms: u64) -> Self {
         let sim = turmoil::Builder::new()
             .rng_seed(rng.next_u64())
-            .epoch(SystemTime::UNIX_EPOCH + EPOCH)
+            .epoch(SystemTime::UNIX_EPOCH + START_TIME)
             .tick_duration(TICK)
             .simulation_duration(Duration::MAX)
             .min_message_latency(TICK)

@@ -15,7 +15,7 @@ use quorate_model::ids::Timestamp;
 use quorate_model::retained::QoS;
 
 use crate::cluster::machine::Machine;
-use crate::engine::clock::EPOCH;
+use crate::engine::clock::START_TIME;
 use crate::engine::driver::{Driver, Stepper, TICK};
 use crate::engine::event::NO_MACHINE;
 use crate::engine::oracle::Outcome;
@@ -59,7 +59,7 @@ pub(super) fn run(plan: &FullClusterPlan, record_timeline: bool) -> Outcome {
         cores: plan.cores,
         session_expiries: expiries.collect(),
         retained_check_at: cluster.retained_check_at,
-        true_time: Timestamp::new((EPOCH + cluster.elapsed()).as_millis() as u64),
+        true_time: Timestamp::new((START_TIME + cluster.elapsed()).as_millis() as u64),
         ..convergence::final_state(&cluster.machines, cluster.next_client_id() - 1)
     };
     summary.index_retained_reads();

@@ -82,14 +82,14 @@ impl PacketSocket {
         let framed = split(&self.read_buffer, MAX_PACKET_BYTES);
         let framed =
             framed.unwrap_or_else(|error| panic!("broker sent a malformed frame: {error}"));
-        let Split::Complete { frame, bytes } = framed else {
+        let Split::Complete { frame, len } = framed else {
             return None;
         };
         let raw_packet = RawPacket {
             first_byte: frame.first_byte,
             body: frame.body.to_vec(),
         };
-        self.read_buffer.drain(..bytes);
+        self.read_buffer.drain(..len);
         Some(raw_packet)
     }
 }
