@@ -134,7 +134,7 @@ impl AsyncRuntime for RaftRuntime {
 #[derive(Debug)]
 pub struct RaftRng;
 
-impl rand010::TryRng for RaftRng {
+impl rand::TryRng for RaftRng {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
@@ -152,5 +152,5 @@ impl rand010::TryRng for RaftRng {
 }
 
 fn random_u64() -> u64 {
-    current_context().map_or_else(rand010::random, |context| context.random_u64())
+    current_context().map_or_else(rand::random, |context| context.random_u64())
 }

@@ -274,7 +274,7 @@ mod tests {
             let context = NodeContext::new(Rng::new(seed), Arc::default());
             futures::executor::block_on(context.scope(async {
                 (0..4)
-                    .map(|_| rand010::Rng::next_u64(&mut quorate_core::RaftRuntime::thread_rng()))
+                    .map(|_| rand::Rng::next_u64(&mut quorate_core::RaftRuntime::thread_rng()))
                     .collect::<Vec<_>>()
             }))
         };
