@@ -119,7 +119,7 @@ impl CoreConfig {
     /// votes; it then waits for a random time between half a lease and a whole one before it
     /// campaigns. A leader that no quorum has acknowledged for this long accepts no writes.
     pub fn leader_lease(&self) -> Duration {
-        self.heartbeat_interval * 7
+        self.heartbeat_interval * 6
     }
 
     /// Checks that the settings are consistent. In particular, every request or entry that a core
