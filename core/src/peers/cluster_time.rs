@@ -52,7 +52,8 @@ impl ClusterTime {
                 .map(|sample| extrapolate(now, sample));
             let mut times: Vec<Timestamp> = times.collect();
             times.push(clock.now());
-            let Some(time) = majority_time(times, voters.len()) else {
+            let previous = self.agreed.borrow().map(|sample| extrapolate(now, sample));
+            let Some(time) = majority_time(times, voters.len(), previous) else {
                 backoff.wait().await;
                 continue;
             };
@@ -100,16 +101,25 @@ async fn fetch_time(peers: &Peers, node: NodeId) -> Option<ClockSample> {
 
 /// Picks the median or an earlier time, or returns `None` unless a majority of the voters reported.
 /// If most clocks are correct, the result is never ahead of all the correct ones, whichever voters
-/// are missing. A clock that is behind is safe: a late expiry still happens, but a premature one
-/// cannot be undone.
-fn majority_time(mut times: Vec<Timestamp>, voters: usize) -> Option<Timestamp> {
+/// are missing.
+///
+/// While voters are missing, the reports cannot show whether one clock is behind or another ahead.
+/// The `previous` estimate is then kept if it lies between them. Falling behind would not be safe:
+/// deadlines set meanwhile would expire early once the time caught up.
+fn majority_time(
+    mut times: Vec<Timestamp>,
+    voters: usize,
+    previous: Option<Timestamp>,
+) -> Option<Timestamp> {
     times.sort_unstable();
     if voters == 0 || times.len() * 2 <= voters {
         return None;
     }
     // Up to `max_faulty` clocks may be ahead, so skip at least that many of the latest times.
     let (last_index, max_faulty) = (times.len() - 1, (voters - 1) / 2);
-    Some(times[(last_index / 2).min(last_index - max_faulty)])
+    let index = (last_index / 2).min(last_index - max_faulty);
+    let (earliest, latest) = (times[index], times[index.max(max_faulty)]);
+    Some(previous.map_or(earliest, |previous| previous.clamp(earliest, latest)))
 }
 
 #[cfg(test)]
@@ -132,10 +142,25 @@ mod tests {
         ] {
             let clocks = times.iter().copied().map(Timestamp::new).collect();
             assert_eq!(
-                majority_time(clocks, voters),
+                majority_time(clocks, voters, None),
                 expected.map(Timestamp::new),
                 "{times:?}"
             );
+        }
+    }
+
+    #[test]
+    fn previous_estimate_is_kept_only_while_reports_are_ambiguous() {
+        for (times, previous, expected) in [
+            (&[1, 501][..], 500, 500),
+            (&[499, 900], 500, 500),
+            (&[1, 400], 500, 400),
+            (&[600, 900], 500, 600),
+            (&[1, 400, 900], 500, 400),
+        ] {
+            let clocks = times.iter().copied().map(Timestamp::new).collect();
+            let time = majority_time(clocks, 3, Some(Timestamp::new(previous)));
+            assert_eq!(time, Some(Timestamp::new(expected)), "{times:?}");
         }
     }
 }

@@ -24,7 +24,17 @@ fn seeds_hold_invariants_and_are_deterministic() {
 /// 5. A core that the cluster had marked down kept polling for changes in a busy loop.
 /// 6. The run ended after sessions last saved their progress, but before the messages that they
 ///    had consumed were deleted.
-const REGRESSION_SEEDS: [u64; 6] = [2_827_029_838, 50_433, 70_200, 60_495, 720_154, 572_115_202];
+/// 7. One core's clock was behind and another core was isolated. Cluster time fell behind, and
+///    expired a session early when it caught up.
+const REGRESSION_SEEDS: [u64; 7] = [
+    2_827_029_838,
+    50_433,
+    70_200,
+    60_495,
+    720_154,
+    572_115_202,
+    9_100_665,
+];
 
 #[test]
 fn regression_seeds_pass() {
