@@ -298,8 +298,8 @@ pub(crate) fn from_node_error(error: &NodeError) -> Problem {
         NodeError::Socket(_) => problem(Code::Unavailable)
             .with_hint("stop the process that uses this UDP port, or change transport.bind"),
         NodeError::Disk(_) => problem(Code::Configuration).with_hint(
-            "if another version of Quorate wrote the data, run that version; otherwise check the \
-             disk and the data directory's owner, and see docs/guides/replace-a-core.md",
+            "check the disk and the data directory's owner; if another version of Quorate wrote \
+             the data, run that version; otherwise see docs/guides/replace-a-core.md",
         ),
         _ => problem(Code::Internal),
     }
