@@ -29,7 +29,7 @@ pub enum RestoreError {
     Inconsistent { detail: String },
 }
 
-/// Rebuilds a view from the chunks of [`ClusterState::view_snapshot`] as they arrive.
+/// Rebuilds a view from the chunks of `ClusterState::view_snapshot` as they arrive.
 #[derive(Default)]
 pub struct RestoringView(Restorer);
 
