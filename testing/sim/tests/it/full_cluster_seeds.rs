@@ -26,7 +26,8 @@ fn seeds_hold_invariants_and_are_deterministic() {
 ///    had consumed were deleted.
 /// 7. One core's clock was behind and another core was isolated. Cluster time fell behind, and
 ///    expired a session early when it caught up.
-const REGRESSION_SEEDS: [u64; 7] = [
+/// 8. A CONNECT that its client had abandoned replaced an expired session with an empty one.
+const REGRESSION_SEEDS: [u64; 8] = [
     2_827_029_838,
     50_433,
     70_200,
@@ -34,6 +35,7 @@ const REGRESSION_SEEDS: [u64; 7] = [
     720_154,
     572_115_202,
     9_100_665,
+    9_200_088,
 ];
 
 #[test]

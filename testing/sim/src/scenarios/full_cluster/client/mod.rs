@@ -78,6 +78,10 @@ pub struct Client {
     /// The ID of the latest SUBSCRIBE or UNSUBSCRIBE for each filter.
     filter_operations: BTreeMap<String, u64>,
     next_connect_ms: u64,
+    /// When the session may expire, counted from the end of the last established connection.
+    session_expires_at_ms: u64,
+    /// Whether the previous connection ended before its CONNACK.
+    was_connect_unanswered: bool,
     next_publish_ms: u64,
     /// When the next periodic action is due; 0 until the first has been scheduled.
     next_action_ms: u64,
@@ -104,6 +108,8 @@ impl Client {
             last_filter_operation: u64::from(plan.id) << 32,
             filter_operations: BTreeMap::new(),
             next_connect_ms: rng.below(200),
+            session_expires_at_ms: u64::MAX,
+            was_connect_unanswered: false,
             next_publish_ms: 0,
             next_action_ms: 0,
             final_publish_sent: false,
@@ -234,8 +240,12 @@ impl Client {
             qos: QoS::AtLeastOnce as u8,
             retain: false,
         });
+        // An unanswered CONNECT may have replaced an expired session with an empty one, which
+        // Session Present would not tell from the original.
+        let is_session_unknown =
+            self.was_connect_unanswered && now_ms >= self.session_expires_at_ms;
         socket.send(&Packet::Connect(Connect {
-            clean_start: !self.plan.is_persistent,
+            clean_start: !self.plan.is_persistent || is_session_unknown,
             session_expiry_s: Some(self.plan.session_expiry_s()),
             will: will.as_ref().map(|will| LastWill {
                 topic: &will.topic,
@@ -278,6 +288,10 @@ impl Client {
             connection.socket.send(&Packet::Disconnect(disconnect));
         }
         self.record_close(connection.id, reason);
+        self.was_connect_unanswered = !connection.is_established;
+        if connection.is_established {
+            self.session_expires_at_ms = now_ms + u64::from(self.plan.session_expiry_s()) * 1_000;
+        }
         self.next_connect_ms = now_ms + self.rng.between(10, 500);
         // A node that closed the connection or never answered may be down or unable to serve, so
         // pick a machine afresh. Otherwise do so only sometimes, to move sessions between nodes.
@@ -534,6 +548,7 @@ impl Client {
             Behaviour::Takeover { .. } => {
                 // Leave the old connection open: the cluster must close it.
                 self.old_connections.extend(self.connection.take());
+                self.session_expires_at_ms = u64::MAX;
                 self.pick_random_machine();
                 self.next_connect_ms = now_ms;
             }
