@@ -245,7 +245,7 @@ impl Broker {
 
 /// Waits a bounded time for the work that the reactors left queued when they exited.
 fn flush(shared: &Shared) {
-    // The commands that matter most are those that store retained messages.
+    // Wait for queued commands, so that retained messages are not lost at shutdown.
     let is_proposed = wait_until(shared.config.mqtt.drain_timeout.get(), || {
         shared.proposer.submit();
         shared.proposals.is_empty()

@@ -1,7 +1,7 @@
 //! Sends the broker's requests to the message log, and posts the responses to the reactors.
 //!
 //! Sessions that are up to date with a shard share one repeated fetch of its newest messages, the
-//! *tail*; those that lag behind use catch-up reads.
+//! *tail*; lagging sessions use catch-up reads.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -484,8 +484,8 @@ impl PublishHandler<'_> {
                 .sessions
                 .notify(session, input, self.connections, self.turn);
         }
-        // Discard the error PUBRECs sent so far, so that the loop below sees only those that
-        // `input` causes. The earlier publishes were refused on arrival and never reached the log.
+        // Discard the error PUBRECs sent so far, so that the loop below sees only the PUBRECs
+        // caused by `input`. Earlier publishes were refused on arrival and never reached the log.
         entry.session.take_sent_rejections();
         self.sessions
             .notify(session, input, self.connections, self.turn);

@@ -1,6 +1,6 @@
 //! Tests of persistent sessions that resume with a large backlog.
 //!
-//! Sessions that are up to date share one read of the message log's tail. Those that are far behind
+//! Sessions that are up to date share one read of the message log's tail. Lagging sessions
 //! must read older messages to catch up, and should share those reads too.
 
 use quorate_model::retained::QoS;

@@ -32,7 +32,7 @@ use crate::sections::Config;
 pub struct Sources {
     /// The configuration file, from `-c FILE`.
     pub file: Option<PathBuf>,
-    /// Environment variables. Callers should skip those that are not UTF-8, on which
+    /// Environment variables. Callers should skip non-UTF-8 variables, on which
     /// `std::env::vars` panics.
     pub env: Vec<(String, String)>,
     /// The `key=value` arguments of the `--set` flags, in command-line order.

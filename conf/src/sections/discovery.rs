@@ -1,4 +1,4 @@
-//! The `[cluster.STRATEGY]` sections. All are validated, including those that are not selected.
+//! The `[cluster.STRATEGY]` sections. Each is validated, even if it is not selected.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The fixtures of `quorate-test-support`, and those that only the node's tests need.
+//! The fixtures of `quorate-test-support`, and fixtures specific to the node's tests.
 
 pub(crate) mod assertions;
 pub(crate) mod mqtt;

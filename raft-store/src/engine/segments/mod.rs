@@ -126,7 +126,7 @@ impl SegmentEngine {
         operation(&mut state).map_err(|error| self.failure.get_or_init(|| error).clone())
     }
 
-    /// Reads the values of `keys`, omitting those that have been removed in the meantime. The reads
+    /// Reads the values of `keys`, omitting any key that was removed in the meantime. The reads
     /// happen outside the lock, so that writers are not blocked.
     fn read_values(&self, tree: Tree, keys: Vec<Key>) -> Result<Vec<KeyValue>, StoreError> {
         let state = self.state.lock();

@@ -182,7 +182,7 @@ impl<S: Scenario> Driver<S> {
             .collect()
     }
 
-    /// Applies the faults that overlap the coming tick, and returns those that start in it.
+    /// Applies the faults that overlap the coming tick, and returns the newly started faults.
     pub fn apply_faults(&mut self) -> Vec<FaultKind> {
         let now_ms = self.now_ms() - self.load_ms.start;
         let tick = now_ms..now_ms + TICK.as_millis() as u64;
