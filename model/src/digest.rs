@@ -2,6 +2,8 @@
 //! consists of tables of rows, so there are three kinds: the hash of one row, the order-independent
 //! digest of a set of rows, and the hash chain over the applied Raft entries.
 
+use std::net::IpAddr;
+
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128_with_seed};
 
 use crate::ids::{Digest, Revision};
@@ -67,6 +69,13 @@ impl RowHasher {
 
     pub(crate) fn write_str(&mut self, value: &str) {
         self.write_bytes(value.as_bytes());
+    }
+
+    pub(crate) fn write_address(&mut self, address: IpAddr) {
+        match address {
+            IpAddr::V4(address) => self.write_bytes(&address.octets()),
+            IpAddr::V6(address) => self.write_bytes(&address.octets()),
+        }
     }
 
     pub(crate) fn write_option(&mut self, value: Option<u64>) {

@@ -42,6 +42,14 @@ integer_newtype! {
     NodeId(u64), "{:016x}"
 }
 integer_newtype! {
+    /// Identifies an ACL rule. Rules are numbered from 1 in the order in which they were added.
+    RuleId(u64), "{}"
+}
+integer_newtype! {
+    /// Identifies an import of users or rules while it is staged.
+    ImportId(u64), "{:016x}"
+}
+integer_newtype! {
     /// Increases whenever a node restarts, or rejoins after the cluster marked it down. Requests
     /// from older incarnations are rejected.
     Incarnation(u64), "{}"

@@ -11,7 +11,8 @@
 //! - `frame`: the versioned, checksummed container used on disk and on the wire.
 //! - `digest`, `table`: a table of rows, and the hashes with which replicas are compared.
 //! - `topic`: topic names and filters, and filter matching.
-//! - `retained`, `session`: retained messages; client ownership, persistent sessions and wills.
+//! - `retained`, `access`: retained messages; users, principals and ACL rules.
+//! - `session`: client ownership, persistent sessions and wills.
 //! - `stable_hash`, `routing`: the hash that nodes must agree on, and the route table.
 //! - `cluster`: members, join tokens, CAs, bans and the membership rules.
 //! - `state`: the state machine of the metadata Raft group, its commands and its snapshots.
@@ -28,6 +29,7 @@ mod table;
 pub mod topic;
 mod validated_text;
 
+pub mod access;
 pub mod cluster;
 pub mod frame;
 pub mod ids;

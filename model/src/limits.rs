@@ -35,6 +35,18 @@ pub const MAX_BANS: usize = 100_000;
 /// Maximum length of a ban's reason, and of its subject unless that is a client ID.
 pub const MAX_BAN_TEXT_BYTES: usize = 1024;
 
+pub const MAX_USERS: usize = 2_000_000;
+pub const MAX_USER_NAME_BYTES: usize = 512;
+pub const MAX_PASSWORD_HASH_BYTES: usize = 1024;
+pub const MAX_RULES: usize = 4_000_000;
+/// Maximum number of ACL rules for one user, for one client ID, and for neither. Bounds the work of
+/// one check.
+pub const MAX_RULES_PER_SCOPE: usize = 10_000;
+/// Maximum length of a rule's topic filter, and of each name or regular expression in it.
+pub const MAX_RULE_TEXT_BYTES: usize = 1024;
+/// Maximum number of edits in one step of an import. Bounds the work of one Raft entry.
+pub const MAX_STAGED_EDITS: usize = 1_000;
+
 pub const MAX_MEMBERS: usize = 10_000;
 /// Maximum number of members with the core role. Raft works best with few voters.
 pub const MAX_CORES: usize = 15;

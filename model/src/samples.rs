@@ -122,6 +122,7 @@ pub(crate) fn message(payload: &str) -> Message {
 
 pub(crate) fn will(payload: &str, delay_s: u32) -> Will {
     Will {
+        author: None,
         topic: topic("will/topic"),
         message: message(payload),
         retain: false,
@@ -147,6 +148,7 @@ pub(crate) fn session(expected: Option<Epoch>, expiry_s: u32) -> SessionRequest 
         clean_start: false,
         expiry_s,
         user: None,
+        adopts_anonymous: false,
         will: None,
         cursors: vec![cursor(0, 5, &[])],
         has_local_state: false,

@@ -21,6 +21,7 @@ pub mod will;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::UserName;
 use crate::digest::RowHasher;
 use crate::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::retained::QoS;
@@ -73,8 +74,11 @@ pub struct SessionRequest {
     pub clean_start: bool,
     /// The session expiry interval.
     pub expiry_s: u32,
-    /// The client's user name. Only the same user may claim the session later.
-    pub user: Option<String>,
+    /// The client's principal. No other may claim the client ID until it is released.
+    pub user: Option<UserName>,
+    /// The claim may take over an offline session that has no user. Set where anonymous access has
+    /// ended, so that the clients that created such sessions can resume them with credentials.
+    pub adopts_anonymous: bool,
     pub will: Option<Will>,
     /// The initial cursors if the claim creates a new session: the end of each shard, as last seen
     /// by the claiming node.
@@ -140,7 +144,7 @@ pub(crate) struct PersistentSession {
     /// The epoch of the last claim. It also changes when `skip_to` drops messages that the session
     /// has not consumed, so that the last owner cannot resume from its outdated copy in memory.
     pub epoch: Epoch,
-    pub user: Option<Box<str>>,
+    pub user: Option<UserName>,
     /// The session expiry interval, which starts when the client disconnects.
     pub expiry_s: u32,
     /// When the session expires. `None` while its client is connected.
@@ -222,7 +226,7 @@ impl Cursor {
 impl SessionRequest {
     pub(crate) fn bytes(&self) -> usize {
         let cursors = self.cursors.iter().map(Cursor::bytes);
-        let user = self.user.as_ref().map_or(0, String::len);
+        let user = self.user.as_ref().map_or(0, |user| user.as_str().len());
         user + self.will.as_ref().map_or(0, Will::bytes) + cursors.sum::<usize>()
     }
 }
@@ -274,7 +278,7 @@ impl PersistentSession {
     pub(crate) const ROW_OVERHEAD_BYTES: usize = 192;
 
     pub(crate) fn size(&self, client: &ClientId) -> usize {
-        let user = self.user.as_ref().map_or(0, |user| user.len());
+        let user = self.user.as_ref().map_or(0, |user| user.as_str().len());
         let checkpoint_bytes = self.cursors.bytes() + self.awaiting_rel.len() * PACKET_ID_BYTES;
         Self::ROW_OVERHEAD_BYTES + client.as_str().len() + user + checkpoint_bytes
     }
@@ -289,8 +293,7 @@ impl PersistentSession {
     pub(crate) fn hash(&self, hasher: &mut RowHasher) {
         hasher.write_u64(self.id.get());
         hasher.write_u64(self.epoch.revision().get());
-        hasher.write_option(self.user.as_ref().map(|user| user.len() as u64));
-        hasher.write_str(self.user.as_deref().unwrap_or_default());
+        hasher.write_str(self.user.as_ref().map_or("", UserName::as_str));
         hasher.write_u64(u64::from(self.expiry_s));
         hasher.write_option(self.expires.map(Timestamp::get));
         let handover = self.pending_handover.as_deref();

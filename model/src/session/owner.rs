@@ -2,13 +2,16 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::UserName;
 use crate::ids::{Epoch, Incarnation, NodeId};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Owner {
     pub node: NodeId,
     pub incarnation: Incarnation,
     /// Increases each time a node claims the client ID. Commands that carry an older epoch are
     /// rejected.
     pub epoch: Epoch,
+    /// The principal that holds the client ID, or `None` for an anonymous client.
+    pub user: Option<UserName>,
 }

@@ -12,6 +12,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::WillAuthor;
 use crate::ids::{Epoch, Revision, Timestamp};
 use crate::retained::Message;
 use crate::session::client_id::ClientId;
@@ -28,6 +29,8 @@ pub struct Will {
     pub delay_s: u32,
     /// The Message Expiry Interval, if the client set one.
     pub expiry_s: Option<u32>,
+    /// `None` if the will needs no further authorisation.
+    pub author: Option<Box<WillAuthor>>,
 }
 
 /// A row of the cluster state's table of wills, which is keyed by client ID.
@@ -42,10 +45,14 @@ pub(crate) struct StoredWill {
 
 /// Approximate size of a table row, excluding its client ID, topic and message.
 const ROW_OVERHEAD_BYTES: usize = 96;
+const AUTHOR_OVERHEAD_BYTES: usize = 48;
 
 impl Will {
     pub(crate) fn bytes(&self) -> usize {
-        self.topic.as_str().len() + self.message.bytes()
+        let author = self.author.as_ref().map_or(0, |author| {
+            AUTHOR_OVERHEAD_BYTES + author.user.as_ref().map_or(0, |user| user.as_str().len())
+        });
+        self.topic.as_str().len() + self.message.bytes() + author
     }
 }
 

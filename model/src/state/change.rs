@@ -3,6 +3,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::command::AccessChange;
 use crate::cluster::Cluster;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::member::Member;
@@ -52,9 +53,23 @@ pub enum Change {
     SettingRemoved {
         key: String,
     },
+    Access(Box<AccessChange>),
 }
 
 impl Change {
+    /// Whether the change can alter what a connected client may do.
+    pub fn affects_access(&self) -> bool {
+        match self {
+            Self::Access(change) => {
+                matches!(
+                    **change,
+                    AccessChange::Live(_) | AccessChange::ImportCommitted
+                )
+            }
+            _ => matches!(self, Self::BanSet { .. }),
+        }
+    }
+
     /// Whether the change affects cluster membership or a member's liveness.
     pub const fn affects_members(&self) -> bool {
         matches!(

@@ -7,6 +7,7 @@
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::command::AccessCommand;
 use crate::cluster::ClusterName;
 use crate::cluster::authority::SecretKey;
 use crate::cluster::ban::{Ban, BanSubject};
@@ -121,7 +122,8 @@ pub enum Command {
     },
 
     /// Makes the origin the owner of the client ID, provided that `expected_epoch` is the epoch of
-    /// the current claim (`None` if the ID has no owner).
+    /// the current claim (`None` if the ID has no owner). The client is anonymous: one with a
+    /// principal uses `ClaimSession`, even if it has no persistent session.
     Claim {
         client: ClientId,
         expected_epoch: Option<Epoch>,
@@ -257,6 +259,9 @@ pub enum Command {
         /// Whether the skipped range contains messages for these sessions, which they then lose.
         drops_messages: bool,
     },
+
+    /// Changes users or ACL rules.
+    Access(Box<AccessCommand>),
 }
 
 const _: () = assert!(size_of::<ArchivedCommand>() <= 32);

@@ -6,6 +6,7 @@
     reason = "sizes batches before they are proposed; `apply` must not use it"
 )]
 
+use crate::access::command::Edit;
 use crate::cluster::ban::BanSubject;
 use crate::cluster::candidate::Candidate;
 use crate::cluster::member::Member;
@@ -59,6 +60,9 @@ fn heap_bytes(command: &Command) -> usize {
         Command::SetSetting { key, value } => key.len() + value.len(),
         Command::RemoveSetting { key } => key.len(),
         Command::ClaimWithWill { client, will, .. } => client.as_str().len() + will.bytes(),
+        Command::Access(command) => {
+            SLACK_BYTES * 8 + command.edits().iter().map(Edit::bytes).sum::<usize>()
+        }
         Command::Append { messages, .. } => messages.len(),
         Command::ReleaseIds { ids } => size_of_val(ids.as_slice()),
         Command::Trim {
@@ -114,6 +118,7 @@ fn subject_bytes(subject: &BanSubject) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::access::UserName;
     use crate::cluster::authority::SecretKey;
     use crate::cluster::ban::Ban;
     use crate::cluster::candidate::JoinCredential;
@@ -159,7 +164,7 @@ mod tests {
         };
         let cursors = vec![cursor(1, 2, &vec![3; len]); 2];
         let session = SessionRequest {
-            user: Some(text.into()),
+            user: UserName::new("u".repeat(512)).ok(),
             cursors: cursors.clone(),
             ..session(Some(epoch), 1)
         };

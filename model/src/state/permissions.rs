@@ -29,7 +29,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Unsubscribe { .. }
         | Command::CommitCursors { .. }
         | Command::LeaveSession { .. } => true,
-        // Membership, credentials, settings, cluster maintenance and the commands for a shard.
+        // Membership, credentials, users, rules, settings, maintenance and the commands for a shard.
         Command::Form { .. }
         | Command::AddMember { .. }
         | Command::RetireMember { .. }
@@ -38,6 +38,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::RevokeToken { .. }
         | Command::AddAuthority { .. }
         | Command::RemoveAuthority { .. }
+        | Command::Access(_)
         | Command::OfferWills { .. }
         | Command::ExpireSessions
         | Command::AdvanceCursors { .. }

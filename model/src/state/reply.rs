@@ -5,6 +5,8 @@
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::RuleId;
+use crate::access::command::AccessRejection;
 use crate::cluster::rules::{JoinRefusal, TokenRefusal};
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Revision, Sequence, TokenId};
 use crate::limits::MAX_CORES;
@@ -65,6 +67,9 @@ pub enum Reply {
     /// `end` is an exclusive upper bound on the offsets of the appended messages in their shard.
     Appended {
         end: Offset,
+    },
+    RuleAdded {
+        id: RuleId,
     },
 }
 
@@ -135,8 +140,10 @@ pub enum Rejection {
     /// A command for the message log was sent to the cluster state, or the reverse.
     #[error("the command was sent to the wrong Raft group")]
     WrongRaftGroup,
-    #[error("the client's session belongs to another user")]
+    #[error("the client ID belongs to another user")]
     UserMismatch,
+    #[error("{0}")]
+    Access(AccessRejection),
 }
 
 /// Why a whole request was rejected without executing any of its commands. `node` is the sender,

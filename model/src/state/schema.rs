@@ -8,6 +8,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::UserName;
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::candidate::JoinCredential;
@@ -121,10 +122,11 @@ impl Schema for Owners {
         hasher.write_u64(owner.node.get());
         hasher.write_u64(owner.incarnation.get());
         hasher.write_u64(owner.epoch.revision().get());
+        hash_user(owner.user.as_ref(), hasher);
     }
 
-    fn row_bytes(client: &ClientId, _: &Owner) -> usize {
-        32 + client.as_str().len()
+    fn row_bytes(client: &ClientId, owner: &Owner) -> usize {
+        48 + client.as_str().len() + owner.user.as_ref().map_or(0, |user| user.as_str().len())
     }
 }
 
@@ -180,6 +182,10 @@ impl Schema for Requests {
                     if let Some(will) = &grant.will {
                         hash_will(will, hasher);
                     }
+                }
+                Reply::RuleAdded { id } => {
+                    hasher.write_u64(8);
+                    hasher.write_u64(id.get());
                 }
                 Reply::HandoverPending => hasher.write_u64(5),
                 Reply::Appended { end } => {
@@ -318,6 +324,20 @@ fn hash_will(will: &Will, hasher: &mut RowHasher) {
     hasher.write_u64(u64::from(will.retain));
     hasher.write_u64(u64::from(will.delay_s));
     hasher.write_option(will.expiry_s.map(u64::from));
+    hasher.write_option(
+        will.author
+            .as_ref()
+            .map(|author| u64::from(author.is_stored_user)),
+    );
+    if let Some(author) = &will.author {
+        hash_user(author.user.as_ref(), hasher);
+        hasher.write_address(author.address);
+    }
+}
+
+/// User names are never empty, so the empty string can stand for `None`.
+fn hash_user(user: Option<&UserName>, hasher: &mut RowHasher) {
+    hasher.write_str(user.map_or("", UserName::as_str));
 }
 
 fn hash_event(kind: &EventKind, hasher: &mut RowHasher) {
@@ -416,6 +436,7 @@ fn rejection_tag(rejection: &Rejection) -> u64 {
         Rejection::MalformedMessage { .. } => 18,
         Rejection::WrongRaftGroup => 19,
         Rejection::UserMismatch => 20,
+        Rejection::Access(_) => 21,
     }
 }
 

@@ -1,5 +1,5 @@
-//! The cluster view: members, routes, retained messages, bans and settings. It is the part of the
-//! cluster state that cores stream to replicants.
+//! The cluster view: members, routes, retained messages, users, rules, bans and settings. It is the
+//! part of the cluster state that cores stream to replicants.
 //!
 //! On cores and replicants alike, only [`ClusterView::apply_change`] modifies the tables, so a
 //! replicant that has applied every change has the same view as its core.
@@ -7,6 +7,8 @@
 use std::ops;
 use std::sync::OnceLock;
 
+use crate::access::Policy;
+use crate::access::tables::AccessTables;
 use crate::cluster::Cluster;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::member::Member;
@@ -67,6 +69,7 @@ pub(crate) struct ViewTables {
     pub(crate) retained: Table<RetainedMessages>,
     pub(crate) bans: Table<Bans>,
     pub(crate) settings: Table<Settings>,
+    pub(crate) access: AccessTables,
 }
 
 impl ClusterView {
@@ -212,6 +215,7 @@ impl ClusterView {
             Change::SettingRemoved { key } => {
                 tables.settings.remove(&key);
             }
+            Change::Access(change) => tables.access.apply(*change),
         }
     }
 
@@ -341,12 +345,13 @@ impl ClusterView {
         self.retained_totals.expired_before(cutoff)
     }
 
-    pub fn ban(&self, subject: &BanSubject) -> Option<&Ban> {
-        self.tables.bans.get(subject)
+    /// The users and ACL rules in force.
+    pub const fn policy(&self) -> &Policy {
+        &self.tables.access.policy
     }
 
-    pub fn banned(&self) -> impl Iterator<Item = &BanSubject> {
-        self.tables.bans.iter().map(|(subject, _)| subject)
+    pub fn ban(&self, subject: &BanSubject) -> Option<&Ban> {
+        self.tables.bans.get(subject)
     }
 
     /// Iterates over the bans in order, starting at `subject`.
@@ -438,6 +443,7 @@ impl ViewTables {
             self.retained.digest(),
             self.bans.digest(),
             self.settings.digest(),
+            self.access.digest(),
         ]
         .into_iter()
         .fold(cluster_digest(self.cluster.as_ref()), Digest::with)
@@ -449,6 +455,7 @@ impl ViewTables {
         self.retained.validate();
         self.bans.validate();
         self.settings.validate();
+        self.access.validate();
     }
 }
 

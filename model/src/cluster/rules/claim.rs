@@ -40,6 +40,7 @@ mod tests {
     fn owner(node: u64, incarnation: u64, revision: u64) -> Owner {
         let Origin { node, incarnation } = origin(node, incarnation);
         Owner {
+            user: None,
             node,
             incarnation,
             epoch: epoch(revision),

@@ -4,6 +4,7 @@
 //! a will gets a *due* time, when its delay ends. It is then *offered* to a live node, which must
 //! *take* it out of the state before publishing it, so that only one node does.
 
+use crate::access::UserName;
 use crate::cluster::rules;
 use crate::ids::{Epoch, NodeId};
 use crate::limits::{MAX_CLAIM_BYTES, MAX_WILL_BYTES};
@@ -19,36 +20,50 @@ const MAX_WILLS_PER_OFFER: usize = 1_000;
 /// An offered will that has not been taken after this delay becomes due again.
 const WILL_REOFFER_DELAY_MS: u64 = 3_000;
 
-/// Claims a client ID without a persistent session, deleting any existing session. An unexpired
-/// session that belongs to a user is protected: only a `ClaimSession` by that user may replace
-/// it.
+/// Claims a client ID for an anonymous client without a persistent session, deleting any existing
+/// session.
 pub(super) fn claim(
     tx: &mut Transaction<'_>,
     client: &ClientId,
     expected_epoch: Option<Epoch>,
     will: Option<&Will>,
 ) -> CommandResult {
-    let session = tx.core.rows.sessions.get(client);
-    // An ID of the form `$share/GROUP/FILTER` names the internal session of a shared
-    // subscription, which no client may claim.
-    if client.to_group().is_some() {
-        return Err(Rejection::UserMismatch);
-    }
-    if session.is_some_and(|session| session.user.is_some() && !session.has_expired(tx.time)) {
-        return Err(Rejection::UserMismatch);
-    }
+    check_user(tx, client, None, false)?;
     check_claim(tx, client, expected_epoch, will, true)?;
     sessions::delete_session(tx, client);
-    Ok(grant_without_session(tx, client, will))
+    Ok(grant_without_session(tx, client, None, will))
+}
+
+/// Checks that the client ID is free, or held by `user` through a session or a connection.
+pub(super) fn check_user(
+    tx: &Transaction<'_>,
+    client: &ClientId,
+    user: Option<&UserName>,
+    adopts_anonymous: bool,
+) -> Result<(), Rejection> {
+    let may_claim = match tx.core.rows.sessions.get(client) {
+        // An ID of the form `$share/GROUP/FILTER` names the internal session of a shared
+        // subscription.
+        _ if client.to_group().is_some() => false,
+        Some(session) => {
+            let is_abandoned = session.user.is_none() && session.expires.is_some();
+            session.user.as_ref() == user
+                || session.has_expired(tx.time)
+                || is_abandoned && adopts_anonymous
+        }
+        None => (tx.core.owner(client)).is_none_or(|owner| owner.user.as_ref() == user),
+    };
+    may_claim.then_some(()).ok_or(Rejection::UserMismatch)
 }
 
 /// Grants a claim without a session. The reply carries the previous connection's will, if any.
 pub(super) fn grant_without_session(
     tx: &mut Transaction<'_>,
     client: &ClientId,
+    user: Option<&UserName>,
     will: Option<&Will>,
 ) -> Reply {
-    let (epoch, previous_will) = transfer_ownership(tx, client, will);
+    let (epoch, previous_will) = transfer_ownership(tx, client, user, will);
     match previous_will {
         Some(will) => Reply::ClaimedWithPreviousWill { epoch, will },
         None => Reply::Claimed { epoch },
@@ -98,6 +113,7 @@ pub(super) fn check_claim(
 pub(super) fn transfer_ownership(
     tx: &mut Transaction<'_>,
     client: &ClientId,
+    user: Option<&UserName>,
     will: Option<&Will>,
 ) -> (Epoch, Option<Will>) {
     let epoch = Epoch::new(tx.revision);
@@ -111,6 +127,7 @@ pub(super) fn transfer_ownership(
         node: tx.origin.node,
         incarnation: tx.origin.incarnation,
         epoch,
+        user: user.cloned(),
     };
     tx.core.set_owner(client, owner);
     let previous_will = tx.core.remove_will(client);

@@ -3,7 +3,8 @@
 
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
-    authorities, bans_and_settings, clients, membership, routes_and_retained, sessions, tokens,
+    access, authorities, bans_and_settings, clients, membership, routes_and_retained, sessions,
+    tokens,
 };
 use crate::state::command::Command;
 use crate::state::reply::{Rejection, Reply};
@@ -100,6 +101,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             sessions,
             drops_messages,
         } => sessions::advance_cursors(tx, *shard, sessions, *drops_messages),
+        Command::Access(command) => access::execute(tx, command).map_err(Rejection::Access),
         Command::Append { .. } | Command::ReleaseIds { .. } | Command::Trim { .. } => {
             Err(Rejection::WrongRaftGroup)
         }

@@ -7,8 +7,10 @@
 //! - `clients`: client ID ownership and wills.
 //! - `sessions`, `groups`: persistent sessions and their shared subscriptions.
 //! - `routes_and_retained`: routes and retained messages.
+//! - `access`: users and ACL rules.
 //! - `bans_and_settings`: bans and cluster-wide settings.
 
+pub(crate) mod access;
 pub(crate) mod admission;
 pub(crate) mod authorities;
 pub(crate) mod bans_and_settings;

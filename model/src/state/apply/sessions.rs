@@ -48,17 +48,10 @@ pub(super) fn claim_session(
     client: &ClientId,
     request: &SessionRequest,
 ) -> CommandResult {
-    let will = request.will.as_ref();
+    let (user, will) = (request.user.as_ref(), request.will.as_ref());
+    clients::check_user(tx, client, user, request.adopts_anonymous)?;
     let existing = tx.core.rows.sessions.get(client);
     let existing = existing.filter(|s| !s.has_expired(tx.time)).cloned();
-    let is_other_user = existing
-        .as_ref()
-        .is_some_and(|existing| existing.user.as_deref() != request.user.as_deref());
-    // Only the user that created a session may claim it, and no client may claim a group's
-    // session.
-    if is_other_user || client.to_group().is_some() {
-        return Err(Rejection::UserMismatch);
-    }
     let existing_epoch = existing.as_ref().map(|existing| existing.epoch);
     // The sender's copy in memory is valid only if the epoch has not changed since.
     let origin_has_session =
@@ -85,17 +78,17 @@ pub(super) fn claim_session(
         return Ok(Reply::HandoverPending);
     }
     let size = PersistentSession::ROW_OVERHEAD_BYTES + client.as_str().len() + request.bytes();
-    if resumed.is_none() && !tx.core.sessions.has_capacity_for(size) {
+    // Without a session to resume, a new one is needed only if it would outlive the connection. A
+    // sender with local state is already serving the session, which is therefore created again.
+    let needs_session = request.expiry_s > 0 || request.has_local_state;
+    if resumed.is_none() && needs_session && !tx.core.sessions.has_capacity_for(size) {
         return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
     }
     if resumed.is_none() {
         delete_session(tx, client);
     }
-    if resumed.is_none() && request.expiry_s == 0 && !request.has_local_state {
-        // There is no session to resume, and a new one would not outlive the connection, so the
-        // sender only becomes the owner. A sender with local state is excluded: it is already
-        // serving the session, which is therefore created again below.
-        return Ok(clients::grant_without_session(tx, client, will));
+    if resumed.is_none() && !needs_session {
+        return Ok(clients::grant_without_session(tx, client, user, will));
     }
     for subscription in subscriptions
         .iter()
@@ -107,7 +100,7 @@ pub(super) fn claim_session(
         let _ = routes_and_retained::add_route(tx, &subscription.filter);
     }
     let previous_reader = tx.core.reader_node(client);
-    let (epoch, previous_will) = clients::transfer_ownership(tx, client, will);
+    let (epoch, previous_will) = clients::transfer_ownership(tx, client, user, will);
     let was_connected = resumed
         .as_ref()
         .is_some_and(|resumed| resumed.expires.is_none());
@@ -115,10 +108,8 @@ pub(super) fn claim_session(
     // Unlike `request.force_takeover`, this is false if the handover has completed.
     let skipped_handover =
         was_connected && previous_reader.is_some_and(|reader| reader != tx.origin.node);
-    let mut session = resumed.unwrap_or_else(|| PersistentSession {
-        user: request.user.as_deref().map(Box::from),
-        ..new_session(tx, &request.cursors)
-    });
+    let mut session = resumed.unwrap_or_else(|| new_session(tx, &request.cursors));
+    session.user = user.cloned();
     // Without a final checkpoint, any message up to now may already have been sent.
     if skipped_handover {
         session.mark_owner_lost(tx.time);
@@ -168,7 +159,7 @@ fn request_handover(
     client: &ClientId,
     session: &PersistentSession,
 ) -> bool {
-    let owner = tx.core.owner(client).copied();
+    let owner = tx.core.owner(client).cloned();
     let owner = owner.filter(|owner| owner.node != tx.origin.node);
     let Some(owner) = owner.filter(|_| session.expires.is_none()) else {
         return false;
@@ -386,7 +377,7 @@ pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
         }
         bytes += client.as_str().len() + tx.core.subscription_bytes(&client);
         rows += 1 + delete_session(tx, &client);
-        if let Some(owner) = tx.core.owner(&client).copied() {
+        if let Some(owner) = tx.core.owner(&client).cloned() {
             let (client, epoch) = (client.clone(), owner.epoch);
             tx.notices
                 .push((owner.node, Notice::Kicked { client, epoch }));

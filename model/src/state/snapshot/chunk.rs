@@ -7,6 +7,8 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::command::AccessHeader;
+use crate::access::{StoredRule, User, UserName};
 use crate::cluster::Cluster;
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::ban::{Ban, BanSubject};
@@ -57,6 +59,16 @@ pub(in crate::state) enum Chunk {
     Wills(Vec<(ClientId, StoredWill)>),
     Sessions(Vec<(ClientId, PersistentSession)>),
     Subscriptions(Vec<((ClientId, TopicFilter), PersistentSubscription)>),
+    /// Precedes the users and rules.
+    Access(AccessHeader),
+    Users {
+        is_draft: bool,
+        rows: Vec<(UserName, User)>,
+    },
+    Rules {
+        is_draft: bool,
+        rows: Vec<StoredRule>,
+    },
 }
 
 /// Checks the chunks of a snapshot as they arrive, without storing them. It verifies that the

@@ -1,6 +1,7 @@
 //! Rebuilds the cluster state, or only its view, from the chunks of a snapshot, and verifies the
 //! result against the snapshot's digest.
 
+use crate::access::tables::AccessTables;
 use crate::frame::{self, FrameError};
 use crate::ids::{Digest, NodeId, Revision};
 use crate::routing::route_table::RouteKey;
@@ -124,6 +125,15 @@ impl Restorer {
                     self.core.subscriptions.insert(key, subscription);
                 }
             }
+            Chunk::Access(header) => self.view.access = AccessTables::from_header(&header),
+            Chunk::Users { is_draft, rows } => {
+                self.view.access.policy_mut(is_draft).users.extend(rows);
+            }
+            Chunk::Rules { is_draft, rows } => {
+                let policy = self.view.access.policy_mut(is_draft);
+                rows.into_iter()
+                    .for_each(|rule| policy.insert_rule(rule.into()));
+            }
             Chunk::End { digest } => self.digest = digest,
         }
         Ok(())
@@ -226,6 +236,7 @@ mod tests {
             // A client owned by an unknown node.
             |state| {
                 let owner = Owner {
+                    user: None,
                     node: NodeId::new(9),
                     incarnation: Incarnation::new(1),
                     epoch: epoch(1),

@@ -1,8 +1,10 @@
 //! Encodes the cluster state at one revision as a snapshot, table by table, in chunks of bounded
 //! size.
 
+use std::sync::Arc;
 use std::{fmt, iter};
 
+use crate::access::Policy;
 use crate::frame;
 use crate::ids::{Digest, Revision};
 use crate::state::Progress;
@@ -49,12 +51,21 @@ impl StateSnapshot {
         };
         let routes = view.routes.clone();
         let routes = paginate(move |last_key| routes.rows_after(last_key, CHUNK_BYTES));
+        let draft = view.access.draft.as_ref();
         let chunks = iter::once(header)
             .chain(pages(&view.members).map(Chunk::Members))
             .chain(routes.map(Chunk::Routes))
             .chain(pages(&view.retained).map(Chunk::Retained))
             .chain(pages(&view.bans).map(Chunk::Bans))
             .chain(pages(&view.settings).map(Chunk::Settings))
+            .chain([Chunk::Access(view.access.header())])
+            .chain(policy_chunks(&view.access.policy, false))
+            .chain(
+                draft
+                    .map(|(_, draft)| policy_chunks(draft, true))
+                    .into_iter()
+                    .flatten(),
+            )
             .chain(pages(&core.owners).map(Chunk::Owners))
             .chain(pages(&core.tombstones).map(Chunk::Tombstones))
             .chain(pages(&core.requests).map(Chunk::Requests))
@@ -93,6 +104,16 @@ impl StateSnapshot {
         self.is_finished = matches!(chunk, Chunk::End { .. });
         Some(frame::encode(CHUNK_FORMAT, &chunk))
     }
+}
+
+fn policy_chunks(policy: &Policy, is_draft: bool) -> impl Iterator<Item = Chunk> + use<> {
+    let users = pages(&policy.users).map(move |rows| Chunk::Users { is_draft, rows });
+    let rules = pages(&policy.rules).map(move |rows| {
+        let rows = rows.into_iter().map(|(_, rule)| Arc::unwrap_or_clone(rule));
+        let rows = rows.collect();
+        Chunk::Rules { is_draft, rows }
+    });
+    users.chain(rules)
 }
 
 /// The rows that `table` holds now, one chunk's worth at a time.

@@ -344,6 +344,7 @@ fn session_request(expected: Option<Epoch>, will: Option<Will>) -> SessionReques
         clean_start: false,
         expiry_s: 5,
         user: None,
+        adopts_anonymous: false,
         will,
         cursors: Vec::new(),
         has_local_state: false,
@@ -375,6 +376,7 @@ fn retained_quota() -> impl Strategy<Value = RetainedQuota> {
 fn will() -> impl Strategy<Value = Will> {
     let details = (any::<bool>(), 0..9_u32, prop::option::of(0..9_u32));
     (topic(), message(), details).prop_map(|(topic, message, (retain, delay_s, expiry_s))| Will {
+        author: None,
         topic,
         message,
         retain,

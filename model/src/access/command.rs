@@ -1,0 +1,175 @@
+//! The commands that change users and rules, and the changes that result.
+//!
+//! An import can exceed the size of a Raft entry, so it is staged in a *draft*: a copy of the
+//! policy that receives the edits in batches and then replaces the policy in one step.
+//!
+//! ```text
+//! BeginImport --> Stage ... Stage --> CommitImport
+//!                   `-- a rejected edit, or AbortImport: the draft is discarded
+//! ```
+
+use rkyv::{Archive, Deserialize, Serialize};
+use thiserror::Error;
+
+use super::policy::PolicySettings;
+use super::rule::{Rule, RuleId, StoredRule};
+use super::user::{PasswordHash, Source, User, UserName};
+pub use crate::ids::ImportId;
+use crate::ids::Timestamp;
+use crate::limits::{
+    MAX_PASSWORD_HASH_BYTES, MAX_RULE_TEXT_BYTES, MAX_RULES, MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS,
+    MAX_USERS,
+};
+
+/// How long a draft may go without a command before another import can replace it.
+pub const IMPORT_IDLE_TIMEOUT_MS: u64 = 15_000;
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum AccessCommand {
+    /// Applies one edit on behalf of [`Source::Api`].
+    Edit(Edit),
+    /// Starts a draft, unless another import is active. The proposer chooses a random `id`.
+    BeginImport {
+        id: ImportId,
+        source: Source,
+    },
+    /// Applies at most [`MAX_STAGED_EDITS`] edits to the draft.
+    Stage {
+        id: ImportId,
+        edits: Vec<Edit>,
+    },
+    CommitImport {
+        id: ImportId,
+    },
+    AbortImport {
+        id: ImportId,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Edit {
+    AddUser {
+        name: UserName,
+        password: PasswordHash,
+        is_superuser: bool,
+        /// Whether to replace an existing user instead of failing.
+        replace: bool,
+    },
+    /// Changes the fields that are `Some`.
+    UpdateUser {
+        name: UserName,
+        password: Option<PasswordHash>,
+        is_superuser: Option<bool>,
+    },
+    RemoveUser {
+        name: UserName,
+    },
+    /// Adds a rule after the others of its priority. The reply has its ID.
+    AddRule {
+        rule: Rule,
+        priority: i32,
+    },
+    RemoveRule {
+        id: RuleId,
+    },
+    /// Denies requests that no rule matches, even if there are no rules.
+    DenyByDefault,
+    /// Records which content of the access file has been applied.
+    SetFileDigest([u8; 32]),
+}
+
+/// A change to the access tables of a view.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum AccessChange {
+    /// Changes the policy and any draft, so that committing the draft does not undo the change.
+    Live(PolicyChange),
+    Staged(PolicyChange),
+    /// Starts a draft, or updates the record of the current one.
+    ImportSet(Import),
+    ImportCommitted,
+    ImportAborted,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum PolicyChange {
+    UserSet(UserName, User),
+    UserRemoved(UserName),
+    RuleAdded(StoredRule),
+    RuleRemoved(RuleId),
+    DefaultDenied,
+    FileDigestSet([u8; 32]),
+}
+
+/// The import that owns the draft.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Import {
+    pub id: ImportId,
+    pub source: Source,
+    pub last_active: Timestamp,
+}
+
+/// The access state other than users and rules, as stored in a snapshot.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub(crate) struct AccessHeader {
+    pub(crate) settings: PolicySettings,
+    pub(crate) last_rule_id: RuleId,
+    pub(crate) draft: Option<(Import, PolicySettings)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, Error)]
+pub enum AccessRejection {
+    #[error("the user {0:?} already exists")]
+    UserExists(UserName),
+    #[error("there is no user {0:?}")]
+    NoSuchUser(UserName),
+    #[error("there is no rule {0}")]
+    NoSuchRule(RuleId),
+    #[error("the user {0:?} is declared in the access file; change it there")]
+    DeclaredUser(UserName),
+    #[error("rule {0} is declared in the access file; change it there")]
+    DeclaredRule(RuleId),
+    #[error("a cluster can have at most {MAX_USERS} users")]
+    TooManyUsers,
+    #[error("a cluster can have at most {MAX_RULES} rules")]
+    TooManyRules,
+    #[error(
+        "at most {MAX_RULES_PER_SCOPE} rules can name the same user, the same client ID, or neither"
+    )]
+    TooManyRulesInScope,
+    #[error("a password hash must not exceed {MAX_PASSWORD_HASH_BYTES} bytes")]
+    HashTooLong,
+    #[error("the topic and the names in a rule must not exceed {MAX_RULE_TEXT_BYTES} bytes each")]
+    RuleTooLong,
+    #[error("one command can stage at most {MAX_STAGED_EDITS} edits")]
+    TooManyEdits,
+    #[error("another import is in progress")]
+    ImportInProgress,
+    #[error("the import stalled and was discarded; nothing was changed")]
+    ImportDiscarded,
+}
+
+impl AccessCommand {
+    pub fn edits(&self) -> &[Edit] {
+        match self {
+            Self::Edit(edit) => std::slice::from_ref(edit),
+            Self::Stage { edits, .. } => edits,
+            Self::BeginImport { .. } | Self::CommitImport { .. } | Self::AbortImport { .. } => &[],
+        }
+    }
+}
+
+impl Edit {
+    /// An upper bound on the encoded size, with which a proposer limits a batch.
+    pub fn bytes(&self) -> usize {
+        let hash_bytes = |hash: &PasswordHash| hash.reveal().len();
+        256 + match self {
+            Self::AddUser { name, password, .. } => name.as_str().len() + hash_bytes(password),
+            Self::UpdateUser { name, password, .. } => {
+                name.as_str().len() + password.as_ref().map_or(0, hash_bytes)
+            }
+            Self::RemoveUser { name } => name.as_str().len(),
+            Self::AddRule { rule, .. } => rule.text_lengths().iter().sum(),
+            Self::RemoveRule { .. } | Self::DenyByDefault | Self::SetFileDigest(_) => 0,
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Access control for MQTT clients: who a client is, and which topics it may use.
+//!
+//! - `user`, `principal`: stored users, and the identity that authentication gives a client.
+//! - `topic`, `rule`: an ACL rule and the topics to which it applies.
+//! - `permissions`: evaluates the rules for one client.
+//! - `policy`: the replicated users and rules.
+//! - `command`, `tables`: changes to the policy, and the staging of imports.
+
+pub mod command;
+mod permissions;
+mod policy;
+mod principal;
+mod rule;
+pub(crate) mod tables;
+#[cfg(test)]
+mod tests;
+mod topic;
+mod user;
+
+pub use permissions::{Client, Coverage, Decision, Permissions, Reason, is_reserved};
+pub use policy::{Policy, PolicySettings};
+pub use principal::{Grant, Method, Principal, WillAuthor};
+pub use rule::{
+    Action, Cidr, NameMatcher, NameRegex, Permission, QosSet, Rule, RuleError, RuleId, StoredRule,
+};
+pub use topic::{RuleTopic, TopicTemplate};
+pub use user::{PasswordHash, Source, User, UserName, UserNameError};

@@ -1,0 +1,313 @@
+//! Evaluates the ACL rules for one client.
+//!
+//! The first matching rule decides: first among the rules that came with the client's token or from
+//! the HTTP backend, then among the cluster's. A superuser skips them all.
+//!
+//! A subscription is granted if the client may receive *some* of its topics, and each delivery is
+//! then checked. A shared subscription needs *all* of them, or the member could take messages from
+//! its group that it cannot receive.
+
+use std::iter;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::policy::{Policy, RuleList, Scope};
+use super::principal::{Method, Principal, WillAuthor};
+use super::rule::{Action, Permission, QosSet, Rule, RuleId, StoredRule};
+use super::topic::{Placeholders, Relation, RuleTopic};
+use crate::retained::QoS;
+use crate::topic::filter::TopicFilter;
+
+/// What rules can know about a client.
+#[derive(Clone, Copy, Debug)]
+pub struct Client<'a> {
+    /// `None` for an anonymous client.
+    pub principal: Option<&'a Principal>,
+    pub id: &'a str,
+    /// In canonical form: an IPv4 address is not mapped to IPv6.
+    pub address: IpAddr,
+}
+
+/// The part of a policy that concerns one client. Every method must be given that same client.
+#[derive(Clone, Debug)]
+pub struct Permissions {
+    /// The rules for the user, for the client ID and for everyone.
+    lists: [Option<RuleList>; 3],
+    is_superuser: bool,
+    denies_by_default: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Decision {
+    pub coverage: Coverage,
+    pub reason: Reason,
+}
+
+/// How many of a request's topics are allowed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    All,
+    Some,
+    None,
+}
+
+/// What made a decision. If only some topics are allowed, this is the first reason to allow any.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    Superuser,
+    /// A rule from the client's token or from the HTTP backend.
+    GrantRule,
+    Rule(RuleId),
+    /// No rule matched.
+    Default,
+    /// Only the broker publishes to the topic.
+    Reserved,
+    /// The client may receive only some topics of a shared subscription.
+    PartialShare,
+}
+
+impl Decision {
+    pub fn is_allowed(self) -> bool {
+        self.coverage != Coverage::None
+    }
+
+    const fn new(coverage: Coverage, reason: Reason) -> Self {
+        Self { coverage, reason }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Request {
+    Publish { qos: QoS, retain: bool },
+    Subscribe { qos: QoS },
+    Receive,
+}
+
+/// Whether `topic` is under `$SYS`, where no client may publish. The exception is the state that a
+/// mosquitto bridge reports under its own client ID.
+#[inline]
+pub fn is_reserved(topic: &str, client_id: &str) -> bool {
+    let Some(rest) = topic.strip_prefix("$SYS") else {
+        return false;
+    };
+    let bridge = rest.strip_prefix("/broker/connection/");
+    let bridge = bridge.and_then(|rest| rest.strip_suffix("/state"));
+    (rest.is_empty() || rest.starts_with('/')) && bridge != Some(client_id)
+}
+
+impl Policy {
+    pub fn permissions(&self, client: Client<'_>) -> Permissions {
+        let grant = client.principal.and_then(Principal::grant);
+        let is_superuser = client.principal.is_some_and(|principal| {
+            let is_stored_user = matches!(principal.method, Method::Password(_));
+            let user = is_stored_user.then(|| self.user(&principal.name)).flatten();
+            user.is_some_and(|user| user.is_superuser)
+        });
+        let mut lists = [None, None, None];
+        if self.rule_count() > 0 {
+            let user = client.user().map(|user| Scope::User(user.into()));
+            let scopes = [
+                user,
+                Some(Scope::Client(client.id.into())),
+                Some(Scope::Everyone),
+            ];
+            lists = scopes.map(|scope| self.rules_in(&scope?).cloned());
+        }
+        Permissions {
+            lists,
+            is_superuser: is_superuser || grant.is_some_and(|grant| grant.is_superuser),
+            denies_by_default: self.settings.denies_by_default
+                || grant.is_some_and(|grant| grant.rules.is_some()),
+        }
+    }
+
+    /// Whether the will that `author` registered under `client_id` may be published now.
+    pub fn allows_will(
+        &self,
+        author: &WillAuthor,
+        client_id: &str,
+        (topic, qos, retain): (&str, QoS, bool),
+    ) -> bool {
+        let mut principal = None;
+        if let Some(name) = author.user.clone() {
+            let method = match (author.is_stored_user, self.user(&name)) {
+                (true, Some(user)) => Method::Password(user.password.clone()),
+                (true, None) => return false,
+                // Like any external principal whose grant did not decide, it has only its name.
+                (false, _) => Method::Certificate,
+            };
+            principal = Some(Principal { name, method });
+        }
+        let client = Client {
+            principal: principal.as_ref(),
+            id: client_id,
+            address: author.address,
+        };
+        let permissions = self.permissions(client);
+        permissions.publish(client, topic, qos, retain).is_allowed()
+    }
+}
+
+impl<'a> Client<'a> {
+    fn user(self) -> Option<&'a str> {
+        self.principal.map(|principal| principal.name.as_str())
+    }
+
+    fn grant_rules(self) -> &'a [Rule] {
+        let grant = self.principal.and_then(Principal::grant);
+        let rules = grant.and_then(|grant| grant.rules.as_deref());
+        rules.unwrap_or_default()
+    }
+
+    /// The author to store with this client's will. `None` if the client's grant allows the will,
+    /// so that no change to the policy can affect it.
+    pub fn will_author(self, (topic, qos, retain): (&str, QoS, bool)) -> Option<WillAuthor> {
+        let decision = Policy::default()
+            .permissions(self)
+            .publish(self, topic, qos, retain);
+        let is_granted = matches!(decision.reason, Reason::Superuser | Reason::GrantRule);
+        let method = self.principal.map(|principal| &principal.method);
+        (!is_granted).then(|| WillAuthor {
+            user: self.principal.map(|principal| principal.name.clone()),
+            address: self.address,
+            is_stored_user: matches!(method, Some(Method::Password(_))),
+        })
+    }
+}
+
+impl Permissions {
+    /// Whether everything but publishing to a reserved topic is allowed.
+    pub const fn is_unrestricted(&self) -> bool {
+        self.is_superuser || !self.denies_by_default
+    }
+
+    /// Whether both were built from the same rules. May be false although the rules are equal.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        let address = |list: &Option<RuleList>| list.as_ref().map(Arc::as_ptr);
+        iter::zip(&self.lists, &other.lists).all(|(ours, theirs)| address(ours) == address(theirs))
+            && self.is_superuser == other.is_superuser
+            && self.denies_by_default == other.denies_by_default
+    }
+
+    #[inline]
+    pub fn publish(&self, client: Client<'_>, topic: &str, qos: QoS, retain: bool) -> Decision {
+        if is_reserved(topic, client.id) {
+            return Decision::new(Coverage::None, Reason::Reserved);
+        }
+        self.decide(client, Request::Publish { qos, retain }, topic)
+    }
+
+    pub fn subscribe(&self, client: Client<'_>, filter: &TopicFilter, qos: QoS) -> Decision {
+        let decision = self.decide(client, Request::Subscribe { qos }, filter.pattern());
+        match decision.coverage == Coverage::Some && filter.share_group().is_some() {
+            true => Decision::new(Coverage::None, Reason::PartialShare),
+            false => decision,
+        }
+    }
+
+    /// Decides which messages on a topic, or on the topics of a filter, may be delivered.
+    #[inline]
+    pub fn receive(&self, client: Client<'_>, topics: &str) -> Decision {
+        self.decide(client, Request::Receive, topics)
+    }
+
+    fn decide(&self, client: Client<'_>, request: Request, topics: &str) -> Decision {
+        if self.is_superuser {
+            return Decision::new(Coverage::All, Reason::Superuser);
+        }
+        // The first rule that allows some of the topics, and whether any rule denies some.
+        let (mut first_grant, mut has_denial) = (None, false);
+        let mut apply = |permission, relation, reason| match (permission, relation) {
+            (_, Relation::Disjoint) => None,
+            (Permission::Allow, Relation::Covers) if !has_denial => {
+                Some(Decision::new(Coverage::All, reason))
+            }
+            (Permission::Allow, _) => {
+                let decision = Decision::new(Coverage::Some, *first_grant.get_or_insert(reason));
+                (relation == Relation::Covers).then_some(decision)
+            }
+            (Permission::Deny, Relation::Overlaps) => {
+                has_denial = true;
+                None
+            }
+            (Permission::Deny, Relation::Covers) => Some(match first_grant {
+                Some(grant) => Decision::new(Coverage::Some, grant),
+                None => Decision::new(Coverage::None, reason),
+            }),
+        };
+        for rule in client.grant_rules() {
+            let relation = relation(rule, client, request, topics);
+            if let Some(decision) = apply(rule.permission, relation, Reason::GrantRule) {
+                return decision;
+            }
+        }
+        for StoredRule { id, rule, .. } in self.rules() {
+            let relation = relation(rule, client, request, topics);
+            if let Some(decision) = apply(rule.permission, relation, Reason::Rule(*id)) {
+                return decision;
+            }
+        }
+        let default = match self.denies_by_default {
+            true => Permission::Deny,
+            false => Permission::Allow,
+        };
+        apply(default, Relation::Covers, Reason::Default)
+            .unwrap_or_else(|| panic!("a rule that covers all topics must decide"))
+    }
+
+    /// Merges the lists into evaluation order.
+    #[inline]
+    fn rules(&self) -> impl Iterator<Item = &StoredRule> {
+        let lists = self.lists.each_ref();
+        let mut lists = lists.map(|list| list.as_deref().map_or(&[][..], Vec::as_slice));
+        iter::from_fn(move || {
+            let remaining = lists.iter_mut().filter(|list| !list.is_empty());
+            let next = remaining.min_by_key(|list| list[0].order())?;
+            next.split_off_first().map(Arc::as_ref)
+        })
+    }
+}
+
+/// How `rule` relates to the topics of a request. `Disjoint` if any other condition fails.
+#[inline]
+fn relation(rule: &Rule, client: Client<'_>, request: Request, topics: &str) -> Relation {
+    let is_grant = rule.permission == Permission::Allow;
+    // A delivery is not tied to one SUBSCRIBE, so conditions on that packet's QoS or literal filter
+    // are taken in the client's favour. It could have subscribed in the form that is allowed.
+    let applies = match request {
+        Request::Publish { qos, retain } => {
+            rule.action != Action::Subscribe
+                && rule.qos.contains(qos)
+                && rule.retain.is_none_or(|expected| expected == retain)
+        }
+        Request::Subscribe { qos } => rule.action != Action::Publish && rule.qos.contains(qos),
+        Request::Receive => rule.action != Action::Publish && (is_grant || rule.qos == QosSet::ALL),
+    };
+    let (username, client_id) = (client.user(), client.id);
+    if !(applies
+        && rule.user.matches(username)
+        && rule.client.matches(Some(client_id))
+        && rule
+            .address
+            .is_none_or(|cidr| cidr.contains(client.address)))
+    {
+        return Relation::Disjoint;
+    }
+    let values = Placeholders {
+        username,
+        client_id,
+    };
+    match (&rule.topic, request) {
+        (RuleTopic::Any, _) => Relation::Covers,
+        (RuleTopic::Filter(template), _) => template.relation(topics, values, is_grant),
+        (RuleTopic::Literal(template), Request::Receive) if is_grant => {
+            template.relation(topics, values, is_grant)
+        }
+        (RuleTopic::Literal(template), Request::Subscribe { .. })
+            if template.as_str() == topics =>
+        {
+            Relation::Covers
+        }
+        (RuleTopic::Literal(_), _) => Relation::Disjoint,
+    }
+}

@@ -1,0 +1,187 @@
+//! The users and ACL rules of a cluster.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::principal::{Method, Principal};
+use super::rule::{NameMatcher, Rule, RuleId, StoredRule};
+use super::user::{User, UserName};
+use crate::digest::RowHasher;
+use crate::ids::Digest;
+use crate::table::{Schema, Table};
+
+/// Digest tag of `PolicySettings`; distinct from the tags of all tables.
+const SETTINGS_TAG: u8 = 20;
+
+/// Cloning takes constant time, and a clone is unaffected by later changes.
+#[derive(Clone, Debug, Default)]
+pub struct Policy {
+    pub(crate) settings: PolicySettings,
+    pub(crate) users: Table<Users>,
+    pub(crate) rules: Table<Rules>,
+    /// Derived from `rules`, so that a client is checked only against the rules that can concern
+    /// it.
+    by_scope: OrdMap<Scope, RuleList>,
+}
+
+/// The flags are never cleared, so that removing the last user or rule does not open the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct PolicySettings {
+    /// A user has been added. By default, anonymous access has then ended.
+    pub has_had_users: bool,
+    /// A rule has been added, so a request that no rule matches is denied.
+    pub denies_by_default: bool,
+    /// Identifies the content of the access file that was last applied.
+    pub file_digest: Option<[u8; 32]>,
+}
+
+/// The rules of one scope in evaluation order, shared by the sessions to which they apply.
+pub(super) type RuleList = Arc<Vec<Arc<StoredRule>>>;
+
+/// The clients that a rule can concern.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Scope {
+    User(Arc<str>),
+    Client(Arc<str>),
+    Everyone,
+}
+
+impl Scope {
+    fn of(rule: &Rule) -> Self {
+        match (&rule.user, &rule.client) {
+            (NameMatcher::Exact(user), _) => Self::User(user.as_str().into()),
+            (_, NameMatcher::Exact(client)) => Self::Client(client.as_str().into()),
+            _ => Self::Everyone,
+        }
+    }
+}
+
+impl Policy {
+    pub const fn settings(&self) -> &PolicySettings {
+        &self.settings
+    }
+
+    pub fn user(&self, name: &UserName) -> Option<&User> {
+        self.users.get(name)
+    }
+
+    /// Iterates over the users in name order, starting at `name`.
+    pub fn users_from(&self, name: Option<&UserName>) -> impl Iterator<Item = (&UserName, &User)> {
+        let from = name.cloned().map_or(Bound::Unbounded, Bound::Included);
+        self.users.range((from, Bound::Unbounded))
+    }
+
+    pub fn user_count(&self) -> usize {
+        self.users.len()
+    }
+
+    pub fn rule(&self, id: RuleId) -> Option<&StoredRule> {
+        self.rules.get(&id).map(Arc::as_ref)
+    }
+
+    /// Iterates over the rules in ID order. Sort them by [`StoredRule::order`] for display.
+    pub fn rules(&self) -> impl Iterator<Item = &StoredRule> {
+        self.rules.iter().map(|(_, rule)| rule.as_ref())
+    }
+
+    pub fn rule_count(&self) -> usize {
+        self.rules.len()
+    }
+
+    /// False if the principal logged in as a user that has since been removed or given another
+    /// password.
+    pub fn accepts(&self, principal: &Principal) -> bool {
+        let Method::Password(hash) = &principal.method else {
+            return true;
+        };
+        let user = self.user(&principal.name);
+        user.is_some_and(|user| user.password == *hash)
+    }
+
+    pub(super) fn rules_in(&self, scope: &Scope) -> Option<&RuleList> {
+        self.by_scope.get(scope)
+    }
+
+    /// The number of stored rules that are checked for the same clients as `rule`.
+    pub(crate) fn rules_in_scope_of(&self, rule: &Rule) -> usize {
+        self.rules_in(&Scope::of(rule)).map_or(0, |list| list.len())
+    }
+
+    pub(crate) fn insert_rule(&mut self, stored: Arc<StoredRule>) {
+        self.remove_rule(stored.id);
+        let list = Arc::make_mut(self.by_scope.entry(Scope::of(&stored.rule)).or_default());
+        let index = list.partition_point(|other| other.order() < stored.order());
+        list.insert(index, Arc::clone(&stored));
+        self.rules.insert(stored.id, stored);
+    }
+
+    pub(crate) fn remove_rule(&mut self, id: RuleId) {
+        let Some(stored) = self.rules.remove(&id) else {
+            return;
+        };
+        let scope = Scope::of(&stored.rule);
+        let Some(list) = self.by_scope.get_mut(&scope) else {
+            panic!("rule {id} is not indexed");
+        };
+        let list = Arc::make_mut(list);
+        list.remove(list.partition_point(|other| other.order() < stored.order()));
+        if list.is_empty() {
+            self.by_scope.remove(&scope);
+        }
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        let (settings, mut hasher) = (&self.settings, RowHasher::new(SETTINGS_TAG));
+        hasher.write_u64(u64::from(settings.has_had_users));
+        hasher.write_u64(u64::from(settings.denies_by_default));
+        hasher.write_bytes(settings.file_digest.as_ref().map_or(&[], |digest| digest));
+        let tables = self.users.digest().with(self.rules.digest());
+        tables.with(hasher.finish())
+    }
+
+    pub(crate) fn validate(&self) {
+        self.users.validate();
+        self.rules.validate();
+        let mut rebuilt = Self::default();
+        for (_, rule) in self.rules.iter() {
+            rebuilt.insert_rule(Arc::clone(rule));
+        }
+        assert_eq!(self.by_scope, rebuilt.by_scope);
+    }
+}
+
+pub(crate) struct Users;
+pub(crate) struct Rules;
+
+impl Schema for Users {
+    const TAG: u8 = 18;
+    type Key = UserName;
+    type Value = User;
+
+    fn hash(name: &UserName, user: &User, hasher: &mut RowHasher) {
+        hasher.write_str(name.as_str());
+        hasher.write_str(user.password.reveal());
+        hasher.write_bytes(&[u8::from(user.is_superuser), user.source as u8]);
+    }
+
+    fn row_bytes(name: &UserName, user: &User) -> usize {
+        32 + name.as_str().len() + user.password.reveal().len()
+    }
+}
+
+impl Schema for Rules {
+    const TAG: u8 = 19;
+    type Key = RuleId;
+    type Value = Arc<StoredRule>;
+
+    fn hash(_: &RuleId, stored: &Arc<StoredRule>, hasher: &mut RowHasher) {
+        stored.hash(hasher);
+    }
+
+    fn row_bytes(_: &RuleId, stored: &Arc<StoredRule>) -> usize {
+        128 + stored.rule.text_lengths().iter().sum::<usize>()
+    }
+}

@@ -1,0 +1,283 @@
+//! An ACL rule: which clients it applies to, for which requests, and whether it allows them.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::str::FromStr;
+use std::sync::OnceLock;
+
+use ipnet::IpNet;
+use regex_lite::{Regex, RegexBuilder};
+use rkyv::with::Skip;
+use rkyv::{Archive, Deserialize, Serialize};
+use thiserror::Error;
+
+use super::topic::RuleTopic;
+use super::user::Source;
+use crate::digest::RowHasher;
+pub use crate::ids::RuleId;
+use crate::limits::MAX_RULE_TEXT_BYTES;
+use crate::retained::QoS;
+use crate::topic::filter::TopicFilterError;
+
+/// Limits the memory of a compiled regular expression, and so the time of one match.
+const MAX_REGEX_BYTES: usize = 64 * 1024;
+
+/// A rule applies if all of its conditions hold.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Rule {
+    pub permission: Permission,
+    pub action: Action,
+    pub topic: RuleTopic,
+    /// Compared with the principal's name, never with an unverified user name.
+    pub user: NameMatcher,
+    pub client: NameMatcher,
+    pub address: Option<Cidr>,
+    /// The QoS of the PUBLISH, or the one requested in the SUBSCRIBE.
+    pub qos: QosSet,
+    /// The RETAIN flag of a PUBLISH. Ignored for subscriptions.
+    pub retain: Option<bool>,
+}
+
+/// A rule in the cluster state.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct StoredRule {
+    pub id: RuleId,
+    pub priority: i32,
+    pub source: Source,
+    pub rule: Rule,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Permission {
+    Allow,
+    Deny,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Action {
+    Publish,
+    /// Subscribing, and receiving each message.
+    Subscribe,
+    All,
+}
+
+/// A condition on a user name or a client ID.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum NameMatcher {
+    Any,
+    /// There is no name: the client is anonymous.
+    Absent,
+    Exact(String),
+    Regex(Box<NameRegex>),
+}
+
+/// A regular expression that must match some part of a name.
+#[derive(Clone, Debug, Archive, Serialize, Deserialize)]
+pub struct NameRegex {
+    pattern: String,
+    #[rkyv(with = Skip)]
+    compiled: OnceLock<Option<Regex>>,
+}
+
+/// A range of IP addresses, such as `10.0.0.0/8`. Parsing also accepts a single address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Cidr {
+    address: IpAddr,
+    prefix_len: u8,
+}
+
+/// A set of QoS levels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct QosSet(u8);
+
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum RuleError {
+    #[error(transparent)]
+    Filter(TopicFilterError),
+    #[error("a rule applies to shared subscriptions too; remove the `$share/GROUP/` prefix")]
+    SharedFilter,
+    #[error("unknown placeholder `${{{0}}}`; use `${{username}}` or `${{clientid}}`")]
+    UnknownPlaceholder(String),
+    #[error("the topic and the names in a rule must not exceed {MAX_RULE_TEXT_BYTES} bytes each")]
+    TooLong,
+    #[error("a name in a rule must not be empty")]
+    EmptyName,
+    #[error("invalid regular expression: {0}")]
+    Regex(String),
+    #[error("{0:?} is not an IP address or a range such as 10.0.0.0/8")]
+    Address(String),
+}
+
+impl Rule {
+    /// A rule for all clients, without conditions on QoS or RETAIN.
+    pub const fn new(permission: Permission, action: Action, topic: RuleTopic) -> Self {
+        Self {
+            permission,
+            action,
+            topic,
+            user: NameMatcher::Any,
+            client: NameMatcher::Any,
+            address: None,
+            qos: QosSet::ALL,
+            retain: None,
+        }
+    }
+
+    /// The length of each variable-length field.
+    pub(crate) fn text_lengths(&self) -> [usize; 3] {
+        let topic = self.topic.as_str().unwrap_or_default();
+        [
+            topic.len(),
+            self.user.text().len(),
+            self.client.text().len(),
+        ]
+    }
+}
+
+impl StoredRule {
+    /// Rules are checked in ascending order of this key, and the first match decides. At equal
+    /// priority, rules from the access file come last, so that an operator can override them.
+    pub const fn order(&self) -> (i32, Source, RuleId) {
+        (self.priority, self.source, self.id)
+    }
+
+    pub(super) fn hash(&self, hasher: &mut RowHasher) {
+        let rule = &self.rule;
+        let topic_tag = match rule.topic {
+            RuleTopic::Any => 0,
+            RuleTopic::Filter(_) => 1,
+            RuleTopic::Literal(_) => 2,
+        };
+        let (permission, action) = (rule.permission as u8, rule.action as u8);
+        hasher.write_u64(self.id.get());
+        hasher.write_bytes(&self.priority.to_le_bytes());
+        hasher.write_bytes(&[self.source as u8, permission, action, rule.qos.0, topic_tag]);
+        hasher.write_str(rule.topic.as_str().unwrap_or_default());
+        for matcher in [&rule.user, &rule.client] {
+            hasher.write_u64(matcher.tag());
+            hasher.write_str(matcher.text());
+        }
+        hasher.write_option(rule.address.map(|cidr| u64::from(cidr.prefix_len)));
+        if let Some(cidr) = rule.address {
+            hasher.write_address(cidr.address);
+        }
+        hasher.write_option(rule.retain.map(u64::from));
+    }
+}
+
+impl NameMatcher {
+    pub fn exact(name: &str) -> Result<Self, RuleError> {
+        check_name(name)?;
+        Ok(Self::Exact(name.to_owned()))
+    }
+
+    pub fn regex(pattern: &str) -> Result<Self, RuleError> {
+        check_name(pattern)?;
+        let regex = compile(pattern).map_err(|error| RuleError::Regex(error.to_string()))?;
+        Ok(Self::Regex(Box::new(NameRegex {
+            pattern: pattern.to_owned(),
+            compiled: OnceLock::from(Some(regex)),
+        })))
+    }
+
+    /// The name or the regular expression. Empty if there is neither.
+    pub fn text(&self) -> &str {
+        match self {
+            Self::Any | Self::Absent => "",
+            Self::Exact(name) => name,
+            Self::Regex(regex) => &regex.pattern,
+        }
+    }
+
+    #[inline]
+    pub(super) fn matches(&self, name: Option<&str>) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Absent => name.is_none(),
+            Self::Exact(expected) => name == Some(expected),
+            Self::Regex(regex) => name.is_some_and(|name| regex.is_match(name)),
+        }
+    }
+
+    const fn tag(&self) -> u64 {
+        match self {
+            Self::Any => 0,
+            Self::Absent => 1,
+            Self::Exact(_) => 2,
+            Self::Regex(_) => 3,
+        }
+    }
+}
+
+const fn check_name(name: &str) -> Result<(), RuleError> {
+    match name.len() {
+        0 => Err(RuleError::EmptyName),
+        1..=MAX_RULE_TEXT_BYTES => Ok(()),
+        _ => Err(RuleError::TooLong),
+    }
+}
+
+fn compile(pattern: &str) -> Result<Regex, regex_lite::Error> {
+    RegexBuilder::new(pattern)
+        .size_limit(MAX_REGEX_BYTES)
+        .build()
+}
+
+impl NameRegex {
+    fn is_match(&self, name: &str) -> bool {
+        let regex = self.compiled.get_or_init(|| compile(&self.pattern).ok());
+        regex.as_ref().is_some_and(|regex| regex.is_match(name))
+    }
+}
+
+impl PartialEq for NameRegex {
+    fn eq(&self, other: &Self) -> bool {
+        self.pattern == other.pattern
+    }
+}
+
+impl Eq for NameRegex {}
+
+impl Cidr {
+    /// `address` must be canonical, not an IPv4-mapped IPv6 address.
+    pub fn contains(self, address: IpAddr) -> bool {
+        IpNet::new(self.address, self.prefix_len).is_ok_and(|range| range.contains(&address))
+    }
+}
+
+impl FromStr for Cidr {
+    type Err = RuleError;
+
+    fn from_str(text: &str) -> Result<Self, RuleError> {
+        let range = text.parse::<IpNet>().ok();
+        let range = range.or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
+        let range = range.ok_or_else(|| RuleError::Address(text.to_owned()))?;
+        let address = range.network().to_canonical();
+        // An IPv4-mapped range loses the 96 bits of its prefix.
+        let dropped_bits = range.max_prefix_len() - IpNet::from(address).max_prefix_len();
+        Ok(Self {
+            address,
+            prefix_len: range.prefix_len() - dropped_bits,
+        })
+    }
+}
+
+impl fmt::Display for Cidr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.address, self.prefix_len)
+    }
+}
+
+impl QosSet {
+    pub const ALL: Self = Self(0b111);
+
+    pub const fn contains(self, qos: QoS) -> bool {
+        self.0 & (1 << qos as u8) != 0
+    }
+}
+
+impl FromIterator<QoS> for QosSet {
+    fn from_iter<I: IntoIterator<Item = QoS>>(levels: I) -> Self {
+        Self(levels.into_iter().fold(0, |set, qos| set | 1 << qos as u8))
+    }
+}

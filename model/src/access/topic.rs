@@ -1,0 +1,183 @@
+//! The topics to which an ACL rule applies, and how they relate to a topic or a filter.
+
+use std::fmt;
+
+use compact_str::CompactString;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::rule::RuleError;
+use crate::limits::MAX_RULE_TEXT_BYTES;
+use crate::text;
+use crate::topic::filter::{check_pattern, pattern_is_wildcard};
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum RuleTopic {
+    /// Every topic. Unlike `#`, this includes the topics that start with `$`.
+    Any,
+    /// The topics that match a filter.
+    Filter(TopicTemplate),
+    /// Exactly this filter in a SUBSCRIBE, as with EMQX's `eq`. It always contains a wildcard.
+    Literal(TopicTemplate),
+}
+
+/// A topic filter that may contain the placeholders `${username}`, `${clientid}` and, for a dollar
+/// sign, `${$}`.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct TopicTemplate {
+    text: String,
+    has_placeholders: bool,
+}
+
+/// How the topics of a rule relate to those of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Relation {
+    /// The rule applies to all topics of the request.
+    Covers,
+    /// It applies to some of them.
+    Overlaps,
+    Disjoint,
+}
+
+/// The values of the placeholders for one client.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Placeholders<'a> {
+    pub(super) username: Option<&'a str>,
+    pub(super) client_id: &'a str,
+}
+
+impl RuleTopic {
+    /// Parses a filter with optional placeholders.
+    pub fn filter(text: &str) -> Result<Self, RuleError> {
+        check_filter(text)?;
+        let mut rest = text;
+        while let Some((_, after)) = rest.split_once("${") {
+            let (name, after) = after.split_once('}').unwrap_or(("", after));
+            if !matches!(name, "username" | "clientid" | "$") {
+                return Err(RuleError::UnknownPlaceholder(name.to_owned()));
+            }
+            rest = after;
+        }
+        Ok(Self::Filter(TopicTemplate {
+            text: text.to_owned(),
+            has_placeholders: text.contains("${"),
+        }))
+    }
+
+    /// Parses text that is compared literally, without wildcards or placeholders.
+    pub fn literal(text: &str) -> Result<Self, RuleError> {
+        check_filter(text)?;
+        if !pattern_is_wildcard(text) {
+            return Self::filter(&text.replace("${", "${$}{"));
+        }
+        Ok(Self::Literal(TopicTemplate {
+            text: text.to_owned(),
+            has_placeholders: false,
+        }))
+    }
+
+    /// The filter as written, or `None` for `Any`.
+    pub fn as_str(&self) -> Option<&str> {
+        match self {
+            Self::Any => None,
+            Self::Filter(template) | Self::Literal(template) => Some(&template.text),
+        }
+    }
+}
+
+impl fmt::Display for RuleTopic {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Any => f.write_str("(any)"),
+            Self::Filter(template) => f.write_str(&template.text),
+            Self::Literal(template) => write!(f, "eq {}", template.text),
+        }
+    }
+}
+
+fn check_filter(text: &str) -> Result<(), RuleError> {
+    if text.len() > MAX_RULE_TEXT_BYTES {
+        return Err(RuleError::TooLong);
+    }
+    if text == "$share" || text.starts_with("$share/") {
+        return Err(RuleError::SharedFilter);
+    }
+    text::check(text).map_err(|error| RuleError::Filter(error.into()))?;
+    check_pattern(text).map_err(RuleError::Filter)
+}
+
+impl TopicTemplate {
+    pub(super) fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    /// Relates the template to a topic or a filter. If `is_grant` is set, a value that would reach
+    /// beyond its place in the template makes it match nothing. In a denial, such a value is
+    /// substituted as it is, so that it cannot be used to evade the rule.
+    #[inline]
+    pub(super) fn relation(
+        &self,
+        request: &str,
+        values: Placeholders<'_>,
+        is_grant: bool,
+    ) -> Relation {
+        if !self.has_placeholders {
+            return relation(self.text.as_bytes(), request.as_bytes());
+        }
+        match self.expand(values, is_grant) {
+            Some(pattern) => relation(pattern.as_bytes(), request.as_bytes()),
+            None => Relation::Disjoint,
+        }
+    }
+
+    fn expand(&self, values: Placeholders<'_>, is_grant: bool) -> Option<CompactString> {
+        let (mut expanded, mut rest) = (CompactString::default(), self.text.as_str());
+        while let Some(start) = rest.as_bytes().windows(2).position(|pair| pair == b"${") {
+            expanded.push_str(rest.get(..start)?);
+            rest = rest.get(start..)?;
+            if let Some(after) = rest.strip_prefix("${$}") {
+                expanded.push('$');
+                rest = after;
+                continue;
+            }
+            let value;
+            (value, rest) = match rest.strip_prefix("${username}") {
+                Some(after) => (values.username?, after),
+                None => (values.client_id, rest.strip_prefix("${clientid}")?),
+            };
+            // A leading `$` would reach the topics that are reserved for the server.
+            let widens = value.bytes().any(|byte| matches!(byte, b'+' | b'#' | b'/'))
+                || expanded.is_empty() && value.starts_with('$');
+            if is_grant && widens {
+                return None;
+            }
+            expanded.push_str(value);
+        }
+        expanded.push_str(rest);
+        Some(expanded)
+    }
+}
+
+/// Compares a rule's `pattern` with a `request`, which is a topic or a filter.
+#[inline]
+fn relation(pattern: &[u8], request: &[u8]) -> Relation {
+    // A leading wildcard does not match a topic that starts with `$`.
+    if let (Some(b'$'), Some(b'+' | b'#')) | (Some(b'+' | b'#'), Some(b'$')) =
+        (pattern.first(), request.first())
+    {
+        return Relation::Disjoint;
+    }
+    let mut pattern = pattern.split(|byte| *byte == b'/');
+    let mut request = request.split(|byte| *byte == b'/');
+    let mut relation = Relation::Covers;
+    loop {
+        match (pattern.next(), request.next()) {
+            (Some(b"#"), _) | (None, None) => return relation,
+            (_, Some(b"#")) => return Relation::Overlaps,
+            (None, _) | (_, None) => return Relation::Disjoint,
+            (Some(b"+"), _) => {}
+            (_, Some(b"+")) => relation = Relation::Overlaps,
+            (level, other) if level == other => {}
+            _ => return Relation::Disjoint,
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The users that the cluster stores.
+
+use std::fmt;
+use std::sync::Arc;
+
+use rkyv::{Archive, Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::limits::MAX_USER_NAME_BYTES;
+use crate::text::Text;
+use crate::validated_text::validated_text;
+
+/// The name of a stored user, or of a principal from a certificate, a JWT or the HTTP backend.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
+#[rkyv(bytecheck(verify))]
+pub struct UserName(#[rkyv(with = Text)] Arc<str>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum UserNameError {
+    #[error("a user name must not be empty")]
+    Empty,
+    #[error("a user name must not be longer than {MAX_USER_NAME_BYTES} bytes")]
+    TooLong,
+    #[error("a user name must not contain control characters")]
+    ControlCharacter,
+}
+
+fn check(name: &str) -> Result<(), UserNameError> {
+    match name.len() {
+        0 => Err(UserNameError::Empty),
+        len if len > MAX_USER_NAME_BYTES => Err(UserNameError::TooLong),
+        _ if name.contains(char::is_control) => Err(UserNameError::ControlCharacter),
+        _ => Ok(()),
+    }
+}
+
+validated_text!(UserName, ArchivedUserName, check, UserNameError);
+
+/// A salted password hash in self-describing text form. The cluster state does not interpret it.
+#[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct PasswordHash(#[rkyv(with = Text)] Arc<str>);
+
+impl PasswordHash {
+    pub fn new(encoded: impl Into<Arc<str>>) -> Self {
+        Self(encoded.into())
+    }
+
+    pub fn reveal(&self) -> &str {
+        &self.0
+    }
+}
+
+/// Hides the hash, which would allow offline password guessing.
+impl fmt::Debug for PasswordHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PasswordHash(<redacted>)")
+    }
+}
+
+/// What manages a user or a rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub enum Source {
+    /// A command or an API request, including an import.
+    Api,
+    /// The access file. Only a change to that file can alter or remove the item.
+    File,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct User {
+    pub password: PasswordHash,
+    /// A superuser is exempt from ACL rules.
+    pub is_superuser: bool,
+    pub source: Source,
+}

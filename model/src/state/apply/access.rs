@@ -1,0 +1,174 @@
+//! Command handlers for users and ACL rules.
+
+use crate::access::command::{
+    AccessChange, AccessCommand, AccessRejection, Edit, IMPORT_IDLE_TIMEOUT_MS, Import, ImportId,
+    PolicyChange,
+};
+use crate::access::{PasswordHash, Policy, RuleId, Source, StoredRule, User, UserName};
+use crate::limits::{
+    MAX_PASSWORD_HASH_BYTES, MAX_RULE_TEXT_BYTES, MAX_RULES, MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS,
+    MAX_USERS,
+};
+use crate::state::apply::transaction::Transaction;
+use crate::state::change::Change;
+use crate::state::reply::Reply;
+
+pub(super) fn execute(
+    tx: &mut Transaction<'_>,
+    command: &AccessCommand,
+) -> Result<Reply, AccessRejection> {
+    match command {
+        AccessCommand::Edit(edit) => {
+            let tables = &tx.view.tables.access;
+            let change = check(&tables.policy, edit, Source::Api, tables.last_rule_id)?;
+            let reply = match &change {
+                PolicyChange::RuleAdded(stored) => Reply::RuleAdded { id: stored.id },
+                _ => Reply::Done,
+            };
+            emit(tx, AccessChange::Live(change));
+            return Ok(reply);
+        }
+        AccessCommand::BeginImport { id, source } => {
+            if let Some((active, _)) = &tx.view.tables.access.draft
+                && tx.time < active.last_active.plus_millis(IMPORT_IDLE_TIMEOUT_MS)
+            {
+                return Err(AccessRejection::ImportInProgress);
+            }
+            keep_alive(tx, *id, *source);
+        }
+        AccessCommand::Stage { id, edits } => {
+            let source = draft(tx, *id)?.0;
+            // Unlike other rejections, this one changes the state: it discards the draft.
+            stage(tx, *id, edits).inspect_err(|_| emit(tx, AccessChange::ImportAborted))?;
+            keep_alive(tx, *id, source);
+        }
+        AccessCommand::CommitImport { id } => {
+            draft(tx, *id)?;
+            emit(tx, AccessChange::ImportCommitted);
+        }
+        AccessCommand::AbortImport { id } => {
+            draft(tx, *id)?;
+            emit(tx, AccessChange::ImportAborted);
+        }
+    }
+    Ok(Reply::Done)
+}
+
+fn emit(tx: &mut Transaction<'_>, change: AccessChange) {
+    tx.emit(Change::Access(Box::new(change)));
+}
+
+fn keep_alive(tx: &mut Transaction<'_>, id: ImportId, source: Source) {
+    let import = Import {
+        id,
+        source,
+        last_active: tx.time,
+    };
+    emit(tx, AccessChange::ImportSet(import));
+}
+
+fn draft<'a>(
+    tx: &'a Transaction<'_>,
+    id: ImportId,
+) -> Result<(Source, &'a Policy), AccessRejection> {
+    match &tx.view.tables.access.draft {
+        Some((import, draft)) if import.id == id => Ok((import.source, draft)),
+        _ => Err(AccessRejection::ImportDiscarded),
+    }
+}
+
+fn stage(tx: &mut Transaction<'_>, id: ImportId, edits: &[Edit]) -> Result<(), AccessRejection> {
+    if edits.len() > MAX_STAGED_EDITS {
+        return Err(AccessRejection::TooManyEdits);
+    }
+    for edit in edits {
+        let (source, draft) = draft(tx, id)?;
+        let change = check(draft, edit, source, tx.view.tables.access.last_rule_id)?;
+        emit(tx, AccessChange::Staged(change));
+    }
+    Ok(())
+}
+
+/// Returns the change that `edit` makes to `policy` on behalf of `source`.
+fn check(
+    policy: &Policy,
+    edit: &Edit,
+    source: Source,
+    last_rule_id: RuleId,
+) -> Result<PolicyChange, AccessRejection> {
+    let may_change = |managed_by: Source| managed_by == Source::Api || source == Source::File;
+    let existing_user = |name: &UserName| match policy.user(name) {
+        Some(user) if may_change(user.source) => Ok(user),
+        Some(_) => Err(AccessRejection::DeclaredUser(name.clone())),
+        None => Err(AccessRejection::NoSuchUser(name.clone())),
+    };
+    let set_user = |name: &UserName, password: &PasswordHash, is_superuser| {
+        if password.reveal().len() > MAX_PASSWORD_HASH_BYTES {
+            return Err(AccessRejection::HashTooLong);
+        }
+        let user = User {
+            password: password.clone(),
+            is_superuser,
+            source,
+        };
+        Ok(PolicyChange::UserSet(name.clone(), user))
+    };
+    match edit {
+        Edit::AddUser {
+            name,
+            password,
+            is_superuser,
+            replace,
+        } => {
+            match policy.user(name) {
+                Some(_) if *replace => _ = existing_user(name)?,
+                Some(_) => return Err(AccessRejection::UserExists(name.clone())),
+                None if policy.user_count() >= MAX_USERS => {
+                    return Err(AccessRejection::TooManyUsers);
+                }
+                None => {}
+            }
+            set_user(name, password, *is_superuser)
+        }
+        Edit::UpdateUser {
+            name,
+            password,
+            is_superuser,
+        } => {
+            let user = existing_user(name)?;
+            let password = password.as_ref().unwrap_or(&user.password);
+            set_user(name, password, is_superuser.unwrap_or(user.is_superuser))
+        }
+        Edit::RemoveUser { name } => {
+            existing_user(name).map(|_| PolicyChange::UserRemoved(name.clone()))
+        }
+        Edit::AddRule { rule, priority } => {
+            if rule
+                .text_lengths()
+                .iter()
+                .any(|len| *len > MAX_RULE_TEXT_BYTES)
+            {
+                return Err(AccessRejection::RuleTooLong);
+            }
+            if policy.rule_count() >= MAX_RULES {
+                return Err(AccessRejection::TooManyRules);
+            }
+            if policy.rules_in_scope_of(rule) >= MAX_RULES_PER_SCOPE {
+                return Err(AccessRejection::TooManyRulesInScope);
+            }
+            Ok(PolicyChange::RuleAdded(StoredRule {
+                id: RuleId::new(last_rule_id.get() + 1),
+                priority: *priority,
+                source,
+                rule: rule.clone(),
+            }))
+        }
+        Edit::RemoveRule { id } => match policy.rule(*id) {
+            Some(stored) if may_change(stored.source) => Ok(PolicyChange::RuleRemoved(*id)),
+            Some(_) => Err(AccessRejection::DeclaredRule(*id)),
+            None => Err(AccessRejection::NoSuchRule(*id)),
+        },
+        Edit::DenyByDefault => Ok(PolicyChange::DefaultDenied),
+        Edit::SetFileDigest(digest) => Ok(PolicyChange::FileDigestSet(*digest)),
+    }
+}
