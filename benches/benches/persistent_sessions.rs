@@ -57,6 +57,7 @@ fn add_offline_session(fixture: &mut StateFixture, index: usize) {
         clean_start: false,
         expiry_s: EXPIRY_S,
         user: None,
+        adopts_anonymous: false,
         will: None,
         cursors: cursors.collect(),
         has_local_state: false,

@@ -20,7 +20,7 @@ use quorate_mqtt::version::Version;
 use crate::authentication::Authenticator;
 use crate::cluster::Peers;
 use crate::config::BrokerConfig;
-use crate::connection::{Connections, Listener};
+use crate::connection::{Connections, Identity, Listener};
 use crate::control_plane::{ControlPlane, ProposalCallback, VisibilityWait};
 use crate::ids::{ReactorNumber, SessionKey};
 use crate::mailbox::Mailbox;
@@ -118,7 +118,7 @@ impl Fixture {
         let params = ConnectParams::negotiate(&connect, limits, || panic!("no client ID"));
         let (number, now) = (self.shared.session_numbers.allocate(), self.turn.now());
         let session = Session::open(params.unwrap(), number, now);
-        let key = self.sessions.insert(session, epoch(1), None);
+        let key = self.sessions.insert(session, epoch(1), anonymous());
         self.sessions
             .drive(key, Input::Closed, &mut self.connections, now);
         key
@@ -143,6 +143,10 @@ impl Fixture {
         });
         proposed
     }
+}
+
+pub(crate) fn anonymous() -> Identity {
+    Identity::anonymous([127, 0, 0, 1].into(), 0)
 }
 
 pub(crate) fn epoch(revision: u64) -> Epoch {

@@ -17,9 +17,9 @@
 //! | Layer | Modules |
 //! | --- | --- |
 //! | Threads | `broker`, `reactor`, `quic` |
-//! | Input | `ingress`, `connect` |
+//! | Input | `revocation`, `ingress`, `connect` |
 //! | Operations | `ownership`, `subscribe`, `publish` |
-//! | Delivery | `persistent`, `retained`, `forwarding`, `delivery` |
+//! | Delivery | `persistent`, `retained`, `forwarding`, `delivery`, `authorization` |
 //! | Shared by the reactors | `shared`, `cluster`, `mailbox`, `message_log`, `peers`, `routing` |
 //! | A reactor's tables | `session`, `connection`, `turn` |
 //! | Interface to the cluster | `proposals`, `control_plane` |
@@ -27,6 +27,7 @@
 //! | Basics | `metrics`, `ids`, `util` |
 
 mod authentication;
+mod authorization;
 mod broker;
 mod cluster;
 mod config;
@@ -51,6 +52,7 @@ mod publish;
 mod quic;
 mod reactor;
 mod retained;
+mod revocation;
 mod routing;
 mod session;
 mod shared;

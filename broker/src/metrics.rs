@@ -26,6 +26,10 @@ pub struct Metrics {
     pub dropped_queue_full: AtomicU64,
     pub dropped_expired: AtomicU64,
     pub dropped_too_large: AtomicU64,
+    pub dropped_not_authorized: AtomicU64,
+    /// Publishes and wills that were not authorised.
+    pub denied_publishes: AtomicU64,
+    pub denied_subscriptions: AtomicU64,
     /// Messages with the RETAIN flag that were delivered but could not be retained.
     pub not_retained: AtomicU64,
     /// Messages received from other nodes.
@@ -98,6 +102,7 @@ impl Metrics {
             DropReason::QueueFull => &self.dropped_queue_full,
             DropReason::Expired => &self.dropped_expired,
             DropReason::TooLarge => &self.dropped_too_large,
+            DropReason::NotAuthorized => &self.dropped_not_authorized,
             // Not counted as a loss: the subscriber was offline, and either the message was QoS 0
             // or the session ends with its connection.
             DropReason::Offline => return,

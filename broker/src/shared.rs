@@ -7,7 +7,7 @@ use parking_lot::RwLock;
 use quorate_mqtt::limits::Limits;
 
 use crate::authentication::Authenticator;
-use crate::cluster::{Inbox, Lease, LogClient, Peers, PendingRetained, Proposer};
+use crate::cluster::{Inbox, Lease, LivePolicy, LogClient, Peers, PendingRetained, Proposer};
 use crate::config::BrokerConfig;
 use crate::connection::{Listener, PartialPacketTotals};
 use crate::control_plane::ControlPlane;
@@ -39,9 +39,11 @@ pub(crate) struct Shared {
     pub(crate) peers: Peers,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) lease: Arc<Lease>,
+    pub(crate) policy: Arc<LivePolicy>,
     pub(crate) pending_retained: PendingRetained,
     pub(crate) not_retained_warning: LogThrottle,
     pub(crate) max_sessions_warning: LogThrottle,
+    pub(crate) denial_notice: LogThrottle,
 }
 
 impl Shared {
@@ -60,7 +62,8 @@ impl Shared {
         let proposer = Proposer::new(&proposals, &control, &mailboxes, &peers, &metrics);
         let log = Arc::new(LogClient::new(&control, &mailboxes));
         let lease = Arc::new(Lease::new(clock, &mailboxes));
-        let inbox = Inbox::new(&mailboxes, &lease, &log, &metrics, clock);
+        let policy = Arc::new(LivePolicy::new());
+        let inbox = Inbox::new(&mailboxes, &lease, &policy, &log, &metrics, clock);
         let strategy = config.mqtt.shared_subscription_strategy;
         let router = Router::new(config.hash_seed, strategy, config.mqtt.keep_qos_0);
         Self {
@@ -81,9 +84,11 @@ impl Shared {
             peers,
             inbox: Arc::new(inbox),
             lease,
+            policy,
             pending_retained: PendingRetained::default(),
             not_retained_warning: LogThrottle::default(),
             max_sessions_warning: LogThrottle::default(),
+            denial_notice: LogThrottle::default(),
         }
     }
 }

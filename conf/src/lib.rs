@@ -29,7 +29,7 @@ pub use example::{ExampleKind, example};
 pub use load::{LoadedConfig, Sources, load};
 pub use sections::Config;
 pub use sections::admin::AdminConfig;
-pub use sections::auth::AuthConfig;
+pub use sections::auth::{AuthConfig, DenyAction};
 pub use sections::broker::{BrokerConfig, SubscribeConfig};
 pub use sections::cluster::{ClusterConfig, DiscoveryStrategy, Isolation};
 pub use sections::discovery::{

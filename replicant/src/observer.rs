@@ -1,7 +1,6 @@
 //! The callbacks through which a replicant tells its MQTT broker about changes in the cluster.
 
 use futures::future::BoxFuture;
-use quorate_model::cluster::ban::BanSubject;
 use quorate_model::state::notice::Notice;
 use quorate_model::state::view::ClusterView;
 
@@ -11,8 +10,8 @@ pub trait ViewObserver: Send + Sync + 'static {
     /// the implementation must return quickly.
     fn members_changed(&self, view: &ClusterView);
 
-    /// Disconnects the clients that match the newly banned client IDs, users or addresses.
-    fn banned(&self, subjects: Vec<BanSubject>);
+    /// Called, also with the view locked, when users, rules or bans may have changed.
+    fn access_changed(&self, view: &ClusterView);
 
     /// Carries out notices. The future completes once they have taken full effect.
     fn notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()>;

@@ -89,8 +89,7 @@ impl View {
                 return false;
             }
             self.update_members(replica.view(), local_node);
-            let banned = replica.view().banned();
-            self.observer.banned(banned.cloned().collect());
+            self.observer.access_changed(replica.view());
             *current = Some(replica);
         }
         *self.invalid_view.lock() = None;
@@ -134,7 +133,9 @@ impl View {
             for node in effects.removed {
                 self.directory.mark_removed(node);
             }
-            self.observer.banned(effects.banned);
+            if effects.access_changed {
+                self.observer.access_changed(replica.view());
+            }
         }
         self.applied.send_replace(update.revision);
         Ok(())

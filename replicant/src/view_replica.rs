@@ -1,7 +1,6 @@
 //! Applies feed updates to a replicant's view and checks the result against the core's digest. No
 //! I/O.
 
-use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::{Digest, NodeId, Revision};
 use quorate_model::protocol::feed::{self, FeedUpdate};
 use quorate_model::protocol::frame::FrameError;
@@ -39,7 +38,7 @@ pub(crate) enum Divergence {
 pub(crate) struct UpdateEffects {
     pub(crate) members_changed: bool,
     pub(crate) removed: Vec<NodeId>,
-    pub(crate) banned: Vec<BanSubject>,
+    pub(crate) access_changed: bool,
 }
 
 /// Reassembles the changes of a Raft entry that is too large for one update and so arrives in
@@ -101,10 +100,9 @@ impl ViewReplica {
         for encoded in &update.changes {
             for change in feed::decode_changes(encoded)? {
                 effects.members_changed |= change.affects_members();
-                match &change {
-                    Change::MemberRemoved { node } => effects.removed.push(*node),
-                    Change::BanSet { subject, .. } => effects.banned.push(subject.clone()),
-                    _ => {}
+                effects.access_changed |= change.affects_access();
+                if let Change::MemberRemoved { node } = &change {
+                    effects.removed.push(*node);
                 }
                 self.view.apply_change(&change);
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use quorate_conf::AuthConfig;
+use quorate_model::access::Policy;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::time::MonotonicTime;
@@ -90,6 +91,15 @@ impl Authenticator {
             }
             _ => AuthDecision::Reject(ReasonCode::BadUserNameOrPassword),
         }
+    }
+
+    pub(crate) fn allows_anonymous(&self, _listener: usize, _policy: &Policy) -> bool {
+        true
+    }
+
+    /// Whether any listener of this node accepts anonymous clients.
+    pub(crate) fn allows_anonymous_anywhere(&self, _policy: &Policy) -> bool {
+        self.allow_anonymous
     }
 
     /// Cheap check that rules out credentials that no user can have.

@@ -9,6 +9,7 @@ use super::*;
 
 fn new_authenticator(has_users: bool, allow_anonymous: bool) -> Authenticator {
     let config = AuthConfig {
+        deny_action: quorate_conf::DenyAction::Ignore,
         allow_anonymous,
         scram_users: None,
     };

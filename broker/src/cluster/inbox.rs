@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_model::ids::NodeId;
 
-use super::{Lease, LogClient};
+use super::{Lease, LivePolicy, LogClient};
 use crate::mailbox::Mailboxes;
 use crate::metrics::Metrics;
 use crate::util::{Clock, LogThrottle};
@@ -13,9 +13,10 @@ use crate::util::{Clock, LogThrottle};
 pub(crate) struct Inbox {
     pub(super) mailboxes: Arc<Mailboxes>,
     pub(super) lease: Arc<Lease>,
+    pub(super) policy: Arc<LivePolicy>,
     pub(super) log: Arc<LogClient>,
     pub(super) metrics: Arc<Metrics>,
-    clock: Clock,
+    pub(super) clock: Clock,
     rejected_frame_warning: LogThrottle,
 }
 
@@ -23,6 +24,7 @@ impl Inbox {
     pub(crate) fn new(
         mailboxes: &Arc<Mailboxes>,
         lease: &Arc<Lease>,
+        policy: &Arc<LivePolicy>,
         log: &Arc<LogClient>,
         metrics: &Arc<Metrics>,
         clock: Clock,
@@ -30,6 +32,7 @@ impl Inbox {
         Self {
             mailboxes: Arc::clone(mailboxes),
             lease: Arc::clone(lease),
+            policy: Arc::clone(policy),
             log: Arc::clone(log),
             metrics: Arc::clone(metrics),
             clock,

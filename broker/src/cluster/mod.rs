@@ -10,6 +10,7 @@
 
 mod inbox;
 mod lease;
+mod live_policy;
 mod log_client;
 mod peer_driver;
 mod peers;
@@ -19,6 +20,7 @@ mod proposer;
 pub(crate) use inbox::Inbox;
 pub(crate) use lease::Lease;
 pub use lease::ServingLease;
+pub(crate) use live_policy::LivePolicy;
 pub(crate) use log_client::LogClient;
 pub(crate) use peers::NOTICE_TIMEOUT;
 pub use peers::Peers;

@@ -15,7 +15,6 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
 use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
@@ -24,12 +23,13 @@ use quorate_model::state::view::ClusterView;
 use quorate_transport::{ForwardHandler, OneWayReceiver, StreamRoute, Transport};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
 
 use super::inbox::Inbox;
 use super::lease::ServingLease;
 use super::peer_driver;
 use crate::control_plane::ControlPlane;
-use crate::mailbox::{BanSet, Mailboxes, ReactorEvent};
+use crate::mailbox::{Mailboxes, ReactorEvent};
 use crate::peers::{BatchKey, PeerEvents, PeerReceiver, PeerSender};
 
 /// How long to wait for the reactors to handle takeovers. The wait is limited because a reactor
@@ -116,13 +116,21 @@ impl Peers {
         wait_until_handled(all_done)
     }
 
-    /// Disconnects the clients that match the new bans.
-    pub fn disconnect_banned(&self, subjects: impl IntoIterator<Item = BanSubject>) {
+    /// Enforces the users, rules and bans in `view` from now on. The caller must hold the lock on
+    /// the view, so that calls are made in the order of the changes.
+    pub fn access_changed(&self, view: &ClusterView) {
         if let Some(broker) = self.inner.broker() {
-            let bans: Arc<BanSet> = Arc::new(subjects.into_iter().collect());
-            broker
-                .mailboxes
-                .broadcast(|| ReactorEvent::Banned(Arc::clone(&bans)));
+            broker.policy.set(view.policy());
+            broker.mailboxes.broadcast(|| ReactorEvent::AccessChanged);
+        }
+    }
+
+    /// Reports that no node is serving clients, which is taken to hold `until` then. Meanwhile,
+    /// this node accepts publishes although it is fenced and its rules may be outdated.
+    pub fn report_outage(&self, until: Instant) {
+        if let Some(broker) = self.inner.broker() {
+            broker.policy.set_outage(broker.clock.monotonic_at(until));
+            broker.mailboxes.broadcast(|| ReactorEvent::LeaseChanged);
         }
     }
 
@@ -162,12 +170,13 @@ impl Peers {
     }
 
     /// Connects this handle to the newly started broker, and tells the broker what it has missed:
-    /// the current lease, and whether the message log is in use.
+    /// the current lease, the policy, and whether the message log is in use.
     pub(crate) fn attach(&self, broker: &Arc<Inbox>, control: &dyn ControlPlane) {
         // A process has at most one broker, so a second call is ignored.
         let _ = self.inner.broker.set(Arc::downgrade(broker));
         // `members_changed` makes the same check, but may have run before the broker existed.
         control.view(&mut |view| {
+            broker.policy.set(view.policy());
             if view.is_log_used() {
                 broker.log.mark_used();
             }

@@ -39,7 +39,7 @@ use crate::session::{PersistentSession, Sessions, awaiting_pubrel, received_qos2
 use crate::shared::Shared;
 use crate::turn::{Effect, Timer, Turn};
 use crate::util::handler;
-use crate::{delivery, publish, subscribe};
+use crate::{authorization, delivery, publish, subscribe};
 
 /// The connections whose claim cannot be proposed yet.
 #[derive(Debug, Default)]
@@ -106,11 +106,9 @@ impl ClaimHandler<'_> {
         let reason = if self.turn.is_fenced() {
             // The node was fenced while the client was authenticating.
             ReasonCode::ServerUnavailable
-        } else if pending.user.is_some() && self.is_banned(key, pending) {
-            ReasonCode::Banned
-        } else if let Some(will) = &pending.params.will
-            && let Err(reason) = publish::admit(self.shared, will.topic())
-        {
+        } else if let Err(reason) = self.check_identity(pending) {
+            reason
+        } else if let Err(reason) = self.check_will(pending) {
             tracing::debug!(%reason, "connect refused: will is not allowed");
             reason
         } else if !self.connack_fits(pending) {
@@ -124,14 +122,31 @@ impl ClaimHandler<'_> {
         None
     }
 
-    fn is_banned(&self, key: ConnectionKey, pending: &PendingConnect) -> bool {
-        let (client, user) = (&pending.params.client_id, pending.user.as_deref());
-        let address = bans::address(self.connections, key);
-        let is_banned = bans::is_banned(self.shared, client, user, address);
-        if is_banned {
+    /// Checks for a ban, and that the credentials have not been revoked since they were verified.
+    fn check_identity(&self, pending: &PendingConnect) -> Result<(), ReasonCode> {
+        let (shared, identity) = (self.shared, &pending.identity);
+        if bans::is_banned(shared, &pending.params.client_id, identity) {
             tracing::debug!("connect refused: client is banned");
+            return Err(ReasonCode::Banned);
         }
-        is_banned
+        if !authorization::is_authenticated(shared, &shared.policy.get(), identity) {
+            tracing::debug!("connect refused: credentials are no longer valid");
+            return Err(ReasonCode::NotAuthorized);
+        }
+        Ok(())
+    }
+
+    /// The will is authorised now, while the client can be told, and again when it is due.
+    fn check_will(&self, pending: &PendingConnect) -> Result<(), ReasonCode> {
+        let Some(will) = &pending.params.will else {
+            return Ok(());
+        };
+        let (id, will) = (&pending.params.client_id, will.message());
+        let (topic, meta) = (will.topic(), will.meta());
+        let client = pending.identity.client(id);
+        let permissions = self.shared.policy.get().permissions(client);
+        let decision = permissions.publish(client, topic, meta.qos, meta.retain);
+        publish::admit(self.shared, id, topic, decision.is_allowed(), self.turn)
     }
 
     /// Whether a successful CONNACK fits the client's Maximum Packet Size.
@@ -191,12 +206,9 @@ impl ClaimHandler<'_> {
     /// claim of the client ID alone is enough.
     fn needs_session_claim(&self, pending: &PendingConnect) -> bool {
         let params = &pending.params;
-        // `session_has_user` is set once the cluster has reported that the stored session belongs
-        // to an authenticated user. Even a client that wants no persistent session must then claim
-        // it, so that the cluster can check the user. Nothing persists until the message log
-        // exists; before then, `open` returns `None`.
+        // Nothing persists until the message log exists; before then, `open` returns `None`.
         let may_persist = params.session_expiry_s > 0 || !params.clean_start;
-        (may_persist || pending.session_has_user) && self.shared.log.open().is_some()
+        may_persist && self.shared.log.open().is_some()
     }
 
     /// Resumes the claims that waited for the log, if the end of every shard is now known.
@@ -226,9 +238,14 @@ impl ClaimHandler<'_> {
         let command = match self.needs_session_claim(&pending) {
             true => self.claim_session_command(&pending, expected_epoch),
             false => {
-                let will = params.will.as_ref();
-                let will = will.map(|will| will.to_stored(params.session_expiry_s));
-                claim_command(client.clone(), will, expected_epoch)
+                let (user, will) = (pending.identity.user().cloned(), pending.stored_will());
+                claim_command(
+                    client.clone(),
+                    user,
+                    self.adopts_anonymous(),
+                    will,
+                    expected_epoch,
+                )
             }
         };
         self.connections.set_phase(key, Phase::Claiming(pending));
@@ -262,15 +279,15 @@ impl ClaimHandler<'_> {
         expected_epoch: Option<Epoch>,
     ) -> Command {
         let params = &pending.params;
-        let will = params.will.as_ref();
         Command::ClaimSession {
             client: params.client_id.clone(),
             request: SessionRequest {
                 expected: expected_epoch,
                 clean_start: params.clean_start,
                 expiry_s: params.session_expiry_s,
-                user: pending.user.as_deref().map(str::to_owned),
-                will: will.map(|will| will.to_stored(params.session_expiry_s)),
+                user: pending.identity.user().cloned(),
+                adopts_anonymous: self.adopts_anonymous(),
+                will: pending.stored_will(),
                 // The starting position in each shard, used only if the claim creates the session.
                 cursors: self.shared.log.end_cursors().unwrap_or_default(),
                 has_local_state: pending.has_local_session,
@@ -320,14 +337,7 @@ impl ClaimHandler<'_> {
         match reply {
             None => self.refuse(key, &pending, ReasonCode::ServerUnavailable),
             Some(Reply::Rejected(Rejection::UserMismatch)) => {
-                if self.needs_session_claim(&pending) {
-                    return self.refuse_user_mismatch(key, &pending);
-                }
-                // The stored session belongs to an authenticated user. Retry as a session claim,
-                // which checks whether it is the same user.
-                pending.session_has_user = true;
-                self.connections.set_phase(key, Phase::Claiming(pending));
-                self.turn.emit(Effect::Claim(key));
+                self.refuse_user_mismatch(key, &pending);
             }
             Some(Reply::HandoverPending) => {
                 self.claims
@@ -437,15 +447,15 @@ impl ClaimHandler<'_> {
                 .as_ref()
                 .filter(|will| !is_cancelled(will))
             {
-                publish_previous_will(will, self.turn);
+                publish_previous_will(&client, will, self.turn);
             }
         } else if self.belongs_to_other_user(&pending) {
             self.on_unused_grant(client, &grant);
             self.refuse_user_mismatch(key, &pending);
-        } else if self.is_banned(key, &pending) {
-            // The ban was added while the claim was in flight.
+        } else if let Err(reason) = self.check_identity(&pending) {
+            // The client was banned or its user removed while the claim was in flight.
             self.on_unused_grant(client, &grant);
-            self.refuse(key, &pending, ReasonCode::Banned);
+            self.refuse(key, &pending, reason);
         } else if self.local_session_expired(&pending, &grant) {
             // On its next attempt, the client gets the full session from the cluster.
             self.on_unused_grant(client, &grant);
@@ -499,6 +509,7 @@ impl ClaimHandler<'_> {
         if let Some(session_grant) = &grant.session_grant {
             subscribe::drop_unused_routes(session_grant, self.shared, self.turn);
         }
+        let id = client.clone();
         match self.sessions.find(&client) {
             Some(session) if self.sessions[session].epoch < epoch => {
                 // The claim has replaced this session's stored will with that of the failed
@@ -519,7 +530,7 @@ impl ClaimHandler<'_> {
                 .propose(Command::Release { client, epoch }, Continuation::Nothing),
         }
         if let Some(will) = &grant.previous_will {
-            publish_previous_will(will, self.turn);
+            publish_previous_will(&id, will, self.turn);
         }
     }
 
@@ -562,11 +573,12 @@ impl ClaimHandler<'_> {
         let PendingConnect {
             params,
             connect_seq,
-            user,
+            identity,
             final_auth_data,
             ..
         } = *pending;
-        let has_will = params.will.is_some();
+        let (client, has_will) = (params.client_id.clone(), params.will.is_some());
+        let expires = identity.expires(&self.shared.clock);
         // A delayed will is cancelled if the client resumes its session in time.
         let is_cancelled = |will: &Will| will.delay_s > 0 && !params.clean_start;
         let mut is_will_due = previous_will
@@ -584,6 +596,7 @@ impl ClaimHandler<'_> {
                     .session
                     .attach(params, self.turn.now());
                 is_will_due |= due_will.is_some();
+                self.sessions[session].access.set_identity(identity);
                 session
             }
             None => {
@@ -591,7 +604,7 @@ impl ClaimHandler<'_> {
                 let session = Session::open(params, session_number, self.turn.now());
                 let sessions = &self.shared.metrics.sessions;
                 sessions.fetch_add(1, Ordering::Relaxed);
-                self.sessions.insert(session, epoch, user)
+                self.sessions.insert(session, epoch, identity)
             }
         };
         self.connections.set_phase(key, Phase::Connected(session));
@@ -601,14 +614,22 @@ impl ClaimHandler<'_> {
         entry.set_epoch(epoch);
         entry.has_stored_will = has_will;
         entry.connect_seq = connect_seq;
+        entry.access.set_expires(expires);
         if let Some(session_grant) = session_grant {
             self.restore_session(session, session_grant);
         }
         let (addr, entry) = (self.turn.addr(session), &mut self.sessions[session]);
         delivery::set_connection(self.shared, addr, entry, Some(key));
         self.sessions.arm_timer(session, self.turn);
+        authorization::refresh(
+            session,
+            self.sessions,
+            self.connections,
+            self.shared,
+            self.turn,
+        );
         if let Some(will) = previous_will.filter(|_| is_will_due) {
-            publish_previous_will(&will, self.turn);
+            publish_previous_will(&client, &will, self.turn);
         }
         Some((session, session_present))
     }
@@ -652,7 +673,19 @@ impl ClaimHandler<'_> {
     /// Whether a local session with this client ID belongs to a different user.
     fn belongs_to_other_user(&self, pending: &PendingConnect) -> bool {
         let local_session = self.sessions.find(&pending.params.client_id);
-        local_session.is_some_and(|session| self.sessions[session].user != pending.user)
+        local_session.is_some_and(|session| {
+            let entry = &self.sessions[session];
+            let is_abandoned = entry.access.user().is_none() && entry.connection.is_none();
+            entry.access.user() != pending.identity.user()
+                && !(is_abandoned && self.adopts_anonymous())
+        })
+    }
+
+    /// Once anonymous access has ended, an offline anonymous session goes to the first principal
+    /// that asks for it. Otherwise, giving a fleet credentials would lock it out of its sessions.
+    fn adopts_anonymous(&self) -> bool {
+        let policy = self.shared.policy.get();
+        !self.shared.authenticator.allows_anonymous_anywhere(&policy)
     }
 
     fn refuse_user_mismatch(&mut self, key: ConnectionKey, pending: &PendingConnect) {
@@ -704,6 +737,9 @@ mod tests {
         let (mut fixture, client) = (Fixture::new(), ClientId::new("a").unwrap());
         fixture.session("a");
         let proposed = grant_too_late(fixture, &client);
-        assert_eq!(proposed, [claim_command(client, None, Some(epoch(2)))]);
+        assert_eq!(
+            proposed,
+            [claim_command(client, None, false, None, Some(epoch(2)))]
+        );
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use data_encoding::BASE64;
+use quorate_model::access::{Method, Principal, UserName};
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::codec::{DecodeError, decode, decode_connect};
@@ -91,16 +92,16 @@ impl HandshakeHandler<'_> {
             // This node's lease may have expired, so it cannot own clients. Another node can.
             return self.refuse(key, connect.version, ReasonCode::ServerUnavailable);
         }
+        let Some(identity) = self
+            .connections
+            .get(key)
+            .map(Connection::anonymous_identity)
+        else {
+            return;
+        };
         match ConnectParams::negotiate(&effective_connect, &shared.limits, generate_client_id) {
             // The user is not known yet, so the claim checks the bans again.
-            Ok(params)
-                if bans::is_banned(
-                    shared,
-                    &params.client_id,
-                    None,
-                    bans::address(self.connections, key),
-                ) =>
-            {
+            Ok(params) if bans::is_banned(shared, &params.client_id, &identity) => {
                 tracing::debug!("connect refused: client is banned");
                 self.refuse(key, connect.version, ReasonCode::Banned);
             }
@@ -124,6 +125,7 @@ impl HandshakeHandler<'_> {
         self.handshakes.connect_count += 1;
         let pending = Box::new(PendingConnect::new(
             params,
+            connection.anonymous_identity(),
             self.handshakes.connect_count,
             deadline,
         ));
@@ -197,7 +199,7 @@ impl HandshakeHandler<'_> {
             let reason = ReasonCode::BadUserNameOrPassword;
             return self.refuse_unauthenticated(key, version, reason);
         }
-        pending.user = user;
+        pending.identity.principal = user.and_then(principal);
         self.start_claim(key, pending);
     }
 
@@ -247,7 +249,7 @@ impl HandshakeHandler<'_> {
                 self.refuse(key, Version::V5, ReasonCode::ImplementationSpecificError);
             }
             Step::Granted { data, user } => {
-                pending.user = Some(user);
+                pending.identity.principal = principal(user);
                 // The method's last message to the client is sent in the CONNACK.
                 pending.final_auth_data = Some(data);
                 self.start_claim(key, pending);
@@ -384,7 +386,9 @@ impl HandshakeHandler<'_> {
                 entry.reauthentication = Some(next);
                 (ReasonCode::ContinueAuthentication, data)
             }
-            Step::Granted { data, user } if entry.user.as_ref() == Some(&user) => {
+            Step::Granted { data, user }
+                if entry.access.user().map(UserName::as_str) == Some(&*user) =>
+            {
                 (ReasonCode::Success, data)
             }
             Step::Granted { .. } => {
@@ -411,6 +415,14 @@ impl HandshakeHandler<'_> {
         self.sessions
             .disconnect(session, reason, self.connections, self.turn);
     }
+}
+
+fn principal(user: Arc<str>) -> Option<Box<Principal>> {
+    let name = UserName::new(user).ok()?;
+    Some(Box::new(Principal {
+        name,
+        method: Method::Certificate,
+    }))
 }
 
 fn auth_packet<'a>(reason: ReasonCode, method: Option<&'a str>, data: &'a [u8]) -> Packet<'a> {

@@ -12,6 +12,6 @@ mod bans;
 mod claim;
 mod handshake;
 
-pub(crate) use bans::banned_sessions;
+pub(crate) use bans::is_banned;
 pub(crate) use claim::{ClaimHandler, WaitingClaims};
 pub(crate) use handshake::{HandshakeHandler, Handshakes};

@@ -12,6 +12,7 @@
 
 #[cfg(test)]
 mod fixture;
+mod identity;
 mod layers;
 mod listener;
 mod output;
@@ -23,6 +24,7 @@ mod table;
 
 use std::net::SocketAddr;
 
+pub(crate) use identity::Identity;
 use layers::Layers;
 pub(crate) use listener::Listener;
 pub use listener::ListenerError;
@@ -192,6 +194,11 @@ impl Connection {
     }
 
     /// Whether the client presented a certificate that this node or its proxy has verified.
+    /// The identity of the client before it has authenticated.
+    pub(crate) const fn anonymous_identity(&self) -> Identity {
+        Identity::anonymous(self.peer.ip(), self.listener)
+    }
+
     pub(crate) fn has_verified_cert(&self) -> bool {
         let layers = self.layers.as_ref();
         // The socket records a certificate from a QUIC handshake. For a certificate from TLS or the

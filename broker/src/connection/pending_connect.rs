@@ -3,12 +3,13 @@
 //! place of any node that served the client before.
 
 use std::fmt;
-use std::sync::Arc;
 
 use quorate_model::ids::Epoch;
+use quorate_model::session::will::Will;
 use quorate_mqtt::session::ConnectParams;
 use quorate_mqtt::time::MonotonicTime;
 
+use super::Identity;
 use crate::authentication::Exchange;
 
 pub(crate) struct PendingConnect {
@@ -17,8 +18,8 @@ pub(crate) struct PendingConnect {
     pub(crate) connect_seq: u64,
     /// Authentication must finish by this time.
     pub(crate) deadline: MonotonicTime,
-    /// The authenticated user; `None` for an anonymous client.
-    pub(crate) user: Option<Arc<str>>,
+    /// Anonymous until authentication has finished.
+    pub(crate) identity: Identity,
     /// The final data of enhanced authentication, to be sent in the CONNACK.
     pub(crate) final_auth_data: Option<Vec<u8>>,
     /// The epoch of the owner that this claim expects to replace; `None` if there is no owner. An
@@ -30,10 +31,6 @@ pub(crate) struct PendingConnect {
     pub(crate) is_forced: bool,
     /// This node already holds the persistent session, so the cluster need not return its state.
     pub(crate) has_local_session: bool,
-    /// Set once the cluster has replied that this client ID's session belongs to an authenticated
-    /// user. The claim is then repeated in a form that makes the cluster check that `user` is the
-    /// same user.
-    pub(crate) session_has_user: bool,
 }
 
 /// A client whose authentication is in progress.
@@ -54,6 +51,7 @@ pub(crate) enum AuthStage {
 impl PendingConnect {
     pub(crate) const fn new(
         params: ConnectParams,
+        identity: Identity,
         connect_seq: u64,
         deadline: MonotonicTime,
     ) -> Self {
@@ -61,13 +59,18 @@ impl PendingConnect {
             params,
             connect_seq,
             deadline,
-            user: None,
+            identity,
             final_auth_data: None,
             expected_epoch: None,
             is_forced: false,
             has_local_session: false,
-            session_has_user: false,
         }
+    }
+
+    pub(crate) fn stored_will(&self) -> Option<Will> {
+        let (id, expiry_s) = (&self.params.client_id, self.params.session_expiry_s);
+        let will = self.params.will.as_ref()?;
+        Some(self.identity.stored_will(id, will, expiry_s))
     }
 }
 
@@ -83,7 +86,7 @@ impl fmt::Debug for PendingConnect {
         f.debug_struct("PendingConnect")
             .field("params", &self.params)
             .field("deadline", &self.deadline)
-            .field("user", &self.user)
+            .field("identity", &self.identity)
             .finish_non_exhaustive()
     }
 }

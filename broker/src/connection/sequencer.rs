@@ -4,7 +4,7 @@
 //! | packet | waits for |
 //! | --- | --- |
 //! | PINGREQ, PUBACK, PUBREC, PUBCOMP | nothing |
-//! | PUBLISH | the queue; earlier SUBACKs and UNSUBACKs; at QoS 2, the node's lease |
+//! | PUBLISH | the queue; earlier SUBACKs and UNSUBACKs; the node's lease, if at QoS 2 or rights may have been revoked |
 //! | SUBSCRIBE, UNSUBSCRIBE | the queue; in a persistent session, earlier PUBACKs and PUBRECs |
 //! | UNSUBSCRIBE | also the delivery of what the session published to itself |
 //! | any other | the queue |
@@ -37,6 +37,8 @@ pub(crate) struct Barriers {
     /// This node's lease may have expired, so another node may own the session. A QoS 2 message
     /// accepted now could be delivered twice.
     pub(crate) is_fenced: bool,
+    /// This node's users and rules may be outdated, so no message can be authorised.
+    pub(crate) awaits_policy: bool,
     /// The session is persistent, and some of its publishes are unacknowledged, so they may not be
     /// in the message log yet. That log is the replicated store from which persistent sessions
     /// read. A subscription change handled now could take effect before those publishes.
@@ -44,6 +46,13 @@ pub(crate) struct Barriers {
     /// The session has published to its own subscription and not yet read the message back from the
     /// log. An UNSUBSCRIBE handled now would take effect before that PUBLISH.
     pub(crate) expects_echo: bool,
+}
+
+impl Barriers {
+    /// Whether the frame is a PUBLISH that this node must not accept for now.
+    pub(crate) const fn refuses(self, frame: Frame<'_>) -> bool {
+        self.is_fenced && frame.is_qos2_publish() || self.awaits_policy && frame.is_publish()
+    }
 }
 
 #[derive(Debug)]
@@ -104,8 +113,7 @@ impl Sequencer {
     /// Whether the packet would have to wait even at the front of the queue.
     fn is_blocked(&self, frame: Frame<'_>, barriers: Barriers) -> bool {
         if frame.is_publish() {
-            (self.pending_changes > 0 && !self.is_flushing)
-                || (barriers.is_fenced && frame.is_qos2_publish())
+            (self.pending_changes > 0 && !self.is_flushing) || barriers.refuses(frame)
         } else {
             let follows_publish = (frame.is_subscription_change()
                 && barriers.has_unlogged_publishes)
@@ -165,7 +173,7 @@ impl Sequencer {
     }
 
     /// Removes the oldest packet, unless it still has to wait. While flushing, nothing waits: the
-    /// caller must drop a QoS 2 PUBLISH that it gets on a fenced node.
+    /// caller must drop a PUBLISH that the barriers refuse.
     pub(crate) fn pop(
         &mut self,
         barriers: Barriers,

@@ -16,9 +16,10 @@ pub(crate) use members::{report_queue, set_connection};
 use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::{
-    Delivery, DeliveryLease, DeliveryOutcome, DropReason, GroupNumber, Input, Output,
+    Delivery, DeliveryLease, DeliveryOutcome, DropReason, GroupNumber, Input, Output, Redispatch,
 };
 
+use crate::authorization;
 use crate::connection::Connections;
 use crate::ids::{ReactorNumber, SessionHandle};
 use crate::mailbox::Recipient;
@@ -27,7 +28,7 @@ use crate::routing::{
 };
 use crate::session::{LogStamp, Sessions, Target};
 use crate::shared::Shared;
-use crate::turn::Turn;
+use crate::turn::{Effect, Turn};
 
 /// Limits how many members of a shared-subscription group are tried for one message.
 const MAX_MEMBER_ATTEMPTS: u8 = 16;
@@ -172,6 +173,15 @@ impl DeliveryHandler<'_> {
                 .overflowed
                 .push(self.sessions.handle(target.session));
         }
+        if let (DeliveryOutcome::Dropped(DropReason::NotAuthorized), Some(group)) =
+            (outcome, target.group)
+        {
+            // By the time this effect runs, the member's subscription has been suspended.
+            let message = message.to_shared();
+            return self
+                .turn
+                .emit(Effect::Redispatch(vec![Redispatch { group, message }]));
+        }
         self.count_dropped(outcome);
         // If retained messages are still being sent for a new subscription, record whether this
         // newly published (*live*) message was sent to the client. If so, its retained copy is
@@ -223,7 +233,9 @@ impl DeliveryHandler<'_> {
             // was full.
             DeliveryOutcome::Dropped(DropReason::TooLarge) => !lease.hit_full_queue(),
             // Without an ack, the message returns to the group and is delivered later.
-            DeliveryOutcome::Dropped(DropReason::QueueFull | DropReason::Offline) => return,
+            DeliveryOutcome::Dropped(
+                DropReason::QueueFull | DropReason::Offline | DropReason::NotAuthorized,
+            ) => return,
             // A queued message keeps its lease until it has been delivered. `Duplicate` (already
             // received) and `Deferred` (left in the log) arise only if a log position is given.
             DeliveryOutcome::Queued | DeliveryOutcome::Duplicate | DeliveryOutcome::Deferred => {
@@ -303,6 +315,27 @@ impl DeliveryHandler<'_> {
                     .as_ref()
                     .is_some_and(|lease| lease.is_redelivery());
         let qos = message.meta.qos.min(target.qos);
+        let session = target.session;
+        // A client that is being disconnected gets no message: its session queues or defers it.
+        authorization::refresh(
+            session,
+            self.sessions,
+            self.connections,
+            self.shared,
+            self.turn,
+        );
+        let entry = &mut self.sessions[session];
+        if !entry
+            .access
+            .may_receive(entry.session.client_id(), message.topic)
+        {
+            if let Some(stamp) = stamp.filter(|_| may_be_duplicate && qos == QoS::ExactlyOnce) {
+                entry.session.release_unsent(stamp.position);
+                self.sessions
+                    .notify(session, Input::Writable, self.connections, self.turn);
+            }
+            return DeliveryOutcome::Dropped(DropReason::NotAuthorized);
+        }
         let delivery = Delivery {
             message,
             qos,

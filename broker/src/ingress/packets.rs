@@ -3,7 +3,8 @@
 //!
 //! A packet is queued if it depends on an unfinished operation. For example, a PUBLISH waits until
 //! an earlier SUBSCRIBE has been answered. A QoS 2 PUBLISH also waits while the node is fenced:
-//! another node may then own the session, so the message could be delivered twice.
+//! another node may then own the session, so the message could be delivered twice. Once there are
+//! users or rules, every PUBLISH waits, because the node may have missed a revocation.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::frame::{self, Frame, Split};
@@ -131,13 +132,14 @@ impl PacketHandler<'_> {
     fn must_enqueue(&self, connection: &Connection, session: SessionKey, frame: Frame<'_>) -> bool {
         let sequencer = &connection.sequencer;
         // A cheap check that rules out most packets; `must_wait` below makes the decision.
-        if !sequencer.may_delay(frame, self.turn.is_fenced()) {
+        if !sequencer.may_delay(frame, self.turn.is_fenced() || self.turn.awaits_policy()) {
             return false;
         }
         // While the node is fenced, a QoS 0 message may overtake QoS 2 messages that wait only for
         // the lease, because MQTT orders messages only within a QoS level.
         let version = self.sessions[session].session.negotiated().version;
         let may_overtake = self.turn.is_fenced()
+            && !self.turn.awaits_policy()
             && sequencer.waits_only_for_lease()
             && is_plain_qos_0(version, frame);
         !may_overtake && sequencer.must_wait(frame, self.barriers(session))
@@ -148,6 +150,7 @@ impl PacketHandler<'_> {
         let entry = &self.sessions[session];
         Barriers {
             is_fenced: self.turn.is_fenced(),
+            awaits_policy: self.turn.awaits_policy(),
             // A publish is acknowledged only after any write to the message log. An unsent
             // acknowledgement therefore means that the write may not have finished.
             has_unlogged_publishes: entry.persistent.is_some() && entry.session.has_unsent_acks(),
@@ -197,12 +200,11 @@ impl PacketHandler<'_> {
             }
             let barriers = self.barriers(session);
             let packet = self.connections.dequeue(key, barriers)?;
-            if !(barriers.is_fenced && packet.frame().is_qos2_publish()) {
+            if !barriers.refuses(packet.frame()) {
                 return Some(packet);
             }
-            // Only a flush gets here, and a fenced node must not accept a QoS 2 message. Drop this
-            // one, and all queued publishes except plain QoS 0 ones, which may overtake it. None of
-            // the dropped messages has been acknowledged.
+            // Only a flush gets here. Drop this message, and all queued publishes except plain
+            // QoS 0 ones, which may overtake it. None of the dropped messages has been acknowledged.
             let version = self.sessions[session].session.negotiated().version;
             self.connections.retain_queued(key, |frame| {
                 !frame.is_publish() || is_plain_qos_0(version, frame)

@@ -12,7 +12,6 @@ use quorate_mqtt::message::{Message, SessionNumber};
 use quorate_mqtt::time::MonotonicTime;
 use tokio::sync::mpsc;
 
-use super::ban_set::BanSet;
 use crate::connection::{Connection, Socket};
 use crate::ids::{ConnectionKey, PendingAckId};
 use crate::message_log::{LogWaiter, TailBatch};
@@ -88,8 +87,8 @@ pub(crate) enum ReactorEvent {
         /// Has capacity for the report, so sending never blocks.
         reply: mpsc::Sender<ClientReport>,
     },
-    /// New bans: disconnect the clients that match.
-    Banned(Arc<BanSet>),
+    /// Users, rules or bans have changed.
+    AccessChanged,
     /// Register all of this reactor's clients and their topic filters with the cluster again, for
     /// example after the node has rejoined. The sender is dropped when that is done.
     Resync(ResyncGuard),

@@ -3,7 +3,6 @@
 //! A push never blocks or fails. Instead, the mailbox reports when it is congested, and senders of
 //! messages pause until the reactor has drained it.
 
-mod ban_set;
 mod event;
 
 use std::collections::VecDeque;
@@ -11,7 +10,6 @@ use std::hash::BuildHasher;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-pub(crate) use ban_set::BanSet;
 pub(crate) use event::{AcceptedSocket, Dispatch, ReactorEvent, Recipient};
 use foldhash::fast::FixedState;
 use mio::Waker;

@@ -98,7 +98,12 @@ impl LifecycleHandler<'_> {
 
     /// Runs the session's due timeouts and schedules its next timer.
     pub(crate) fn tick(&mut self, session: SessionKey) {
-        let handle = self.sessions.handle(session);
+        let (handle, entry) = (self.sessions.handle(session), &self.sessions[session]);
+        if entry.connection.is_some() && entry.access.expires() <= self.turn.now() {
+            let client = entry.session.client_id();
+            tracing::debug!(%client, "disconnecting client: its credentials have expired");
+            return self.disconnect(session, DisconnectReason::new(ReasonCode::NotAuthorized));
+        }
         if let Some(key) = self.sessions[session].connection
             && let Some(connection) = self.connections.get(key)
             && (connection.is_paused() || connection.sequencer.is_closed())

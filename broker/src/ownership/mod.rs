@@ -16,6 +16,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 
 pub(crate) use lifecycle::LifecycleHandler;
+use quorate_model::access::UserName;
 use quorate_model::ids::Epoch;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::Will;
@@ -164,7 +165,9 @@ impl OwnershipHandler<'_> {
         let state = &entry.session;
         let client = state.client_id().clone();
         let will = state.will();
-        let will = will.map(|will| will.to_stored(state.session_expiry_s()));
+        let identity = entry.access.identity();
+        let will = will.map(|will| identity.stored_will(&client, will, state.session_expiry_s()));
+        let user = identity.user().cloned();
         entry.is_reclaiming = true;
         let had_stored_will = mem::replace(&mut entry.has_stored_will, will.is_some());
         let command = match entry.persistent {
@@ -174,14 +177,15 @@ impl OwnershipHandler<'_> {
                     expected: expected_epoch,
                     clean_start: false,
                     expiry_s: entry.session.session_expiry_s(),
-                    user: entry.user.as_deref().map(str::to_owned),
+                    user,
+                    adopts_anonymous: false,
                     will,
                     cursors: self.shared.log.end_cursors().unwrap_or_default(),
                     has_local_state: true,
                     force_takeover: true,
                 },
             },
-            None => claim_command(client, will, expected_epoch),
+            None => claim_command(client, user, false, will, expected_epoch),
         };
         let was_lost = expected_epoch.is_none();
         let reclaim = Reclaim {
@@ -311,6 +315,9 @@ impl OwnershipHandler<'_> {
     /// claim stored, and publishes the will that the claim replaced.
     fn undo_claim(&mut self, client: ClientId, grant: &SessionGrant) {
         let epoch = grant.epoch;
+        if let Some(will) = &grant.will {
+            publish_previous_will(&client, will, self.turn);
+        }
         match grant.previous_epoch {
             // The claim created an empty session. Delete it, or the client would mistake it for its
             // old one.
@@ -326,9 +333,6 @@ impl OwnershipHandler<'_> {
                 // The claim marked the client as connected, which it is not.
                 self.mark_session_offline(client, epoch);
             }
-        }
-        if let Some(will) = &grant.will {
-            publish_previous_will(will, self.turn);
         }
     }
 
@@ -366,10 +370,10 @@ impl OwnershipHandler<'_> {
     pub(crate) fn on_will_result(&mut self, will: DueWill, reply: Option<&Reply>) {
         match reply {
             Some(Reply::Rejected(rejection)) => {
-                let client = &will.client;
+                let client = &will.will.client;
                 tracing::debug!(%client, %rejection, "will not published: request rejected");
             }
-            Some(_) => self.turn.emit(Effect::PublishWill(will.message)),
+            Some(_) => self.turn.emit(Effect::PublishWill(will.will)),
             None => self.retry_later(Retry::Will(will)),
         }
     }
@@ -409,10 +413,27 @@ pub(crate) fn granted_epoch(reply: &Reply) -> Option<Epoch> {
 /// Builds the claim for a client without a persistent session, including its will if it has one.
 pub(crate) fn claim_command(
     client: ClientId,
+    user: Option<UserName>,
+    adopts_anonymous: bool,
     will: Option<Will>,
     expected_epoch: Option<Epoch>,
 ) -> Command {
     match will {
+        // Only this command names a user. With these values, it creates no session.
+        _ if user.is_some() => Command::ClaimSession {
+            client,
+            request: SessionRequest {
+                expected: expected_epoch,
+                clean_start: true,
+                expiry_s: 0,
+                user,
+                adopts_anonymous,
+                will,
+                cursors: Vec::new(),
+                has_local_state: false,
+                force_takeover: false,
+            },
+        },
         Some(will) => Command::ClaimWithWill {
             client,
             will,

@@ -13,7 +13,7 @@ use quorate_model::state::command::Command;
 use quorate_mqtt::message::{Message, SessionNumber};
 use quorate_mqtt::session::Will;
 
-use crate::proposals::{Continuation, DueWill};
+use crate::proposals::{ClientWill, Continuation, DueWill};
 use crate::session::SessionEntry;
 use crate::turn::{Effect, Turn};
 
@@ -29,7 +29,7 @@ pub(crate) struct Releases {
 struct Release {
     session_number: SessionNumber,
     client: ClientId,
-    will: Option<Arc<Message>>,
+    will: Option<ClientWill>,
     /// Set if the claim must be released too: the estimated work of applying that command, counted
     /// as extra bytes towards the size limit of a Raft proposal.
     release_cost: Option<usize>,
@@ -44,9 +44,15 @@ impl Releases {
         release_cost: Option<usize>,
         turn: &mut Turn,
     ) {
+        let client = entry.session.client_id();
+        let will = will.map(|message| ClientWill {
+            client: client.clone(),
+            author: entry.access.identity().will_author(client, &message),
+            message,
+        });
         let release = Release {
             session_number: entry.session.number(),
-            client: entry.session.client_id().clone(),
+            client: client.clone(),
             will,
             release_cost,
         };
@@ -76,14 +82,8 @@ impl Releases {
 impl Release {
     fn propose(self, epoch: Epoch, turn: &mut Turn) {
         let client = self.client;
-        if let Some(message) = self.will {
-            let client = client.clone();
-            let will = DueWill {
-                client,
-                epoch,
-                message,
-            };
-            request_will(will, turn);
+        if let Some(will) = self.will {
+            request_will(DueWill { epoch, will }, turn);
         }
         if let Some(cost) = self.release_cost {
             turn.propose_with_cost(Command::Release { client, epoch }, cost);
@@ -94,7 +94,7 @@ impl Release {
 /// Asks the cluster for the exclusive right to publish the will.
 pub(super) fn request_will(will: DueWill, turn: &mut Turn) {
     let take_will = Command::TakeWill {
-        client: will.client.clone(),
+        client: will.will.client.clone(),
         epoch: will.epoch,
     };
     turn.propose(take_will, Continuation::Will(Box::new(will)));
@@ -108,19 +108,21 @@ pub(crate) fn request_orphaned_will(
     will: &StoredWill,
     turn: &mut Turn,
 ) {
-    let message = Arc::new(Will::message_from_stored(will, turn.now()));
-    let will = DueWill {
-        client,
-        epoch,
-        message,
-    };
-    request_will(will, turn);
+    let will = from_stored(client, will, turn);
+    request_will(DueWill { epoch, will }, turn);
 }
 
 /// Publishes the will of a client's previous connection, which this node received with a claim.
-pub(crate) fn publish_previous_will(will: &StoredWill, turn: &mut Turn) {
-    let message = Arc::new(Will::message_from_stored(will, turn.now()));
-    turn.emit(Effect::PublishWill(message));
+pub(crate) fn publish_previous_will(client: &ClientId, will: &StoredWill, turn: &mut Turn) {
+    turn.emit(Effect::PublishWill(from_stored(client.clone(), will, turn)));
+}
+
+fn from_stored(client: ClientId, will: &StoredWill, turn: &Turn) -> ClientWill {
+    ClientWill {
+        client,
+        author: will.author.clone(),
+        message: Arc::new(Will::message_from_stored(will, turn.now())),
+    }
 }
 
 #[cfg(test)]

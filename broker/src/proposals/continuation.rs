@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_model::access::WillAuthor;
 use quorate_model::ids::{Epoch, NodeId, Revision};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::reply::Reply;
@@ -88,9 +89,16 @@ pub(crate) struct Reclaim {
 /// A will that is due, identified as in the cluster state.
 #[derive(Debug)]
 pub(crate) struct DueWill {
-    pub(crate) client: ClientId,
     /// Epoch of the claim that stored the will.
     pub(crate) epoch: Epoch,
+    pub(crate) will: ClientWill,
+}
+
+/// A will with what is needed to authorise it.
+#[derive(Debug)]
+pub(crate) struct ClientWill {
+    pub(crate) client: ClientId,
+    pub(crate) author: Option<Box<WillAuthor>>,
     pub(crate) message: Arc<Message>,
 }
 

@@ -11,8 +11,8 @@ use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 pub(crate) use continuation::{
-    AppendSlot, Continuation, DueWill, FilterSlot, ForwardedTo, ProposalResult, Publisher, Reclaim,
-    ResyncGuard, Unsubscription,
+    AppendSlot, ClientWill, Continuation, DueWill, FilterSlot, ForwardedTo, ProposalResult,
+    Publisher, Reclaim, ResyncGuard, Unsubscription,
 };
 use foldhash::fast::RandomState;
 use in_flight::InFlightCommands;

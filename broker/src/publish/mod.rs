@@ -10,29 +10,31 @@ mod pending_acks;
 mod plan;
 
 use std::mem;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::RwLockReadGuard;
 use pending_acks::PendingAcks;
 use plan::{Plan, Refusal, RetainAction};
+use quorate_conf::DenyAction;
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_mqtt::codec::write_properties;
-use quorate_mqtt::message::{Message, MessageMeta, MessageRef};
+use quorate_mqtt::message::{MessageMeta, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Accepted, InboundPublish, Input};
 use quorate_mqtt::time::MonotonicTime;
 
+use crate::authorization::{self, Denied};
 use crate::connection::Connections;
 use crate::delivery::{DeliveryHandler, LocalDelivery};
 use crate::forwarding::{ForwardHandler, Forwarder};
 use crate::ids::{PendingAckId, SessionKey};
 use crate::message_log::LogWaiter;
 use crate::persistent::{AppendHandler, Appender, LogReader};
-use crate::proposals::{AppendSlot, Continuation, ForwardedTo, Publisher};
+use crate::proposals::{AppendSlot, ClientWill, Continuation, ForwardedTo, Publisher};
 use crate::retained;
 use crate::routing::{GroupSelection, Router};
 use crate::session::Sessions;
@@ -62,11 +64,21 @@ impl Publishes {
     }
 }
 
-/// The one place that decides whether a client may publish to `topic`, by PUBLISH or by its will.
+/// The one place that admits a PUBLISH or a will. `is_authorized` is the decision of the rules.
 #[inline]
-pub(crate) fn admit(shared: &Shared, topic: &str) -> Result<(), ReasonCode> {
+pub(crate) fn admit(
+    shared: &Shared,
+    client: &ClientId,
+    topic: &str,
+    is_authorized: bool,
+    turn: &Turn,
+) -> Result<(), ReasonCode> {
     if shared.limits.has_too_many_levels(topic) {
         return Err(ReasonCode::TopicNameInvalid);
+    }
+    if !is_authorized {
+        authorization::report(shared, Denied::Publish, client, topic, turn);
+        return Err(ReasonCode::NotAuthorized);
     }
     Ok(())
 }
@@ -99,10 +111,25 @@ impl PublishHandler<'_> {
     }
 
     pub(crate) fn on_publish(&mut self, session: SessionKey, inbound: &InboundPublish<'_>) {
-        if let Err(reason) = admit(self.shared, inbound.topic()) {
+        if !authorization::refresh(
+            session,
+            self.sessions,
+            self.connections,
+            self.shared,
+            self.turn,
+        ) {
+            // The connection is closing, so no ack is sent, but the session must get a result.
+            return self.reject(session, inbound, ReasonCode::NotAuthorized);
+        }
+        // `inbound.topic()` has any topic alias resolved.
+        let (entry, publish, topic) = (&self.sessions[session], &inbound.publish, inbound.topic());
+        let client = entry.session.client_id();
+        let is_authorized = entry
+            .access
+            .may_publish(client, topic, publish.qos, publish.retain);
+        if let Err(reason) = admit(self.shared, client, topic, is_authorized, self.turn) {
             return self.reject(session, inbound, reason);
         }
-        let publish = &inbound.publish;
         let expiry_s = publish.properties.expiry_s;
         let meta = MessageMeta {
             qos: publish.qos,
@@ -141,22 +168,44 @@ impl PublishHandler<'_> {
         self.publishes.properties = properties;
     }
 
-    /// Publishes a will. It was admitted with its CONNECT, when the client could still be refused.
-    pub(crate) fn publish_will(&mut self, will: &Arc<Message>) {
-        self.publish(&MessageRef::from_shared(will), &Origin::default());
+    /// Publishes a will, unless its author has lost the right since the CONNECT.
+    pub(crate) fn publish_will(&mut self, will: &ClientWill) {
+        let (message, policy) = (
+            MessageRef::from_shared(&will.message),
+            self.shared.policy.get(),
+        );
+        let request = (message.topic, message.meta.qos, message.meta.retain);
+        let author = will.author.as_ref();
+        match author.is_none_or(|author| policy.allows_will(author, will.client.as_str(), request))
+        {
+            true => self.publish(&message, &Origin::default()),
+            false => authorization::report(
+                self.shared,
+                Denied::Publish,
+                &will.client,
+                message.topic,
+                self.turn,
+            ),
+        }
     }
 
-    /// Sends an error ack. QoS 0 has no ack, so the client is disconnected instead.
+    /// Sends an error ack. QoS 0 has no ack, so the client is disconnected instead, unless the
+    /// message was merely not authorised: for that, `auth.deny_action` decides at every QoS.
     fn reject(&mut self, session: SessionKey, inbound: &InboundPublish<'_>, reason: ReasonCode) {
-        match inbound.ack_token {
-            Some(ack_token) => {
-                let input = Input::PublishResult(ack_token, Err(reason));
-                self.sessions
-                    .notify(session, input, self.connections, self.turn);
+        let must_disconnect = match reason {
+            ReasonCode::NotAuthorized => {
+                self.shared.config.auth.deny_action == DenyAction::Disconnect
             }
-            None => self
-                .sessions
-                .disconnect(session, reason, self.connections, self.turn),
+            _ => inbound.ack_token.is_none(),
+        };
+        if must_disconnect {
+            self.sessions
+                .disconnect(session, reason, self.connections, self.turn);
+        }
+        if let Some(ack_token) = inbound.ack_token {
+            let input = Input::PublishResult(ack_token, Err(reason));
+            self.sessions
+                .notify(session, input, self.connections, self.turn);
         }
     }
 

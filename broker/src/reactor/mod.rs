@@ -35,7 +35,7 @@ use quorate_mqtt::session::{DisconnectReason, Input, Output};
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::cluster::NOTICE_TIMEOUT;
-use crate::connect::{self, ClaimHandler, HandshakeHandler, Handshakes, WaitingClaims};
+use crate::connect::{ClaimHandler, HandshakeHandler, Handshakes, WaitingClaims};
 use crate::connection::{Connections, PauseReason, Received, key_for_token};
 use crate::delivery::{self, DeliveryHandler, LocalDelivery};
 use crate::forwarding::{ForwardHandler, Forwarder};
@@ -52,6 +52,7 @@ use crate::persistent::{
 use crate::proposals::{Continuation, ProposalResult};
 use crate::publish::{PublishHandler, Publishes};
 use crate::retained::{ReplayHandler, Replays};
+use crate::revocation::{RevocationHandler, Sweep};
 use crate::session::Sessions;
 use crate::shared::Shared;
 use crate::subscribe::{SubscribeHandler, Subscriptions};
@@ -90,6 +91,7 @@ pub(crate) struct Reactor {
     handshakes: Handshakes,
     claims: WaitingClaims,
     acceptor: Acceptor,
+    sweep: Sweep,
     /// Messages from the log that are held back while this node is fenced, because other nodes may
     /// own their sessions by now.
     withheld_events: Vec<ReactorEvent>,
@@ -129,6 +131,7 @@ impl Reactor {
             handshakes: Handshakes::default(),
             claims: WaitingClaims::default(),
             acceptor: Acceptor::new(listeners, poll.registry())?,
+            sweep: Sweep::default(),
             withheld_events: Vec::new(),
             drain_started_at: MonotonicTime::NEVER,
             poll,
@@ -168,6 +171,7 @@ impl Reactor {
     ) -> io::Result<()> {
         self.poll(events, timeout)?;
         self.replays.start_turn();
+        self.sweep.start_turn();
         self.handle_events(events);
         for _ in 0..EXTRA_POLLS_PER_TURN {
             self.poll(events, Some(Duration::ZERO))?;
@@ -177,7 +181,9 @@ impl Reactor {
             self.handle_events(events);
         }
         self.run_expired_timers();
+        self.advance_sweep();
         self.replay_handler().advance_scheduled();
+        self.run_effects();
         for key in self.connections.take_woken() {
             self.drain_packet_queue(key);
         }
@@ -215,7 +221,10 @@ impl Reactor {
 
     /// Returns `None` to block until an event arrives.
     fn poll_timeout(&self) -> Option<Duration> {
-        if self.connections.has_pending_input() || self.replays.has_scheduled() {
+        if self.connections.has_pending_input()
+            || self.replays.has_scheduled()
+            || self.sweep.is_active()
+        {
             return Some(Duration::ZERO);
         }
         let now = self.shared.clock.now();
@@ -251,6 +260,7 @@ impl Reactor {
         if !self.turn.is_fenced() && !self.shared.lease.is_valid_at(now) {
             self.set_fenced(true);
         }
+        self.check_policy_freshness();
         if previous_poll.plus_millis(NOTICE_TIMEOUT.as_millis() as u64) <= now {
             // When another node claims a client, a notice in the mailbox tells this reactor to end
             // the session, and the takeover waits at most `NOTICE_TIMEOUT` for that. The thread may
@@ -296,6 +306,8 @@ impl Reactor {
     }
 
     fn handle_input(&mut self, key: ConnectionKey, received: Received<'_>) {
+        // The process may have been suspended since the poll, and this input sent much later.
+        self.check_policy_freshness();
         let (bytes, mut consumed) = (received.bytes(), 0);
         while consumed < bytes.len() {
             match self.packet_handler().next(key, &bytes[consumed..]) {
@@ -391,6 +403,7 @@ impl Reactor {
             delivery::report_queue(&self.shared, self.turn.addr(session), entry, acked_at);
             if entry.retained_cursors.is_some() {
                 self.replay_handler().advance(session);
+                self.run_effects();
             }
         }
     }
@@ -532,6 +545,7 @@ impl Reactor {
                 }
             }
             Effect::PublishWill(will) => self.publish_handler().publish_will(&will),
+            Effect::ReviewSubscriptions(session) => self.revocation_handler().review(session),
             Effect::ConfirmPublish {
                 ack_id,
                 fallback_peers,
@@ -660,18 +674,9 @@ impl Reactor {
                 self.group_handler().on_member_connected(&group);
             }
             ReactorEvent::Notice(notice, _guard) => self.on_notice(notice),
-            ReactorEvent::Banned(bans) => {
-                let banned = connect::banned_sessions(
-                    &bans,
-                    &self.sessions,
-                    &self.connections,
-                    &self.shared,
-                );
-                // The Banned reason code is valid only in CONNACK.
-                self.disconnect_each(
-                    banned,
-                    DisconnectReason::new(ReasonCode::AdministrativeAction),
-                );
+            ReactorEvent::AccessChanged => {
+                self.sweep.restart(self.sessions.slot_count());
+                self.advance_sweep();
             }
             ReactorEvent::Describe {
                 client,
@@ -694,6 +699,7 @@ impl Reactor {
             // The event may be stale, so check the lease against the current time.
             ReactorEvent::LeaseChanged => {
                 self.set_fenced(!self.shared.lease.is_valid_at(self.shared.clock.now()));
+                self.check_policy_freshness();
             }
             ReactorEvent::RedirectClients => self.disconnect_all(ReasonCode::UseAnotherServer),
             ReactorEvent::Drain => self.drain(),
@@ -902,6 +908,27 @@ impl Reactor {
         }
     }
 
+    /// Holds back publishes while a revocation may have completed without this node: its lease has
+    /// expired, and other nodes may be serving.
+    #[inline]
+    fn check_policy_freshness(&mut self) {
+        let shared = &self.shared;
+        let awaits_policy = shared.policy.is_in_use() && {
+            let now = shared.clock.now();
+            !shared.lease.is_valid_at(now) && !shared.policy.is_outage_at(now)
+        };
+        if self.turn.awaits_policy() && !awaits_policy {
+            self.connections.wake_all();
+        }
+        self.turn.set_awaits_policy(awaits_policy);
+    }
+
+    fn advance_sweep(&mut self) {
+        while self.revocation_handler().sweep_next() {
+            self.run_effects();
+        }
+    }
+
     fn disconnect_each(&mut self, sessions: Vec<SessionHandle>, reason: DisconnectReason<'_>) {
         for session in sessions {
             if self.sessions.contains(session) {
@@ -1017,6 +1044,10 @@ impl Reactor {
         handler!(self => ClaimHandler {
             shared, turn, connections, sessions, log_reader, releases, ownership, claims
         })
+    }
+
+    fn revocation_handler(&mut self) -> RevocationHandler<'_> {
+        handler!(self => RevocationHandler { shared, turn, connections, sessions, sweep })
     }
 
     fn accept_handler(&mut self) -> AcceptHandler<'_> {

@@ -158,6 +158,11 @@ impl Group {
         members.any(|member| member.is_connected() && member.load() == 0)
     }
 
+    pub(super) fn subscriber(&self, addr: SessionAddr) -> Option<&Subscriber> {
+        self.index_of(addr)
+            .map(|index| &self.members[index].subscriber)
+    }
+
     fn index_of(&self, addr: SessionAddr) -> Option<usize> {
         self.members
             .iter()

@@ -33,6 +33,7 @@ use pattern::Pattern;
 use quorate_conf::SharedStrategy;
 use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
+use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
@@ -254,6 +255,21 @@ impl Router {
         let key = self.index.get(filter.pattern());
         let subscriber = key.and_then(|key| self.patterns[key.0].subscribers().get(addr));
         filter.share_group().is_none() && subscriber.is_some_and(Subscriber::is_logged)
+    }
+
+    /// The session's subscription to `filter`, in the form from which it can be restored.
+    pub(crate) fn subscription(
+        &self,
+        addr: SessionAddr,
+        filter: &TopicFilter,
+    ) -> Option<Subscription> {
+        let subscriber = match filter.share_group() {
+            Some(_) => self.group_by_filter(filter)?.subscriber(addr),
+            None => self.patterns[self.index.get(filter.pattern())?.0]
+                .subscribers()
+                .get(addr),
+        };
+        subscriber.map(|subscriber| subscriber.to_subscription(filter))
     }
 
     /// Returns whether any of the session's logged subscriptions matches `topic`.

@@ -3,6 +3,9 @@
 use std::num::NonZeroU32;
 
 use quorate_model::ids::Revision;
+use quorate_model::retained::QoS;
+use quorate_model::session::{Subscription, SubscriptionParams};
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::SubscriptionOptions;
 use quorate_mqtt::session::GroupNumber;
 
@@ -35,6 +38,22 @@ impl Subscriber {
     /// pass the revision that a node had applied when it published a message.
     pub(super) fn was_subscribed_at(&self, revision: Revision) -> bool {
         self.is_logged() && self.logged_since <= revision
+    }
+
+    pub(crate) fn to_subscription(self, filter: &TopicFilter) -> Subscription {
+        Subscription {
+            filter: filter.clone(),
+            since: self.logged_since,
+            params: SubscriptionParams {
+                qos: self.options.qos,
+                no_local: self.options.no_local,
+                retain_as_published: self.options.retain_as_published,
+                // A subscription downgraded to QoS 0 stays on the message log, which may still hold
+                // messages for it.
+                was_logged: self.is_logged() && self.options.qos == QoS::AtMostOnce,
+                id: self.subscription_id.map_or(0, NonZeroU32::get),
+            },
+        }
     }
 
     #[inline]

@@ -45,8 +45,11 @@ impl Fixture {
         let params = ConnectParams::negotiate(&connect, &Limits::default(), assign_id).unwrap();
         let now = MonotonicTime::from_millis(1);
         let session = Session::open(params, SessionNumber(number), now);
-        self.sessions
-            .insert(session, Epoch::new(Revision::new(number)), None)
+        self.sessions.insert(
+            session,
+            Epoch::new(Revision::new(number)),
+            crate::fixture::anonymous(),
+        )
     }
 
     fn subscribe(&mut self, session: SessionKey, filter_str: &str, options: SubscriptionOptions) {

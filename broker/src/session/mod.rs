@@ -3,6 +3,7 @@
 //! [`Sessions`] feeds each session's state machine and connects it to its client's output buffer.
 //! The other modules hold the parts of a [`SessionEntry`], which higher layers advance.
 
+mod access;
 mod filter_set;
 mod persistent;
 mod resume_merge;
@@ -10,9 +11,9 @@ mod retained_cursor;
 mod target;
 
 use std::hash::BuildHasher;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use access::SessionAccess;
 pub(crate) use filter_set::FilterSet;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
@@ -34,7 +35,7 @@ pub(crate) use retained_cursor::{DeliveredLive, RetainedCursor};
 pub(crate) use target::Target;
 
 use crate::authentication::Exchange;
-use crate::connection::{Connections, NullOutbox, PauseReason};
+use crate::connection::{Connections, Identity, NullOutbox, PauseReason};
 use crate::ids::{ConnectionKey, SessionHandle, SessionKey};
 use crate::proposals::Continuation;
 use crate::turn::{Effect, Timer, Turn};
@@ -63,9 +64,7 @@ pub(crate) struct SessionEntry {
     pub(crate) connection: Option<ConnectionKey>,
     /// The sequence number of the session's latest CONNECT, used to order racing connections.
     pub(crate) connect_seq: u64,
-    /// The authenticated user that owns the session; no other user may resume it. `None` for
-    /// anonymous clients.
-    pub(crate) user: Option<Arc<str>>,
+    pub(crate) access: SessionAccess,
     /// The re-authentication exchange in progress, if any.
     pub(crate) reauthentication: Option<Box<dyn Exchange>>,
     /// The epoch of this node's claim of the client ID.
@@ -151,7 +150,10 @@ impl SessionEntry {
     /// enough. The delay is capped because timers cannot be cancelled: a removed session's timer
     /// stays queued until it fires.
     fn arm_timer(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
-        let timeout = self.session.next_timeout();
+        let mut timeout = self.session.next_timeout();
+        if self.connection.is_some() {
+            timeout = timeout.min(self.access.expires());
+        }
         if timeout == MonotonicTime::NEVER {
             return None;
         }
@@ -192,7 +194,7 @@ impl Sessions {
         &mut self,
         session: Session,
         epoch: Epoch,
-        user: Option<Arc<str>>,
+        identity: Identity,
     ) -> SessionKey {
         let hash = self.hasher.hash_one(session.client_id());
         assert!(
@@ -203,7 +205,7 @@ impl Sessions {
             session,
             connection: None,
             connect_seq: 0,
-            user,
+            access: SessionAccess::new(identity),
             reauthentication: None,
             epoch,
             is_reclaiming: false,
@@ -268,6 +270,11 @@ impl Sessions {
 
     pub(crate) fn contains(&self, handle: SessionHandle) -> bool {
         self.resolve(handle).is_some()
+    }
+
+    /// An upper bound on the session keys in use.
+    pub(crate) fn slot_count(&self) -> u32 {
+        self.entries.slot_count()
     }
 
     pub(crate) fn handles(&self) -> Vec<SessionHandle> {
@@ -422,7 +429,7 @@ impl Sessions {
         Some(ClientReport {
             client: client.clone(),
             address: connection.map(|connection| connection.peer.to_string()),
-            user: entry.user.as_deref().map(str::to_owned),
+            user: entry.access.user().map(ToString::to_string),
             protocol: session.negotiated().version.to_string(),
             // The client's keep-alive interval plus the grace period; 0 means no timeout.
             keepalive_timeout_s: session.negotiated().keep_alive_timeout_ms / 1_000,
@@ -508,7 +515,7 @@ mod tests {
     fn timer_deadlines(keep_alive_s: u16) -> Vec<MonotonicTime> {
         let (session, timeout) = session(keep_alive_s);
         let mut table = Sessions::new(7, Limits::default());
-        let key = table.insert(session, epoch(1), None);
+        let key = table.insert(session, epoch(1), crate::fixture::anonymous());
         let entry = &mut table[key];
         let mut deadlines = Vec::new();
         let mut now = START;
@@ -528,7 +535,7 @@ mod tests {
     #[test]
     fn handle_and_timer_of_an_ended_session_miss_its_successor() {
         let mut table = Sessions::new(7, Limits::default());
-        let key = table.insert(session(60).0, epoch(1), None);
+        let key = table.insert(session(60).0, epoch(1), crate::fixture::anonymous());
         let current = table.handle(key);
         let ended = SessionHandle {
             key,

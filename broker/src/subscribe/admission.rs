@@ -1,5 +1,6 @@
 //! Decides whether a session may have a subscription.
 
+use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::reason::ReasonCode;
@@ -10,29 +11,24 @@ use crate::session::SessionEntry;
 /// forwarded for them.
 const MAX_SHARED_FILTER_BYTES: usize = 64 * 1024;
 
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Source {
-    /// A SUBSCRIBE. `is_overloaded` is set if too many others await their SUBACK.
-    Packet { is_overloaded: bool },
-    /// The stored state of a persistent session that resumes on this node.
-    Stored,
-}
-
-/// The one place that admits a subscription. Returns the reason to refuse a well-formed filter.
+/// The one place that admits a SUBSCRIBE. Returns the reason to refuse a well-formed filter.
+/// `is_overloaded` is set if too many others await their SUBACK.
 pub(super) fn admit(
     entry: &SessionEntry,
-    filter: &TopicFilter,
-    source: Source,
+    (filter, qos): (&TopicFilter, QoS),
+    is_overloaded: bool,
     limits: &Limits,
 ) -> Result<(), ReasonCode> {
-    match source {
-        Source::Packet {
-            is_overloaded: true,
-        } => Err(ReasonCode::QuotaExceeded),
-        Source::Packet { .. } => check_limits(entry, filter, limits),
-        // The limits were applied when the subscription was made, and the client cannot be told
-        // that it has lost one.
-        Source::Stored => Ok(()),
+    if is_overloaded {
+        return Err(ReasonCode::QuotaExceeded);
+    }
+    check_limits(entry, filter, limits)?;
+    match entry
+        .access
+        .may_subscribe(entry.session.client_id(), filter, qos)
+    {
+        true => Ok(()),
+        false => Err(ReasonCode::NotAuthorized),
     }
 }
 
@@ -71,18 +67,17 @@ mod tests {
     use crate::fixture::Fixture;
 
     #[test]
-    fn full_session_may_only_replace_or_restore_subscriptions() {
+    fn full_session_may_only_replace_subscriptions() {
         let mut fixture = Fixture::new();
         let session = fixture.session("a");
         let (entry, limits) = (&mut fixture.sessions[session], &fixture.shared.limits);
         let [first, second, third] = ["1", "2", "3"].map(|name| TopicFilter::new(name).unwrap());
-        let packet = |is_overloaded| Source::Packet { is_overloaded };
+        let qos = QoS::AtMostOnce;
         let refused = Err(ReasonCode::QuotaExceeded);
-        assert_eq!(admit(entry, &first, packet(true), limits), refused);
+        assert_eq!(admit(entry, (&first, qos), true, limits), refused);
         entry.filters.insert(first.clone());
         entry.filters.insert(second);
-        assert_eq!(admit(entry, &third, packet(false), limits), refused);
-        assert_eq!(admit(entry, &first, packet(false), limits), Ok(()));
-        assert_eq!(admit(entry, &third, Source::Stored, limits), Ok(()));
+        assert_eq!(admit(entry, (&third, qos), false, limits), refused);
+        assert_eq!(admit(entry, (&first, qos), false, limits), Ok(()));
     }
 }

@@ -15,14 +15,13 @@ mod routes;
 use std::mem;
 use std::num::NonZeroU32;
 
-use admission::Source;
 use pending::{
     PendingFilter, PendingSubscribe, PendingSubscribes, PendingUnsubscribe, RepeatedRequests,
     RouteRequest,
 };
 use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
-use quorate_model::session::{Subscription, SubscriptionParams, SubscriptionRequest};
+use quorate_model::session::SubscriptionRequest;
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::{
@@ -33,6 +32,7 @@ pub(crate) use routes::{
     drop_unused_routes, remove_from_router, restore_subscription, resync_route,
 };
 
+use crate::authorization::{self, Denied};
 use crate::connection::Connections;
 use crate::delivery::LocalDelivery;
 use crate::ids::{ConnectionKey, SessionHandle, SessionKey};
@@ -71,6 +71,15 @@ impl SubscribeHandler<'_> {
         session: SessionKey,
         subscribe: &Subscribe<'_>,
     ) {
+        if !authorization::refresh(
+            session,
+            self.sessions,
+            self.connections,
+            self.shared,
+            self.turn,
+        ) {
+            return;
+        }
         self.connections.begin_subscription_change(connection);
         let subscribe_slot = self.subscriptions.subscribes.next_slot();
         let mut filters = Vec::new();
@@ -123,13 +132,18 @@ impl SubscribeHandler<'_> {
             // disconnected in mid-exchange.
             options.qos = options.qos.min(QoS::AtLeastOnce);
         }
-        let source = Source::Packet {
-            is_overloaded: self.subscriptions.subscribes.is_full(),
-        };
-        let limits = &self.shared.limits;
-        if let Err(reason) = admission::admit(&self.sessions[session], &filter, source, limits) {
+        let is_overloaded = self.subscriptions.subscribes.is_full();
+        let (shared, entry) = (self.shared, &mut self.sessions[session]);
+        let admitted =
+            admission::admit(entry, (&filter, options.qos), is_overloaded, &shared.limits);
+        let client = entry.session.client_id();
+        if let Err(reason) = admitted {
+            if reason == ReasonCode::NotAuthorized {
+                authorization::report(shared, Denied::Subscribe, client, request.filter, self.turn);
+            }
             return PendingFilter::new(filter, options, reason.byte());
         }
+        entry.access.on_subscribed(client, &filter);
         // A logged subscription stays logged when its QoS is lowered to 0. Otherwise the messages
         // waiting for it in the log would be lost.
         let was_logged = is_persistent
@@ -244,27 +258,11 @@ impl SubscribeHandler<'_> {
         is_logged: bool,
     ) {
         let entry = &mut self.sessions[subscriber.addr.session];
-        let options = subscriber.options;
-        // A subscription downgraded to QoS 0 stays on the message log, which may still hold
-        // messages for it.
-        let was_logged = subscriber.is_logged() && options.qos == QoS::AtMostOnce;
         let command = Command::Subscribe {
             client: entry.session.client_id().clone(),
             request: SubscriptionRequest {
                 epoch: entry.epoch,
-                subscription: Subscription {
-                    filter: filter.clone(),
-                    // A placeholder value: the cluster sets the revision from which the
-                    // subscription applies.
-                    since: Subscriber::LIVE,
-                    params: SubscriptionParams {
-                        qos: options.qos,
-                        no_local: options.no_local,
-                        retain_as_published: options.retain_as_published,
-                        was_logged,
-                        id: subscriber.subscription_id.map_or(0, NonZeroU32::get),
-                    },
-                },
+                subscription: subscriber.to_subscription(filter),
             },
         };
         let continuation = Continuation::Subscription { slot, is_logged };
@@ -442,6 +440,7 @@ impl SubscribeHandler<'_> {
         if let Some(replays) = &mut entry.retained_cursors {
             replays.remove(filter);
         }
+        entry.access.forget_suspended(filter);
         remove_from_router(session, filter.clone(), self.shared, self.turn);
         if entry.persistent.is_some() {
             self.propose_unsubscribe(Unsubscription {

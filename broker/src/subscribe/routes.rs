@@ -10,7 +10,6 @@ use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 
-use super::admission::{self, Source};
 use crate::ids::SessionKey;
 use crate::proposals::{Continuation, ResyncGuard};
 use crate::routing::Subscriber;
@@ -19,7 +18,8 @@ use crate::shared::Shared;
 use crate::turn::Turn;
 
 /// Registers a stored subscription with this node's router. A logged subscription covers the
-/// messages published after revision `since`.
+/// messages published after revision `since`. The limits were applied when it was made, and the
+/// caller must have it reviewed against the rules.
 pub(crate) fn restore_subscription(
     session: SessionKey,
     entry: &mut SessionEntry,
@@ -33,9 +33,6 @@ pub(crate) fn restore_subscription(
         since,
         params,
     } = subscription;
-    if admission::admit(entry, &filter, Source::Stored, &shared.limits).is_err() {
-        return;
-    }
     let subscriber = Subscriber {
         addr: turn.addr(session),
         subscription_id: NonZeroU32::new(params.id),

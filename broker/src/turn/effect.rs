@@ -1,12 +1,9 @@
 //! Calls from a component to a higher layer.
 
-use std::sync::Arc;
-
-use quorate_mqtt::message::Message;
 use quorate_mqtt::session::Redispatch;
 
 use crate::ids::{ConnectionKey, PendingAckId, SessionHandle};
-use crate::proposals::Continuation;
+use crate::proposals::{ClientWill, Continuation};
 
 /// Work that a component cannot do itself, because it belongs to a higher layer.
 ///
@@ -31,7 +28,9 @@ pub(crate) enum Effect {
     /// Pass the messages that a departing group member had not acknowledged to other members.
     Redispatch(Vec<Redispatch>),
     /// Publish a will that the cluster has granted to this node.
-    PublishWill(Arc<Message>),
+    PublishWill(ClientWill),
+    /// The session's permissions have changed: check its subscriptions and its queue.
+    ReviewSubscriptions(SessionHandle),
     /// One destination of a publish is settled. If it was a peer that went down, the publish now
     /// waits for the `fallback_peers` that got its messages instead.
     ConfirmPublish {

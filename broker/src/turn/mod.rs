@@ -25,6 +25,7 @@ pub(crate) struct Turn {
     /// The time of the latest poll.
     now: MonotonicTime,
     is_fenced: bool,
+    awaits_policy: bool,
     is_draining: bool,
     effects: Vec<Effect>,
     deadlines: Deadlines,
@@ -43,6 +44,7 @@ impl Turn {
             reactor,
             now,
             is_fenced: false,
+            awaits_policy: false,
             is_draining: false,
             effects: Vec::new(),
             deadlines: Deadlines::default(),
@@ -79,6 +81,16 @@ impl Turn {
 
     pub(crate) const fn set_fenced(&mut self, is_fenced: bool) {
         self.is_fenced = is_fenced;
+    }
+
+    /// Whether the cluster may have revoked rights without this node knowing, so that no publish
+    /// can be authorised.
+    pub(crate) const fn awaits_policy(&self) -> bool {
+        self.awaits_policy
+    }
+
+    pub(crate) const fn set_awaits_policy(&mut self, awaits_policy: bool) {
+        self.awaits_policy = awaits_policy;
     }
 
     /// Whether the broker is shutting down, and this reactor is disconnecting its clients.

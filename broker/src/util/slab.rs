@@ -40,12 +40,15 @@ impl<T> Slab<T> {
 
     /// Returns the index that the next `insert` will use.
     pub(crate) fn next_index(&self) -> u32 {
-        self.free_head.unwrap_or_else(|| {
-            let full_chunk_slots = self.chunks.len().saturating_sub(1) * CHUNK_LEN;
-            let last_chunk_len = self.chunks.last().map_or(0, Vec::len);
-            u32::try_from(full_chunk_slots + last_chunk_len)
-                .unwrap_or_else(|_| panic!("slab index overflows u32 at {full_chunk_slots} slots"))
-        })
+        self.free_head.unwrap_or_else(|| self.slot_count())
+    }
+
+    /// The number of slots, occupied or not. Every index is below it.
+    pub(crate) fn slot_count(&self) -> u32 {
+        let full_chunk_slots = self.chunks.len().saturating_sub(1) * CHUNK_LEN;
+        let last_chunk_len = self.chunks.last().map_or(0, Vec::len);
+        u32::try_from(full_chunk_slots + last_chunk_len)
+            .unwrap_or_else(|_| panic!("slab index overflows u32 at {full_chunk_slots} slots"))
     }
 
     pub(crate) fn insert(&mut self, value: T) -> u32 {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::declare::section;
-use crate::value::syntax::{boolean, path};
+use crate::value::syntax::{boolean, keywords, one_of, path};
 
 section! {
     /// Authentication of MQTT clients.
@@ -19,5 +19,19 @@ section! {
         /// there are no users.
         #[key(path().optional(), example = "/etc/quorate/users")]
         pub scram_users: Option<PathBuf>,
+
+        /// What happens to a client whose PUBLISH is not authorised. With "ignore", the message is
+        /// dropped and the client stays connected; an MQTT 5 client gets the reason code 0x87 at
+        /// QoS 1 and 2, whereas MQTT 3 cannot report the error. With "disconnect", the client is
+        /// disconnected without an acknowledgement.
+        #[key(one_of(DenyAction::ALL, DenyAction::as_str), default = "ignore")]
+        pub deny_action: DenyAction,
+    }
+}
+
+keywords! {
+    pub enum DenyAction {
+        Ignore = "ignore",
+        Disconnect = "disconnect",
     }
 }

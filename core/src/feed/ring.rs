@@ -323,6 +323,7 @@ mod tests {
             let will = Notice::WillDue {
                 client: ClientId::new("c").unwrap(),
                 will: Will {
+                    author: None,
                     topic: TopicName::new("t").unwrap(),
                     message: message.clone(),
                     retain: false,

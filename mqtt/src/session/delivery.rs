@@ -71,6 +71,8 @@ pub enum DropReason {
     Expired,
     /// The PUBLISH would exceed the client's Maximum Packet Size.
     TooLarge,
+    /// The client may not receive messages on the topic. The caller decides this.
+    NotAuthorized,
 }
 
 /// The owned form of a `Delivery`, while it is queued or awaiting acknowledgement.

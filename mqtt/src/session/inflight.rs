@@ -218,6 +218,11 @@ impl Inflight {
         removed.into_iter().map(|entry| entry.outbound).collect()
     }
 
+    /// The entries that have not been sent on the current connection.
+    pub(super) fn unsent(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().skip(self.sent_count)
+    }
+
     pub(super) fn ack_all_leases(&self) {
         self.entries
             .iter()

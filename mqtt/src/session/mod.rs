@@ -229,6 +229,20 @@ impl Session {
         (self.checkpoint_seq, cursors)
     }
 
+    /// Removes the unsent messages on topics that the client may no longer receive. Returns their
+    /// number, and the ones that another member of a shared subscription must get. Follow with
+    /// [`Input::Writable`].
+    pub fn withdraw(&mut self, is_denied: impl Fn(&str) -> bool) -> (usize, Vec<Redispatch>) {
+        let outbound = self.outbound.as_mut();
+        outbound.map_or_else(Default::default, |outbound| outbound.withdraw(is_denied))
+    }
+
+    /// Frees the packet ID of a QoS 2 log message that the client may have received from another
+    /// node, and must not be sent again. Follow with [`Input::Writable`].
+    pub fn release_unsent(&mut self, position: LogPosition) {
+        self.outbound().release_unsent(position);
+    }
+
     pub const fn client_id(&self) -> &ClientId {
         &self.client_id
     }

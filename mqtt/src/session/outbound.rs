@@ -28,6 +28,10 @@ use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 use crate::time::MonotonicTime;
 
+/// Bounds the PUBRELs that `release_unsent` schedules at a time. Of a long backlog, only the first
+/// messages can have been sent before.
+const MAX_UNSENT_RELEASES: usize = 1_024;
+
 #[derive(Debug)]
 pub(super) struct Outbound {
     inflight: Inflight,
@@ -412,6 +416,62 @@ impl Outbound {
             .into_iter()
             .filter_map(OutboundMessage::into_redispatch)
             .collect()
+    }
+
+    /// Removes the messages on denied topics that have not been sent on the current connection.
+    ///
+    /// The client may hold the packet ID of a QoS 2 message from an earlier connection, and would
+    /// take the next message with that ID for a duplicate. It therefore still gets the PUBREL.
+    pub(super) fn withdraw(
+        &mut self,
+        is_denied: impl Fn(&str) -> bool,
+    ) -> (usize, Vec<Redispatch>) {
+        let is_denied = |outbound: &OutboundMessage| {
+            let message = outbound.message.as_ref();
+            message.is_some_and(|message| is_denied(message.topic()))
+        };
+        let unsent = self
+            .inflight
+            .unsent()
+            .filter(|entry| is_denied(&entry.outbound));
+        let unsent: Vec<_> = unsent
+            .map(|entry| (entry.packet_id, entry.awaiting))
+            .collect();
+        let mut removed = self.queue.take_unless(|outbound| !is_denied(outbound));
+        let count = unsent.len() + removed.len();
+        for (id, awaiting) in unsent {
+            if awaiting == Awaiting::PubAck {
+                removed.extend(self.inflight.remove(id).map(|entry| entry.outbound));
+                continue;
+            }
+            if let Some(position) = self.inflight.log_position(id) {
+                self.log_progress.mark_received(position);
+            }
+            self.inflight.mark_received(id, Awaiting::PubComp);
+        }
+        for outbound in &removed {
+            if let Some(position) = outbound.log_position {
+                self.log_progress.remove_outstanding(position);
+                if outbound.qos == QoS::ExactlyOnce && outbound.is_redelivery {
+                    self.release_unsent(position);
+                }
+            }
+        }
+        let redispatch = removed
+            .into_iter()
+            .filter_map(OutboundMessage::into_redispatch);
+        (count, redispatch.collect())
+    }
+
+    /// Schedules a PUBREL for a QoS 2 log message that will not be sent, but that another node may
+    /// have sent.
+    pub(super) fn release_unsent(&mut self, position: LogPosition) {
+        if self.inflight.len() < MAX_UNSENT_RELEASES
+            && !self.log_progress.contains(position)
+            && self.is_packet_id_available(Some(position))
+        {
+            self.restore(position);
+        }
     }
 
     pub(super) fn validate(&self, negotiated: &NegotiatedLimits, is_attached: bool) {

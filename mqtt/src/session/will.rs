@@ -37,12 +37,12 @@ impl Will {
         }
     }
 
-    pub fn topic(&self) -> &str {
-        self.message.topic()
+    pub const fn message(&self) -> &Message {
+        &self.message
     }
 
     /// Converts the will to the form stored in the cluster state, from which another node can
-    /// publish it if this one fails.
+    /// publish it if this one fails. The caller adds the author.
     pub fn to_stored(&self, session_expiry_s: u32) -> StoredWill {
         let message = &self.message;
         let Ok(topic) = TopicName::new(message.topic()) else {
@@ -63,6 +63,7 @@ impl Will {
             // The will is due when the session expires, even if its delay is longer.
             delay_s: self.delay_s.min(session_expiry_s),
             expiry_s: self.expiry_s,
+            author: None,
         }
     }
 

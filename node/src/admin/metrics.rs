@@ -252,6 +252,10 @@ fn broker_metrics(scrape: &mut Scrape<'_>, broker: &BrokerMetrics) {
             ("queue_full", broker.dropped_queue_full.load(Relaxed)),
             ("expired", broker.dropped_expired.load(Relaxed)),
             ("too_large", broker.dropped_too_large.load(Relaxed)),
+            (
+                "not_authorized",
+                broker.dropped_not_authorized.load(Relaxed),
+            ),
         ]
         .map(|(reason, count)| ([("reason", reason)], ConstCounter::new(count))),
     );
@@ -295,6 +299,15 @@ fn broker_metrics(scrape: &mut Scrape<'_>, broker: &BrokerMetrics) {
         "quorate_authentication_failures_total",
         "Total client connection attempts that failed authentication.",
         broker.unauthenticated.load(Relaxed),
+    );
+    scrape.family(
+        "quorate_authorization_denials_total",
+        "Total publishes, wills and subscriptions that were not authorised, by action.",
+        [
+            ("publish", broker.denied_publishes.load(Relaxed)),
+            ("subscribe", broker.denied_subscriptions.load(Relaxed)),
+        ]
+        .map(|(action, count)| ([("action", action)], ConstCounter::new(count))),
     );
 }
 

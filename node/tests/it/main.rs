@@ -61,6 +61,7 @@ mod monitoring;
 mod packet_order;
 mod quic_listener;
 mod refusals;
+mod security;
 mod support;
 mod two_tier;
 mod udp_attacks;

@@ -14,9 +14,19 @@ use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use quorate_replicant::Replicant;
 
-/// The most nodes that `is_isolated` asks for their status. This many are enough to tell an
+/// The most nodes that `probe_peers` asks for their status. This many are enough to tell an
 /// isolated node from a cluster-wide outage.
 const MAX_PROBED_PEERS: usize = 9;
+
+/// What a node without a lease has learnt from the other nodes that serve clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PeerStatus {
+    /// One of them is ready, or the responding nodes, counting this one, are not a majority.
+    Isolated,
+    /// All of them respond, and none is serving.
+    AllFenced,
+    Unknown,
+}
 
 #[derive(Clone)]
 pub enum ClusterHandle {
@@ -125,12 +135,9 @@ impl ClusterHandle {
         cores
     }
 
-    /// Whether this node, having lost its lease, is cut off from a cluster that could serve its
-    /// clients. Probes some of the other nodes, and returns `true` if one of them is ready to serve
-    /// or if the responding nodes, counting this one, are not a majority.
-    ///
-    /// Cores that serve no clients are not probed, because losing them affects all nodes equally.
-    pub async fn is_isolated(&self) -> bool {
+    /// Probes some of the other nodes, to find out why this one has lost its lease. Cores that serve
+    /// no clients are not probed, because losing them affects all nodes equally.
+    pub(crate) async fn probe_peers(&self) -> PeerStatus {
         let mut others = Vec::new();
         self.view(|view| {
             // `is_replicant` also holds for a core that serves clients.
@@ -147,19 +154,26 @@ impl ClusterHandle {
         let calls = others
             .iter()
             .map(|node| self.call(*node, ControlRequest::Report));
-        let mut reached = 0;
+        let (mut reached, mut has_leader) = (0, false);
         for response in join_all(calls).await {
             if let Ok(ControlResponse::Report(report)) = response {
                 // Only replicants report `Ready`. A core reports its Raft role, which does not show
                 // whether it can serve: even a leader may have lost its quorum.
                 if report.role == Role::Ready {
-                    return true;
+                    return PeerStatus::Isolated;
                 }
+                has_leader |= report.role == Role::Leader;
                 reached += 1;
             }
         }
         // This node counts as both probed and reached.
-        (reached + 1) * 2 <= others.len() + 1
+        if (reached + 1) * 2 <= others.len() + 1 {
+            PeerStatus::Isolated
+        } else if reached == others.len() && !has_leader {
+            PeerStatus::AllFenced
+        } else {
+            PeerStatus::Unknown
+        }
     }
 
     pub async fn wait_until_visible(&self, revision: Revision) {

@@ -1,9 +1,10 @@
-//! Passes member changes, bans and notices to this node's broker, and fences it while the node has
+//! Passes members, access rules and notices to this node's broker, and fences it while the node has
 //! no lease. Cores report through `ApplyObserver`, and replicants through `ViewObserver`.
 //!
 //! A fenced node is *isolated* if another node is ready to serve, or if it cannot reach a majority
 //! of the other nodes that it probes.
 
+use std::mem;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -12,7 +13,6 @@ use parking_lot::Mutex;
 use quorate_broker::{Peers, ServingLease};
 use quorate_core::ApplyObserver;
 use quorate_core::CoreNode;
-use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::{ClusterId, Revision};
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
@@ -22,7 +22,7 @@ use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Readiness, Replicant, ViewObserver};
 use tokio::time::Instant;
 
-use crate::handle::ClusterHandle;
+use crate::handle::{ClusterHandle, PeerStatus};
 
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -30,6 +30,9 @@ const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the finding that all nodes are fenced is relied on. Outlasts the next probe.
+const OUTAGE_VALIDITY: Duration = Duration::from_millis(2_500);
 
 /// Forwards cluster changes to the broker, on both cores and replicants.
 pub struct BrokerObserver {
@@ -87,11 +90,9 @@ impl ApplyObserver for BrokerObserver {
         if applied.changes.iter().any(Change::affects_members) {
             self.peers.members_changed(state.view());
         }
-        let banned = applied.changes.iter().filter_map(|change| match change {
-            Change::BanSet { subject, .. } => Some(subject.clone()),
-            _ => None,
-        });
-        self.banned(banned.collect());
+        if applied.changes.iter().any(Change::affects_access) {
+            self.peers.access_changed(state.view());
+        }
         let local_node = state.view().local_node();
         let notices = applied
             .notices
@@ -107,7 +108,7 @@ impl ApplyObserver for BrokerObserver {
     /// Resolves once the broker has finished the work for the entries applied so far. The core
     /// awaits this before it reports its progress to the Raft leader.
     fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
-        let pending = std::mem::take(&mut *self.pending.lock());
+        let pending = mem::take(&mut *self.pending.lock());
         join_all(pending).map(drop).boxed()
     }
 
@@ -116,7 +117,7 @@ impl ApplyObserver for BrokerObserver {
             return;
         }
         self.peers.members_changed(state.view());
-        self.banned(state.view().banned().cloned().collect());
+        self.peers.access_changed(state.view());
         // The entries that the snapshot replaces may have held notices for this node. Those are
         // lost, so the broker must resync.
         let resync = self.peers.resync();
@@ -142,10 +143,8 @@ impl ViewObserver for BrokerObserver {
         self.peers.members_changed(view);
     }
 
-    fn banned(&self, subjects: Vec<BanSubject>) {
-        if !subjects.is_empty() {
-            self.peers.disconnect_banned(subjects);
-        }
+    fn access_changed(&self, view: &ClusterView) {
+        self.peers.access_changed(view);
     }
 
     fn notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()> {
@@ -176,15 +175,24 @@ pub async fn run_fencing(cluster: ClusterHandle, peers: Peers, serve_when_isolat
 
 /// Disconnects all clients once this node has been fenced and isolated from the other nodes for
 /// `grace`, so that they reconnect elsewhere. Clients stay if the other nodes are fenced too, which
-/// points to a failure of the cores.
+/// points to a failure of the cores; the broker is then told that it may go on accepting publishes.
 pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, grace: Duration) {
-    let mut isolated_since = None;
+    let (mut isolated_since, mut was_outage) = (None, false);
     loop {
         tokio::time::sleep(ISOLATION_CHECK_INTERVAL).await;
         let now = Instant::now();
         // After a cluster-wide outage, some nodes are ready slightly before the others, which then
         // appear isolated. The grace period keeps those from disconnecting their clients.
-        if !peers.is_fenced() || !cluster.is_isolated().await {
+        let peer_status = match peers.is_fenced() {
+            true => Some(cluster.probe_peers().await),
+            false => None,
+        };
+        // Two probes in a row, so that a node that has just resumed gets the chance to rejoin.
+        let is_outage = peer_status == Some(PeerStatus::AllFenced);
+        if mem::replace(&mut was_outage, is_outage) && is_outage {
+            peers.report_outage(now + OUTAGE_VALIDITY);
+        }
+        if peer_status != Some(PeerStatus::Isolated) {
             isolated_since = None;
             continue;
         }

@@ -12,8 +12,8 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_broker::{
-    AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, Unavailable,
-    VisibilityWait,
+    AssignmentCallback, Committed, ControlPlane, Peers, ProposalCallback, ReadCallback,
+    Unavailable, VisibilityWait,
 };
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
@@ -26,6 +26,7 @@ use quorate_model::protocol::control::SessionReport;
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::ClusterState;
+use quorate_model::state::change::Change;
 use quorate_model::state::command::{Batch, Command, Request};
 use quorate_model::state::reply::{Applied, Rejection, Reply};
 use quorate_model::state::view::ClusterView;
@@ -49,6 +50,8 @@ pub(crate) struct LocalControlPlane {
     /// The broker's requests to wait until a revision is visible on all nodes.
     visibility_waits: Mutex<Vec<(Revision, VisibilityWait)>>,
     pub(crate) log: Arc<LocalLog>,
+    /// Start the broker with these, so that it learns of changes to users, rules and bans.
+    pub(crate) peers: Peers,
 }
 
 impl LocalControlPlane {
@@ -62,6 +65,7 @@ impl LocalControlPlane {
             proposal_count: AtomicUsize::new(0),
             visibility_waits: Mutex::default(),
             log: Arc::default(),
+            peers: Peers::default(),
         };
         let form = Command::Form {
             id: ClusterId::new(1),
@@ -238,7 +242,11 @@ impl LocalControlPlane {
         let batch = single_request(incarnation, *sequence, commands);
         let entry = wire::encode_batch(&batch);
         let revision = state.revision().next();
-        state.apply(revision, &batch, &entry)
+        let applied = state.apply(revision, &batch, &entry);
+        if applied.changes.iter().any(Change::affects_access) {
+            self.peers.access_changed(state.view());
+        }
+        applied
     }
 }
 

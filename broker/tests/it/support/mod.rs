@@ -105,7 +105,9 @@ impl TestBroker {
         let mut config = Self::default_config();
         configure(&mut config);
         let control_plane = Arc::new(LocalControlPlane::new());
-        let broker = Broker::start(config, control_plane.clone()).unwrap();
+        let broker =
+            Broker::start_with_peers(config, control_plane.clone(), control_plane.peers.clone())
+                .unwrap();
         let address = broker.addresses()[0];
         Self {
             broker: Some(broker),

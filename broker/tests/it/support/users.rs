@@ -61,6 +61,7 @@ impl UserFile {
 
     pub(crate) fn auth_config(&self, allow_anonymous: bool) -> AuthConfig {
         AuthConfig {
+            deny_action: quorate_conf::DenyAction::Ignore,
             allow_anonymous,
             scram_users: Some(self.path.to_path_buf()),
         }

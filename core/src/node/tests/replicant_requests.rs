@@ -216,6 +216,7 @@ fn claim_session(client: &ClientId) -> Command {
             clean_start: true,
             expiry_s: 60,
             user: None,
+            adopts_anonymous: false,
             will: None,
             cursors: Vec::new(),
             has_local_state: false,

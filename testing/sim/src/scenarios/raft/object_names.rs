@@ -96,6 +96,7 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         Change::Formed(_)
         | Change::MemberSet(_)
         | Change::MemberRemoved { .. }
+        | Change::Access(_)
         | Change::BanSet { .. }
         | Change::BanRemoved { .. } => None,
     }

@@ -1,0 +1,82 @@
+//! Keeps each session's permissions in step with the policy.
+//!
+//! A session caches the rules that concern it. Every check first calls [`refresh`], which compares
+//! one version number, so a change applies from the next message on however many sessions there
+//! are. `revocation` visits the sessions that are idle.
+
+use std::sync::atomic::Ordering;
+
+use quorate_model::access::Policy;
+use quorate_model::session::client_id::ClientId;
+use quorate_mqtt::reason::ReasonCode;
+
+use crate::connection::{Connections, Identity};
+use crate::ids::SessionKey;
+use crate::session::Sessions;
+use crate::shared::Shared;
+use crate::turn::{Effect, Turn};
+
+/// Whether a client that authenticated as `identity` may still be connected.
+pub(crate) fn is_authenticated(shared: &Shared, policy: &Policy, identity: &Identity) -> bool {
+    match &identity.principal {
+        Some(principal) => policy.accepts(principal),
+        None => (shared.authenticator).allows_anonymous(usize::from(identity.listener), policy),
+    }
+}
+
+/// Brings the session's permissions up to date. Returns false if its client is being disconnected
+/// because its credentials no longer hold.
+#[inline]
+pub(crate) fn refresh(
+    session: SessionKey,
+    sessions: &mut Sessions,
+    connections: &mut Connections,
+    shared: &Shared,
+    turn: &mut Turn,
+) -> bool {
+    sessions[session].access.policy_version() == shared.policy.version()
+        || reload(session, sessions, connections, shared, turn)
+}
+
+#[cold]
+fn reload(
+    session: SessionKey,
+    sessions: &mut Sessions,
+    connections: &mut Connections,
+    shared: &Shared,
+    turn: &mut Turn,
+) -> bool {
+    let (policy, version) = shared.policy.get_with_version();
+    let (handle, entry) = (sessions.handle(session), &mut sessions[session]);
+    let client = entry.session.client_id();
+    if entry.access.update(client, &policy, version) {
+        turn.emit(Effect::ReviewSubscriptions(handle));
+    }
+    // An offline session keeps its messages: its client may return with a new password.
+    if entry.connection.is_none() || is_authenticated(shared, &policy, entry.access.identity()) {
+        return true;
+    }
+    tracing::debug!(%client, "disconnecting client: its credentials are no longer valid");
+    sessions.disconnect(session, ReasonCode::NotAuthorized, connections, turn);
+    false
+}
+
+/// A request that a client can be denied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Denied {
+    Publish,
+    Subscribe,
+}
+
+/// Counts a denial, and logs some of them.
+pub(crate) fn report(shared: &Shared, action: Denied, client: &ClientId, topic: &str, turn: &Turn) {
+    let counter = match action {
+        Denied::Publish => &shared.metrics.denied_publishes,
+        Denied::Subscribe => &shared.metrics.denied_subscriptions,
+    };
+    let total = counter.fetch_add(1, Ordering::Relaxed) + 1;
+    match shared.denial_notice.should_log(turn.now()) {
+        true => tracing::info!(?action, ?client, ?topic, total, "request not authorised"),
+        false => tracing::debug!(?action, ?client, ?topic, "request not authorised"),
+    }
+}

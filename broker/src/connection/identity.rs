@@ -1,0 +1,70 @@
+//! What authentication has established about a connection.
+
+use std::net::IpAddr;
+
+use quorate_model::access::{Client, Principal, UserName, WillAuthor};
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::Will as StoredWill;
+use quorate_mqtt::message::Message;
+use quorate_mqtt::session::Will;
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::util::Clock;
+
+#[derive(Debug)]
+pub(crate) struct Identity {
+    /// `None` for an anonymous client.
+    pub(crate) principal: Option<Box<Principal>>,
+    pub(crate) address: IpAddr,
+    /// The listener's index in the configuration.
+    pub(crate) listener: u16,
+}
+
+impl Identity {
+    pub(crate) const fn anonymous(address: IpAddr, listener: u16) -> Self {
+        Self {
+            principal: None,
+            // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
+            address: address.to_canonical(),
+            listener,
+        }
+    }
+
+    pub(crate) fn user(&self) -> Option<&UserName> {
+        self.principal.as_ref().map(|principal| &principal.name)
+    }
+
+    /// When the client's token or login expires.
+    pub(crate) fn expires(&self, clock: &Clock) -> MonotonicTime {
+        let grant = self.principal.as_deref().and_then(Principal::grant);
+        grant
+            .and_then(|grant| grant.expires)
+            .map_or(MonotonicTime::NEVER, |expires| {
+                clock
+                    .now()
+                    .plus_millis(expires.millis_since(clock.wall_now()))
+            })
+    }
+
+    #[inline]
+    pub(crate) fn client<'a>(&'a self, id: &'a ClientId) -> Client<'a> {
+        Client {
+            principal: self.principal.as_deref(),
+            id: id.as_str(),
+            address: self.address,
+        }
+    }
+
+    pub(crate) fn will_author(&self, id: &ClientId, will: &Message) -> Option<Box<WillAuthor>> {
+        let request = (will.topic(), will.meta().qos, will.meta().retain);
+        self.client(id).will_author(request).map(Box::new)
+    }
+
+    /// The form in which the cluster stores this client's will.
+    pub(crate) fn stored_will(&self, id: &ClientId, will: &Will, expiry_s: u32) -> StoredWill {
+        StoredWill {
+            author: self.will_author(id, will.message()),
+            ..will.to_stored(expiry_s)
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Applies a change of users, rules or bans to the sessions that already exist.
+//!
+//! A *sweep* visits every session of the reactor, a bounded number per turn, and disconnects the
+//! clients that may no longer be connected. A session whose permissions have changed is *reviewed*:
+//! the messages that it may no longer receive leave its queue.
+//!
+//! A subscription that has lost its rights stays, and resumes if they return. Usually its messages
+//! are just not delivered. It is *suspended*, that is, taken out of the router, if that is not
+//! enough: a shared subscription would take messages from its group, and a rule on the QoS or the
+//! literal filter of a SUBSCRIBE cannot be applied to a single message.
+
+use quorate_model::access::Coverage;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{DropReason, Input};
+
+use crate::connection::Connections;
+use crate::ids::{SessionHandle, SessionKey};
+use crate::session::Sessions;
+use crate::shared::Shared;
+use crate::turn::{Effect, Turn};
+use crate::{authorization, connect, delivery, subscribe};
+
+/// Session slots that a sweep visits in one turn.
+const SWEEP_SLOTS_PER_TURN: u32 = 1_024;
+
+/// Walks the session table in a circle, so that frequent changes cannot starve its end.
+#[derive(Debug, Default)]
+pub(crate) struct Sweep {
+    /// The size of the table at the last restart. Sessions added later are up to date.
+    slots: u32,
+    next_slot: u32,
+    remaining: u32,
+    /// Slots that may still be visited in this turn.
+    budget: u32,
+}
+
+impl Sweep {
+    pub(crate) const fn start_turn(&mut self) {
+        self.budget = SWEEP_SLOTS_PER_TURN;
+    }
+
+    pub(crate) const fn restart(&mut self, slots: u32) {
+        (self.slots, self.remaining) = (slots, slots);
+    }
+
+    pub(crate) const fn is_active(&self) -> bool {
+        self.remaining > 0
+    }
+
+    fn next(&mut self) -> Option<SessionKey> {
+        self.budget = self.budget.checked_sub(1).filter(|_| self.is_active())?;
+        let slot = self.next_slot % self.slots;
+        (self.next_slot, self.remaining) = (slot + 1, self.remaining - 1);
+        Some(SessionKey(slot))
+    }
+}
+
+pub(crate) struct RevocationHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) sweep: &'a mut Sweep,
+}
+
+impl RevocationHandler<'_> {
+    /// Visits the next slot. Returns false if the sweep or this turn's share of it is complete.
+    pub(crate) fn sweep_next(&mut self) -> bool {
+        self.sweep
+            .next()
+            .map(|session| self.visit(session))
+            .is_some()
+    }
+
+    fn visit(&mut self, session: SessionKey) {
+        let Some(entry) = self.sessions.get(session) else {
+            return;
+        };
+        let (client, identity) = (entry.session.client_id(), entry.access.identity());
+        let is_banned =
+            entry.connection.is_some() && connect::is_banned(self.shared, client, identity);
+        let (sessions, connections) = (&mut *self.sessions, &mut *self.connections);
+        if is_banned {
+            // The Banned reason code is valid only in CONNACK.
+            sessions.disconnect(
+                session,
+                ReasonCode::AdministrativeAction,
+                connections,
+                self.turn,
+            );
+        }
+        authorization::refresh(session, sessions, connections, self.shared, self.turn);
+    }
+
+    pub(crate) fn review(&mut self, handle: SessionHandle) {
+        if self.sessions.contains(handle) {
+            self.review_subscriptions(handle.key);
+            self.withdraw_messages(handle.key);
+        }
+    }
+
+    fn review_subscriptions(&mut self, session: SessionKey) {
+        let (addr, entry) = (self.turn.addr(session), &mut self.sessions[session]);
+        let client = entry.session.client_id().clone();
+        let mut has_resumed = false;
+        for subscription in entry.access.take_suspended() {
+            let (filter, qos) = (&subscription.filter, subscription.params.qos);
+            if entry.access.may_subscribe(&client, filter, qos) {
+                subscribe::restore_subscription(
+                    session,
+                    entry,
+                    subscription,
+                    self.shared,
+                    self.turn,
+                );
+                has_resumed = true;
+            } else {
+                entry.access.suspend(subscription);
+            }
+        }
+        if has_resumed {
+            // The router takes a new group member to be connected.
+            delivery::set_connection(self.shared, addr, entry, entry.connection);
+        }
+        let mut may_receive_all = true;
+        let filters: Vec<TopicFilter> = entry.filters.iter().cloned().collect();
+        for filter in filters {
+            let coverage = entry.access.coverage(&client, filter.pattern());
+            may_receive_all &= coverage == Coverage::All;
+            if coverage == Coverage::None && filter.share_group().is_none() {
+                continue;
+            }
+            let subscription = self.shared.router.read().subscription(addr, &filter);
+            if let Some(subscription) = subscription
+                && !(entry.access).may_subscribe(&client, &filter, subscription.params.qos)
+            {
+                if let Some(replays) = &mut entry.retained_cursors {
+                    replays.remove(&filter);
+                }
+                subscribe::remove_from_router(session, filter, self.shared, self.turn);
+                entry.access.suspend(subscription);
+            }
+        }
+        entry.access.on_reviewed(may_receive_all);
+    }
+
+    /// An offline session keeps its messages, because it is reviewed again when it resumes.
+    fn withdraw_messages(&mut self, session: SessionKey) {
+        let entry = &mut self.sessions[session];
+        if entry.connection.is_none() {
+            return;
+        }
+        let (client, access) = (entry.session.client_id().clone(), &entry.access);
+        let is_denied = |topic: &str| access.coverage(&client, topic) != Coverage::All;
+        let (count, undelivered) = entry.session.withdraw(is_denied);
+        if count == 0 {
+            return;
+        }
+        let metrics = &self.shared.metrics;
+        metrics.count_dropped(DropReason::NotAuthorized, count as u64);
+        self.turn.emit(Effect::Redispatch(undelivered));
+        (self.sessions).notify(session, Input::Writable, self.connections, self.turn);
+    }
+}

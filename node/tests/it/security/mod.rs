@@ -1,0 +1,1 @@
+//! Authentication, authorisation and the protection of the admin API, on real processes.
