@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::command::{AccessChange, AccessHeader, Import, PolicyChange};
-use super::policy::Policy;
+use super::policy::{Policy, PolicySettings};
 use super::rule::RuleId;
 use crate::digest::RowHasher;
 use crate::ids::Digest;
@@ -57,13 +57,17 @@ impl AccessTables {
         }
     }
 
-    pub(crate) fn header(&self) -> AccessHeader {
+    /// `None` in the initial state, so that a snapshot has no chunk that its digest does not cover.
+    pub(crate) fn header(&self) -> Option<AccessHeader> {
         let draft = self.draft.as_ref();
-        AccessHeader {
+        let is_initial = draft.is_none()
+            && self.policy.settings == PolicySettings::default()
+            && self.last_rule_id == RuleId::default();
+        (!is_initial).then(|| AccessHeader {
             settings: self.policy.settings,
             last_rule_id: self.last_rule_id,
             draft: draft.map(|(import, draft)| (*import, draft.settings)),
-        }
+        })
     }
 
     /// Creates tables without users or rules.

@@ -29,7 +29,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Unsubscribe { .. }
         | Command::CommitCursors { .. }
         | Command::LeaveSession { .. } => true,
-        // Membership, credentials, users, rules, settings, maintenance and the commands for a shard.
+        // Membership, credentials, users, rules, settings, maintenance and shard commands.
         Command::Form { .. }
         | Command::AddMember { .. }
         | Command::RetireMember { .. }

@@ -82,7 +82,8 @@ impl Reply {
     }
 }
 
-/// Why a command was rejected. A rejected command changes nothing.
+/// Why a command was rejected. A rejected command changes nothing, except that a rejected step of
+/// an import discards its draft.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     #[error("the cluster is already formed")]

@@ -29,10 +29,12 @@ pub(super) fn execute(
             return Ok(reply);
         }
         AccessCommand::BeginImport { id, source } => {
-            if let Some((active, _)) = &tx.view.tables.access.draft
-                && tx.time < active.last_active.plus_millis(IMPORT_IDLE_TIMEOUT_MS)
-            {
-                return Err(AccessRejection::ImportInProgress);
+            if let Some((active, _)) = &tx.view.tables.access.draft {
+                if tx.time < active.last_active.plus_millis(IMPORT_IDLE_TIMEOUT_MS) {
+                    return Err(AccessRejection::ImportInProgress);
+                }
+                // The stalled import may have the same ID, and its edits must not carry over.
+                emit(tx, AccessChange::ImportAborted);
             }
             keep_alive(tx, *id, *source);
         }

@@ -58,7 +58,7 @@ impl StateSnapshot {
             .chain(pages(&view.retained).map(Chunk::Retained))
             .chain(pages(&view.bans).map(Chunk::Bans))
             .chain(pages(&view.settings).map(Chunk::Settings))
-            .chain([Chunk::Access(view.access.header())])
+            .chain(view.access.header().map(Chunk::Access))
             .chain(policy_chunks(&view.access.policy, false))
             .chain(
                 draft
