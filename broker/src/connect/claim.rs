@@ -506,6 +506,15 @@ impl ClaimHandler<'_> {
     fn on_unused_grant(&mut self, client: ClientId, grant: &ClaimGrant) {
         let epoch = grant.epoch;
         self.end_session_if_outdated(&client, grant);
+        if grant.previous_epoch().is_some()
+            && let Some(session) = self.sessions.find(&client)
+            && self.sessions[session].epoch < epoch
+            && self.is_adoptable(session)
+        {
+            // The claim has given the session to a principal, so reclaiming it for the anonymous
+            // copy would fail and delete it. The cluster's copy is up to date.
+            self.lifecycle_handler().end_taken_over_session(session);
+        }
         if let Some(session_grant) = &grant.session_grant {
             subscribe::drop_unused_routes(session_grant, self.shared, self.turn);
         }
@@ -674,11 +683,14 @@ impl ClaimHandler<'_> {
     fn belongs_to_other_user(&self, pending: &PendingConnect) -> bool {
         let local_session = self.sessions.find(&pending.params.client_id);
         local_session.is_some_and(|session| {
-            let entry = &self.sessions[session];
-            let is_abandoned = entry.access.user().is_none() && entry.connection.is_none();
-            entry.access.user() != pending.identity.user()
-                && !(is_abandoned && self.adopts_anonymous())
+            self.sessions[session].access.user() != pending.identity.user()
+                && !self.is_adoptable(session)
         })
+    }
+
+    fn is_adoptable(&self, session: SessionKey) -> bool {
+        let entry = &self.sessions[session];
+        entry.access.user().is_none() && entry.connection.is_none() && self.adopts_anonymous()
     }
 
     /// Once anonymous access has ended, an offline anonymous session goes to the first principal

@@ -4,7 +4,7 @@
 //! | packet | waits for |
 //! | --- | --- |
 //! | PINGREQ, PUBACK, PUBREC, PUBCOMP | nothing |
-//! | PUBLISH | the queue; earlier SUBACKs and UNSUBACKs; the node's lease, if at QoS 2 or rights may have been revoked |
+//! | PUBLISH | the queue; earlier SUBACKs and UNSUBACKs; at QoS 2 or under rules, the lease |
 //! | SUBSCRIBE, UNSUBSCRIBE | the queue; in a persistent session, earlier PUBACKs and PUBRECs |
 //! | UNSUBSCRIBE | also the delivery of what the session published to itself |
 //! | any other | the queue |

@@ -21,7 +21,7 @@ use quorate_mqtt::session::{
 
 use crate::authorization;
 use crate::connection::Connections;
-use crate::ids::{ReactorNumber, SessionHandle};
+use crate::ids::{ReactorNumber, SessionHandle, SessionKey};
 use crate::mailbox::Recipient;
 use crate::routing::{
     GroupSelection, Recipients, RedispatchReason, RemoteMember, Router, RouterCache,
@@ -173,10 +173,9 @@ impl DeliveryHandler<'_> {
                 .overflowed
                 .push(self.sessions.handle(target.session));
         }
-        if let (DeliveryOutcome::Dropped(DropReason::NotAuthorized), Some(group)) =
-            (outcome, target.group)
+        if let Some(group) = target.group
+            && self.is_leaving_group(target.session, outcome)
         {
-            // By the time this effect runs, the member's subscription has been suspended.
             let message = message.to_shared();
             return self
                 .turn
@@ -197,6 +196,18 @@ impl DeliveryHandler<'_> {
                     .record(message.topic, message.payload),
                 false => replays.delivered_live.record_dropped(message.topic),
             }
+        }
+    }
+
+    /// Whether a member has dropped a message because a revocation is taking it out of its group:
+    /// an effect suspends its subscription, or closes its connection.
+    fn is_leaving_group(&self, session: SessionKey, outcome: DeliveryOutcome) -> bool {
+        match outcome {
+            DeliveryOutcome::Dropped(DropReason::NotAuthorized) => true,
+            DeliveryOutcome::Dropped(DropReason::Offline) => {
+                self.sessions[session].connection.is_some()
+            }
+            _ => false,
         }
     }
 
@@ -325,10 +336,8 @@ impl DeliveryHandler<'_> {
             self.turn,
         );
         let entry = &mut self.sessions[session];
-        if !entry
-            .access
-            .may_receive(entry.session.client_id(), message.topic)
-        {
+        let (client, is_shared) = (entry.session.client_id(), target.group.is_some());
+        if !entry.access.may_receive(client, message.topic, is_shared) {
             if let Some(stamp) = stamp.filter(|_| may_be_duplicate && qos == QoS::ExactlyOnce) {
                 entry.session.release_unsent(stamp.position);
                 self.sessions

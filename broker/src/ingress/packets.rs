@@ -204,10 +204,10 @@ impl PacketHandler<'_> {
                 return Some(packet);
             }
             // Only a flush gets here. Drop this message, and all queued publishes except plain
-            // QoS 0 ones, which may overtake it. None of the dropped messages has been acknowledged.
+            // QoS 0 ones that may overtake it. None of the dropped messages has been acknowledged.
             let version = self.sessions[session].session.negotiated().version;
             self.connections.retain_queued(key, |frame| {
-                !frame.is_publish() || is_plain_qos_0(version, frame)
+                !frame.is_publish() || !barriers.awaits_policy && is_plain_qos_0(version, frame)
             });
         }
     }

@@ -100,9 +100,14 @@ pub(crate) struct Waiter {
 impl Proposals {
     /// Queues a command with the standard surcharge for its type.
     pub(crate) fn add(&self, command: Command, reactor: ReactorNumber, continuation: Continuation) {
-        let cost = match command {
+        let cost = match &command {
             Command::Subscribe { .. } | Command::Unsubscribe { .. } => SUBSCRIPTION_COST,
-            Command::ClaimSession { .. } => SESSION_CLAIM_COST,
+            // With Clean Start and no expiry interval, this is the plain claim of a principal.
+            Command::ClaimSession { request, .. }
+                if !request.clean_start || request.expiry_s > 0 =>
+            {
+                SESSION_CLAIM_COST
+            }
             _ => 0,
         };
         self.add_with_cost(command, cost, reactor, continuation);

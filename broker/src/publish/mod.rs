@@ -111,6 +111,15 @@ impl PublishHandler<'_> {
     }
 
     pub(crate) fn on_publish(&mut self, session: SessionKey, inbound: &InboundPublish<'_>) {
+        // A node that has since failed may have appended the first transmission to the log, so the
+        // packet ID will have to be released even if this node appends nothing.
+        if let Some(ack_token) = inbound.ack_token
+            && inbound.publish.duplicate
+            && inbound.publish.qos == QoS::ExactlyOnce
+        {
+            self.append_handler()
+                .mark_unreleased(session, ack_token.packet_id());
+        }
         if !authorization::refresh(
             session,
             self.sessions,
@@ -145,23 +154,9 @@ impl PublishHandler<'_> {
         properties.clear();
         write_properties(&publish.properties, &mut properties);
         let message = MessageRef::new(meta, inbound.topic(), &properties, publish.payload);
-        // A node that has since failed may have appended the first transmission to the log, so the
-        // packet ID will have to be released even if this node appends nothing.
-        if let Some(ack_token) = inbound.ack_token
-            && publish.duplicate
-            && publish.qos == QoS::ExactlyOnce
-        {
-            self.append_handler()
-                .mark_unreleased(session, ack_token.packet_id());
-        }
         let origin = Origin {
             session: Some(session),
-            publisher: inbound.ack_token.map(|ack_token| Publisher {
-                session: self.sessions.handle(session),
-                ack_token,
-                is_matched: false,
-                pending_ack: None,
-            }),
+            publisher: self.publisher(session, inbound),
             is_delivered: inbound.already_delivered,
         };
         self.publish(&message, &origin);
@@ -170,23 +165,16 @@ impl PublishHandler<'_> {
 
     /// Publishes a will, unless its author has lost the right since the CONNECT.
     pub(crate) fn publish_will(&mut self, will: &ClientWill) {
-        let (message, policy) = (
-            MessageRef::from_shared(&will.message),
-            self.shared.policy.get(),
-        );
-        let request = (message.topic, message.meta.qos, message.meta.retain);
-        let author = will.author.as_ref();
-        match author.is_none_or(|author| policy.allows_will(author, will.client.as_str(), request))
+        let (shared, client) = (self.shared, &will.client);
+        let message = MessageRef::from_shared(&will.message);
+        let (topic, policy) = (message.topic, shared.policy.get());
+        let request = (topic, message.meta.qos, message.meta.retain);
+        if let Some(author) = &will.author
+            && !policy.allows_will(author, client.as_str(), request)
         {
-            true => self.publish(&message, &Origin::default()),
-            false => authorization::report(
-                self.shared,
-                Denied::Publish,
-                &will.client,
-                message.topic,
-                self.turn,
-            ),
+            return authorization::report(shared, Denied::Publish, client, topic, self.turn);
         }
+        self.publish(&message, &Origin::default());
     }
 
     /// Sends an error ack. QoS 0 has no ack, so the client is disconnected instead, unless the
@@ -202,11 +190,20 @@ impl PublishHandler<'_> {
             self.sessions
                 .disconnect(session, reason, self.connections, self.turn);
         }
-        if let Some(ack_token) = inbound.ack_token {
-            let input = Input::PublishResult(ack_token, Err(reason));
-            self.sessions
-                .notify(session, input, self.connections, self.turn);
+        if let Some(publisher) = self.publisher(session, inbound) {
+            let input = Input::PublishResult(publisher.ack_token, Err(reason));
+            self.answer(&publisher, input);
         }
+    }
+
+    /// `None` if the client expects no ack.
+    fn publisher(&self, session: SessionKey, inbound: &InboundPublish<'_>) -> Option<Publisher> {
+        inbound.ack_token.map(|ack_token| Publisher {
+            session: self.sessions.handle(session),
+            ack_token,
+            is_matched: false,
+            pending_ack: None,
+        })
     }
 
     fn publish(&mut self, message: &MessageRef<'_>, origin: &Origin) {

@@ -31,7 +31,7 @@ use quorate_mqtt::codec::decode;
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{DisconnectReason, Input, Output};
+use quorate_mqtt::session::{DisconnectReason, Input, Output, Redispatch};
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::cluster::NOTICE_TIMEOUT;
@@ -92,6 +92,9 @@ pub(crate) struct Reactor {
     claims: WaitingClaims,
     acceptor: Acceptor,
     sweep: Sweep,
+    is_redispatching: bool,
+    /// Group messages that a redispatch has displaced or failed to place. See `redispatch`.
+    postponed_redispatches: Vec<Redispatch>,
     /// Messages from the log that are held back while this node is fenced, because other nodes may
     /// own their sessions by now.
     withheld_events: Vec<ReactorEvent>,
@@ -132,6 +135,8 @@ impl Reactor {
             claims: WaitingClaims::default(),
             acceptor: Acceptor::new(listeners, poll.registry())?,
             sweep: Sweep::default(),
+            is_redispatching: false,
+            postponed_redispatches: Vec::new(),
             withheld_events: Vec::new(),
             drain_started_at: MonotonicTime::NEVER,
             poll,
@@ -182,6 +187,8 @@ impl Reactor {
         }
         self.run_expired_timers();
         self.advance_sweep();
+        let postponed = mem::take(&mut self.postponed_redispatches);
+        self.redispatch(postponed);
         self.replay_handler().advance_scheduled();
         self.run_effects();
         for key in self.connections.take_woken() {
@@ -224,6 +231,7 @@ impl Reactor {
         if self.connections.has_pending_input()
             || self.replays.has_scheduled()
             || self.sweep.is_active()
+            || !self.postponed_redispatches.is_empty()
         {
             return Some(Duration::ZERO);
         }
@@ -249,6 +257,7 @@ impl Reactor {
         let mailboxes = &self.shared.mailboxes;
         let is_idle = mailboxes.are_all_drained()
             && mailboxes[self.turn.reactor().index()].is_empty()
+            && self.postponed_redispatches.is_empty()
             && !self.sessions.is_any_going_offline();
         // The timeout covers a reactor that has panicked and so never drains.
         is_idle || self.turn.now() >= self.drain_started_at.plus_millis(MAX_DRAIN_WAIT_MS)
@@ -537,13 +546,7 @@ impl Reactor {
                 self.forwarder.forget_congestion();
                 self.unpause(PauseReason::DestinationCongested);
             }
-            Effect::Redispatch(undelivered) => {
-                for redispatch in undelivered {
-                    let message = MessageRef::from_shared(&redispatch.message);
-                    self.forward_handler()
-                        .redispatch(&message, redispatch.group);
-                }
-            }
+            Effect::Redispatch(undelivered) => self.redispatch(undelivered),
             Effect::PublishWill(will) => self.publish_handler().publish_will(&will),
             Effect::ReviewSubscriptions(session) => self.revocation_handler().review(session),
             Effect::ConfirmPublish {
@@ -559,6 +562,23 @@ impl Reactor {
             }),
         }
         self.run_effects();
+    }
+
+    /// Passes messages to other members of their groups. The chosen member may have lost its rights
+    /// too, and hand back messages in turn. Those wait for the next call from `run_turn`: recursion
+    /// would go as deep as the group is large, and could choose the same member for ever while the
+    /// effect that removes it is still queued.
+    fn redispatch(&mut self, undelivered: Vec<Redispatch>) {
+        if mem::replace(&mut self.is_redispatching, true) {
+            return self.postponed_redispatches.extend(undelivered);
+        }
+        for redispatch in undelivered {
+            let message = MessageRef::from_shared(&redispatch.message);
+            self.forward_handler()
+                .redispatch(&message, redispatch.group);
+            self.run_effects();
+        }
+        self.is_redispatching = false;
     }
 
     fn run_expired_timers(&mut self) {
@@ -880,6 +900,10 @@ impl Reactor {
             return;
         };
         self.run_effects();
+        if self.connections.session(key).is_none() {
+            // The client's credentials were revoked just now, and its session may have ended.
+            return;
+        }
         self.on_writable(session);
         self.log_reader
             .resume(session, &mut self.sessions, &self.shared);

@@ -131,10 +131,12 @@ impl SessionAccess {
             })
     }
 
-    /// Whether a message that matches one of the session's subscriptions may be delivered.
+    /// Whether a message that matches one of the session's subscriptions may be delivered. A
+    /// group's message is always checked: another reactor may have chosen this session before it
+    /// unsubscribed, in which case no review has covered the group's filter.
     #[inline]
-    pub(crate) fn may_receive(&self, id: &ClientId, topic: &str) -> bool {
-        !self.checks_deliveries || self.coverage(id, topic) == Coverage::All
+    pub(crate) fn may_receive(&self, id: &ClientId, topic: &str, is_shared: bool) -> bool {
+        !(self.checks_deliveries || is_shared) || self.coverage(id, topic) == Coverage::All
     }
 
     /// Must be called for every subscription that is granted.

@@ -135,8 +135,8 @@ impl ClusterHandle {
         cores
     }
 
-    /// Probes some of the other nodes, to find out why this one has lost its lease. Cores that serve
-    /// no clients are not probed, because losing them affects all nodes equally.
+    /// Probes some of the other nodes, to find out why this one has lost its lease. Cores that
+    /// serve no clients are not probed, because losing them affects all nodes equally.
     pub(crate) async fn probe_peers(&self) -> PeerStatus {
         let mut others = Vec::new();
         self.view(|view| {
