@@ -17,6 +17,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod authentication;
+mod authorization;
 mod bridges;
 mod broken_invariant;
 mod catch_up;

@@ -118,7 +118,11 @@ fn subject_bytes(subject: &BanSubject) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::UserName;
+    use crate::access::command::{AccessCommand, ImportId};
+    use crate::access::{
+        Action, NameMatcher, PasswordHash, Permission, Rule, RuleTopic, Source, UserName,
+        WillAuthor,
+    };
     use crate::cluster::authority::SecretKey;
     use crate::cluster::ban::Ban;
     use crate::cluster::candidate::JoinCredential;
@@ -157,18 +161,62 @@ mod tests {
             expires: Some(Timestamp::new(2)),
             ..message(text)
         };
+        let name = UserName::new("u".repeat(len.min(512))).unwrap();
         let will = Will {
+            author: Some(Box::new(WillAuthor {
+                user: Some(name.clone()),
+                address: "::1".parse().unwrap(),
+                is_stored_user: true,
+            })),
             topic: topic(text),
             message: message.clone(),
             ..will("", 1)
         };
         let cursors = vec![cursor(1, 2, &vec![3; len]); 2];
         let session = SessionRequest {
-            user: UserName::new("u".repeat(512)).ok(),
+            user: Some(name.clone()),
+            will: Some(will.clone()),
             cursors: cursors.clone(),
             ..session(Some(epoch), 1)
         };
+        let add_user = Edit::AddUser {
+            name: name.clone(),
+            password: PasswordHash::new(text),
+            is_superuser: true,
+            replace: true,
+        };
+        let update_user = Edit::UpdateUser {
+            name: name.clone(),
+            password: Some(PasswordHash::new(text)),
+            is_superuser: Some(true),
+        };
+        let rule_topic = RuleTopic::filter(text).unwrap();
+        let rule = Rule {
+            user: NameMatcher::regex(name.as_str()).unwrap(),
+            client: NameMatcher::exact(text).unwrap(),
+            address: "::1".parse().ok(),
+            ..Rule::new(Permission::Allow, Action::All, rule_topic)
+        };
+        let add_rule = Edit::AddRule { rule, priority: 1 };
+        let access = |command| Command::Access(Box::new(command));
+        let id = ImportId::new(1);
         vec![
+            access(AccessCommand::BeginImport {
+                id,
+                source: Source::File,
+            }),
+            access(AccessCommand::Stage {
+                id,
+                edits: vec![
+                    add_rule.clone(),
+                    add_user.clone(),
+                    Edit::SetFileDigest([1; 32]),
+                ],
+            }),
+            access(AccessCommand::Edit(add_user)),
+            access(AccessCommand::Edit(update_user)),
+            access(AccessCommand::Edit(Edit::RemoveUser { name })),
+            access(AccessCommand::Edit(add_rule)),
             form(vec![member(candidate.clone()); 2]),
             retire(1),
             remove(1),

@@ -6,6 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseError;
+use quorate_model::access::command::{AccessCommand, Edit, ImportId};
+use quorate_model::access::{
+    Action, NameMatcher, PasswordHash, Permission, Rule, RuleId, RuleTopic, Source, UserName,
+    WillAuthor,
+};
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
@@ -177,6 +182,7 @@ fn any_request() -> impl Strategy<Value = Request> {
     let commands = prop_oneof![
         5 => prop::collection::vec(command(), 1..6),
         1 => prop::collection::vec(security_command(), 1..9),
+        1 => prop::collection::vec(access_command(), 1..9),
     ];
     let incarnation = prop_oneof![8 => Just(1_u64), 1 => 1..4_u64];
     let fields = (1..=4_u64, incarnation, 1..200_u64, commands);
@@ -217,6 +223,18 @@ fn command() -> impl Strategy<Value = Command> {
                 client,
                 request: session_request(expected_epoch, will),
             }),
+        3 => (client(), prop::option::weighted(0.3, epoch()), user(), any::<[bool; 2]>()).prop_map(
+            |(client, expected_epoch, user, [adopts_anonymous, is_clean])| Command::ClaimSession {
+                client,
+                request: SessionRequest {
+                    user: Some(user),
+                    adopts_anonymous,
+                    clean_start: is_clean,
+                    expiry_s: if is_clean { 0 } else { 5 },
+                    ..session_request(expected_epoch, None)
+                },
+            }
+        ),
         6 => (client(), epoch(), filter()).prop_map(|(client, epoch, filter)| Command::Subscribe {
             client,
             request: SubscriptionRequest { epoch, subscription: subscription(filter) },
@@ -302,6 +320,67 @@ fn security_command() -> impl Strategy<Value = Command> {
     ]
 }
 
+/// Edits and the steps of imports. Most steps name the same import, so that some imports commit.
+fn access_command() -> impl Strategy<Value = Command> {
+    let id = || prop_oneof![4 => Just(1_u64), 1 => Just(2_u64)].prop_map(ImportId::new);
+    let source = prop_oneof![Just(Source::Api), Just(Source::File)];
+    let command = prop_oneof![
+        5 => edit().prop_map(AccessCommand::Edit),
+        3 => (id(), source).prop_map(|(id, source)| AccessCommand::BeginImport { id, source }),
+        5 => (id(), prop::collection::vec(edit(), 0..3))
+            .prop_map(|(id, edits)| AccessCommand::Stage { id, edits }),
+        2 => id().prop_map(|id| AccessCommand::CommitImport { id }),
+        1 => id().prop_map(|id| AccessCommand::AbortImport { id }),
+    ];
+    command.prop_map(|command| Command::Access(Box::new(command)))
+}
+
+fn edit() -> impl Strategy<Value = Edit> {
+    let password = || "[a-z]{1,20}".prop_map(|text: String| PasswordHash::new(text));
+    prop_oneof![
+        4 => (user(), password(), any::<[bool; 2]>()).prop_map(
+            |(name, password, [is_superuser, replace])| {
+                Edit::AddUser { name, password, is_superuser, replace }
+            }
+        ),
+        1 => (user(), prop::option::of(password()), any::<Option<bool>>()).prop_map(
+            |(name, password, is_superuser)| Edit::UpdateUser { name, password, is_superuser }
+        ),
+        1 => user().prop_map(|name| Edit::RemoveUser { name }),
+        5 => (rule(), -1..2_i32).prop_map(|(rule, priority)| Edit::AddRule { rule, priority }),
+        2 => (1..5_u64).prop_map(|id| Edit::RemoveRule { id: RuleId::new(id) }),
+        1 => Just(Edit::DenyByDefault),
+        1 => any::<u8>().prop_map(|byte| Edit::SetFileDigest([byte; 32])),
+    ]
+}
+
+fn rule() -> impl Strategy<Value = Rule> {
+    let names = || {
+        prop::sample::select(vec![
+            NameMatcher::Any,
+            NameMatcher::Absent,
+            NameMatcher::exact("a").unwrap(),
+            NameMatcher::regex("^[ab]").unwrap(),
+        ])
+    };
+    let permission = prop_oneof![Just(Permission::Allow), Just(Permission::Deny)];
+    let address = prop::sample::select(vec!["", "10.0.0.0/8", "fe80::/10"]);
+    let fields = (permission, filter(), names(), names(), address);
+    fields.prop_map(|(permission, filter, user, client, address)| {
+        let topic = RuleTopic::filter(filter.pattern()).unwrap();
+        Rule {
+            user,
+            client,
+            address: address.parse().ok(),
+            ..Rule::new(permission, Action::All, topic)
+        }
+    })
+}
+
+fn user() -> impl Strategy<Value = UserName> {
+    "[ab]".prop_map(|text| UserName::new(text).unwrap())
+}
+
 /// The nodes with renewed certificates: either all of them or a random list, which is rarely
 /// complete.
 fn renewed_nodes() -> impl Strategy<Value = Vec<NodeId>> {
@@ -375,14 +454,24 @@ fn retained_quota() -> impl Strategy<Value = RetainedQuota> {
 
 fn will() -> impl Strategy<Value = Will> {
     let details = (any::<bool>(), 0..9_u32, prop::option::of(0..9_u32));
-    (topic(), message(), details).prop_map(|(topic, message, (retain, delay_s, expiry_s))| Will {
-        author: None,
-        topic,
-        message,
-        retain,
-        delay_s,
-        expiry_s,
-    })
+    let author = (prop::option::of(user()), any::<bool>()).prop_map(|(user, is_stored_user)| {
+        Box::new(WillAuthor {
+            user,
+            address: [10, 0, 0, 1].into(),
+            is_stored_user,
+        })
+    });
+    let fields = (topic(), message(), prop::option::of(author), details);
+    fields.prop_map(
+        |(topic, message, author, (retain, delay_s, expiry_s))| Will {
+            author,
+            topic,
+            message,
+            retain,
+            delay_s,
+            expiry_s,
+        },
+    )
 }
 
 fn message() -> impl Strategy<Value = Message> {

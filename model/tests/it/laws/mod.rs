@@ -194,6 +194,7 @@ fn generated_histories_cover_all_outcomes() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let (mut done, mut claimed, mut wills_returned, mut rejected, mut sessions_granted) =
         (0, 0, 0, 0, 0);
+    let (mut rules_added, mut imports_committed) = (0, 0);
     let mut seen_kinds = BTreeSet::new();
     for _ in 0..1_000 {
         let history: History = history().new_tree(&mut runner).unwrap().current();
@@ -205,6 +206,8 @@ fn generated_histories_cover_all_outcomes() {
             wills_returned += line.matches("ClaimedWithPreviousWill").count();
             sessions_granted += line.matches("SessionClaimed").count();
             rejected += line.matches("Rejected").count();
+            rules_added += line.matches("Live(RuleAdded").count();
+            imports_committed += line.matches("ImportCommitted").count();
         }
         assert!(state.revision() > Revision::new(1));
         for (_, event) in state.events() {
@@ -218,6 +221,10 @@ fn generated_histories_cover_all_outcomes() {
     assert!(
         done > 500 && claimed > 50 && wills_returned > 5 && rejected > 50 && sessions_granted > 50,
         "{done} {claimed} {wills_returned} {rejected} {sessions_granted}"
+    );
+    assert!(
+        rules_added > 20 && imports_committed > 5,
+        "{rules_added} {imports_committed}"
     );
     // All 11 kinds of cluster event, plus "Used" for a join token that admitted a core.
     assert_eq!(seen_kinds.len(), 12, "{seen_kinds:?}");

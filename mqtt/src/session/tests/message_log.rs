@@ -12,7 +12,7 @@ use crate::time::MonotonicTime;
 /// These tests use only shard 0, whose packet IDs repeat every 8,192 offsets.
 const SHARD_COUNT: u8 = 4;
 
-fn log_position(offset: u64) -> LogPosition {
+pub(super) fn log_position(offset: u64) -> LogPosition {
     let offset = Offset::new(offset);
     LogPosition {
         shard: 0,
@@ -21,18 +21,18 @@ fn log_position(offset: u64) -> LogPosition {
     }
 }
 
-fn packet_id_for(offset: u64) -> u16 {
+pub(super) fn packet_id_for(offset: u64) -> u16 {
     log_position(offset).packet_id.get()
 }
 
-fn persistent_client(builder: ClientBuilder) -> Client {
+pub(super) fn persistent_client(builder: ClientBuilder) -> Client {
     let mut client = builder.open();
     client.session_mut().make_persistent(&[], &[]);
     client
 }
 
 /// A persistent client with room for one message in flight.
-fn client_with_queue_limit(messages: usize) -> Client {
+pub(super) fn client_with_queue_limit(messages: usize) -> Client {
     persistent_client(v5().with_limits(|limits| {
         limits.max_inflight = 1.try_into().unwrap();
         limits.max_queue_messages = messages;
@@ -40,11 +40,11 @@ fn client_with_queue_limit(messages: usize) -> Client {
 }
 
 impl Client {
-    fn deliver_from_log(&mut self, offset: u64, qos: usize) -> String {
+    pub(super) fn deliver_from_log(&mut self, offset: u64, qos: usize) -> String {
         self.deliver_with(offset, qos, MonotonicTime::NEVER, false)
     }
 
-    fn deliver_with(
+    pub(super) fn deliver_with(
         &mut self,
         offset: u64,
         qos: usize,
@@ -57,13 +57,13 @@ impl Client {
         self.deliver_message(&message)
     }
 
-    fn commit(&mut self, seq: u32) -> String {
+    pub(super) fn commit(&mut self, seq: u32) -> String {
         self.handle(Input::CheckpointCommitted(seq))
     }
 
     /// Takes a checkpoint with the log read up to `end_offset`. Returns its sequence number and the
     /// progress in it: the cursor, and the offsets of received QoS 2 messages.
-    fn checkpoint(&mut self, end_offset: u64) -> (u32, (u64, Vec<u64>)) {
+    pub(super) fn checkpoint(&mut self, end_offset: u64) -> (u32, (u64, Vec<u64>)) {
         let (seq, cursors) = self.session_mut().checkpoint(&[Offset::new(end_offset)]);
         let received = cursors[0].received.iter().map(|offset| offset.get());
         (seq, (cursors[0].next.get(), received.collect()))

@@ -26,3 +26,4 @@ mod session_expiry;
 mod shared_subscriptions;
 mod sizes;
 mod wills;
+mod withdrawal;

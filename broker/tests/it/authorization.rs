@@ -1,0 +1,743 @@
+//! Tests of authorisation on every path by which a message enters or leaves the broker, and of
+//! revocation.
+//!
+//! To show that a message is not delivered, a test sends an allowed one after it on the same path,
+//! and expects that one first.
+
+use std::num::NonZeroU16;
+use std::ops::Deref;
+use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
+
+use quorate_broker::{BrokerConfig, ControlPlane, Metrics, ServingLease};
+use quorate_conf::DenyAction;
+use quorate_model::access::command::{AccessCommand, Edit};
+use quorate_model::access::{
+    Action, NameMatcher, PasswordHash, Permission, Rule, RuleId, RuleTopic, UserName,
+};
+use quorate_model::cluster::ban::{Ban, BanSubject};
+use quorate_model::retained::QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::command::Command;
+use quorate_mqtt::packet::{Acknowledgement, Connect, Packet, SubscriptionOptions};
+use quorate_mqtt::reason::ReasonCode::{self, NotAuthorized};
+use quorate_mqtt::version::Version::{self, V5};
+use tokio::time::Instant;
+
+use crate::support::{
+    Client, EVERY_QOS, TEST_TIMEOUT, TestBroker, VERSIONS, last_will, message, persistent_connect,
+    retained_message, to_packet_id, wait_until,
+};
+
+const PASSWORD: &[u8] = b"pencil";
+static HASH: LazyLock<PasswordHash> =
+    LazyLock::new(|| quorate_auth::password::hash(PASSWORD).unwrap());
+
+/// A broker, with the means to change its users and rules.
+struct Cluster(TestBroker);
+
+impl Deref for Cluster {
+    type Target = TestBroker;
+
+    fn deref(&self) -> &TestBroker {
+        &self.0
+    }
+}
+
+impl Cluster {
+    /// Starts with a rule that allows everything, so that each denial is a revocation.
+    fn start() -> Self {
+        Self::with_config(|_| {})
+    }
+
+    fn with_config(configure: impl FnOnce(&mut BrokerConfig)) -> Self {
+        let cluster = Self(TestBroker::with_config(configure));
+        let rule = Rule::new(Permission::Allow, Action::All, RuleTopic::Any);
+        cluster.add_rule(rule, 1);
+        cluster
+    }
+
+    fn with_log() -> Self {
+        let cluster = Self::start();
+        cluster.control_plane.enable_message_log();
+        cluster
+    }
+
+    fn edit(&self, edit: Edit) {
+        let command = Command::Access(Box::new(AccessCommand::Edit(edit)));
+        self.control_plane.commit(command);
+    }
+
+    fn add_rule(&self, rule: Rule, priority: i32) -> RuleId {
+        let edit = AccessCommand::Edit(Edit::AddRule { rule, priority });
+        let command = Command::Access(Box::new(edit));
+        let done = Box::new(|result: Result<_, _>| assert!(result.is_ok()));
+        self.control_plane.propose(vec![command], done);
+        let mut id = None;
+        (self.control_plane)
+            .view(&mut |view| id = view.policy().rules().last().map(|rule| rule.id));
+        id.unwrap()
+    }
+
+    /// Denies `action` to the clients whose ID starts with `prefix`.
+    fn deny_topic(&self, prefix: &str, action: Action, topic: RuleTopic) -> RuleId {
+        let rule = Rule {
+            client: NameMatcher::regex(&format!("^{prefix}")).unwrap(),
+            ..Rule::new(Permission::Deny, action, topic)
+        };
+        self.add_rule(rule, 0)
+    }
+
+    fn deny(&self, prefix: &str, action: Action, filter: &str) -> RuleId {
+        self.deny_topic(prefix, action, RuleTopic::filter(filter).unwrap())
+    }
+
+    fn remove_rule(&self, id: RuleId) {
+        self.edit(Edit::RemoveRule { id });
+    }
+
+    fn add_user(&self, name: &str, is_superuser: bool) {
+        self.edit(Edit::AddUser {
+            name: UserName::new(name).unwrap(),
+            password: HASH.clone(),
+            is_superuser,
+            replace: true,
+        });
+    }
+
+    fn remove_user(&self, name: &str) {
+        let name = UserName::new(name).unwrap();
+        self.edit(Edit::RemoveUser { name });
+    }
+
+    /// Connects a clean session whose client ID is the user's name.
+    fn log_in(&self, user: &str) -> Client {
+        self.connect(&as_user(user, Connect::new(V5, user)))
+    }
+
+    fn metrics(&self) -> &Metrics {
+        self.broker().metrics()
+    }
+
+    fn wait_for_denied_publishes(&self, count: u64) {
+        wait_until(|| self.metrics().denied_publishes.load(Ordering::Relaxed) == count);
+    }
+
+    fn wait_for_routes(&self, count: usize) {
+        wait_until(|| self.control_plane.route_count() == count);
+    }
+
+    /// Publishes at QoS 1 from a new anonymous connection, with each topic as its own payload.
+    fn publish_all(&self, topics: &[&str]) {
+        send_all(&mut self.client(V5, "publisher"), topics);
+    }
+}
+
+fn as_user<'a>(user: &'a str, connect: Connect<'a>) -> Connect<'a> {
+    Connect {
+        user_name: Some(user),
+        password: Some(PASSWORD),
+        ..connect
+    }
+}
+
+fn with_will<'a>(topic: &'a str, connect: Connect<'a>) -> Connect<'a> {
+    Connect {
+        will: Some(last_will(topic, AtLeastOnce, topic.as_bytes())),
+        ..connect
+    }
+}
+
+/// Lets the client receive one QoS 1 or 2 message at a time, so that the others are queued.
+fn one_at_a_time(connect: Connect<'_>) -> Connect<'_> {
+    Connect {
+        receive_maximum: NonZeroU16::new(1),
+        ..connect
+    }
+}
+
+fn send_all(publisher: &mut Client, topics: &[&str]) {
+    for topic in topics {
+        publisher.publish(&message(topic, AtLeastOnce, topic.as_bytes()));
+    }
+}
+
+#[track_caller]
+fn expect_all(subscriber: &mut Client, topics: &[&str]) {
+    for topic in topics {
+        subscriber.expect_and_ack(topic, topic.as_bytes());
+    }
+}
+
+#[track_caller]
+fn expect_subscribe_refused(client: &mut Client, filter: &str) {
+    let codes = client.subscribe(&[(filter, SubscriptionOptions::from_qos(AtLeastOnce))]);
+    let expected = match client.version.is_v5() {
+        true => NotAuthorized,
+        false => ReasonCode::UnspecifiedError,
+    };
+    assert_eq!(codes, [expected], "{filter}");
+}
+
+// Publishes.
+
+#[test]
+fn denied_publish_is_neither_delivered_nor_retained() {
+    let cluster = Cluster::start();
+    cluster.deny("client", Action::Publish, "secret");
+    let mut watcher = cluster.watcher("#");
+    for version in VERSIONS {
+        let mut client = cluster.client(version, "client");
+        for qos in EVERY_QOS {
+            let publish = retained_message("secret", qos, b"x");
+            match version.is_v5() && qos != AtMostOnce {
+                true => assert_eq!(client.publish_for_reason(&publish), NotAuthorized),
+                // MQTT 3 cannot report the error.
+                false => client.publish(&publish),
+            }
+        }
+        send_all(&mut client, &["open"]);
+        expect_all(&mut watcher, &["open"]);
+    }
+    cluster.wait_for_denied_publishes(9);
+    (cluster.control_plane).view(&mut |view| assert_eq!(view.retained_count(), 0));
+}
+
+#[test]
+fn denied_publish_disconnects_if_configured() {
+    let cluster = Cluster::with_config(|config| config.auth.deny_action = DenyAction::Disconnect);
+    cluster.deny("client", Action::Publish, "secret");
+    let mut watcher = cluster.watcher("#");
+    for version in VERSIONS {
+        for qos in EVERY_QOS {
+            let mut client = cluster.client(version, "client");
+            client.send_publish(&message("secret", qos, b"x"));
+            client.expect_disconnect(NotAuthorized);
+        }
+    }
+    cluster.publish_all(&["open"]);
+    expect_all(&mut watcher, &["open"]);
+}
+
+#[test]
+fn topic_alias_does_not_outlast_a_revocation() {
+    let cluster = Cluster::start();
+    let mut watcher = cluster.watcher("#");
+    let mut client = cluster.client(V5, "client");
+    let mut publish = |topic, payload: &[u8]| {
+        let mut publish = message(topic, AtLeastOnce, payload);
+        publish.topic_alias = NonZeroU16::new(1);
+        client.publish_for_reason(&publish)
+    };
+    assert_eq!(publish("t", b"before"), ReasonCode::Success);
+    let denial = cluster.deny("client", Action::Publish, "t");
+    assert_eq!(publish("", b"denied"), NotAuthorized);
+    cluster.remove_rule(denial);
+    assert_eq!(publish("", b"after"), ReasonCode::Success);
+    watcher.expect_message("t", b"before");
+    watcher.expect_message("t", b"after");
+}
+
+/// Another node may have logged the first transmission. Unless its packet ID is released, the log
+/// discards the client's next message with that ID as a duplicate.
+#[test]
+fn denied_qos_2_retransmission_releases_its_packet_id() {
+    let cluster = Cluster::with_log();
+    cluster.deny("client", Action::Publish, "t");
+    let mut client = cluster.connect(&persistent_connect(V5, "client"));
+    let mut publish = message("t", ExactlyOnce, b"x");
+    publish.duplicate = true;
+    assert_eq!(client.publish_for_reason(&publish), NotAuthorized);
+    wait_until(|| cluster.control_plane.log.released_id_count() == 1);
+}
+
+#[test]
+fn sys_topics_cannot_be_forged() {
+    const TOPICS: [&str; 3] = ["$SYS", "$SYS/a", "$SYS/broker/connection/other/state"];
+    const OWN_STATE: &str = "$SYS/broker/connection/forger/state";
+    // Without rules, and with a rule that allows everything to a superuser.
+    let (open, closed) = (Cluster(TestBroker::start()), Cluster::start());
+    closed.add_user("root", true);
+    let (watcher, forger) = (Connect::new(V5, "watcher"), Connect::new(V5, "forger"));
+    for (cluster, watcher, forger) in [
+        (open, watcher.clone(), forger.clone()),
+        (closed, as_user("root", watcher), as_user("root", forger)),
+    ] {
+        let mut watcher = cluster.subscriber_with(&watcher, "$SYS/#", AtMostOnce);
+        let mut client = cluster.connect(&forger);
+        for topic in TOPICS {
+            cluster.expect_refusal(&with_will(topic, forger.clone()), NotAuthorized);
+            client.publish(&message(topic, AtMostOnce, b"x"));
+            let reason = client.publish_for_reason(&retained_message(topic, AtLeastOnce, b"x"));
+            assert_eq!(reason, NotAuthorized);
+        }
+        send_all(&mut client, &[OWN_STATE]);
+        expect_all(&mut watcher, &[OWN_STATE]);
+    }
+}
+
+// Wills.
+
+#[test]
+fn denied_will_refuses_the_connect() {
+    let cluster = Cluster::start();
+    cluster.deny("client", Action::Publish, "secret");
+    let mut connected = cluster.client(V5, "client");
+    for version in VERSIONS {
+        let connect = with_will("secret", Connect::new(version, "client"));
+        cluster.expect_refusal(&connect, NotAuthorized);
+    }
+    connected.expect_nothing_pending();
+}
+
+#[test]
+fn will_is_not_published_after_a_revocation() {
+    let cluster = Cluster::start();
+    let mut watcher = cluster.watcher("#");
+    let [dropped, _replaced] = ["client-1", "client-2"]
+        .map(|id| cluster.connect(&with_will("secret", Connect::new(V5, id))));
+    cluster.deny("client", Action::Publish, "secret");
+    dropped.close_without_disconnect();
+    // In a takeover, the will comes from the cluster state.
+    let successor = cluster.connect(&with_will("open", Connect::new(V5, "client-2")));
+    cluster.wait_for_denied_publishes(2);
+    successor.close_without_disconnect();
+    expect_all(&mut watcher, &["open"]);
+}
+
+#[test]
+fn will_of_a_removed_user_is_not_published() {
+    let cluster = Cluster::start();
+    cluster.add_user("ann", false);
+    cluster.add_user("bob", false);
+    let mut bob = cluster.log_in("bob");
+    bob.subscribe_to("#", AtMostOnce);
+    let mut ann = cluster.connect(&with_will("will", as_user("ann", Connect::new(V5, "ann"))));
+    cluster.remove_user("ann");
+    ann.expect_disconnect(NotAuthorized);
+    cluster.wait_for_denied_publishes(1);
+    bob.expect_nothing_pending();
+}
+
+// Subscriptions.
+
+#[test]
+fn denied_subscription_is_refused_and_adds_no_route() {
+    let cluster = Cluster::start();
+    cluster.deny("client", Action::Subscribe, "secret/#");
+    for version in VERSIONS {
+        let mut client = cluster.client(version, "client");
+        for filter in ["secret", "secret/+", "$share/g/secret/a", "$share/g/#"] {
+            expect_subscribe_refused(&mut client, filter);
+        }
+    }
+    assert_eq!(cluster.control_plane.route_count(), 0);
+    let denied = &cluster.metrics().denied_subscriptions;
+    assert_eq!(denied.load(Ordering::Relaxed), 12);
+}
+
+#[test]
+fn wildcard_delivers_only_the_allowed_live_and_retained_messages() {
+    let cluster = Cluster::start();
+    cluster.deny("client", Action::Subscribe, "a/secret");
+    for topic in ["a/secret", "a/z"] {
+        cluster.publish(V5, &retained_message(topic, AtLeastOnce, topic.as_bytes()));
+    }
+    let mut client = cluster.subscriber(V5, "client", "a/+", AtLeastOnce);
+    expect_all(&mut client, &["a/z"]);
+    cluster.publish_all(&["a/secret", "a/open"]);
+    expect_all(&mut client, &["a/open"]);
+}
+
+#[test]
+fn placeholder_confines_a_client_to_its_own_topics() {
+    let cluster = Cluster(TestBroker::start());
+    let topic = RuleTopic::filter("devices/${clientid}/#").unwrap();
+    cluster.add_rule(Rule::new(Permission::Allow, Action::All, topic), 0);
+    let mut own = cluster.subscriber(V5, "a", "#", AtMostOnce);
+    for id in ["b", "+", "#", "a/x"] {
+        let mut other = cluster.client(V5, id);
+        expect_subscribe_refused(&mut other, "devices/a/#");
+        let reason = other.publish_for_reason(&message("devices/a/x", AtLeastOnce, b"x"));
+        assert_eq!(reason, NotAuthorized, "{id}");
+    }
+    own.publish(&message("devices/a/x", AtMostOnce, b"own"));
+    own.expect_message("devices/a/x", b"own");
+}
+
+#[test]
+fn revocation_stops_an_existing_subscription_until_the_right_returns() {
+    for is_persistent in [false, true] {
+        // The first rule of all must reach the sessions that exist already.
+        let cluster = Cluster(TestBroker::start());
+        cluster.control_plane.enable_message_log();
+        let connect = match is_persistent {
+            true => persistent_connect(V5, "client"),
+            false => Connect::new(V5, "client"),
+        };
+        let mut client = cluster.subscriber_with(&connect, "t", AtLeastOnce);
+        client.subscribe_to("open", AtLeastOnce);
+        cluster.publish_all(&["t"]);
+        expect_all(&mut client, &["t"]);
+        let denial = cluster.deny("client", Action::Subscribe, "t");
+        cluster.add_rule(Rule::new(Permission::Allow, Action::All, RuleTopic::Any), 1);
+        cluster.publish_all(&["t", "open"]);
+        expect_all(&mut client, &["open"]);
+        cluster.remove_rule(denial);
+        cluster.publish_all(&["t", "open"]);
+        expect_all(&mut client, &["t", "open"]);
+    }
+}
+
+#[test]
+fn literal_denial_suspends_only_that_filter() {
+    let cluster = Cluster::start();
+    let mut client = cluster.subscriber(V5, "client", "#", AtLeastOnce);
+    client.subscribe_to("open", AtLeastOnce);
+    let literal = RuleTopic::literal("#").unwrap();
+    let denial = cluster.deny_topic("client", Action::Subscribe, literal);
+    expect_subscribe_refused(&mut client, "#");
+    cluster.publish_all(&["t", "open"]);
+    expect_all(&mut client, &["open"]);
+    cluster.wait_for_routes(1);
+    cluster.remove_rule(denial);
+    cluster.wait_for_routes(2);
+    cluster.publish_all(&["t"]);
+    expect_all(&mut client, &["t"]);
+}
+
+#[test]
+fn subscription_removed_while_suspended_does_not_return() {
+    let cluster = Cluster::start();
+    let mut client = cluster.subscriber(V5, "client", "$share/g/t", AtLeastOnce);
+    let denial = cluster.deny("client", Action::Subscribe, "t");
+    cluster.wait_for_routes(0);
+    assert_eq!(client.unsubscribe(&["$share/g/t"]), [ReasonCode::Success]);
+    cluster.remove_rule(denial);
+    client.subscribe_to("open", AtLeastOnce);
+    cluster.publish_all(&["t", "open"]);
+    expect_all(&mut client, &["open"]);
+}
+
+#[test]
+fn revocation_withdraws_queued_messages() {
+    let cluster = Cluster::start();
+    let connect = one_at_a_time(Connect::new(V5, "client"));
+    let mut client = cluster.subscriber_with(&connect, "#", AtLeastOnce);
+    cluster.publish_all(&["first", "secret", "open"]);
+    let first = client.expect_message("first", b"first");
+    wait_until(|| cluster.metrics().delivered.load(Ordering::Relaxed) == 3);
+    cluster.deny("client", Action::Subscribe, "secret");
+    let dropped = &cluster.metrics().dropped_not_authorized;
+    wait_until(|| dropped.load(Ordering::Relaxed) == 1);
+    client.acknowledge(&first.as_publish());
+    expect_all(&mut client, &["open"]);
+}
+
+// Shared subscriptions.
+
+#[test]
+fn revoked_member_leaves_its_group_until_the_right_returns() {
+    for is_persistent in [false, true] {
+        let cluster = Cluster::with_log();
+        let [mut revoked, mut other] = ["revoked", "other"].map(|id| {
+            let connect = match is_persistent {
+                true => persistent_connect(V5, id),
+                false => Connect::new(V5, id),
+            };
+            cluster.subscriber_with(&connect, "$share/g/t/+", AtLeastOnce)
+        });
+        // Losing one of the group's topics is enough.
+        let denial = cluster.deny("revoked", Action::Subscribe, "t/secret");
+        for _ in 0..4 {
+            cluster.publish_all(&["t/secret"]);
+            expect_all(&mut other, &["t/secret"]);
+        }
+        // A SUBSCRIBE brings the session up to date, should the sweep not have reached it.
+        expect_subscribe_refused(&mut revoked, "$share/g/t/+");
+        for _ in 0..4 {
+            cluster.publish_all(&["t/open"]);
+            expect_all(&mut other, &["t/open"]);
+        }
+        cluster.remove_rule(denial);
+        revoked.subscribe_to("unrelated", AtMostOnce);
+        other.unsubscribe(&["$share/g/t/+"]);
+        cluster.publish_all(&["t/secret"]);
+        expect_all(&mut revoked, &["t/secret"]);
+    }
+}
+
+#[test]
+fn queue_of_a_revoked_member_goes_to_another_member() {
+    let cluster = Cluster::start();
+    let connect = one_at_a_time(Connect::new(V5, "revoked"));
+    let mut revoked = cluster.subscriber_with(&connect, "$share/g/+", AtLeastOnce);
+    cluster.publish_all(&["a", "b", "c"]);
+    let first = revoked.expect_message("a", b"a");
+    wait_until(|| cluster.metrics().delivered.load(Ordering::Relaxed) == 3);
+    let mut other = cluster.subscriber(V5, "other", "$share/g/+", AtLeastOnce);
+    cluster.deny("revoked", Action::Subscribe, "#");
+    expect_all(&mut other, &["b", "c"]);
+    revoked.acknowledge(&first.as_publish());
+    revoked.expect_nothing_pending();
+}
+
+/// Each revoked member passes its messages to the next, which has not been reviewed yet.
+#[test]
+fn revoking_most_of_a_group_loses_no_message() {
+    const MEMBERS: usize = 100;
+    let cluster = Cluster::with_config(|config| config.broker.threads = NonZeroU16::new(1));
+    let join = |number| {
+        let id = format!("revoked-{number}");
+        let connect = one_at_a_time(Connect::new(V5, &id));
+        cluster.subscriber_with(&connect, "$share/g/t", AtLeastOnce)
+    };
+    let _members: Vec<Client> = (0..MEMBERS).map(join).collect();
+    // Each member is sent one message, and the other messages are queued.
+    cluster.publish_all(&["t"; 2 * MEMBERS]);
+    let mut other = cluster.subscriber(V5, "other", "$share/g/t", AtLeastOnce);
+    cluster.deny("revoked", Action::Subscribe, "t");
+    expect_all(&mut other, &["t"; MEMBERS]);
+    other.expect_nothing_pending();
+}
+
+/// The first member to be disconnected passes its message to another client of the same user.
+#[test]
+fn removing_the_user_of_several_members_loses_no_message() {
+    let cluster = Cluster::with_config(|config| config.broker.threads = NonZeroU16::new(1));
+    cluster.add_user("ann", false);
+    cluster.add_user("bob", false);
+    let _members = ["a", "b", "c"].map(|id| {
+        let connect = as_user("ann", Connect::new(V5, id));
+        cluster.subscriber_with(&connect, "$share/g/t", AtLeastOnce)
+    });
+    let mut bob = cluster.log_in("bob");
+    send_all(&mut bob, &["t"; 3]);
+    bob.subscribe_to("$share/g/t", AtLeastOnce);
+    cluster.remove_user("ann");
+    expect_all(&mut bob, &["t"; 3]);
+}
+
+// Resumed sessions.
+
+#[test]
+fn resumed_session_is_not_sent_its_denied_queued_and_inflight_messages() {
+    // Without a message log, the session keeps its messages in memory.
+    for cluster in [Cluster::start(), Cluster::with_log()] {
+        let connect = persistent_connect(V5, "client");
+        let mut client = cluster.subscriber_with(&connect, "#", ExactlyOnce);
+        cluster.publish_all(&["secret"]);
+        client.expect_message("secret", b"secret");
+        cluster.publish(V5, &message("secret", ExactlyOnce, b"twice"));
+        let id = client.expect_message("secret", b"twice").publish_id();
+        client.close_without_disconnect();
+        cluster.publish_all(&["secret", "open"]);
+        cluster.deny("client", Action::Subscribe, "secret");
+        let mut client = cluster.expect_session(&connect, true);
+        // The client may still hold the packet ID of the QoS 2 message.
+        let ack = Acknowledgement::new(to_packet_id(id), ReasonCode::Success);
+        assert_eq!(client.receive().packet(), Packet::PubRel(ack.clone()));
+        client.send(&Packet::PubComp(ack));
+        expect_all(&mut client, &["open"]);
+        client.expect_nothing_pending();
+    }
+}
+
+#[test]
+fn cursor_advances_past_denied_log_messages() {
+    let cluster = Cluster::with_log();
+    let connect = persistent_connect(V5, "client");
+    cluster.subscribe_offline(&connect, "#", AtLeastOnce);
+    cluster.publish_all(&["secret", "open", "secret"]);
+    let denial = cluster.deny("client", Action::Subscribe, "secret");
+    let mut client = cluster.expect_session(&connect, true);
+    expect_all(&mut client, &["open"]);
+    let dropped = &cluster.metrics().dropped_not_authorized;
+    wait_until(|| dropped.load(Ordering::Relaxed) == 2);
+    client.disconnect();
+    let session = cluster.control_plane.wait_for_offline_session("client");
+    assert_eq!(session.lag, 0);
+    cluster.remove_rule(denial);
+    cluster.publish_all(&["last"]);
+    expect_all(&mut cluster.expect_session(&connect, true), &["last"]);
+}
+
+// Users and bans.
+
+#[test]
+fn removal_and_password_change_disconnect_but_keep_the_session() {
+    let cluster = Cluster::with_log();
+    cluster.add_user("ann", false);
+    cluster.add_user("bob", false);
+    let mut bob = cluster.log_in("bob");
+    let connect = as_user("ann", persistent_connect(V5, "client"));
+    let mut ann = cluster.subscriber_with(&connect, "#", AtLeastOnce);
+
+    cluster.remove_user("ann");
+    send_all(&mut bob, &["one"]);
+    ann.expect_disconnect(NotAuthorized);
+    let intruder = as_user("bob", persistent_connect(V5, "client"));
+    cluster.expect_refusal(&intruder, NotAuthorized);
+    cluster.add_user("ann", false);
+    let mut ann = cluster.expect_session(&connect, true);
+    expect_all(&mut ann, &["one"]);
+    ann.expect_nothing_pending();
+
+    cluster.edit(Edit::UpdateUser {
+        name: UserName::new("ann").unwrap(),
+        password: quorate_auth::password::hash(b"rubber").ok(),
+        is_superuser: None,
+    });
+    send_all(&mut bob, &["two"]);
+    ann.expect_disconnect(NotAuthorized);
+    let renewed = Connect {
+        password: Some(b"rubber"),
+        ..connect
+    };
+    expect_all(&mut cluster.expect_session(&renewed, true), &["two"]);
+}
+
+#[test]
+fn user_removed_while_its_claim_is_in_flight_is_refused() {
+    let cluster = Cluster::start();
+    cluster.add_user("ann", false);
+    cluster.control_plane.pause_commits();
+    let mut ann = cluster.send_connect(&as_user("ann", Connect::new(V5, "ann")));
+    cluster.control_plane.wait_for_pending_proposals(1);
+    cluster.remove_user("ann");
+    cluster.control_plane.resume_commits();
+    ann.expect_refusal(NotAuthorized);
+}
+
+#[test]
+fn demoted_superuser_stays_connected_under_the_rules() {
+    let cluster = Cluster::start();
+    cluster.add_user("root", true);
+    cluster.deny("root", Action::All, "t");
+    let mut root = cluster.log_in("root");
+    send_all(&mut root, &["t"]);
+    cluster.add_user("root", false);
+    let reason = root.publish_for_reason(&message("t", AtLeastOnce, b"x"));
+    assert_eq!(reason, NotAuthorized);
+}
+
+#[test]
+fn first_user_disconnects_anonymous_clients() {
+    let cluster = Cluster(TestBroker::start());
+    let id = |version: Version| format!("client {version}");
+    let clients = VERSIONS.map(|version| cluster.client(version, &id(version)));
+    cluster.add_user("ann", false);
+    for mut client in clients {
+        client.expect_disconnect(NotAuthorized);
+    }
+    cluster.remove_user("ann");
+    let mut latecomer = cluster.send_connect(&Connect::new(V5, "late"));
+    assert!(latecomer.expect_any_refusal().is_some());
+}
+
+#[test]
+fn anonymous_session_is_adopted_even_after_a_failed_attempt() {
+    for fails_first in [false, true] {
+        let cluster = Cluster::with_log();
+        let connect = persistent_connect(V5, "client");
+        cluster.subscribe_offline(&connect, "t", AtLeastOnce);
+        cluster.control_plane.wait_for_offline_session("client");
+        cluster.add_user("ann", false);
+        cluster.add_user("bob", false);
+        let mut bob = cluster.log_in("bob");
+        send_all(&mut bob, &["t"]);
+        let connect = as_user("ann", connect);
+        if fails_first {
+            // The claim is granted, but the client is refused.
+            cluster.control_plane.pause_commits();
+            let mut ann = cluster.send_connect(&connect);
+            cluster.control_plane.wait_for_pending_proposals(1);
+            cluster.remove_user("ann");
+            cluster.control_plane.resume_commits();
+            ann.expect_refusal(NotAuthorized);
+            cluster.control_plane.wait_for_offline_session("client");
+            cluster.add_user("ann", false);
+        }
+        let mut ann = cluster.expect_session(&connect, true);
+        expect_all(&mut ann, &["t"]);
+        ann.disconnect();
+        let intruder = as_user("bob", persistent_connect(V5, "client"));
+        cluster.expect_refusal(&intruder, NotAuthorized);
+    }
+}
+
+#[test]
+fn ban_disconnects_the_clients_that_it_matches() {
+    let cluster = Cluster::start();
+    let mut clients = ["ann", "bob", "eve"].map(|user| {
+        cluster.add_user(user, false);
+        cluster.log_in(user)
+    });
+    let subjects = [
+        BanSubject::User("ann".to_owned()),
+        BanSubject::Client(ClientId::new("bob").unwrap()),
+        BanSubject::Address("127.0.0.1".to_owned()),
+    ];
+    for (index, subject) in subjects.into_iter().enumerate() {
+        let ban = Ban {
+            reason: "a test".to_owned(),
+            until: None,
+        };
+        cluster.control_plane.commit(Command::Ban { subject, ban });
+        clients[index].expect_disconnect(ReasonCode::AdministrativeAction);
+        for spared in &mut clients[index + 1..] {
+            spared.expect_nothing_pending();
+        }
+    }
+}
+
+/// A reactor visits 1,024 sessions per turn, and must go on without being woken.
+#[test]
+fn sweep_reaches_every_session() {
+    let cluster = Cluster::with_config(|config| {
+        config.broker.threads = NonZeroU16::new(1);
+        config.mqtt.max_sessions = 10_000;
+    });
+    // Offline sessions fill the table, so that closing sockets does not wake the reactor.
+    for number in 0..2_100 {
+        let id = format!("offline-{number}");
+        cluster.connect(&persistent_connect(V5, &id)).disconnect();
+    }
+    let mut last = cluster.client(V5, "last");
+    cluster.add_user("ann", false);
+    last.expect_disconnect(NotAuthorized);
+}
+
+// A node without a lease.
+
+#[test]
+fn fenced_node_holds_publishes_and_checks_them_against_the_new_rules() {
+    let cluster = Cluster::start();
+    let mut client = cluster.subscriber(V5, "client", "#", AtMostOnce);
+    let peers = &cluster.control_plane.peers;
+    peers.set_lease(ServingLease::Expired);
+    for topic in ["secret", "open"] {
+        client.publish_and_ping(&message(topic, AtMostOnce, topic.as_bytes()));
+    }
+    cluster.deny("client", Action::Publish, "secret");
+    peers.set_lease(ServingLease::Unlimited);
+    expect_all(&mut client, &["open"]);
+}
+
+#[test]
+fn fenced_node_delivers_qos_0_only_during_an_outage() {
+    let cluster = Cluster::start();
+    let mut client = cluster.subscriber(V5, "client", "#", AtMostOnce);
+    let peers = &cluster.control_plane.peers;
+    peers.set_lease(ServingLease::Expired);
+    client.publish_and_ping(&message("held", AtMostOnce, b"held"));
+    peers.report_outage(Instant::now() + TEST_TIMEOUT);
+    expect_all(&mut client, &["held"]);
+    client.publish(&message("flows", AtMostOnce, b"flows"));
+    expect_all(&mut client, &["flows"]);
+    // The report lapses.
+    peers.report_outage(Instant::now() - TEST_TIMEOUT);
+    client.publish_and_ping(&message("held", AtMostOnce, b"held"));
+    peers.set_lease(ServingLease::Unlimited);
+    expect_all(&mut client, &["held"]);
+}

@@ -1,0 +1,365 @@
+//! Tests of users, ACL rules and imports, and of the ownership of client IDs by principals.
+
+use super::*;
+use crate::access::command::{
+    AccessCommand, AccessRejection, Edit, IMPORT_IDLE_TIMEOUT_MS, ImportId,
+};
+use crate::access::{
+    Action, NameMatcher, PasswordHash, Permission, Policy, Rule, RuleId, RuleTopic, Source,
+    UserName,
+};
+
+fn name(text: &str) -> UserName {
+    UserName::new(text).unwrap()
+}
+
+fn access(command: AccessCommand) -> Command {
+    Command::Access(Box::new(command))
+}
+
+fn edit(edit: Edit) -> Command {
+    access(AccessCommand::Edit(edit))
+}
+
+fn begin(id: u64, source: Source) -> Command {
+    let id = ImportId::new(id);
+    access(AccessCommand::BeginImport { id, source })
+}
+
+fn stage(id: u64, edits: Vec<Edit>) -> Command {
+    let id = ImportId::new(id);
+    access(AccessCommand::Stage { id, edits })
+}
+
+fn commit(id: u64) -> Command {
+    let id = ImportId::new(id);
+    access(AccessCommand::CommitImport { id })
+}
+
+fn set_user(user: &str, hash: &str, replace: bool) -> Edit {
+    Edit::AddUser {
+        name: name(user),
+        password: PasswordHash::new(hash),
+        is_superuser: false,
+        replace,
+    }
+}
+
+fn add_user(user: &str) -> Edit {
+    set_user(user, "hash", false)
+}
+
+fn promote(user: &str) -> Edit {
+    Edit::UpdateUser {
+        name: name(user),
+        password: None,
+        is_superuser: Some(true),
+    }
+}
+
+fn remove_user(user: &str) -> Edit {
+    Edit::RemoveUser { name: name(user) }
+}
+
+fn add_rule_for(user: NameMatcher) -> Edit {
+    let rule = Rule {
+        user,
+        ..Rule::new(Permission::Allow, Action::All, RuleTopic::Any)
+    };
+    Edit::AddRule { rule, priority: 0 }
+}
+
+fn add_rule() -> Edit {
+    add_rule_for(NameMatcher::Any)
+}
+
+fn remove_rule(id: u64) -> Edit {
+    let id = RuleId::new(id);
+    Edit::RemoveRule { id }
+}
+
+/// The names of the users and the IDs of the rules.
+fn contents(policy: &Policy) -> String {
+    let users = policy.users_from(None).map(|(name, _)| name.to_string());
+    let rules = policy.rules().map(|rule| rule.id.to_string());
+    users.chain(rules).collect::<Vec<_>>().join(" ")
+}
+
+impl TestCluster {
+    fn policy(&self) -> &Policy {
+        self.state.view().policy()
+    }
+
+    #[track_caller]
+    fn refuses(&mut self, command: Command, rejection: AccessRejection) {
+        self.rejects(command, &Rejection::Access(rejection));
+    }
+
+    #[track_caller]
+    fn adds_rule(&mut self, id: u64) {
+        let id = RuleId::new(id);
+        assert_eq!(self.run(edit(add_rule())), Reply::RuleAdded { id });
+    }
+
+    #[track_caller]
+    fn imports(&mut self, source: Source, edits: Vec<Edit>) {
+        for command in [begin(9, source), stage(9, edits), commit(9)] {
+            self.accepts(command);
+        }
+    }
+}
+
+#[test]
+fn users_are_added_changed_and_removed() {
+    let mut cluster = TestCluster::formed();
+    for missing in [promote("ann"), remove_user("ann")] {
+        cluster.refuses(edit(missing), AccessRejection::NoSuchUser(name("ann")));
+    }
+    cluster.accepts(edit(add_user("ann")));
+    let exists = AccessRejection::UserExists(name("ann"));
+    cluster.refuses(edit(add_user("ann")), exists);
+    cluster.accepts(edit(set_user("ann", "other", true)));
+    cluster.accepts(edit(promote("ann")));
+    let ann = cluster.policy().user(&name("ann")).unwrap();
+    assert_eq!((ann.password.reveal(), ann.is_superuser), ("other", true));
+    cluster.accepts(edit(remove_user("ann")));
+    assert_eq!(contents(cluster.policy()), "");
+}
+
+#[test]
+fn removing_the_last_user_and_rule_does_not_open_the_cluster() {
+    let latches = |policy: &Policy| {
+        let settings = policy.settings();
+        (settings.has_had_users, settings.denies_by_default)
+    };
+    let mut cluster = TestCluster::formed();
+    assert_eq!(latches(cluster.policy()), (false, false));
+    cluster.accepts(edit(add_user("ann")));
+    assert_eq!(latches(cluster.policy()), (true, false));
+    cluster.adds_rule(1);
+    cluster.accepts(edit(remove_user("ann")));
+    cluster.accepts(edit(remove_rule(1)));
+    cluster.state = cluster.snapshot_round_trip();
+    assert_eq!(latches(cluster.policy()), (true, true));
+    // Rule IDs are not reused.
+    let missing = AccessRejection::NoSuchRule(RuleId::new(1));
+    cluster.refuses(edit(remove_rule(1)), missing);
+    cluster.adds_rule(2);
+}
+
+#[test]
+fn edits_beyond_the_limits_are_rejected() {
+    let mut cluster = TestCluster::formed();
+    let hash = "x".repeat(limits::MAX_PASSWORD_HASH_BYTES + 1);
+    let long_hash = set_user("ann", &hash, false);
+    cluster.refuses(edit(long_hash), AccessRejection::HashTooLong);
+    let long_name = NameMatcher::Exact("x".repeat(limits::MAX_RULE_TEXT_BYTES + 1));
+    cluster.refuses(edit(add_rule_for(long_name)), AccessRejection::RuleTooLong);
+    cluster.accepts(begin(1, Source::Api));
+    let edits = vec![add_rule(); limits::MAX_STAGED_EDITS + 1];
+    cluster.refuses(stage(1, edits), AccessRejection::TooManyEdits);
+
+    cluster.accepts(begin(2, Source::Api));
+    for _ in 0..limits::MAX_RULES_PER_SCOPE / limits::MAX_STAGED_EDITS {
+        cluster.accepts(stage(2, vec![add_rule(); limits::MAX_STAGED_EDITS]));
+    }
+    cluster.accepts(commit(2));
+    cluster.refuses(edit(add_rule()), AccessRejection::TooManyRulesInScope);
+    let reply = cluster.run(edit(add_rule_for(NameMatcher::exact("ann").unwrap())));
+    assert!(matches!(reply, Reply::RuleAdded { .. }), "{reply:?}");
+}
+
+#[test]
+fn only_the_access_file_changes_what_it_declares() {
+    let mut cluster = TestCluster::formed();
+    let digest = Edit::SetFileDigest([1; 32]);
+    cluster.imports(Source::File, vec![add_user("ann"), add_rule(), digest]);
+    assert_eq!(cluster.policy().settings().file_digest, Some([1; 32]));
+    let declared = || AccessRejection::DeclaredUser(name("ann"));
+    for change in [
+        set_user("ann", "x", true),
+        promote("ann"),
+        remove_user("ann"),
+    ] {
+        cluster.refuses(edit(change.clone()), declared());
+        cluster.accepts(begin(1, Source::Api));
+        cluster.refuses(stage(1, vec![change]), declared());
+    }
+    let declared = AccessRejection::DeclaredRule(RuleId::new(1));
+    cluster.refuses(edit(remove_rule(1)), declared);
+    cluster.imports(Source::File, vec![remove_user("ann"), remove_rule(1)]);
+    assert_eq!(contents(cluster.policy()), "");
+}
+
+#[test]
+fn import_takes_effect_in_one_step() {
+    let mut cluster = TestCluster::formed();
+    let settings = *cluster.policy().settings();
+    let steps = [vec![add_user("ann"), add_rule()], vec![add_user("bob")]];
+    let steps = steps.map(|edits| stage(1, edits));
+    for command in [begin(1, Source::Api)].into_iter().chain(steps) {
+        let changes = cluster.effects(1, command).changes;
+        assert!(!changes.iter().any(Change::affects_access));
+        assert_eq!(contents(cluster.policy()), "");
+        assert_eq!(*cluster.policy().settings(), settings);
+    }
+    let changes = cluster.effects(1, commit(1)).changes;
+    assert!(changes.iter().any(Change::affects_access));
+    assert_eq!(contents(cluster.policy()), "ann bob 1");
+    cluster.refuses(commit(1), AccessRejection::ImportDiscarded);
+}
+
+#[test]
+fn rejected_edit_or_abort_discards_the_whole_import() {
+    let mut cluster = TestCluster::formed();
+    let id = ImportId::new(1);
+    let bad_step = stage(1, vec![add_user("bob"), add_user("ann")]);
+    let exists = Rejection::Access(AccessRejection::UserExists(name("ann")));
+    for (last_step, reply) in [
+        (bad_step, Reply::Rejected(exists)),
+        (access(AccessCommand::AbortImport { id }), Reply::Done),
+    ] {
+        cluster.accepts(begin(1, Source::Api));
+        cluster.accepts(stage(1, vec![add_user("ann"), add_rule()]));
+        assert_eq!(cluster.run(last_step), reply);
+        cluster.refuses(stage(1, Vec::new()), AccessRejection::ImportDiscarded);
+        cluster.refuses(commit(1), AccessRejection::ImportDiscarded);
+        assert_eq!(contents(cluster.policy()), "");
+        assert!(!cluster.policy().settings().has_had_users);
+    }
+}
+
+#[test]
+fn import_does_not_undo_edits_made_while_it_was_staged() {
+    let mut cluster = TestCluster::formed();
+    cluster.accepts(edit(add_user("eve")));
+    cluster.adds_rule(1);
+    cluster.accepts(begin(1, Source::Api));
+    cluster.accepts(stage(1, vec![add_user("ann"), add_rule()]));
+    cluster.accepts(edit(remove_user("eve")));
+    cluster.accepts(edit(remove_rule(1)));
+    cluster.accepts(edit(add_user("bob")));
+    cluster.adds_rule(3);
+    assert_eq!(contents(cluster.policy()), "bob 3");
+    cluster.accepts(commit(1));
+    assert_eq!(contents(cluster.policy()), "ann bob 2 3");
+}
+
+#[test]
+fn only_an_idle_import_is_replaced() {
+    for next_id in [1, 2] {
+        let mut cluster = TestCluster::formed();
+        cluster.accepts(begin(1, Source::Api));
+        cluster.time += IMPORT_IDLE_TIMEOUT_MS - 1;
+        // Each step restarts the timeout.
+        cluster.accepts(stage(1, vec![add_user("ann")]));
+        cluster.time += IMPORT_IDLE_TIMEOUT_MS - 1;
+        let busy = AccessRejection::ImportInProgress;
+        cluster.refuses(begin(next_id, Source::Api), busy);
+        // The steps of another import leave the draft alone.
+        cluster.refuses(stage(3, Vec::new()), AccessRejection::ImportDiscarded);
+        cluster.time += 1;
+        cluster.accepts(begin(next_id, Source::Api));
+        cluster.accepts(stage(next_id, vec![add_user("bob")]));
+        cluster.accepts(commit(next_id));
+        assert_eq!(contents(cluster.policy()), "bob");
+    }
+}
+
+#[test]
+fn import_continues_after_a_snapshot() {
+    let mut cluster = TestCluster::formed();
+    cluster.imports(Source::Api, vec![add_user("eve"), add_rule()]);
+    cluster.accepts(begin(1, Source::File));
+    let regex = add_rule_for(NameMatcher::regex("^a").unwrap());
+    cluster.accepts(stage(1, vec![remove_user("eve"), add_user("ann"), regex]));
+    cluster.state = cluster.snapshot_round_trip();
+    assert_eq!(contents(cluster.policy()), "eve 1");
+
+    // A replicant that starts from the view's snapshot has the draft too.
+    let (mut snapshot, mut restoring) = (cluster.state.view_snapshot(), RestoringView::default());
+    while let Some(chunk) = snapshot.next_chunk() {
+        restoring.push(&chunk).unwrap();
+    }
+    let mut view = restoring.finish(5).unwrap().view;
+    for command in [stage(1, vec![add_rule()]), commit(1)] {
+        let changes = cluster.effects(1, command).changes;
+        changes.iter().for_each(|change| view.apply_change(change));
+    }
+    assert_eq!(view.digest(), cluster.state.view().digest());
+    assert_eq!(contents(view.policy()), "ann 1 2 3");
+    let ann = view.policy().user(&name("ann")).unwrap();
+    assert_eq!(ann.source, Source::File);
+}
+
+fn session_as(user: &str, expected: Option<Epoch>) -> SessionRequest {
+    SessionRequest {
+        user: Some(name(user)),
+        ..session(expected, 60)
+    }
+}
+
+fn clean_as(user: &str, expected: Option<Epoch>) -> SessionRequest {
+    SessionRequest {
+        clean_start: true,
+        expiry_s: 0,
+        ..session_as(user, expected)
+    }
+}
+
+#[test]
+fn client_id_of_a_clean_session_belongs_to_its_user_on_all_nodes() {
+    let mut cluster = TestCluster::formed();
+    let with_will = SessionRequest {
+        will: Some(will("gone", 0)),
+        ..clean_as("ann", None)
+    };
+    let reply = cluster.run(claim_session("a", with_will));
+    assert!(matches!(reply, Reply::Claimed { .. }), "{reply:?}");
+    assert_eq!(cluster.state.session_count(), 0);
+    cluster.state = cluster.snapshot_round_trip();
+    let owner = cluster.owner_of("a");
+    let epoch = cluster.epoch_of("a");
+    for intruder in [
+        claim_session("a", clean_as("bob", epoch)),
+        claim_session("a", session_as("bob", epoch)),
+        claim_session("a", session(epoch, 60)),
+        claim("a", epoch),
+    ] {
+        let reply = cluster.execute(2, 1, intruder);
+        assert_eq!(reply, Reply::Rejected(Rejection::UserMismatch));
+        assert_eq!(cluster.owner_of("a"), owner);
+    }
+    let reply = cluster.execute(2, 1, claim_session("a", clean_as("ann", epoch)));
+    let Reply::ClaimedWithPreviousWill { epoch, .. } = reply else {
+        panic!("{reply:?}");
+    };
+    assert_eq!(cluster.execute(2, 1, release("a", epoch)), Reply::Done);
+    let reply = cluster.run(claim_session("a", clean_as("bob", None)));
+    assert!(matches!(reply, Reply::Claimed { .. }), "{reply:?}");
+}
+
+#[test]
+fn only_an_offline_anonymous_session_is_adopted() {
+    let adopt = |user, epoch| SessionRequest {
+        adopts_anonymous: true,
+        ..session_as(user, Some(epoch))
+    };
+    let (mut cluster, mismatch) = (TestCluster::formed(), Rejection::UserMismatch);
+    let first = cluster.grant(1, "a", session(None, 60));
+    cluster.rejects(claim_session("a", adopt("ann", first.epoch)), &mismatch);
+    cluster.accepts(leave_session("a", first.epoch, Some(60)));
+    let without_flag = session_as("ann", Some(first.epoch));
+    cluster.rejects(claim_session("a", without_flag), &mismatch);
+
+    let adopted = cluster.grant(2, "a", adopt("ann", first.epoch));
+    assert_eq!(adopted.session, first.session);
+    let leave = leave_session("a", adopted.epoch, Some(60));
+    assert_eq!(cluster.execute(2, 1, leave), Reply::Done);
+    cluster.rejects(claim_session("a", adopt("bob", adopted.epoch)), &mismatch);
+    cluster.rejects(claim("a", Some(adopted.epoch)), &mismatch);
+    // The ID is free once the session has expired.
+    cluster.time += 60_001;
+    let fresh = cluster.grant(1, "a", session_as("bob", Some(adopted.epoch)));
+    assert_ne!(fresh.session, first.session);
+}
