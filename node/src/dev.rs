@@ -27,7 +27,7 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use self::plan::{Plan, PlanError};
-use self::process::{COOKIE_FILE, NodeProcess, check_overrides};
+use self::process::{COOKIE_FILE, NodeProcess, REPLICANT_SECRET_FILE, check_overrides};
 use self::report::{show_exit, show_warnings};
 use crate::platform::random;
 use crate::process::{StopSignals, block_on};
@@ -81,7 +81,9 @@ pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {
         }
     }
     plan.save(cluster_dir.path()).map_err(Problem::from)?;
-    create_cookie_file(&cluster_dir.path().join(COOKIE_FILE))?;
+    for file in [COOKIE_FILE, REPLICANT_SECRET_FILE] {
+        create_secret_file(&cluster_dir.path().join(file))?;
+    }
     block_on(run_cluster(&plan, cluster_dir.path(), output))
 }
 
@@ -129,8 +131,8 @@ impl ClusterDir {
     }
 }
 
-/// Writes a random cookie. An existing one is kept, since the existing nodes joined with it.
-fn create_cookie_file(path: &Path) -> Result<(), Failure> {
+/// Writes a random secret. An existing one is kept, since the existing nodes joined with it.
+fn create_secret_file(path: &Path) -> Result<(), Failure> {
     let io_error = |source| Problem::from(PlanError::io(path, source));
     let mut options = OpenOptions::new();
     let mut file = match options.write(true).create_new(true).mode(0o600).open(path) {

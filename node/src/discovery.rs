@@ -47,9 +47,10 @@ impl Discovery {
     pub(crate) fn start(
         config: &Config,
         cookie: Option<&CookieKey>,
+        replicant_secret: Option<&CookieKey>,
         platform: &Arc<OsPlatform>,
     ) -> Option<Arc<Self>> {
-        let strategy = build_strategy(config, cookie)?;
+        let strategy = build_strategy(config, cookie, replicant_secret)?;
         let is_enabled = platform.dir().is_discovery_enabled();
         // The search starts disabled; `track_membership` enables it.
         let search = Search::start(strategy, false, random_seed);
@@ -205,7 +206,11 @@ impl BootstrapDiscovery for Discovery {
     }
 }
 
-fn build_strategy(config: &Config, cookie: Option<&CookieKey>) -> Option<Arc<dyn Strategy>> {
+fn build_strategy(
+    config: &Config,
+    cookie: Option<&CookieKey>,
+    replicant_secret: Option<&CookieKey>,
+) -> Option<Arc<dyn Strategy>> {
     // With multicast and etcd, a core announces its own name and address. A replicant only looks
     // for cores.
     let local_core = || {
@@ -222,9 +227,17 @@ fn build_strategy(config: &Config, cookie: Option<&CookieKey>) -> Option<Arc<dyn
         )),
         quorate_conf::Discovery::Dns(dns) => Arc::new(Dns::new(dns)),
         quorate_conf::Discovery::Mcast(mcast) => {
-            // Configuration validation guarantees a cookie for multicast discovery.
-            let secret = cookie?.derive_secret(b"quorate multicast discovery v1");
-            Arc::new(Mcast::new(mcast, &secret, local_core()))
+            let derive = |key: &CookieKey| key.derive_secret(b"quorate multicast discovery v1");
+            // Configuration validation guarantees a key for multicast discovery.
+            let own_key = match config.node.roles.is_core() {
+                true => cookie?,
+                false => replicant_secret.or(cookie)?,
+            };
+            let mut mcast = Mcast::new(mcast, &derive(own_key), local_core());
+            if let Some(key) = replicant_secret {
+                mcast.accept_replicants(&derive(key));
+            }
+            Arc::new(mcast)
         }
         quorate_conf::Discovery::Etcd(etcd) => {
             Arc::new(Etcd::new(etcd, config.cluster.name.as_str(), local_core()))

@@ -95,11 +95,17 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     let metrics = BrokerMetricsHandle::default();
     let peers = Peers::default();
     let platform = Arc::new(OsPlatform::new(dir, config.transport.bind));
-    let cookie = derive_cookie_key(&config);
-    let discovery = Discovery::start(&config, cookie.as_ref(), &platform);
+    let (cookie, replicant_secret) = derive_shared_keys(&config);
+    let discovery = Discovery::start(
+        &config,
+        cookie.as_ref(),
+        replicant_secret.as_ref(),
+        &platform,
+    );
     let components = Components {
         pki,
         cookie,
+        replicant_secret,
         discovery: discovery.clone(),
         metrics: metrics.clone(),
         peers: peers.clone(),
@@ -182,6 +188,7 @@ struct Components {
     /// Certificate, key and CAs from the operator's files, if the built-in CA is not used.
     pki: Option<Credentials>,
     cookie: Option<CookieKey>,
+    replicant_secret: Option<CookieKey>,
     discovery: Option<Arc<Discovery>>,
     metrics: BrokerMetricsHandle,
     peers: Peers,
@@ -209,12 +216,15 @@ async fn start_role(
     Ok(ClusterHandle::Core(node))
 }
 
-fn derive_cookie_key(config: &Config) -> Option<CookieKey> {
-    let cookie = config.node.cookie.as_ref()?;
-    Some(CookieKey::derive(
-        cookie.reveal(),
-        config.cluster.name.as_str(),
-    ))
+/// Returns the keys of the cookie and of the replicant secret.
+fn derive_shared_keys(config: &Config) -> (Option<CookieKey>, Option<CookieKey>) {
+    let cluster_name = config.cluster.name.as_str();
+    let cookie = config.node.cookie.as_ref();
+    let secret = config.node.replicant_secret.as_ref();
+    (
+        cookie.map(|cookie| CookieKey::derive(cookie.reveal(), cluster_name)),
+        secret.map(|secret| CookieKey::derive_for_replicants(secret.reveal(), cluster_name)),
+    )
 }
 
 /// Returns the supported protocol versions. In debug builds, tests can override them with
@@ -252,6 +262,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         name: config.node.name.clone(),
         roles: config.node.roles,
         cookie: components.cookie,
+        replicant_secret: components.replicant_secret,
         pki: components.pki,
         cluster_name: config.cluster.name.clone(),
         advertise: vec![config.transport.advertise.to_string()],
@@ -297,6 +308,7 @@ fn replicant_settings(
         advertise: vec![config.transport.advertise.to_string()],
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cookie: components.cookie,
+        replicant_secret: components.replicant_secret,
         token,
         pki: components.pki,
         timing: config.cluster.timing.values(),

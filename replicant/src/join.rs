@@ -139,6 +139,7 @@ impl Joiner {
             environment: &settings.environment,
             transport: &settings.transport,
             cookie: settings.cookie.as_ref(),
+            replicant_secret: settings.replicant_secret.as_ref(),
             external_credentials: settings.pki.as_ref(),
             token: settings.token.as_ref(),
             candidate: &candidate,
@@ -170,22 +171,22 @@ impl Joiner {
         })
     }
 
-    /// A refused cookie can also mean that the core's cluster has another name. Probes for that,
+    /// A refused secret can also mean that the core's cluster has another name. Probes for that,
     /// which is the more helpful error; otherwise returns `error` unchanged.
     async fn diagnose(&self, error: AdmissionError, addresses: &[String]) -> JoinError {
         let settings = &self.settings;
-        let is_wrong_cookie = matches!(
-            &error,
-            AdmissionError::Refused {
-                refusal: AdmissionRefusal::WrongCookie,
-                ..
-            }
-        );
-        let (true, Some(cookie), Some(address)) =
-            (is_wrong_cookie, &settings.cookie, addresses.first())
-        else {
+        let refused_key = match &error {
+            AdmissionError::Refused { refusal, .. } => match refusal {
+                AdmissionRefusal::WrongCookie => settings.cookie.as_ref(),
+                AdmissionRefusal::WrongReplicantSecret => settings.replicant_secret.as_ref(),
+                _ => None,
+            },
+            _ => None,
+        };
+        let (Some(cookie), Some(address)) = (refused_key, addresses.first()) else {
             return error.into();
         };
+        // A core compares the cluster names before it checks the proof.
         let prober = Prober {
             environment: &settings.environment,
             transport: &settings.transport,

@@ -63,7 +63,9 @@ impl Replicant {
         platform: Arc<dyn Platform>,
     ) -> Result<Self, ReplicantError> {
         let identity = Arc::new(IdentityStore::open(&settings, Arc::clone(&platform))?);
-        let can_join = settings.token.is_some() || settings.cookie.is_some();
+        let can_join = settings.token.is_some()
+            || settings.replicant_secret.is_some()
+            || settings.cookie.is_some();
         if identity.get().membership.is_none() && !can_join {
             return Err(ReplicantError::MissingCredentials);
         }

@@ -21,8 +21,10 @@ pub struct ReplicantSettings {
     pub discovered_cores: watch::Receiver<Option<Vec<String>>>,
     pub advertise: Vec<String>,
     pub version: String,
-    /// The cluster's shared secret, which admits a node without a join token.
+    /// The cores' shared secret. Used only without `token` and `replicant_secret`.
     pub cookie: Option<CookieKey>,
+    /// The shared secret that admits replicants. Used only without `token`.
+    pub replicant_secret: Option<CookieKey>,
     pub token: Option<JoinToken>,
     /// Credentials from an external PKI, used instead of those issued by the cluster's CA.
     pub pki: Option<Credentials>,
@@ -62,6 +64,6 @@ pub enum ReplicantError {
     #[error("failed to generate the node key: {0}")]
     Key(String),
     /// The message starts with the configuration key to set, `node.token`.
-    #[error("node.token: a replicant needs a join token or the cluster's cookie to join")]
+    #[error("node.token: a replicant needs a join token or node.replicant_secret to join")]
     MissingCredentials,
 }

@@ -28,8 +28,12 @@ pub(super) fn read(layers: &mut Layers, path: &Path) -> Result<(), Problem> {
         Problem::new(format!("not valid TOML: {}", error.message())).with_origin(&origin_at(offset))
     })?;
     read_table(layers, &[], table.get_ref(), &origin_at);
-    let cookie = layers.text("node.cookie");
-    if cookie.is_some_and(|cookie| !is_file_reference(&cookie)) {
+    let secrets = ["node.cookie", "node.replicant_secret"].map(|key| layers.text(key));
+    if secrets
+        .iter()
+        .flatten()
+        .any(|secret| !is_file_reference(secret))
+    {
         layers.warnings.extend(permission_warning(path));
     }
     Ok(())

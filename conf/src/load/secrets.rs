@@ -104,19 +104,20 @@ const fn is_readable_by_others(owner: u32, mode: u32) -> bool {
     mode & read_bits != 0
 }
 
-/// Describes why the cookie is easy to guess, or returns `None` if it is strong enough.
-pub(super) fn cookie_weakness(cookie: &Secret) -> Option<String> {
+/// Describes why the cookie or replicant secret is easy to guess, or returns `None` if it is strong
+/// enough. `label` names it in the description.
+pub(super) fn cookie_weakness(label: &str, cookie: &Secret) -> Option<String> {
     let text = cookie.reveal().trim();
     if text.is_empty() {
-        Some("the cookie is empty".to_owned())
+        Some(format!("the {label} is empty"))
     } else if WELL_KNOWN_COOKIES
         .iter()
         .any(|known| known.eq_ignore_ascii_case(text))
     {
-        Some("the cookie is a well-known value".to_owned())
+        Some(format!("the {label} is a well-known value"))
     } else if text.len() < MIN_COOKIE_BYTES {
         Some(format!(
-            "the cookie has {} bytes, fewer than {MIN_COOKIE_BYTES}",
+            "the {label} has {} bytes, fewer than {MIN_COOKIE_BYTES}",
             text.len()
         ))
     } else {
@@ -206,7 +207,7 @@ mod tests {
 
     #[test]
     fn detects_weak_cookies() {
-        let weakness = |text: &str| cookie_weakness(&Secret::new(text));
+        let weakness = |text: &str| cookie_weakness("cookie", &Secret::new(text));
         assert_eq!(weakness(" \n").unwrap(), "the cookie is empty");
         for text in ["emqxsecretcookie", "Quorate", " password "] {
             assert_eq!(weakness(text).unwrap(), "the cookie is a well-known value");

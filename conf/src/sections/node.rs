@@ -31,17 +31,23 @@ section! {
         #[key(path(), default = "quorate-data")]
         pub data_dir: PathBuf,
 
-        /// Secret shared by all nodes that admits them to the cluster without a join token, given
-        /// inline or as file:///PATH. It must have at least 16 bytes unless the transport is
-        /// loopback-only. Required on cores unless cluster.discovery_strategy is "manual", and on
-        /// all nodes with "mcast". Unset by default.
+        /// Secret shared by the cores, given inline or as file:///PATH. It admits a node with any
+        /// roles without a join token, so do not give it to replicants. It must have at least 16
+        /// bytes unless the transport is loopback-only. Required on cores unless
+        /// cluster.discovery_strategy is "manual". Unset by default.
         #[key(secret().optional(), example = "file:///etc/quorate/cookie")]
         pub cookie: Option<Secret>,
 
+        /// Secret that admits nodes whose only role is replicant, given inline or as file:///PATH.
+        /// Set the same value on all cores and replicants. It must differ from node.cookie, and
+        /// have at least 16 bytes unless the transport is loopback-only. Unset by default.
+        #[key(secret().optional(), example = "file:///etc/quorate/replicant-secret")]
+        pub replicant_secret: Option<Secret>,
+
         /// Join token that admits a replicant to the cluster, given inline or as file:///PATH.
         /// Create one with `quorate token create --role replicant` on a core. Keep it valid: the
-        /// node needs it again if it is removed after cluster.autoclean. Not needed if node.cookie
-        /// is set. Unset by default.
+        /// node needs it again if it is removed after cluster.autoclean. Not needed if
+        /// node.replicant_secret is set. Unset by default.
         #[key(secret().optional(), example = "file:///etc/quorate/token")]
         pub token: Option<Secret>,
     }

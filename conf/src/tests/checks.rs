@@ -49,7 +49,17 @@ fn discovery_requires_cookie_and_bootstrap_requires_discovery() {
     let seeds = "cluster.static.seeds=core1@10.0.0.1";
     let cookie = "node.cookie=0123456789abcdef0123";
     let bind = "transport.bind=127.0.0.1:4370";
-    for (roles, strategy) in [("core", "static"), ("core", "etcd"), ("replicant", "mcast")] {
+    let secret = "node.replicant_secret=0123456789abcdef4567";
+    for (roles, strategy, key, setting) in [
+        ("core", "static", "node.cookie on all cores", cookie),
+        ("core", "etcd", "node.cookie on all cores", cookie),
+        (
+            "replicant",
+            "mcast",
+            "node.replicant_secret on all nodes",
+            secret,
+        ),
+    ] {
         let overrides = [
             &format!("node.roles={roles}"),
             &format!("cluster.discovery_strategy={strategy}"),
@@ -63,10 +73,10 @@ fn discovery_requires_cookie_and_bootstrap_requires_discovery() {
                 "cluster.discovery_strategy: `{strategy}` requires a shared secret so that nodes \
                  can authenticate each other (--set cluster.discovery_strategy)"
             ),
-            "set the same node.cookie on all nodes; generate one with `openssl rand -hex 32`",
+            &format!("set the same {key}; generate one with `openssl rand -hex 32`"),
         );
-        let with_cookie = [&overrides[..], &[cookie]].concat();
-        assert!(with_flags(&with_cookie).load().is_ok());
+        let with_secret = [&overrides[..], &[setting]].concat();
+        assert!(with_flags(&with_secret).load().is_ok());
     }
     assert_rejected(
         &["cluster.bootstrap_expect=3"],
@@ -275,6 +285,40 @@ fn weak_cookie_is_allowed_only_on_loopback() {
         assert!(with_flags(&[&cookie, loopback]).load().is_ok());
     }
     assert!(with_flags(&["node.cookie=0123456789abcdef"]).load().is_ok());
+}
+
+#[test]
+fn replicant_secret_must_be_strong_and_differ_from_the_cookie() {
+    assert_rejected(
+        &["node.replicant_secret=changeme"],
+        "node.replicant_secret: the secret is a well-known value, and transport.bind \
+         0.0.0.0:4370 is not loopback (--set node.replicant_secret)",
+        "generate one with `openssl rand -hex 32`, or remove it and use join tokens",
+    );
+    assert_rejected(
+        &[
+            "node.cookie=0123456789abcdef",
+            "node.replicant_secret=0123456789abcdef",
+        ],
+        "node.replicant_secret: it is the same as node.cookie, so a replicant could join as a \
+         core (--set node.replicant_secret)",
+        "generate a separate one with `openssl rand -hex 32`",
+    );
+}
+
+#[test]
+fn cookie_on_a_replicant_causes_a_warning() {
+    let warns = |roles: &str| {
+        let fixture = with_flags(&[
+            roles,
+            "node.cookie=0123456789abcdef",
+            "cluster.discovery_strategy=static",
+            "cluster.static.seeds=core1@10.0.0.1",
+        ]);
+        fixture.warnings().concat().contains("also admits cores")
+    };
+    assert!(warns("node.roles=replicant"));
+    assert!(!warns("node.roles=core,replicant"));
 }
 
 #[test]

@@ -47,11 +47,11 @@ impl ControlService {
         Bytes::from(response.unwrap_or_else(ControlResponse::Refused).encode())
     }
 
-    /// Checks the peer's role. Any node may act on its own behalf; only cores may act on others.
+    /// Checks the peer's role. A replicant may only read, and renew its own certificate.
     fn is_authorized(&self, from: &KnownPeer, request: &ControlRequest) -> bool {
         match request {
-            ControlRequest::Leave { node } => *node == from.node || from.roles.is_core(),
-            ControlRequest::ForceLeave { .. }
+            ControlRequest::Leave { .. }
+            | ControlRequest::ForceLeave { .. }
             | ControlRequest::RenewLeases { .. }
             | ControlRequest::Progress { .. }
             | ControlRequest::Watermark { .. }

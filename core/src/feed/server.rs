@@ -102,7 +102,10 @@ impl FeedServer {
     /// membership and incarnation again before it renews a lease.
     fn is_current_member(&self, from: &KnownPeer) -> bool {
         let current = self.core.read_local(|state| {
+            // A certificate from an external CA proves only the name, and the handshake cannot
+            // check the ID of a member that this core learns of later.
             let member = state.view().member(from.node);
+            let member = member.filter(|member| member.name == from.name);
             member.map(|member| member.incarnation)
         });
         let is_superseded = current.is_some_and(|current| current > from.incarnation);

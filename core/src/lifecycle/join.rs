@@ -320,6 +320,7 @@ impl Joiner {
             environment: &settings.environment,
             transport: &settings.transport,
             cookie: settings.cookie.as_ref(),
+            replicant_secret: None,
             external_credentials: settings.pki.as_ref(),
             token: token.as_ref(),
             candidate: &candidate,

@@ -34,6 +34,8 @@ pub struct NodeSettings {
     pub version: String,
     /// Key derived from the shared secret that admits nodes without a join token.
     pub cookie: Option<CookieKey>,
+    /// Key derived from the shared secret that admits only replicants.
+    pub replicant_secret: Option<CookieKey>,
     /// Credentials from an external CA, used instead of those from the cluster's own CA.
     pub pki: Option<Credentials>,
     pub bootstrap_mode: BootstrapMode,

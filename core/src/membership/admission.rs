@@ -1,4 +1,4 @@
-//! The admission service: verifies a joining node's token or cookie, adds the node to the cluster
+//! The admission service: verifies a joining node's credential, adds the node to the cluster
 //! state and issues its certificate. It also answers the probes of new cores.
 //!
 //! Callers are not members yet, so every request must carry a proof bound to its TLS session.
@@ -113,7 +113,7 @@ impl AdmissionService {
         }
     }
 
-    /// Verifies that the candidate holds its private key and a token or the cookie. It must prove
+    /// Verifies that the candidate holds its private key and a join credential. It must prove
     /// that it holds a token before it learns whether that token is expired or used.
     async fn authenticate(
         &self,
@@ -139,6 +139,15 @@ impl AdmissionService {
                     Ok(JoinCredential::Cookie)
                 }
                 _ => Err(AdmissionRefusal::WrongCookie),
+            },
+            Proof::ReplicantSecret { .. } if candidate.roles.is_core() => {
+                Err(AdmissionRefusal::InvalidProof)
+            }
+            Proof::ReplicantSecret { tag } => match &self.context.settings.replicant_secret {
+                Some(secret) if secret.verify(Prover::Joiner, session, tag) => {
+                    Ok(JoinCredential::ReplicantSecret)
+                }
+                _ => Err(AdmissionRefusal::WrongReplicantSecret),
             },
         }
     }
@@ -192,12 +201,14 @@ impl AdmissionService {
         application: &JoinApplication,
     ) -> Result<KnownCores, AdmissionRefusal> {
         let node = application.candidate.id;
-        // Prove in return that this core knows the cookie, so that the candidate can trust the
-        // list.
-        let cookie_proof = match (&application.proof, &self.context.settings.cookie) {
-            (Proof::Cookie { .. }, Some(cookie)) => Some(cookie.prove(Prover::Member, session)),
-            _ => None,
+        // Prove in return that this core knows the same secret, so that the candidate can trust the
+        // list. A replicant must never get a proof of the cookie, from which it could guess it.
+        let key = match application.proof {
+            Proof::Token { .. } => None,
+            Proof::Cookie { .. } => self.context.settings.cookie.as_ref(),
+            Proof::ReplicantSecret { .. } => self.context.settings.replicant_secret.as_ref(),
         };
+        let cookie_proof = key.map(|key| key.prove(Prover::Member, session));
         // The list is only a hint, so this core's local state will do, even if it is out of date.
         self.core.read_local(|state| {
             let cluster = state.view().cluster();

@@ -1,5 +1,8 @@
 //! The `mcast` discovery strategy: a node sends a query to an IPv4 multicast group, and each core
 //! replies by unicast with its address. The `message` submodule defines the authenticated format.
+//!
+//! Cores and replicants query with different keys, and a core responds with the key of the query.
+//! So a holder of the replicants' key cannot add an address to the results of a core.
 
 mod message;
 
@@ -36,7 +39,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 pub struct Mcast {
     config: McastConfig,
+    /// Authenticates this node's queries and the responses to them.
     key: hmac::Key,
+    /// A second key with which the local core accepts queries.
+    replicant_key: Option<hmac::Key>,
     local_core: Option<LocalCore>,
     /// Time of the latest response from each core address.
     last_seen: Mutex<BTreeMap<String, Instant>>,
@@ -45,16 +51,22 @@ pub struct Mcast {
 }
 
 impl Mcast {
-    /// `secret` is the HMAC key that the nodes of the cluster share. `local_core` is the core to
+    /// `secret` is the HMAC key of this node's queries. `local_core` is the core to
     /// respond for, or `None` on a node that only sends queries.
     pub fn new(config: McastConfig, secret: &[u8; 32], local_core: Option<LocalCore>) -> Self {
         Self {
             key: hmac::Key::new(hmac::HMAC_SHA256, secret),
+            replicant_key: None,
             config,
             local_core,
             last_seen: Mutex::default(),
             responder_error: Mutex::default(),
         }
+    }
+
+    /// Makes the local core also respond to queries that are authenticated with `secret`.
+    pub fn accept_replicants(&mut self, secret: &[u8; 32]) {
+        self.replicant_key = Some(hmac::Key::new(hmac::HMAC_SHA256, secret));
     }
 
     /// Queries the group and returns the cores that have responded within `RESPONSE_TTL`. Adds a
@@ -140,11 +152,14 @@ impl Mcast {
                 return Ok(());
             };
             let (length, sender) = received?;
-            let Some(Message::Query(nonce)) = Message::decode(&bytes[..length], &self.key) else {
+            let message = std::iter::once(&self.key)
+                .chain(&self.replicant_key)
+                .find_map(|key| Some((Message::decode(&bytes[..length], key)?, key)));
+            let Some((Message::Query(nonce), key)) = message else {
                 continue;
             };
             let response = Message::Response(nonce, local_core.address.clone());
-            if let Some(response) = response.encode(&self.key) {
+            if let Some(response) = response.encode(key) {
                 // Ignore send errors: the querying node retries.
                 let _ = socket.send_to(&response, sender).await;
             }
@@ -203,8 +218,9 @@ impl Mcast {
             "no other core responded to multicast group {group} on {interface}"
         ))
         .with_hint(
-            "check cluster.mcast.iface and ttl, that all nodes have the same node.cookie and \
-             cluster.name, and that the network carries multicast; most clouds do not",
+            "check cluster.mcast.iface and ttl, that cluster.name and node.cookie (on a replicant, \
+             node.replicant_secret) match those of the cores, and that the network carries \
+             multicast; most clouds do not",
         )
     }
 }

@@ -72,6 +72,26 @@ async fn discovery_requires_matching_secret_group_and_port() {
 }
 
 #[tokio::test]
+async fn replicant_secret_finds_cores_but_cannot_pose_as_one() {
+    let config = config(&[free_port()]);
+    let replicant_secret = &[8; 32];
+    let mut core = new_core(config.clone());
+    core.accept_replicants(replicant_secret);
+    let replicant = Mcast::new(config.clone(), replicant_secret, None);
+    let retry_loop = async { while lookup(&core, &replicant).await.addresses.is_empty() {} };
+    tokio::time::timeout(Duration::from_secs(30), retry_loop)
+        .await
+        .expect("the core was not found");
+
+    let fake_core = LocalCore {
+        name: NodeName::new("fake@127.0.0.1").unwrap(),
+        address: "127.0.0.1:1".to_owned(),
+    };
+    let impostor = Mcast::new(config, replicant_secret, Some(fake_core));
+    assert!(lookup(&impostor, &core).await.addresses.is_empty());
+}
+
+#[tokio::test]
 async fn port_in_use_is_skipped() {
     let ports = [free_port(), free_port()];
     let occupying_socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, ports[0])).unwrap();

@@ -54,15 +54,13 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let work_dir = WorkDir::new()?;
         let secret = format!("jepsen {} {}", recorder.run_id(), std::process::id());
-        let cookie = work_dir.path().join("cookie");
-        let mut options = OpenOptions::new();
-        let file = options
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&cookie);
-        // Pad the secret, because nodes consider a short cookie weak.
-        file.and_then(|mut file| writeln!(file, "{secret:-<32}"))?;
+        for name in ["cookie", "replicant-secret"] {
+            let mut options = OpenOptions::new();
+            options.write(true).create_new(true).mode(0o600);
+            let mut file = options.open(work_dir.path().join(name))?;
+            // Pad the secret, because nodes consider a short one weak.
+            writeln!(file, "{name} {secret:-<32}")?;
+        }
         fs::create_dir_all(log_dir)?;
 
         let network_mode = match plan.settings.tier {

@@ -66,10 +66,10 @@ impl Node {
         let full_name = |node: usize| format!("{}@{}", layout.name(node), layout.ip(node));
         let role = layout.roles[index];
         let dir = work_dir.join(&name);
-        let cookie = work_dir.join("cookie");
+        let secret = |name: &str| format!("file://{}", work_dir.join(name).display());
         let mut settings = vec![
             format!("node.name={}", full_name(index)),
-            format!("node.cookie=file://{}", cookie.display()),
+            format!("node.replicant_secret={}", secret("replicant-secret")),
             format!("transport.bind={}", layout.transport_address(index)),
             format!("admin.bind={}", layout.admin_address(index)),
             "log.format=json".to_owned(),
@@ -85,7 +85,10 @@ impl Node {
             settings.push(format!("transport.dial.\"{}\"={address}", full_name(other)));
         }
         match role {
-            Role::Core => settings.push("node.roles=core".to_owned()),
+            Role::Core => settings.extend([
+                "node.roles=core".to_owned(),
+                format!("node.cookie={}", secret("cookie")),
+            ]),
             Role::Replicant => {
                 let cores =
                     (0..layout.node_count()).filter(|node| layout.roles[*node] == Role::Core);

@@ -27,10 +27,12 @@ pub struct Candidate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum JoinCredential {
     Token(TokenId),
-    /// The shared secret in every node's configuration.
+    /// The cores' shared secret, which admits a node with any roles.
     Cookie,
     /// A certificate signed by a CA that the cluster trusts.
     Certificate,
+    /// The shared secret that admits only replicants.
+    ReplicantSecret,
 }
 
 impl Candidate {
@@ -45,6 +47,7 @@ impl fmt::Display for JoinCredential {
             Self::Token(id) => write!(f, "token {id}"),
             Self::Cookie => f.write_str("cookie"),
             Self::Certificate => f.write_str("certificate"),
+            Self::ReplicantSecret => f.write_str("replicant secret"),
         }
     }
 }

@@ -399,6 +399,7 @@ fn hash_credential(credential: JoinCredential, hasher: &mut RowHasher) {
         JoinCredential::Token(id) => (0, id.get()),
         JoinCredential::Cookie => (1, 0),
         JoinCredential::Certificate => (2, 0),
+        JoinCredential::ReplicantSecret => (3, 0),
     };
     hasher.write_u64(tag);
     hasher.write_u64(token);

@@ -114,6 +114,8 @@ fn from_admission_refusal(error: &AdmissionError, refusal: &AdmissionRefusal) ->
         }
         AdmissionRefusal::WrongCookie => problem(Code::NotAllowed)
             .with_hint("use a token, or the same node.cookie and cluster.name on both nodes"),
+        AdmissionRefusal::WrongReplicantSecret => problem(Code::NotAllowed)
+            .with_hint("use the same node.replicant_secret and cluster.name on both nodes"),
         AdmissionRefusal::Rejected(Rejection::Join(JoinRefusal::NameTaken { name, .. })) => {
             problem(Code::NotAllowed).with_hint(format!(
                 "choose a different node.name or, if the other node is permanently lost, run: \

@@ -19,8 +19,9 @@ use crate::terminal::Failure;
 
 /// Name of the log file in a node's data directory.
 const LOG_FILE: &str = "node.log";
-/// Name of the file in the cluster directory that holds the nodes' shared secret.
+/// Names of the files in the cluster directory that hold the nodes' shared secrets.
 pub(super) const COOKIE_FILE: &str = "cookie";
+pub(super) const REPLICANT_SECRET_FILE: &str = "replicant-secret";
 /// The only `QUORATE_` variable that nodes inherit. Others, such as a name, address or data
 /// directory, cannot apply to all nodes.
 const INHERITED_ENV_VAR: &str = "QUORATE_LOG__LEVEL";
@@ -139,17 +140,20 @@ fn node_settings(
     plan: &Plan,
     cluster_dir: &Path,
 ) -> Vec<(&'static str, String)> {
-    let cookie = cluster_dir.join(COOKIE_FILE);
+    let secret = |file: &str| format!("file://{}", cluster_dir.join(file).display());
     let mut settings = vec![
         ("node.name", node.node_name()),
-        ("node.cookie", format!("file://{}", cookie.display())),
+        ("node.replicant_secret", secret(REPLICANT_SECRET_FILE)),
         ("transport.bind", node.transport_address()),
         ("admin.bind", node.admin_address()),
         ("log.format", "text".to_owned()),
     ];
     match node.mqtt_address() {
         // In a development cluster, only replicants have an MQTT listener.
-        None => settings.push(("node.roles", "core".to_owned())),
+        None => settings.extend([
+            ("node.roles", "core".to_owned()),
+            ("node.cookie", secret(COOKIE_FILE)),
+        ]),
         Some(mqtt) => {
             let seeds: Vec<_> = plan.cores.iter().map(PlannedNode::core_address).collect();
             settings.extend([

@@ -47,6 +47,8 @@ pub struct Applicant<'a> {
     pub environment: &'a Environment,
     pub transport: &'a TransportConfig,
     pub cookie: Option<&'a CookieKey>,
+    /// Presented instead of `cookie` if set. It admits only replicants.
+    pub replicant_secret: Option<&'a CookieKey>,
     /// Credentials issued by the operator's own CA, if configured.
     pub external_credentials: Option<&'a Credentials>,
     pub token: Option<&'a JoinToken>,
@@ -96,7 +98,7 @@ pub enum AdmissionError {
     },
     /// Cookie authentication is mutual, and the core's proof was missing or wrong. The core may be
     /// an impostor.
-    #[error("{core} accepted the cookie but did not prove that it knows it")]
+    #[error("{core} accepted the shared secret but did not prove that it knows it")]
     InvalidCookieProof { core: String },
     #[error("invalid response from {core}: {detail}")]
     InvalidResponse { core: String, detail: String },
@@ -258,15 +260,16 @@ impl<'a> AdmissionClient<'a> {
         }
     }
 
-    /// With cookie authentication no token pins the CA, so the core must prove that it knows the
-    /// cookie too.
+    /// Without a token nothing pins the CA, so the core must prove that it also knows the secret
+    /// that this node presented.
     fn check_cookie(&self, known: &KnownCores) -> Result<(), AdmissionError> {
-        let (Proof::Cookie { .. }, Some(cookie)) = (&self.application.proof, self.applicant.cookie)
-        else {
-            return Ok(());
+        let key = match self.application.proof {
+            Proof::Token { .. } => return Ok(()),
+            Proof::Cookie { .. } => self.applicant.cookie,
+            Proof::ReplicantSecret { .. } => self.applicant.replicant_secret,
         };
         let tag = known.cookie_proof.as_deref().unwrap_or_default();
-        if cookie.verify(Prover::Member, self.connection.binding(), tag) {
+        if key.is_some_and(|key| key.verify(Prover::Member, self.connection.binding(), tag)) {
             Ok(())
         } else {
             let core = self.core.clone();
@@ -326,21 +329,28 @@ impl<'a> AdmissionClient<'a> {
     }
 }
 
-/// `proof` shows that the node holds a token or the cookie, and `key_proof` that it holds its
+/// `proof` shows that the node holds a join credential, and `key_proof` that it holds its
 /// private key. Both are bound to this TLS session, so they cannot be replayed.
 fn build_application(
     applicant: &Applicant<'_>,
     connection: &JoinConnection,
 ) -> Result<JoinApplication, AdmissionError> {
-    let proof = match (applicant.token, applicant.cookie) {
-        (Some(token), _) => Proof::Token {
+    let proof = match (
+        applicant.token,
+        applicant.replicant_secret,
+        applicant.cookie,
+    ) {
+        (Some(token), _, _) => Proof::Token {
             id: token.id,
             signature: token.prove(connection.binding())?,
         },
-        (None, Some(cookie)) => Proof::Cookie {
+        (None, Some(secret), _) => Proof::ReplicantSecret {
+            tag: secret.prove(Prover::Joiner, connection.binding()),
+        },
+        (None, None, Some(cookie)) => Proof::Cookie {
             tag: cookie.prove(Prover::Joiner, connection.binding()),
         },
-        (None, None) => return Err(AdmissionError::NoProof),
+        (None, None, None) => return Err(AdmissionError::NoProof),
     };
     let key = NodeKey::restore(applicant.key.as_bytes())?;
     let chain = applicant.external_credentials.map(Credentials::chain);

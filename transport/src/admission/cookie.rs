@@ -1,6 +1,7 @@
-//! Authentication by cookie: a secret configured on every node, so that no join token is needed.
+//! Authentication by a configured secret, so that no join token is needed. The cookie admits any
+//! node. The replicant secret works in the same way, but admits only replicants.
 //!
-//! Both sides prove that they know the cookie. Each proof is bound to the TLS session and to the
+//! Both sides prove that they know the secret. Each proof is bound to the TLS session and to the
 //! prover's side, so a man in the middle can neither relay nor reflect it.
 
 use std::fmt;
@@ -13,7 +14,7 @@ use crate::pki::session::SessionBinding;
 /// Slows down brute-force attacks on a captured proof. The key is derived once per start.
 const PBKDF2_ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).unwrap();
 
-/// The HMAC key derived from the cookie.
+/// The HMAC key derived from the cookie or from the replicant secret.
 #[derive(Clone)]
 pub struct CookieKey(hmac::Key);
 
@@ -28,12 +29,22 @@ impl CookieKey {
     /// Derives the key. The cluster name is the salt, so clusters with different names get
     /// different keys from the same cookie.
     pub fn derive(cookie: &str, cluster_name: &str) -> Self {
+        Self::with_salt(cookie, cluster_name)
+    }
+
+    /// Derives the key of the replicant secret. It differs from the key of a cookie with the same
+    /// text, so a proof made with one is never valid for the other.
+    pub fn derive_for_replicants(secret: &str, cluster_name: &str) -> Self {
+        Self::with_salt(secret, &format!("replicant secret\0{cluster_name}"))
+    }
+
+    fn with_salt(secret: &str, salt: &str) -> Self {
         let mut key = [0; 32];
         pbkdf2::derive(
             pbkdf2::PBKDF2_HMAC_SHA256,
             PBKDF2_ITERATIONS,
-            cluster_name.as_bytes(),
-            cookie.as_bytes(),
+            salt.as_bytes(),
+            secret.as_bytes(),
             &mut key,
         );
         Self(hmac::Key::new(hmac::HMAC_SHA256, &key))
@@ -85,6 +96,7 @@ mod tests {
         for other in [
             CookieKey::derive("other", "quorate"),
             CookieKey::derive("a cookie", "other"),
+            CookieKey::derive_for_replicants("a cookie", "quorate"),
         ] {
             assert!(!other.verify(Prover::Joiner, &session, &proof));
         }

@@ -3,7 +3,7 @@
 //! creating the cluster. This module defines the messages, sends probes and authenticates incoming
 //! ones.
 //!
-//! Both sides authenticate with the cookie.
+//! Both sides authenticate with the cookie. The replicant secret is never accepted.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

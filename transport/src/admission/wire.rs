@@ -17,8 +17,8 @@ use crate::protocol::{NoCommonProtocol, ProtocolRange};
 const REQUEST_FORMAT: Format = Format::new(*b"QARQ", 1);
 const RESPONSE_FORMAT: Format = Format::new(*b"QADM", 1);
 
-/// The requests of a joining node, in the order in which it sends them. Both require a token or the
-/// cookie, because the cores' addresses would be useful to an attacker.
+/// The requests of a joining node, in the order in which it sends them. Both require a
+/// `Proof`, because the cores' addresses would be useful to an attacker.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum AdmissionRequest {
     /// Lists the cores, so that the node can retry with another one.
@@ -43,11 +43,12 @@ pub struct JoinApplication {
     pub certificates: Vec<Vec<u8>>,
 }
 
-/// Proof that the sender holds a join token or the cookie, bound to the TLS session.
+/// Proof that the sender holds a join credential, bound to the TLS session.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Proof {
     Token { id: TokenId, signature: Vec<u8> },
     Cookie { tag: Vec<u8> },
+    ReplicantSecret { tag: Vec<u8> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -62,8 +63,9 @@ pub struct KnownCores {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
     pub cores: Vec<PeerHint>,
-    /// Proves that the core knows the cookie too. A node without a token needs this to authenticate
-    /// the core, since only a token identifies the cluster's certificate authority (CA).
+    /// Proves that the core also knows the cookie or replicant secret that the node presented. A
+    /// node without a token needs this to authenticate the core, since only a token identifies the
+    /// cluster's certificate authority (CA).
     pub cookie_proof: Option<Vec<u8>>,
 }
 
@@ -103,6 +105,8 @@ pub enum AdmissionRefusal {
     /// is joining, it cannot help to form the cluster. Other nodes get `Unavailable` and may retry.
     #[error("it is not in a cluster yet and is waiting for one to form")]
     NotInCluster,
+    #[error("that node has a different node.replicant_secret, or none")]
+    WrongReplicantSecret,
 }
 
 impl AdmissionRefusal {
@@ -119,6 +123,7 @@ impl AdmissionRefusal {
             self,
             Self::NotInCluster
                 | Self::WrongCookie
+                | Self::WrongReplicantSecret
                 | Self::Malformed { .. }
                 | Self::UntrustedCertificate { .. }
                 | Self::Protocol(_)
@@ -193,6 +198,7 @@ impl std::fmt::Debug for Proof {
         match self {
             Self::Token { id, .. } => write!(f, "Token({id}, <redacted>)"),
             Self::Cookie { .. } => f.write_str("Cookie(<redacted>)"),
+            Self::ReplicantSecret { .. } => f.write_str("ReplicantSecret(<redacted>)"),
         }
     }
 }

@@ -60,8 +60,11 @@ impl PeerDirectory {
     ) {
         let mut state = self.state.write();
         let (addresses, incarnation) = match state.peers.remove(&node) {
-            // Keep the addresses from the handshake of a newer incarnation.
-            Some(known) if known.incarnation > incarnation => (known.addresses, known.incarnation),
+            // Keep the addresses from the handshake of a newer incarnation. A handshake under
+            // another name came from another node, which claimed the ID before it was known here.
+            Some(known) if known.name == name && known.incarnation > incarnation => {
+                (known.addresses, known.incarnation)
+            }
             _ => (addresses, incarnation),
         };
         let entry = PeerEntry {
@@ -114,7 +117,7 @@ impl PeerDirectory {
         }
         let entry = state.peers.get(&node);
         if let Some(entry) = entry {
-            if entry.incarnation > hello.incarnation {
+            if entry.name == hello.name && entry.incarnation > hello.incarnation {
                 return Err(Refusal::StaleIncarnation {
                     found: hello.incarnation,
                     latest: entry.incarnation,
@@ -221,6 +224,24 @@ mod tests {
             directory.register_hello(&hello(3, "x:1")),
             Err(Refusal::Removed { node: NODE })
         );
+    }
+
+    /// A certificate from an external CA names no ID, so its holder can claim that of a new member.
+    #[test]
+    fn id_claimed_under_another_name_does_not_lock_out_its_member() {
+        let directory = PeerDirectory::default();
+        let impostor = Hello {
+            name: name("impostor@h"),
+            ..hello(u64::MAX, "impostor:1")
+        };
+        directory.register_hello(&impostor).unwrap();
+        directory.register_hello(&hello(1, "real:1")).unwrap();
+        directory.register_hello(&impostor).unwrap();
+        let real = vec![String::from("real:1")];
+        directory.set_member(NODE, name("a@h"), real, Incarnation::new(1));
+        assert_eq!(addresses(&directory), ["real:1"]);
+        directory.register_hello(&hello(1, "real:1")).unwrap();
+        assert!(directory.register_hello(&impostor).is_err());
     }
 
     #[test]

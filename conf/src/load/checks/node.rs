@@ -15,7 +15,7 @@ use crate::sections::transport::TransportConfig;
 
 pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     check_discovery(config, findings);
-    check_cookie(config, findings);
+    check_shared_secrets(config, findings);
     check_transport(&config.transport, findings);
     check_secret_files(config, findings);
     let bind = config.admin.bind;
@@ -48,18 +48,22 @@ fn check_discovery(config: &Config, findings: &mut Findings<'_>) {
         );
     }
     // Cores that discover each other authenticate with the cookie, and multicast discovery derives
-    // its own key from it. With the other strategies, a replicant can present a join token instead.
+    // its keys from the shared secrets. With the other strategies, a replicant can use a token.
     let needs_cookie = match strategy {
         DiscoveryStrategy::Manual => false,
-        DiscoveryStrategy::Mcast => true,
+        DiscoveryStrategy::Mcast => roles.is_core() || config.node.replicant_secret.is_none(),
         _ => roles.is_core(),
     };
     if needs_cookie && config.node.cookie.is_none() {
+        let key = match roles.is_core() {
+            true => "node.cookie on all cores",
+            false => "node.replicant_secret on all nodes",
+        };
         let name = strategy.as_str();
         findings.reject(
             "cluster.discovery_strategy",
             &format!("`{name}` requires a shared secret so that nodes can authenticate each other"),
-            "set the same node.cookie on all nodes; generate one with `openssl rand -hex 32`",
+            &format!("set the same {key}; generate one with `openssl rand -hex 32`"),
         );
     }
     match &config.discovery {
@@ -107,11 +111,27 @@ fn check_etcd(etcd: &EtcdConfig, findings: &mut Findings<'_>) {
     }
 }
 
-/// Rejects a weak cookie unless the transport is loopback-only.
-fn check_cookie(config: &Config, findings: &mut Findings<'_>) {
-    let Some(weakness) = config.node.cookie.as_ref().and_then(cookie_weakness) else {
-        return;
-    };
+/// Keeps the cookie from replicants, and rejects weak secrets unless the transport is
+/// loopback-only.
+fn check_shared_secrets(config: &Config, findings: &mut Findings<'_>) {
+    let node = &config.node;
+    if let (Some(cookie), Some(secret)) = (&node.cookie, &node.replicant_secret)
+        && cookie.reveal().trim() == secret.reveal().trim()
+    {
+        findings.reject(
+            "node.replicant_secret",
+            "it is the same as node.cookie, so a replicant could join as a core",
+            "generate a separate one with `openssl rand -hex 32`",
+        );
+    }
+    if node.roles == Roles::Replicant && node.cookie.is_some() {
+        findings.warn(
+            "node.cookie",
+            "the cookie also admits cores, so this replicant's configuration gives full control \
+             of the cluster",
+            "remove it, and set node.replicant_secret on the cores and the replicants",
+        );
+    }
     let transport = &config.transport;
     let exposed_address = if !transport.bind.ip().to_canonical().is_loopback() {
         format!("transport.bind {}", transport.bind)
@@ -120,11 +140,21 @@ fn check_cookie(config: &Config, findings: &mut Findings<'_>) {
     } else {
         return;
     };
-    findings.reject(
-        "node.cookie",
-        &format!("{weakness}, and {exposed_address} is not loopback"),
-        "generate one with `openssl rand -hex 32`, or remove it and use join tokens",
-    );
+    for (key, label, secret) in [
+        ("node.cookie", "cookie", &node.cookie),
+        ("node.replicant_secret", "secret", &node.replicant_secret),
+    ] {
+        if let Some(weakness) = secret
+            .as_ref()
+            .and_then(|secret| cookie_weakness(label, secret))
+        {
+            findings.reject(
+                key,
+                &format!("{weakness}, and {exposed_address} is not loopback"),
+                "generate one with `openssl rand -hex 32`, or remove it and use join tokens",
+            );
+        }
+    }
 }
 
 fn check_transport(transport: &TransportConfig, findings: &mut Findings<'_>) {

@@ -11,5 +11,6 @@ mod lifecycle;
 mod pending_join;
 mod renewal;
 mod replicant_requests;
+mod replicant_secret;
 mod shards;
 mod support;

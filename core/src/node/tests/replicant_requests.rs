@@ -9,11 +9,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::message_log::{
     LogRead, LogRequest, LogResponse, MessageBatch, MessageWriter, StoredMessage,
 };
+use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::{FeedRefusal, FeedRequest, FeedResponse};
 use quorate_model::protocol::wire;
 use quorate_model::retained::QoS;
@@ -64,6 +66,7 @@ impl Fixture {
             environment: &environment,
             transport: &config,
             cookie: None,
+            replicant_secret: None,
             external_credentials: None,
             token: Some(&token),
             candidate: &candidate,
@@ -161,6 +164,30 @@ async fn replicant_cannot_impersonate_nodes_or_send_core_commands() {
         FeedResponse::Refused(FeedRefusal::Malformed { .. })
     ));
     assert_eq!(member_names(&fixture.member).len(), 2);
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicant_cannot_remove_members_or_renew_their_leases() {
+    let fixture = Fixture::start().await;
+    let node = fixture.core_id;
+    let name = NodeName::new("seed@127.0.0.1").unwrap();
+    let (incarnations, applied) = (Vec::new(), vec![(node, Revision::new(9))]);
+    for request in [
+        ControlRequest::Leave { node },
+        ControlRequest::Leave { node: REPLICANT },
+        ControlRequest::ForceLeave { name },
+        ControlRequest::RenewLeases { incarnations },
+        ControlRequest::Progress { applied },
+    ] {
+        let response = fixture.call(Service::Control, request.encode()).await;
+        let response = ControlResponse::decode(&response).unwrap();
+        let is_refused = matches!(
+            response,
+            ControlResponse::Refused(ControlRefusal::NotAllowed { .. })
+        );
+        assert!(is_refused, "{request:?}: {response:?}");
+    }
     fixture.stop().await;
 }
 

@@ -52,6 +52,7 @@ pub(super) struct TestMachine {
     roles: Roles,
     cluster_name: Mutex<ClusterName>,
     cookie: Mutex<Option<CookieKey>>,
+    replicant_secret: Mutex<Option<CookieKey>>,
     address: Mutex<SocketAddr>,
     disk: Mutex<Disk>,
     fault_hook: Mutex<Option<FaultHook>>,
@@ -110,6 +111,7 @@ impl TestMachine {
             name: NodeName::new(format!("{name}@127.0.0.1")).unwrap(),
             cluster_name: Mutex::new(ClusterName::new(name).unwrap()),
             cookie: Mutex::default(),
+            replicant_secret: Mutex::default(),
             address: Mutex::new(free_address()),
             disk: Mutex::default(),
             fault_hook: Mutex::default(),
@@ -158,6 +160,13 @@ impl TestMachine {
         let cookie =
             CookieKey::derive("a cookie for many nodes", self.cluster_name.lock().as_str());
         *self.cookie.lock() = Some(cookie);
+    }
+
+    /// Configures a replicant secret, and returns its key.
+    pub(super) fn use_replicant_secret(&self) -> CookieKey {
+        let key = CookieKey::derive_for_replicants("a secret", self.cluster_name.lock().as_str());
+        *self.replicant_secret.lock() = Some(key.clone());
+        key
     }
 
     /// Lets the failed identity write take effect after all, as if the write had succeeded and the
@@ -250,6 +259,7 @@ impl TestMachine {
             advertise: vec![self.address()],
             version: String::from("test"),
             cookie: self.cookie.lock().clone(),
+            replicant_secret: self.replicant_secret.lock().clone(),
             pki: None,
             bootstrap_mode: self.bootstrap_mode(),
             shards: 2,

@@ -99,8 +99,13 @@ pub fn check_join<'a>(
     if is_member {
         return Ok(None);
     }
-    if count >= MAX_MEMBERS {
-        let limit = MAX_MEMBERS as u64;
+    // A replicant's credential admits any number of nodes, which must not keep a core out.
+    let reserved = match candidate.roles.is_core() {
+        true => 0,
+        false => MAX_CORES.saturating_sub(cores),
+    };
+    if count + reserved >= MAX_MEMBERS {
+        let limit = (MAX_MEMBERS - reserved) as u64;
         return Err(JoinRefusal::Full { limit });
     }
     if candidate.roles.is_core() && cores >= MAX_CORES {
@@ -235,6 +240,16 @@ then join again to be admitted as a new node"
         assert_eq!(check(&members, &replicant(7)), Ok(None));
         let full = Err(JoinRefusal::Full { limit });
         assert_eq!(check(&members, &core(limit + 1)), full);
+    }
+
+    #[test]
+    fn replicants_cannot_fill_the_slots_of_cores() {
+        let limit = (MAX_MEMBERS - MAX_CORES) as u64;
+        let members: Vec<_> = (1..=limit).map(replicant).map(member).collect();
+        assert_eq!(check(&members[1..], &replicant(limit + 1)), Ok(None));
+        let full = Err(JoinRefusal::Full { limit });
+        assert_eq!(check(&members, &replicant(limit + 1)), full);
+        assert_eq!(check(&members, &core(limit + 1)), Ok(None));
     }
 
     #[test]

@@ -206,7 +206,11 @@ impl<'a> ConcurrentStart<'a> {
             ])
         } else {
             let listener = format!("listeners.tcp.default.bind={host}:{}", free_port());
-            new_core(dir, short_name).with(["node.roles=replicant", listener.as_str()])
+            Node::new(dir, short_name).with([
+                super::REPLICANT_SECRET_SETTING,
+                "node.roles=replicant",
+                listener.as_str(),
+            ])
         };
         node.name.clone_from(&location.name);
         node.namespace.clone_from(&location.namespace);

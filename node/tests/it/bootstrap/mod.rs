@@ -33,14 +33,15 @@ use crate::support::node::Node;
 use crate::support::wait::{ensure, wait_for_text, wait_until};
 
 const COOKIE_SETTING: &str = "node.cookie=a secret of all these nodes";
+const REPLICANT_SECRET_SETTING: &str = "node.replicant_secret=a secret of the replicants";
 
-/// Configures a core that has the cookie. Without discovery, it forms a cluster of its own.
+/// Configures a core that has both secrets. Without discovery, it forms a cluster of its own.
 fn new_core(dir: &Path, name: &str) -> Node {
-    Node::new(dir, name).with([COOKIE_SETTING])
+    Node::new(dir, name).with([COOKIE_SETTING, REPLICANT_SECRET_SETTING])
 }
 
 fn new_replicant(dir: &Path, name: &str) -> Node {
-    let mut node = new_core(dir, name).with(["node.roles=replicant"]);
+    let mut node = Node::new(dir, name).with([REPLICANT_SECRET_SETTING, "node.roles=replicant"]);
     node.listen_mqtt();
     node
 }

@@ -24,10 +24,9 @@ fn replicant_without_discovery_fails_to_start() {
     assert!(!node.dir.exists(), "{}", node.dir.display());
 }
 
-/// A join token or the cookie (the cluster's shared secret) is only required until the replicant
-/// has been admitted once.
+/// A credential is only required until the replicant has been admitted once.
 #[test]
-fn replicant_without_token_or_cookie_fails_to_start() {
+fn replicant_without_token_or_secret_fails_to_start() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::new(dir.path(), "rep1").with([
         "node.roles=replicant",
@@ -35,7 +34,7 @@ fn replicant_without_token_or_cookie_fails_to_start() {
         "cluster.static.seeds=core1@127.0.0.1",
     ]);
     let output = node.start_expecting_failure();
-    let error = ["node.token", "needs a join token or the cluster's cookie"];
+    let error = ["node.token", "needs a join token or node.replicant_secret"];
     let hint = "quorate token create --role replicant";
     assert_refused(&output, EXIT_CONFIG, &error, hint);
 }

@@ -120,6 +120,7 @@ impl<S: Scenario> Process<S> {
             advertise: vec![self.machine.endpoint()],
             version: String::from("sim"),
             cookie: None,
+            replicant_secret: None,
             pki: None,
             bootstrap_mode: BootstrapMode::SingleNode,
             shards: 1,

@@ -24,10 +24,13 @@ use crate::scenarios::full_cluster::Process;
 const CLUSTER_NAME: &str = "mesh";
 
 static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER_NAME));
+static REPLICANT_SECRET: LazyLock<CookieKey> =
+    LazyLock::new(|| CookieKey::derive_for_replicants("simulated replicants", CLUSTER_NAME));
 
 pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
     NodeSettings {
         cookie: Some(COOKIE.clone()),
+        replicant_secret: Some(REPLICANT_SECRET.clone()),
         // Machine 1 forms the cluster; the others wait to be told to join it.
         bootstrap_mode: match process.machine.id {
             1 => BootstrapMode::SingleNode,
@@ -49,8 +52,8 @@ pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
         discovered_cores: watch::channel(Some(core_addresses.collect())).1,
         advertise: vec![machine.endpoint()],
         version: String::from("sim"),
-        cookie: Some(COOKIE.clone()),
-        // The cookie admits the node, so it needs no join token.
+        cookie: None,
+        replicant_secret: Some(REPLICANT_SECRET.clone()),
         token: None,
         pki: None,
         timing: Timing::DEFAULT,
