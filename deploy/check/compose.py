@@ -1,4 +1,4 @@
-"""Checks that the services in compose.yaml form a healthy cluster.
+"""Checks that the services in compose.yaml form a healthy cluster that requires a login.
 
 Each service runs as a plain process in its own network namespace, so Docker is not needed.
 """
@@ -6,6 +6,7 @@ Each service runs as a plain process in its own network namespace, so Docker is 
 import json
 import os
 
+from client import MQTT_PORT, Client
 from network import Network
 from util import DEPLOY, run, spawn, try_run, wait_until
 
@@ -20,10 +21,10 @@ class ComposeCheck:
 
     # `cleanup` is the `ExitStack` that stops the processes and removes the network.
     def run(self, cleanup):
-        # The cookie is the shared secret that admits nodes to the cluster.
-        cookie = self.workdir / "cookie"
-        cookie.write_text("shared cookie for the checks")
-        cookie.chmod(0o600)
+        for name, service in self.services.items():
+            self.mount_secrets(name)
+            ports = [port["target"] for port in service.get("ports", [])]
+            assert ports == ([MQTT_PORT] if self.is_replicant(name) else []), (name, ports)
         # The hosts get addresses in 10.98.0.0/24.
         network = Network(cleanup, "10.98.0")
         addresses = {name: network.add_host(name) for name in self.services}
@@ -48,13 +49,43 @@ class ComposeCheck:
         states = {node["name"]: node["state"] for node in json.loads(status)["nodes"]}
         assert len(states) == len(self.services), states
         print("compose.yaml:", states)
+        network.add_host("client")
+        replicants = [addresses[name] for name in self.services if self.is_replicant(name)]
+        self.check_logins(Client(network, "client"), replicants)
+
+    def check_logins(self, client, replicants):
+        for address in replicants:
+            client.expect_refused(address)
+        run(
+            self.binary, "user", "add", "alice", "--password-stdin",
+            input="wonderland", env=self.environment("core1"),
+        )
+        for address in replicants:
+            client.expect_accepted(address, "alice", "wonderland")
+            client.expect_refused(address, "alice", "wrong")
+
+    def is_replicant(self, name):
+        return self.services[name]["environment"]["QUORATE_NODE__ROLES"] == "replicant"
+
+    def secrets_dir(self, name):
+        """The service's /run/secrets."""
+        return self.workdir / f"{name}-secrets"
+
+    def mount_secrets(self, name):
+        secrets = [secret["source"] for secret in self.services[name]["secrets"]]
+        assert ("cookie" in secrets) != self.is_replicant(name), (name, secrets)
+        self.secrets_dir(name).mkdir()
+        for secret in secrets:
+            file = self.secrets_dir(name) / secret
+            file.write_text(f"the {secret} for the checks")
+            file.chmod(0o600)
 
     def log_path(self, name):
         return self.workdir / f"{name}.log"
 
     def environment(self, name):
         environment = {
-            key: value.replace("/run/secrets", str(self.workdir))
+            key: value.replace("/run/secrets", str(self.secrets_dir(name)))
             for key, value in self.services[name]["environment"].items()
         }
         environment["QUORATE_NODE__DATA_DIR"] = str(self.workdir / name)

@@ -1,15 +1,16 @@
-"""Checks that the manifests in deploy/kubernetes form a cluster that survives rolling updates.
+"""Checks that the manifests in deploy/kubernetes form a closed cluster that survives updates.
 
 The control plane is real (control_plane.py); a fake kubelet runs the pods (kubelet.py).
 """
 
 import json
 
-from control_plane import ControlPlane
+from client import Client
+from control_plane import HOST, ControlPlane
 from kubelet import FakeKubelet
 from network import Network
 from pod import BINARY_PATH
-from util import DEPLOY, wait_until
+from util import DEPLOY, run, wait_until
 
 CORES, REPLICANTS = "statefulset/quorate-core", "deployment/quorate-replicant"
 DOMAIN = "quorate-cores.default.svc.cluster.local"
@@ -27,12 +28,12 @@ class KubernetesCheck:
         kubectl = self.control_plane.kubectl
         # Make the API server reject pods that violate the "restricted" Pod Security Standard.
         kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
-        kubectl(
-            "create", "secret", "generic", "quorate-cookie",
-            "--from-literal=cookie=shared cookie for the checks",
-        )
+        self.apply_template("secrets.yaml")
+        self.apply_template("access.yaml")
         kubectl("apply", "-f", DEPLOY / "kubernetes")
         cluster_id = self.wait_for_cluster()
+        self.check_admin_port()
+        self.check_logins()
         # Changing the discovery settings triggers a rolling update. Every replacement pod gets a
         # new IP address; cores keep their volumes.
         kubectl(
@@ -50,13 +51,48 @@ class KubernetesCheck:
             self.has_discovered_other_cores, self.diagnostics,
         )
 
+    def apply_template(self, template, *options):
+        """Applies one template of the chart."""
+        rendered = run(
+            "helm", "template", "quorate", DEPLOY / "helm/quorate",
+            "--show-only", f"templates/{template}", *options,
+        )
+        self.control_plane.kubectl("apply", "-f", "-", input=rendered)
+
+    def check_admin_port(self):
+        for pod in self.kubelet.pods.values():
+            assert pod.passes("livenessProbe"), pod.name
+            assert pod.http_status("admin", "/metrics") == 200, pod.name
+            assert pod.http_status("admin", "/api/v1/users") == 401, pod.name
+
+    def check_logins(self):
+        """Checks that clients must log in, as a user from the CLI or from the chart's values."""
+        client, pods = Client(self.control_plane.network, HOST), self.kubelet.pods.values()
+        replicants = [pod.address for pod in pods if pod.name.startswith("quorate-replicant")]
+        assert len(replicants) == 3, replicants
+        for address in replicants:
+            client.expect_refused(address)
+        command = ["user", "add", "alice", "--password-stdin"]
+        self.pod_command("quorate-core-0", *command, input="wonderland")
+        auth = {
+            "users": [{"name": "bob", "password": 'a "quoted" <password>'}],
+            "rules": [{"permission": "allow", "action": "all", "topic": "a/#", "priority": 10}],
+        }
+        self.apply_template("access.yaml", "--set-json", f"auth={json.dumps(auth)}")
+        for pod in pods:
+            pod.update_secrets()
+        for address in replicants:
+            client.expect_accepted(address, "bob", auth["users"][0]["password"])
+            client.expect_accepted(address, "alice", "wonderland")
+            client.expect_refused(address, "bob", "wrong")
+
     def wait_for_cluster(self):
         """Waits for both workloads to roll out and returns the cluster ID."""
         for workload in [CORES, REPLICANTS]:
             wait_until(
                 f"{workload} is rolled out", lambda: self.poll_rollout(workload), self.diagnostics
             )
-        status = json.loads(self.cluster_command("quorate-core-0", "status", "--json"))
+        status = json.loads(self.pod_command("quorate-core-0", "cluster", "status", "--json"))
         print("Kubernetes:", {node["name"]: node["state"] for node in status["nodes"]})
         return status["cluster_id"]
 
@@ -72,16 +108,16 @@ class KubernetesCheck:
         )
 
     def has_discovered_other_cores(self):
-        status = self.cluster_command("quorate-core-2", "discovery", "status")
+        status = self.pod_command("quorate-core-2", "cluster", "discovery", "status")
         return all(
             f"{name}.{DOMAIN}.:4370  {name}@{name}.{DOMAIN}, member of cluster" in status
             for name in ["quorate-core-0", "quorate-core-1"]
         )
 
-    def cluster_command(self, pod_name, *args):
-        """Runs `quorate cluster ARGS` in the pod's container and returns its stdout."""
+    def pod_command(self, pod_name, *args, **options):
+        """Runs `quorate ARGS` in the pod's container and returns its stdout."""
         [pod] = [pod for pod in self.kubelet.pods.values() if pod.name == pod_name]
-        result = pod.execute(BINARY_PATH, "cluster", *args)
+        result = pod.execute(BINARY_PATH, *args, **options)
         assert result.returncode == 0, result
         return result.stdout
 

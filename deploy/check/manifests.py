@@ -1,18 +1,35 @@
 """Static checks of the Kubernetes manifests, the Helm chart and the systemd unit."""
 
+import base64
+import tomllib
+
 import yaml
 
 from util import DEPLOY, run, try_run
 
 # The oldest version that the chart supports, and a recent one.
 KUBERNETES_VERSIONS = ["1.25", "1.35"]
+SHARED_SECRETS = ["cookie", "replicant-secret"]
 # Non-default chart values, for `check_values`. Cores are the Raft nodes, and `bootstrapExpect` of
-# them are needed to form the cluster. Replicants serve the MQTT clients. The cookie is the shared
-# secret with which nodes join.
+# them are needed to form the cluster. Replicants serve the MQTT clients. The cookie admits
+# cores, and the replicant secret admits replicants.
 OVERRIDES = {
     "image": {"tag": "1.2.3", "pullSecrets": [{"name": "registry"}]},
     "clusterDomain": "example",
     "cookie": {"existingSecret": "custom"},
+    "replicantSecret": {"existingSecret": "custom"},
+    "auth": {
+        "allowAnonymous": True,
+        "users": [{"name": "alice", "password": 'a "quoted" \\ <pässword>', "superuser": True}],
+        "rules": [
+            {"permission": "deny", "action": "all", "topic": "${username}/#", "priority": 2000000},
+            {"permission": "allow", "action": "publish", "topic": "#", "qos": [0, 1]},
+        ],
+    },
+    "admin": {"tls": {"existingSecret": "admin-certificate"}},
+    "networkPolicy": {
+        "mqtt": {"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]}, "admin": {"from": []},
+    },
     "cores": {
         "count": 5, "bootstrapExpect": 4, "storage": {"size": "7Gi", "class": "fast"},
         "resources": {"limits": {"memory": "3Gi"}}, "settings": {"cluster.autoclean_cores": "1d"},
@@ -40,10 +57,51 @@ def check_manifests(workdir):
     for name, text in [("plain", plain), ("chart", chart)]:
         validate(workdir / f"{name}.yaml", text)
     plain, chart = parse_objects(plain), parse_objects(chart)
-    # Only the chart generates the cookie; users of the plain manifests create it themselves.
-    chart.pop(("Secret", "quorate-cookie"))
+    check_closed(chart)
+    # Only the chart generates the Secrets; users of the plain manifests create them themselves.
+    for name in ["cookie", "replicant-secret", "access"]:
+        chart.pop(("Secret", f"quorate-{name}"))
     assert chart == plain, "the rendered chart differs from deploy/kubernetes"
     check_values(workdir)
+
+
+def check_closed(objects):
+    """Checks access to the secrets and the ports with the default values."""
+    cookie, secret = (objects["Secret", f"quorate-{key}"]["data"][key] for key in SHARED_SECRETS)
+    assert cookie != secret
+    assert access_file(objects, "quorate") == {}
+    check_replicant_secrets(objects, "quorate")
+    release = {"app.kubernetes.io/name": "quorate", "app.kubernetes.io/instance": "quorate"}
+    assert objects["NetworkPolicy", "quorate"]["spec"]["podSelector"] == {"matchLabels": release}
+    assert ingress(objects, "quorate") == {
+        (4370, "UDP"): [{"podSelector": {"matchLabels": release}}],
+        ("mqtt", "TCP"): [{"podSelector": {}}],
+        ("admin", "TCP"): [{"podSelector": {}}],
+    }
+
+
+def check_replicant_secrets(objects, release):
+    """Checks that replicants get their own key only, even from a Secret that holds the cookie."""
+    pod = objects["Deployment", f"{release}-replicant"]["spec"]["template"]["spec"]
+    volumes = {volume["name"]: volume for volume in pod["volumes"]}
+    keys = [item["key"] for item in volumes["replicant-secret"]["secret"]["items"]]
+    assert keys == ["replicant-secret"], keys
+    assert not pod["automountServiceAccountToken"]
+    text = yaml.safe_dump(pod).lower()
+    assert "cookie" not in text and "access.toml" not in text, text
+
+
+def access_file(objects, release):
+    data = objects["Secret", f"{release}-access"]["data"]["access.toml"]
+    return tomllib.loads(base64.b64decode(data).decode())
+
+
+def ingress(objects, release):
+    """Returns the peers that the NetworkPolicy allows, keyed by port and protocol."""
+    rules = objects["NetworkPolicy", release]["spec"]["ingress"]
+    return {
+        (port["port"], port["protocol"]): rule["from"] for rule in rules for port in rule["ports"]
+    }
 
 
 def validate(file, text):
@@ -53,7 +111,7 @@ def validate(file, text):
 
 
 def check_values(workdir):
-    """Checks that overridden values take effect and that an invalid core count is rejected."""
+    """Checks that overridden values take effect and that invalid ones are rejected."""
     file = workdir / "values.yaml"
     file.write_text(yaml.safe_dump(OVERRIDES))
     command = ["helm", "template", "mqtt", DEPLOY / "helm/quorate", "--values", file]
@@ -66,10 +124,26 @@ def check_values(workdir):
         "mqtt-cores.$(POD_NAMESPACE).svc.example", "quorate:1.2.3", "- name: registry",
         "memory: 3Gi", "memory: 4Gi", "mountPath: /etc/quorate/tls", "secretName: tls",
         "name: exporter", "QUORATE_CLUSTER__DNS__NAME\n              value: \"custom\"",
+        'QUORATE_AUTH__ALLOW_ANONYMOUS\n              value: "true"', "QUORATE_ADMIN__CERT",
+        "secretName: admin-certificate", "scheme: HTTPS",
     ]:
         assert expected in rendered, f"{expected} is not in the rendered chart:\n{rendered}"
-    rejected = try_run(*command, "--set", "cores.count=3")
-    assert "cores.bootstrapExpect must not exceed cores.count" in rejected.stderr, rejected
+    objects, auth = parse_objects(rendered), OVERRIDES["auth"]
+    check_replicant_secrets(objects, "mqtt")
+    declared = access_file(objects, "mqtt")
+    assert declared == {"user": auth["users"], "rule": auth["rules"]}, declared
+    assert isinstance(declared["rule"][0]["priority"], int), declared
+    peers = ingress(objects, "mqtt")
+    assert peers.keys() == {(4370, "UDP"), (8883, "TCP")}, peers
+    assert peers[8883, "TCP"] == OVERRIDES["networkPolicy"]["mqtt"]["from"], peers
+    for setting, error in [
+        ("cores.count=3", "cores.bootstrapExpect must not exceed cores.count"),
+        ("auth.existingSecret=custom", "replaces auth.users and auth.rules"),
+        ("auth.users[0].password=1234", "`password` must be a string"),
+        (r"settings.node\.cookie=text", "must not reach replicants"),
+    ]:
+        rejected = try_run(*command, "--set", setting)
+        assert error in rejected.stderr, rejected
 
 
 def parse_objects(text):
@@ -79,6 +153,7 @@ def parse_objects(text):
 
 def check_systemd(binary, workdir):
     unit = (DEPLOY / "systemd/quorate.service").read_text()
+    assert "\nEnvironment=QUORATE_AUTH__ALLOW_ANONYMOUS=false\n" in unit
     unit = unit.replace("/usr/local/bin/quorate", str(binary))
     file = workdir / "quorate.service"
     file.write_text(unit)

@@ -1,7 +1,10 @@
 """A virtual LAN: one Linux network namespace per host, connected by a bridge."""
 
+import ctypes
 import os
 import shutil
+import socket
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from util import run, try_run
@@ -50,6 +53,17 @@ class Network:
     def exec_command(self, host, *command):
         """Returns the command line that runs `command` in the host's namespace."""
         return ["ip", "netns", "exec", self.namespace(host), *command]
+
+    def connect(self, host, address, port):
+        """Opens a TCP connection from `host`. Raises OSError if that fails."""
+        def connect_in_namespace():
+            with open(f"/run/netns/{self.namespace(host)}") as namespace:
+                assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0, "setns failed"
+            return socket.create_connection((address, port), timeout=10)
+
+        # setns moves only the calling thread, and a socket stays in the namespace of its creation.
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(connect_in_namespace).result()
 
     def remove_host(self, host):
         try_run("ip", "netns", "delete", self.namespace(host))

@@ -3,6 +3,8 @@
 import json
 import re
 
+from client import Client
+from control_plane import HOST
 from util import DEPLOY, spawn, stop_process, try_run
 from volumes import Volumes
 
@@ -100,15 +102,31 @@ class Pod:
         ]
         volumes = Volumes(self)
         for mount in self.container["volumeMounts"]:
+            assert "subPath" not in mount, "the kubelet does not update subPath mounts"
             mode = "ro" if mount.get("readOnly") else "rw"
             mounts.append(bind_mount(volumes.prepare(mount["name"]), mount["mountPath"], mode))
         return mounts
 
+    def update_secrets(self):
+        """Rewrites the Secret volumes, as the kubelet does periodically."""
+        for volume in self.spec["volumes"]:
+            if "secret" in volume:
+                Volumes(self).prepare(volume["name"])
+
+    def http_status(self, port_name, path):
+        """Requests `path` from another host, as the kubelet does for a probe."""
+        ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
+        client = Client(self.control_plane.network, HOST)
+        return client.http_status(self.address, ports[port_name], path)
+
+    def passes(self, probe_name):
+        probe = self.container[probe_name]["httpGet"]
+        return self.http_status(probe["port"], probe["path"]) == 200
+
     def report_status(self):
         """Runs the readiness probe and, if the result changed, updates the pod's status."""
-        probe = self.container["readinessProbe"]["exec"]["command"]
         # The first report is always "not ready", because the container may not exist yet.
-        is_ready = self.was_ready is not None and self.execute(*probe).returncode == 0
+        is_ready = self.was_ready is not None and self.passes("readinessProbe")
         if is_ready == self.was_ready:
             return
         self.was_ready = is_ready
@@ -123,8 +141,9 @@ class Pod:
             "patch", "pod", self.name, "--subresource=status", f"--patch={json.dumps(status)}"
         )
 
-    def execute(self, *command):
-        return try_run("runc", "exec", self.control_plane.network.namespace(self.host), *command)
+    def execute(self, *command, **options):
+        container = self.control_plane.network.namespace(self.host)
+        return try_run("runc", "exec", container, *command, **options)
 
     def stop(self):
         stop_process(self.process)

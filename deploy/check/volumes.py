@@ -13,7 +13,7 @@ class Volumes:
         self.specs = {volume["name"]: volume for volume in pod.spec["volumes"]}
 
     def prepare(self, name):
-        """Creates and populates the volume's directory on the host, and returns its path."""
+        """Creates or updates the volume's directory on the host, and returns its path."""
         volume = self.specs[name]
         if "persistentVolumeClaim" in volume:
             # Outside the pod's directory, so that a replacement pod gets the same data.
@@ -22,9 +22,12 @@ class Volumes:
             directory = self.pod.workdir / name
         directory.mkdir(exist_ok=True)
         for file, (content, mode) in self.files(volume).items():
-            (directory / file).write_bytes(content)
-            (directory / file).chmod(mode)
-            os.chown(directory / file, 0, self.security_context["fsGroup"])
+            # Replace the file atomically, because the container may be running.
+            staged = directory / f"..{file}"
+            staged.write_bytes(content)
+            staged.chmod(mode)
+            os.chown(staged, 0, self.security_context["fsGroup"])
+            staged.rename(directory / file)
         if "emptyDir" in volume or "persistentVolumeClaim" in volume:
             self.apply_fs_group(directory)
         return directory
@@ -51,7 +54,8 @@ class Volumes:
         if "secret" in volume:
             secret = self.control_plane.get("secret", volume["secret"]["secretName"])
             mode = volume["secret"]["defaultMode"]
-            files = {key: (base64.b64decode(text), mode) for key, text in secret["data"].items()}
+            for item in volume["secret"]["items"]:
+                files[item["path"]] = (base64.b64decode(secret["data"][item["key"]]), mode)
         for source in volume.get("projected", {}).get("sources", []):
             files |= {name: (text.encode(), 0o640) for name, text in self.project(source).items()}
         return files

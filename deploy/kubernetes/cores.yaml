@@ -2,8 +2,8 @@
 # The cores form the cluster on their first start. MQTT clients connect to other nodes, the
 # replicants, which replicants.yaml defines.
 #
-# Create the Secret quorate-cookie before applying this file; see docs/guides/deploy.md. It holds
-# the cookie, a secret that all nodes share and with which they authenticate to join the cluster.
+# Create three Secrets before applying this file; see docs/guides/deploy.md. quorate-cookie admits
+# cores, quorate-replicant-secret admits replicants, and quorate-access declares users and rules.
 #
 # Must match the output of deploy/helm/quorate with default values; deploy/check verifies this.
 apiVersion: v1
@@ -143,6 +143,10 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            - name: QUORATE_ADMIN__BIND
+              value: "0.0.0.0:18083"
+            - name: QUORATE_AUTH__FILE
+              value: "/etc/quorate/access/access.toml"
             - name: QUORATE_CLUSTER__BOOTSTRAP_EXPECT
               value: "3"
             - name: QUORATE_CLUSTER__DISCOVERY_STRATEGY
@@ -152,11 +156,13 @@ spec:
             - name: QUORATE_CLUSTER__K8S__SERVICE_NAME
               value: quorate-cores
             - name: QUORATE_NODE__COOKIE
-              value: file:///etc/quorate/secret/cookie
+              value: "file:///etc/quorate/cookie/cookie"
             - name: QUORATE_NODE__DATA_DIR
               value: /var/lib/quorate/data
             - name: QUORATE_NODE__NAME
               value: $(POD_NAME)@$(POD_NAME).quorate-cores.$(POD_NAMESPACE).svc.cluster.local
+            - name: QUORATE_NODE__REPLICANT_SECRET
+              value: "file:///etc/quorate/replicant-secret/replicant-secret"
             - name: QUORATE_NODE__ROLES
               value: core
             # Advertise the pod IP rather than a DNS name: the cluster learns a new IP immediately,
@@ -166,13 +172,14 @@ spec:
               value: "[$(POD_IP)]:4370"
           ports:
             - { name: transport, containerPort: 4370, protocol: UDP }
+            - { name: admin, containerPort: 18083, protocol: TCP }
           livenessProbe:
-            exec: { command: [/usr/local/bin/quorate, node, health, --live] }
+            httpGet: { path: /livez, port: admin, scheme: HTTP }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            exec: { command: [/usr/local/bin/quorate, node, health] }
+            httpGet: { path: /readyz, port: admin, scheme: HTTP }
             periodSeconds: 5
             timeoutSeconds: 5
           resources:
@@ -184,10 +191,26 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/quorate }
-            - { name: secret, mountPath: /etc/quorate/secret, readOnly: true }
+            - { name: cookie, mountPath: /etc/quorate/cookie, readOnly: true }
+            - { name: replicant-secret, mountPath: /etc/quorate/replicant-secret, readOnly: true }
+            # Not a subPath mount, which the kubelet would never update.
+            - { name: access, mountPath: /etc/quorate/access, readOnly: true }
       volumes:
-        - name: secret
-          secret: { secretName: quorate-cookie, defaultMode: 0440 }
+        - name: cookie
+          secret:
+            secretName: quorate-cookie
+            items: [{ key: cookie, path: cookie }]
+            defaultMode: 0440
+        - name: replicant-secret
+          secret:
+            secretName: quorate-replicant-secret
+            items: [{ key: replicant-secret, path: replicant-secret }]
+            defaultMode: 0440
+        - name: access
+          secret:
+            secretName: quorate-access
+            items: [{ key: access.toml, path: access.toml }]
+            defaultMode: 0440
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,7 +1,7 @@
 # The replicant nodes: a Deployment that serves MQTT clients and can be scaled with the load.
 # Replicants discover the cores (the Raft members) through DNS, and join by proving that they know
-# the cookie, a shared secret. They need no persistent storage or Kubernetes API access. A node's
-# name has the form NAME@HOST; the pod name is used for both parts.
+# the replicant secret. They never see the cookie, and need no persistent storage or Kubernetes API
+# access. A node's name has the form NAME@HOST; the pod name is used for both parts.
 #
 # Must match the output of deploy/helm/quorate with default values; deploy/check verifies this.
 apiVersion: v1
@@ -89,16 +89,20 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            - name: QUORATE_ADMIN__BIND
+              value: "0.0.0.0:18083"
+            - name: QUORATE_AUTH__ALLOW_ANONYMOUS
+              value: "false"
             - name: QUORATE_CLUSTER__DISCOVERY_STRATEGY
               value: dns
             - name: QUORATE_CLUSTER__DNS__NAME
               value: quorate-cores.$(POD_NAMESPACE).svc.cluster.local
-            - name: QUORATE_NODE__COOKIE
-              value: file:///etc/quorate/secret/cookie
             - name: QUORATE_NODE__DATA_DIR
               value: /var/lib/quorate/data
             - name: QUORATE_NODE__NAME
               value: $(POD_NAME)@$(POD_NAME)
+            - name: QUORATE_NODE__REPLICANT_SECRET
+              value: "file:///etc/quorate/replicant-secret/replicant-secret"
             - name: QUORATE_NODE__ROLES
               value: replicant
             # Advertise the pod IP rather than a DNS name: the cluster learns a new IP immediately,
@@ -107,14 +111,15 @@ spec:
               value: "[$(POD_IP)]:4370"
           ports:
             - { name: transport, containerPort: 4370, protocol: UDP }
+            - { name: admin, containerPort: 18083, protocol: TCP }
             - { name: mqtt, containerPort: 1883, protocol: TCP }
           livenessProbe:
-            exec: { command: [/usr/local/bin/quorate, node, health, --live] }
+            httpGet: { path: /livez, port: admin, scheme: HTTP }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            exec: { command: [/usr/local/bin/quorate, node, health] }
+            httpGet: { path: /readyz, port: admin, scheme: HTTP }
             periodSeconds: 5
             timeoutSeconds: 5
           resources:
@@ -126,9 +131,12 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/quorate }
-            - { name: secret, mountPath: /etc/quorate/secret, readOnly: true }
+            - { name: replicant-secret, mountPath: /etc/quorate/replicant-secret, readOnly: true }
       volumes:
         - name: data
           emptyDir: {}
-        - name: secret
-          secret: { secretName: quorate-cookie, defaultMode: 0440 }
+        - name: replicant-secret
+          secret:
+            secretName: quorate-replicant-secret
+            items: [{ key: replicant-secret, path: replicant-secret }]
+            defaultMode: 0440

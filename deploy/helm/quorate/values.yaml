@@ -1,5 +1,5 @@
-# Default values of the Quorate chart. They render the manifests in deploy/kubernetes, plus a Secret
-# for the cookie. See docs/guides/deploy.md.
+# Default values of the Quorate chart. They render the manifests in deploy/kubernetes, plus three
+# Secrets. See docs/guides/deploy.md.
 
 image:
   repository: quorate
@@ -11,12 +11,50 @@ image:
 # DNS domain of the Kubernetes cluster: the part of a service name after "svc.".
 clusterDomain: cluster.local
 
-# The shared secret that admits nodes to the cluster.
+# The shared secrets that admit nodes to the cluster. Unless `existingSecret` is set, the chart
+# generates each on first install. Set both with tools that only render the chart, such as Argo CD:
+# they would otherwise generate new secrets on every render.
 cookie:
-  # Name of a Secret with the key "cookie". If empty, the chart generates one on first install.
-  # Set this with tools that only render the chart, such as Argo CD: they would otherwise generate
-  # a new cookie on every render.
+  # Name of a Secret with the key "cookie". It admits cores, and only cores can read it.
   existingSecret: ""
+replicantSecret:
+  # Name of a Secret with the key "replicant-secret". It admits only replicants.
+  existingSecret: ""
+
+# Access of MQTT clients. Changes to the users and rules take effect without a restart.
+auth:
+  # Whether clients may connect without credentials.
+  allowAnonymous: false
+  # The [[user]] tables of the access file; see docs/guides/authentication.md. Helm stores values
+  # in the release, so prefer `password_hash` to `password`.
+  # Example: [{ name: alice, password_hash: "$2b$10$..." }]
+  users: []
+  # The [[rule]] tables of the access file; see docs/guides/authorization.md.
+  # Example: [{ permission: allow, action: all, topic: "devices/${username}/#" }]
+  rules: []
+  # Name of a Secret with the access file under the key "access.toml". Replaces `users` and `rules`.
+  existingSecret: ""
+
+# The admin API, health probes and metrics, on port 18083 of every pod.
+admin:
+  tls:
+    # Name of a Secret of type kubernetes.io/tls. If set, the port serves HTTPS.
+    existingSecret: ""
+
+# Restricts incoming traffic, if the network plugin enforces NetworkPolicies. The transport port is
+# open only to the pods of this release. Each `from` is a list of NetworkPolicy peers: the default
+# is every pod in the namespace, and an empty list closes the ports.
+networkPolicy:
+  enabled: true
+  # The target ports in `service.ports`. For clients outside the Kubernetes cluster, add for
+  # example { ipBlock: { cidr: 0.0.0.0/0 } }.
+  mqtt:
+    from:
+      - podSelector: {}
+  # The admin port. Add the namespace of Prometheus to scrape metrics from there.
+  admin:
+    from:
+      - podSelector: {}
 
 # Cores store the cluster state and replicate it with Raft.
 cores:
@@ -51,7 +89,6 @@ replicants:
 settings: {}
 
 # Extra volumes (for TLS certificates, for example) and sidecar containers, added to all pods.
-# Metrics are served only on 127.0.0.1:18083/metrics, so scraping them requires a sidecar.
 volumes: []
 volumeMounts: []
 containers: []

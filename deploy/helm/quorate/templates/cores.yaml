@@ -143,27 +143,28 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            {{- $common := include "quorate.commonSettings" . | fromJson }}
             {{- $defaults := dict
+              "auth.file" "/etc/quorate/access/access.toml"
               "cluster.bootstrap_expect" (toString .Values.cores.bootstrapExpect)
               "cluster.discovery_strategy" "k8s"
               "cluster.k8s.namespace" "$(POD_NAMESPACE)"
               "cluster.k8s.service_name" (printf "%s-cores" .Release.Name)
-              "node.cookie" "file:///etc/quorate/secret/cookie"
-              "node.data_dir" "/var/lib/quorate/data"
+              "node.cookie" "file:///etc/quorate/cookie/cookie"
               "node.name" (printf "$(POD_NAME)@$(POD_NAME).%s-cores.$(POD_NAMESPACE).svc.%s" .Release.Name .Values.clusterDomain)
               "node.roles" "core"
-              "transport.advertise" "[$(POD_IP)]:4370"
             }}
-            {{- include "quorate.settings" (merge dict .Values.cores.settings .Values.settings $defaults) | trim | nindent 12 }}
+            {{- include "quorate.settings" (merge dict .Values.cores.settings .Values.settings $defaults $common) | trim | nindent 12 }}
           ports:
             - { name: transport, containerPort: 4370, protocol: UDP }
+            - { name: admin, containerPort: 18083, protocol: TCP }
           livenessProbe:
-            exec: { command: [/usr/local/bin/quorate, node, health, --live] }
+            httpGet: { path: /livez, port: admin, scheme: {{ include "quorate.adminScheme" . }} }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            exec: { command: [/usr/local/bin/quorate, node, health] }
+            httpGet: { path: /readyz, port: admin, scheme: {{ include "quorate.adminScheme" . }} }
             periodSeconds: 5
             timeoutSeconds: 5
           resources: {{- toYaml .Values.cores.resources | nindent 12 }}
@@ -173,7 +174,13 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/quorate }
-            - { name: secret, mountPath: /etc/quorate/secret, readOnly: true }
+            - { name: cookie, mountPath: /etc/quorate/cookie, readOnly: true }
+            - { name: replicant-secret, mountPath: /etc/quorate/replicant-secret, readOnly: true }
+            # Not a subPath mount, which the kubelet would never update.
+            - { name: access, mountPath: /etc/quorate/access, readOnly: true }
+            {{- if .Values.admin.tls.existingSecret }}
+            - { name: admin-tls, mountPath: /etc/quorate/admin-tls, readOnly: true }
+            {{- end }}
             {{- with .Values.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -181,8 +188,25 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       volumes:
-        - name: secret
-          secret: { secretName: {{ .Values.cookie.existingSecret | default (printf "%s-cookie" .Release.Name) }}, defaultMode: 0440 }
+        - name: cookie
+          secret:
+            secretName: {{ .Values.cookie.existingSecret | default (printf "%s-cookie" .Release.Name) }}
+            items: [{ key: cookie, path: cookie }]
+            defaultMode: 0440
+        - name: replicant-secret
+          secret:
+            secretName: {{ .Values.replicantSecret.existingSecret | default (printf "%s-replicant-secret" .Release.Name) }}
+            items: [{ key: replicant-secret, path: replicant-secret }]
+            defaultMode: 0440
+        - name: access
+          secret:
+            secretName: {{ .Values.auth.existingSecret | default (printf "%s-access" .Release.Name) }}
+            items: [{ key: access.toml, path: access.toml }]
+            defaultMode: 0440
+        {{- with .Values.admin.tls.existingSecret }}
+        - name: admin-tls
+          secret: { secretName: {{ . }}, defaultMode: 0440 }
+        {{- end }}
         {{- with .Values.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -1,7 +1,10 @@
 # The replicant nodes: a Deployment that serves MQTT clients and can be scaled with the load.
 # Replicants discover the cores (the Raft members) through DNS, and join by proving that they know
-# the cookie, a shared secret. They need no persistent storage or Kubernetes API access. A node's
-# name has the form NAME@HOST; the pod name is used for both parts.
+# the replicant secret. They never see the cookie, and need no persistent storage or Kubernetes API
+# access. A node's name has the form NAME@HOST; the pod name is used for both parts.
+{{- if or (hasKey .Values.settings "node.cookie") (hasKey .Values.replicants.settings "node.cookie") }}
+{{- fail "node.cookie admits cores and must not reach replicants; use cookie.existingSecret" }}
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -92,26 +95,26 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            {{- $common := include "quorate.commonSettings" . | fromJson }}
             {{- $defaults := dict
+              "auth.allow_anonymous" (toString .Values.auth.allowAnonymous)
               "cluster.discovery_strategy" "dns"
               "cluster.dns.name" (printf "%s-cores.$(POD_NAMESPACE).svc.%s" .Release.Name .Values.clusterDomain)
-              "node.cookie" "file:///etc/quorate/secret/cookie"
-              "node.data_dir" "/var/lib/quorate/data"
               "node.name" "$(POD_NAME)@$(POD_NAME)"
               "node.roles" "replicant"
-              "transport.advertise" "[$(POD_IP)]:4370"
             }}
-            {{- include "quorate.settings" (merge dict .Values.replicants.settings .Values.settings $defaults) | trim | nindent 12 }}
+            {{- include "quorate.settings" (merge dict .Values.replicants.settings .Values.settings $defaults $common) | trim | nindent 12 }}
           ports:
             - { name: transport, containerPort: 4370, protocol: UDP }
+            - { name: admin, containerPort: 18083, protocol: TCP }
             - { name: mqtt, containerPort: 1883, protocol: TCP }
           livenessProbe:
-            exec: { command: [/usr/local/bin/quorate, node, health, --live] }
+            httpGet: { path: /livez, port: admin, scheme: {{ include "quorate.adminScheme" . }} }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            exec: { command: [/usr/local/bin/quorate, node, health] }
+            httpGet: { path: /readyz, port: admin, scheme: {{ include "quorate.adminScheme" . }} }
             periodSeconds: 5
             timeoutSeconds: 5
           resources: {{- toYaml .Values.replicants.resources | nindent 12 }}
@@ -121,7 +124,10 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/quorate }
-            - { name: secret, mountPath: /etc/quorate/secret, readOnly: true }
+            - { name: replicant-secret, mountPath: /etc/quorate/replicant-secret, readOnly: true }
+            {{- if .Values.admin.tls.existingSecret }}
+            - { name: admin-tls, mountPath: /etc/quorate/admin-tls, readOnly: true }
+            {{- end }}
             {{- with .Values.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -131,8 +137,15 @@ spec:
       volumes:
         - name: data
           emptyDir: {}
-        - name: secret
-          secret: { secretName: {{ .Values.cookie.existingSecret | default (printf "%s-cookie" .Release.Name) }}, defaultMode: 0440 }
+        - name: replicant-secret
+          secret:
+            secretName: {{ .Values.replicantSecret.existingSecret | default (printf "%s-replicant-secret" .Release.Name) }}
+            items: [{ key: replicant-secret, path: replicant-secret }]
+            defaultMode: 0440
+        {{- with .Values.admin.tls.existingSecret }}
+        - name: admin-tls
+          secret: { secretName: {{ . }}, defaultMode: 0440 }
+        {{- end }}
         {{- with .Values.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

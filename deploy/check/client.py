@@ -1,0 +1,61 @@
+"""Minimal MQTT and HTTP clients, which connect from a host of the virtual network."""
+
+import http.client
+import struct
+
+from util import wait_until
+
+MQTT_PORT = 1883
+# CONNACK return codes of MQTT 3.1.1.
+ACCEPTED, BAD_CREDENTIALS, NOT_AUTHORISED = 0, 4, 5
+
+
+class Client:
+    def __init__(self, network, host):
+        self.network, self.host = network, host
+
+    def http_status(self, address, port, path):
+        """Returns the status of a GET without credentials, or None if there is no response."""
+        connection = http.client.HTTPConnection(address, port)
+        try:
+            connection.sock = self.network.connect(self.host, address, port)
+            connection.request("GET", path)
+            return connection.getresponse().status
+        except OSError:
+            return None
+        finally:
+            connection.close()
+
+    def log_in(self, address, *credentials):
+        """Returns the CONNACK code for a user name and password, or None if there is no CONNACK."""
+        # Clean session, plus the user name and password flags.
+        flags = 0xC2 if credentials else 0x02
+        # The empty client ID makes the broker assign one.
+        body = encode("MQTT") + struct.pack(">BBH", 4, flags, 60) + encode("")
+        body += b"".join(map(encode, credentials))
+        try:
+            with self.network.connect(self.host, address, MQTT_PORT) as connection:
+                connection.sendall(bytes([0x10, len(body)]) + body)
+                connack = connection.makefile("rb").read(4)
+        except OSError:
+            return None
+        return connack[3] if len(connack) == 4 else None
+
+    def expect_accepted(self, address, user, password):
+        wait_until(
+            f"{user} can log in at {address}",
+            lambda: self.log_in(address, user, password) == ACCEPTED,
+        )
+
+    def expect_refused(self, address, *credentials):
+        def is_refused():
+            code = self.log_in(address, *credentials)
+            assert code != ACCEPTED, f"{address} accepted {credentials or 'an anonymous client'}"
+            return code in [BAD_CREDENTIALS, NOT_AUTHORISED]
+
+        wait_until(f"{address} refuses {credentials or 'an anonymous client'}", is_refused)
+
+
+def encode(text):
+    data = text.encode()
+    return struct.pack(">H", len(data)) + data
