@@ -42,7 +42,7 @@ const TOOLS: &[(&str, &str)] = &[
 ];
 
 /// Any crate may have these as dev-dependencies.
-const FOR_TESTS: &str = "faults test-support";
+const FOR_TESTS: &str = "checkers faults test-support";
 
 /// External crates, and the only workspace crates that may use them outside tests.
 const CONFINED: &[(&str, &str)] = &[("openraft", "raft-store core"), ("sled", "raft-store")];

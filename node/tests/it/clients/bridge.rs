@@ -1,10 +1,8 @@
 //! Tests of two-way MQTT bridges between another broker and a Quorate cluster. A bridge must
 //! preserve QoS and the retain flag, and must not receive its own messages back.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command};
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Publish, SubscriptionOptions};
@@ -12,53 +10,23 @@ use quorate_mqtt::version::Version;
 
 use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
+use crate::support::mosquitto::Mosquitto;
 use crate::support::mqtt::{ALL_QOS, connect_with, retained_message};
-use crate::support::ports::free_port;
-use crate::support::wait::wait_for_listener;
 
 /// The topic on which mosquitto tells the cluster that the bridge is up (`1`) or down (`0`).
 const BRIDGE_STATE_TOPIC: &str = "$SYS/broker/connection/edge/state";
 
-/// A mosquitto broker that bridges `data/#` in both directions. Killed on drop.
-struct Mosquitto {
-    process: Child,
-    address: SocketAddr,
-}
-
-impl Mosquitto {
-    /// Starts mosquitto with a bridge to `remote`. `options` are further lines of configuration.
-    fn start(dir: &Path, remote: SocketAddr, options: &str) -> Self {
-        let port = free_port();
-        let config = [
-            &format!("listener {port} 127.0.0.1"),
-            "allow_anonymous true",
-            "log_type error",
-            "connection quorate",
-            &format!("address {remote}"),
-            "remote_clientid edge",
-            "topic data/# both 2",
-            options,
-        ];
-        let path = dir.join("mosquitto.conf");
-        fs::write(&path, config.join("\n") + "\n").unwrap();
-        let process = Command::new("/usr/sbin/mosquitto")
-            .arg("-c")
-            .arg(path)
-            .spawn();
-        let mosquitto = Self {
-            process: process.expect("mosquitto should be installed"),
-            address: ([127, 0, 0, 1], port).into(),
-        };
-        wait_for_listener(mosquitto.address);
-        mosquitto
-    }
-}
-
-impl Drop for Mosquitto {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+/// Starts a mosquitto broker that bridges `data/#` to `remote` in both directions. `options` are
+/// further lines of configuration.
+fn start_bridge(dir: &Path, remote: SocketAddr, options: &str) -> Mosquitto {
+    let config = [
+        "connection quorate",
+        &format!("address {remote}"),
+        "remote_clientid edge",
+        "topic data/# both 2",
+        options,
+    ];
+    Mosquitto::start(dir, &config)
 }
 
 /// The clients on one side of the bridge.
@@ -90,7 +58,7 @@ fn check_two_way_bridge(options: &str) {
     let mut monitor = connect_v5(cluster.address(1), "monitor");
     monitor.publish(&retained_message("data/ready", b"ready"));
     monitor.subscribe_to(BRIDGE_STATE_TOPIC, QoS::AtLeastOnce);
-    let mosquitto = Mosquitto::start(dir.path(), cluster.address(0), options);
+    let mosquitto = start_bridge(dir.path(), cluster.address(0), options);
     monitor.expect_and_ack(BRIDGE_STATE_TOPIC, b"1");
     // Wait until the bridge has subscribed: only then does the retained `data/ready` message reach
     // mosquitto.

@@ -1,6 +1,7 @@
 //! The fixtures of `quorate-test-support`, and fixtures specific to the node's tests.
 
 pub(crate) mod assertions;
+pub(crate) mod mosquitto;
 pub(crate) mod mqtt;
 pub(crate) mod raw_quic;
 pub(crate) mod scripted_node;
