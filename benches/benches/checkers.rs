@@ -67,6 +67,7 @@ fn generate_history() -> Vec<u8> {
         let action = Action::Connect {
             connection,
             client: format!("client{connection}"),
+            user: None,
             node: "rep1".to_owned(),
             is_persistent: false,
             will: None,

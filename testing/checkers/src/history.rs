@@ -4,6 +4,7 @@
 //! A history is stored as one JSON [`Entry`] per line, ordered by a single monotonic clock. As in
 //! Jepsen, an operation is an `Invoke` event that is later completed by `Ok`, `Fail` or `Info`.
 
+use std::fmt;
 use std::io::{self, BufRead};
 
 use serde::{Deserialize, Serialize};
@@ -65,13 +66,15 @@ pub enum Event {
     StateDump(StateDump),
 }
 
-/// An operation that a client performs. Connection IDs are unique within a run.
+/// An operation of an MQTT client or of the operator. Connection IDs are unique within a run.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
     Connect {
         connection: u32,
         client: String,
+        /// The user that the client logs in as; `None` if it is anonymous.
+        user: Option<String>,
         node: String,
         /// Whether the client asks for a session that outlives the connection.
         is_persistent: bool,
@@ -103,6 +106,55 @@ pub enum Action {
     Abort {
         connection: u32,
     },
+    /// One attempt to grant or revoke a right through the admin API of `node`.
+    ChangeRight {
+        node: String,
+        right: Right,
+        change: RightChange,
+    },
+}
+
+/// Something that a user is allowed to do.
+///
+/// Within a run, no other right allows the same requests, and a revoked right is never granted
+/// again. Otherwise a grant with an unknown outcome could excuse any later delivery.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Right {
+    pub user: String,
+    pub access: Access,
+    /// A topic filter. For [`Access::Login`], it matches every topic that the user's clients use.
+    pub topic: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Access {
+    Publish,
+    Subscribe,
+    /// The user exists. Publishing and subscribing depend on this right as well as on their own.
+    Login,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RightChange {
+    /// Adds an allow rule.
+    Grant,
+    /// Revokes the right by removing its allow rule or, for [`Access::Login`], the user.
+    Remove,
+    /// Revokes the right by adding a deny rule that precedes all allow rules.
+    Deny,
+}
+
+impl fmt::Display for Right {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { user, topic, .. } = self;
+        match self.access {
+            Access::Publish => write!(formatter, "the right of {user} to publish to {topic}"),
+            Access::Subscribe => write!(formatter, "the right of {user} to receive from {topic}"),
+            Access::Login => write!(formatter, "the right of {user} to log in"),
+        }
+    }
 }
 
 /// The result of a successful operation.

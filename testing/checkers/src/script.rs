@@ -7,7 +7,7 @@
 
 use crate::history::{
     Action, Entry, Event, FaultEffect, FaultStage, Message, Micros, Phase, ReceivedMessage,
-    Response, StateDump,
+    Response, Right, RightChange, StateDump,
 };
 use crate::indexed::IndexedHistory;
 
@@ -17,6 +17,8 @@ pub(crate) struct Script {
     now: Micros,
     last_operation: u64,
     last_fault: u32,
+    /// The user that new connections log in as.
+    user: Option<String>,
 }
 
 impl Script {
@@ -57,6 +59,25 @@ impl Script {
         self
     }
 
+    /// Makes all later connections log in as `user`.
+    pub(crate) fn login(mut self, user: &str) -> Self {
+        self.user = Some(user.to_owned());
+        self
+    }
+
+    pub(crate) fn change_right(self, right: &Right, change: RightChange) -> Self {
+        self.change_right_unanswered(right, change)
+            .complete(Response::Done)
+    }
+
+    pub(crate) fn change_right_unanswered(self, right: &Right, change: RightChange) -> Self {
+        self.invoke(Action::ChangeRight {
+            node: "core1".to_owned(),
+            right: right.clone(),
+            change,
+        })
+    }
+
     fn connect_with(
         self,
         connection: u32,
@@ -65,9 +86,11 @@ impl Script {
         (is_persistent, session_present): (bool, bool),
         will: Option<Message>,
     ) -> Self {
+        let user = self.user.clone();
         let script = self.invoke(Action::Connect {
             connection,
             client: client.to_owned(),
+            user,
             node: node.to_owned(),
             is_persistent,
             will,
@@ -118,9 +141,11 @@ impl Script {
 
     /// Sends a CONNECT that gets no CONNACK.
     pub(crate) fn connect_unanswered(self, connection: u32, client: &str, node: &str) -> Self {
+        let user = self.user.clone();
         self.invoke(Action::Connect {
             connection,
             client: client.to_owned(),
+            user,
             node: node.to_owned(),
             is_persistent: false,
             will: None,

@@ -6,6 +6,7 @@
 //! to UNSUBACK, when messages *may* arrive.
 
 mod records;
+mod rights;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,8 +15,10 @@ pub use self::records::{
     CloseReason, Connection, Fault, RequestedFilter, RetainedRead, SentMessage, Session,
     SubscribeRequest, Subscription, View,
 };
+pub use self::rights::Rights;
 use crate::history::{
-    Action, Entry, Event, FaultEffect, FaultStage, Message, Micros, Phase, Response, StateDump,
+    Action, Entry, Event, FaultEffect, FaultStage, Message, Micros, Phase, Response, RightChange,
+    StateDump,
 };
 
 /// The history of a run, grouped by subject.
@@ -28,6 +31,7 @@ pub struct IndexedHistory {
     pub messages: BTreeMap<String, SentMessage>,
     pub subscribe_requests: Vec<SubscribeRequest>,
     pub reads: Vec<RetainedRead>,
+    pub rights: Rights,
     pub faults: Vec<Fault>,
     pub views: Vec<View>,
     pub state_dumps: Vec<StateDump>,
@@ -70,6 +74,8 @@ enum Operation {
     Publish(String),
     /// Contains the index in `reads`.
     Read(usize),
+    /// Contains the index in `rights`.
+    ChangeRight(usize, RightChange),
     /// An operation whose response needs no handling.
     Other,
 }
@@ -183,6 +189,7 @@ impl IndexedHistory {
             Action::Connect {
                 connection,
                 client,
+                user,
                 node,
                 is_persistent,
                 will,
@@ -191,6 +198,7 @@ impl IndexedHistory {
                     *connection,
                     Connection {
                         client: client.clone(),
+                        user: user.clone(),
                         node: node.clone(),
                         is_persistent: *is_persistent,
                         connect_sent_at: at,
@@ -264,6 +272,9 @@ impl IndexedHistory {
             Action::Abort { connection } => {
                 self.close_connection(at, *connection, CloseReason::Aborted);
                 Operation::Other
+            }
+            Action::ChangeRight { right, change, .. } => {
+                Operation::ChangeRight(self.rights.invoke(at, right, *change), *change)
             }
         }
     }
@@ -353,6 +364,7 @@ impl IndexedHistory {
             (Operation::Read(read), Response::Retained { message_id }) => {
                 self.reads[*read].response = Some((at, message_id.clone()));
             }
+            (Operation::ChangeRight(index, change), _) => self.rights.complete(at, *index, *change),
             _ => {}
         }
     }
@@ -365,6 +377,7 @@ impl IndexedHistory {
         };
         connection.connected_at = Some(at);
         let client = connection.client.clone();
+        let user = connection.user.clone();
         let node = connection.node.clone();
         let is_persistent = connection.is_persistent;
         let resumed = self
@@ -377,6 +390,7 @@ impl IndexedHistory {
                 self.end_session(at, &client);
                 self.sessions.push(Session {
                     client: client.clone(),
+                    user,
                     is_persistent,
                     ..Session::default()
                 });
@@ -446,6 +460,10 @@ impl IndexedHistory {
 
     pub fn publisher_connection(&self, sent: &SentMessage) -> Option<&Connection> {
         self.connections.get(&sent.connection)
+    }
+
+    pub fn publisher_user(&self, sent: &SentMessage) -> Option<&str> {
+        self.publisher_connection(sent)?.user.as_deref()
     }
 
     /// The client ID and node of a connection, for reports.

@@ -11,6 +11,7 @@ use crate::topics;
 #[derive(Debug, Default)]
 pub struct Connection {
     pub client: String,
+    pub user: Option<String>,
     pub node: String,
     pub is_persistent: bool,
     pub connect_sent_at: Micros,
@@ -37,6 +38,7 @@ pub enum CloseReason {
 #[derive(Debug, Default)]
 pub struct Session {
     pub client: String,
+    pub user: Option<String>,
     /// The node of the most recent connection.
     pub node: String,
     pub is_persistent: bool,

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::{CheckResult, DISCONNECT_GRACE, SECOND, Tolerance, format_seconds};
-use crate::history::Micros;
+use crate::history::{Access, Micros};
 use crate::indexed::{CloseReason, Connection, IndexedHistory};
 
 /// Longest acceptable wait for a CONNACK, SUBACK or publish acknowledgement. It leaves time for the
@@ -24,6 +24,8 @@ struct ClientRequest<'a> {
     verb: &'static str,
     /// The message ID or topic filter.
     object: &'a str,
+    /// The right that the request needs, and its topic or topic filter.
+    needs: (Access, &'a str),
     sent_at: Micros,
     answered_at: Option<Micros>,
 }
@@ -45,7 +47,9 @@ pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult 
         );
         // MQTT requires the old connection to be closed when the client starts a new one.
         let mut takeovers = history.reconnections(*connection_id, closed_at);
-        if !is_disrupted && takeovers.next().is_none() {
+        let user = connection.user.as_deref();
+        let is_removed = history.rights.may_be_removed(user, closed_at);
+        if !is_disrupted && !is_removed && takeovers.next().is_none() {
             let Connection { client, node, .. } = connection;
             let at = format_seconds(closed_at);
             let description = format!(
@@ -72,6 +76,7 @@ fn client_requests(history: &IndexedHistory) -> impl Iterator<Item = ClientReque
             connection: sent.connection,
             verb: "acknowledge",
             object: &sent.message.id,
+            needs: (Access::Publish, &sent.message.topic),
             sent_at: sent.sent_at,
             // A rejection counts as an answer only while a disk is full.
             answered_at: sent.acknowledged_at.or_else(|| {
@@ -86,6 +91,7 @@ fn client_requests(history: &IndexedHistory) -> impl Iterator<Item = ClientReque
             connection: request.connection,
             verb: "grant a subscription to",
             object: &request.filter,
+            needs: (Access::Subscribe, &request.filter),
             sent_at: request.sent_at,
             answered_at: request.granted_at,
         });
@@ -102,9 +108,13 @@ fn check_response_time(
         return;
     };
     let outlives_deadline = connection.outlives(deadline) && deadline < history.end;
+    let (user, (access, topic)) = (connection.user.as_deref(), request.needs);
+    let held = history.rights.held(user, access, topic);
+    let may_be_denied = request.sent_at < held.start || held.end < deadline;
     // No answer is owed if the connection or the run ended before the deadline, or if the node was
-    // disrupted.
+    // disrupted. A denial is not recorded as an answer.
     if !outlives_deadline
+        || may_be_denied
         || history.is_disrupted(
             &[&connection.node],
             request.sent_at..deadline,

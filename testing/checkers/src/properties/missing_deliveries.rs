@@ -2,13 +2,17 @@
 //! checkers, each of which supplies its own rule for when a delivery is required.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::{CheckResult, DISCONNECT_GRACE, SECOND, Tolerance, format_seconds};
-use crate::history::{Micros, Phase};
+use crate::history::{Access, Micros, Phase};
 use crate::indexed::{IndexedHistory, SentMessage, Session, Subscription};
 
 /// Time allowed for an accepted message to be sent on to its subscribers.
 pub(super) const DISPATCH_GRACE: Micros = SECOND / 20;
+/// Time allowed for a message to arrive while no fault is active. Until it has, a revocation may
+/// withdraw it.
+const DELIVERY_GRACE: Micros = 3 * SECOND;
 
 /// The messages that share a publisher connection, topic and QoS. They are delivered in order.
 type Stream<'a> = (u32, &'a str, u8);
@@ -47,6 +51,10 @@ pub(super) fn check(
                 let Some(required_at) = required_since(sent, session, subscription) else {
                     continue;
                 };
+                let allowed = allowed_period(history, sent, session);
+                if sent.sent_at < allowed.start {
+                    continue;
+                }
                 // Messages that are still queued when the client unsubscribes may be dropped.
                 let is_still_subscribed = subscription
                     .until
@@ -56,10 +64,17 @@ pub(super) fn check(
                     .get(&stream(sent))
                     .is_some_and(|newest_sequence| sent.sequence < *newest_sequence);
                 // A missing message counts only if it can no longer be on its way: either the
-                // subscriber stayed until the run finished, or a later message arrived and no fault
-                // explains the gap.
+                // subscriber waited long enough, or a later message arrived and no fault explains
+                // the gap.
+                let deadline = required_at + DELIVERY_GRACE;
+                let has_waited = || match allowed.end {
+                    Micros::MAX => stayed_connected(history, session),
+                    end => {
+                        deadline < end && is_undisturbed(history, session, sent.sent_at..deadline)
+                    }
+                };
                 let is_overdue = || {
-                    stayed_connected(history, session)
+                    has_waited()
                         || has_later_message
                             && !tolerance.may_be_skipped(sent, session, required_at)
                 };
@@ -81,6 +96,40 @@ pub(super) fn check(
         }
     }
     result
+}
+
+/// The period in which the rights that the delivery needs were certainly held. An acknowledgement
+/// proves that the publisher had its right.
+fn allowed_period(
+    history: &IndexedHistory,
+    sent: &SentMessage,
+    session: &Session,
+) -> Range<Micros> {
+    let (rights, topic) = (&history.rights, &sent.message.topic);
+    let receive = rights.held(session.user.as_deref(), Access::Subscribe, topic);
+    if sent.acknowledged_at.is_some() {
+        return receive;
+    }
+    let publish = rights.held(history.publisher_user(sent), Access::Publish, topic);
+    receive.start.max(publish.start)..receive.end.min(publish.end)
+}
+
+/// Whether the session had one connection throughout `window`, and no node had a fault during or
+/// shortly before it.
+fn is_undisturbed(history: &IndexedHistory, session: &Session, window: Range<Micros>) -> bool {
+    let mut faults = history.faults.iter();
+    let has_fault = faults.any(|fault| {
+        fault.span.start < window.end && window.start < fault.span.end + DISCONNECT_GRACE
+    });
+    let mut connections = session
+        .connections
+        .iter()
+        .map(|id| &history.connections[id]);
+    !has_fault
+        && connections.any(|connection| {
+            connection.connected_at.is_some_and(|at| at <= window.start)
+                && connection.outlives(window.end)
+        })
 }
 
 /// The messages published while `subscription` was active. `messages` must be sorted by time.

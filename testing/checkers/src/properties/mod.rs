@@ -21,6 +21,7 @@ mod one_owner;
 mod recovery;
 mod retained_convergence;
 mod retained_linearizability;
+mod revocation;
 mod session_persistence;
 mod shared_delivery;
 mod tolerance;
@@ -153,6 +154,12 @@ pub const ALL: &[Property] = &[
         description: "A will is published once if the connection ends without DISCONNECT, and \
                       never after a DISCONNECT.",
         checker: will_delivery::check,
+    },
+    Property {
+        name: "revocation",
+        description: "A message published after a revocation has returned is not delivered \
+                      against it, whether the publisher or the subscriber lost its right.",
+        checker: revocation::check,
     },
     Property {
         name: "equal views",

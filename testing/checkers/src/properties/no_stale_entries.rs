@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{CheckResult, Tolerance};
 use crate::history::Micros;
-use crate::indexed::IndexedHistory;
+use crate::indexed::{IndexedHistory, Session};
 
 /// A table entry: (topic filter, node) or (client ID, node).
 type TableEntry<'a> = (&'a str, &'a str);
@@ -37,24 +37,35 @@ pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult 
 }
 
 fn expected_clients(history: &IndexedHistory) -> Expected<'_> {
-    let clients = history
-        .connected_sessions()
-        .map(|session| (session.client.as_str(), session.node.as_str()));
-    let clients: BTreeSet<TableEntry<'_>> = clients.collect();
+    fn entry(session: &Session) -> TableEntry<'_> {
+        (&session.client, &session.node)
+    }
     Expected {
         kind: "client",
-        required: clients.clone(),
-        allowed: clients,
+        required: history.connected_sessions().map(entry).collect(),
+        allowed: remaining_sessions(history).map(entry).collect(),
     }
+}
+
+/// The connected sessions, and the persistent sessions of removed users, which cannot reconnect.
+fn remaining_sessions(history: &IndexedHistory) -> impl Iterator<Item = &Session> {
+    history.sessions.iter().filter(|session| {
+        let user = session.user.as_deref();
+        history.is_connected(session)
+            || session.is_persistent && history.rights.may_be_removed(user, history.end)
+    })
 }
 
 fn expected_routes(history: &IndexedHistory) -> Expected<'_> {
     let granted = history.connected_sessions().flat_map(|session| {
-        let granted = session.active_subscriptions();
+        let granted = session.active_subscriptions().filter(move |subscription| {
+            let user = session.user.as_deref();
+            !history.rights.may_be_suspended(user, &subscription.filter)
+        });
         granted.map(|subscription| (subscription.filter.as_str(), session.node.as_str()))
     });
     // A subscription may be in effect even if its SUBACK was lost.
-    let requested = history.connected_sessions().flat_map(|session| {
+    let requested = remaining_sessions(history).flat_map(|session| {
         let requested = session
             .requested_filters
             .iter()

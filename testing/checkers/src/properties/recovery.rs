@@ -2,7 +2,7 @@
 //! connection and message.
 
 use super::{CheckResult, SECOND, Tolerance, format_seconds};
-use crate::history::{Micros, Phase};
+use crate::history::{Access, Micros, Phase};
 use crate::indexed::IndexedHistory;
 
 const RECOVERY_TIMEOUT: Micros = 30 * SECOND;
@@ -35,7 +35,8 @@ pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult 
     result
 }
 
-/// After convergence, every CONNECT must succeed and every QoS 1 or 2 PUBLISH be acknowledged.
+/// After convergence, every CONNECT must succeed and every QoS 1 or 2 PUBLISH be acknowledged,
+/// unless its right has been revoked.
 fn check_requests_after_recovery(
     result: &mut CheckResult,
     history: &IndexedHistory,
@@ -43,6 +44,10 @@ fn check_requests_after_recovery(
 ) {
     let connections = history.connections.values();
     for connection in connections.filter(|connection| converged_at <= connection.connect_sent_at) {
+        let user = connection.user.as_deref();
+        if history.rights.may_be_removed(user, history.end) {
+            continue;
+        }
         result.checked += 1;
         if connection.connected_at.is_none() {
             let (client, node, at) = (
@@ -63,6 +68,11 @@ fn check_requests_after_recovery(
     let final_messages = messages
         .filter(|sent| converged_at <= sent.sent_at && sent.message.qos > 0 && !sent.is_will);
     for sent in final_messages {
+        let (user, topic) = (history.publisher_user(sent), &sent.message.topic);
+        let held = history.rights.held(user, Access::Publish, topic);
+        if sent.sent_at < held.start || held.end < history.end {
+            continue;
+        }
         result.checked += 1;
         if sent.acknowledged_at.is_none() {
             let (client, node) = history.client_and_node(sent.connection);

@@ -2,7 +2,8 @@
 //!
 //! A group is *persistent* once a member with a persistent session has subscribed with QoS 1 or 2.
 //! The cluster then stores the group's messages, so a node fault is no excuse for losing them. A
-//! member is *stable* if it was still subscribed and connected when the run finished.
+//! member is *stable* if it was still subscribed and connected when the run finished. A member
+//! whose right is revoked makes its group neither persistent nor stable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,16 +117,20 @@ pub(super) fn expectation(
         true => group.members.iter().map(|member| &*member.node).collect(),
         false => receivers.values().copied().collect(),
     };
+    let mut members = group.members.clone();
+    members.retain(|member| {
+        let user = member.user.as_deref();
+        !history.rights.may_be_suspended(user, group.filter)
+    });
     // The cluster stores a message only if the group was already persistent and the QoS is 1 or 2.
     let is_persisted = sent.message.qos > 0
-        && persistent_since(&group.members, group.filter)
-            .is_some_and(|since| since <= sent.sent_at);
+        && persistent_since(&members, group.filter).is_some_and(|since| since <= sent.sent_at);
     if !is_persisted && is_excused_by_fault(history, sent, nodes) {
         return None;
     }
     // A stored message waits for a member, so it must arrive even if the stable member subscribed
     // only after it was sent.
-    let has_stable_member = stable_member_since(history, &group.members, group.filter)
+    let has_stable_member = stable_member_since(history, &members, group.filter)
         .is_some_and(|since| is_persisted || since <= sent.sent_at);
     Some(GroupExpectation {
         must_arrive: sent.acknowledged_at.is_some() && has_stable_member,

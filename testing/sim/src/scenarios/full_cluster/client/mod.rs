@@ -260,6 +260,7 @@ impl Client {
         let action = Action::Connect {
             connection: connection_id,
             client: mqtt_client_id,
+            user: None,
             node: node_name(machine.id),
             is_persistent: self.plan.is_persistent,
             will,
