@@ -62,7 +62,8 @@ const fn case(
 /// A node's *view* is its copy of the replicated state. A node is *fenced* (stops serving) when its
 /// lease from the leader expires. With `ForgetBatches`, a node forgets which forwarded messages it
 /// has received, so resent ones are delivered twice. With `SubackAtCommit`, it sends SUBACK before
-/// the other nodes have applied the subscription.
+/// the other nodes have applied the subscription. With `StalePolicy`, a fenced node accepts
+/// publishes although it may have missed a revocation.
 const CASES: &[Case] = &[
     case("acknowledged delivery", "DropMessages", "qos", "none", "10"),
     case(
@@ -93,6 +94,15 @@ const CASES: &[Case] = &[
     case("shared delivery", "SharedPerNode", "shared", "none", "10"),
     case("will delivery", "WillTwice", "will", "none", "15"),
     case("will delivery", "WillNever", "will", "none", "15"),
+    case(
+        "revocation",
+        "UncheckedDelivery",
+        "revocation",
+        "none",
+        "10",
+    ),
+    case("revocation", "KeepRemovedUser", "revocation", "none", "10"),
+    case("revocation", "StalePolicy", "revocation", "partition", "60"),
     case(
         "equal views",
         "NondeterministicApply",

@@ -21,6 +21,7 @@ use crate::cluster::{Cluster, Node};
 use crate::console;
 use crate::monitor::Monitor;
 use crate::nemesis::ActiveFault;
+use crate::operator::{Operator, SUPERUSER};
 use crate::plan::{Op, Plan};
 use crate::recorder::Recorder;
 
@@ -37,6 +38,8 @@ struct Run<'a> {
     recorder: &'a Recorder,
     monitor: Monitor,
     clients: JoinSet<()>,
+    /// One task for each right that is still to be granted or revoked.
+    changes: JoinSet<()>,
     /// For each client, whether it is connected and has no outstanding requests.
     clients_ready: Vec<watch::Receiver<bool>>,
     last_progress: Instant,
@@ -50,19 +53,29 @@ pub(crate) async fn run(
     recorder: &Recorder,
 ) -> anyhow::Result<()> {
     cluster.form().await?;
+    let operator = Arc::new(Operator::new(cluster, recorder));
+    let rights = operator.set_up(plan).await?;
     let endpoints = Arc::new(cluster.mqtt_endpoints());
     let (phase_tx, phase_rx) = watch::channel(Phase::Load);
     recorder.record(Event::Phase(Phase::Load));
     let (mut clients, mut clients_ready) = (JoinSet::new(), Vec::new());
     for script in &plan.scripts {
-        let (script, endpoints) = (script.clone(), Arc::clone(&endpoints));
-        let (client, is_ready) = Client::new(script, endpoints, recorder.clone(), phase_rx.clone());
+        let (mut script, endpoints) = (script.clone(), Arc::clone(&endpoints));
+        script.user = script.user.or_else(|| default_user(plan));
+        let (phase, revoked) = (phase_rx.clone(), operator.revoked());
+        let (client, is_ready) = Client::new(script, endpoints, recorder.clone(), phase, revoked);
         clients.spawn(client.run());
         clients_ready.push(is_ready);
+    }
+    let (mut changes, start) = (JoinSet::new(), Instant::now());
+    for right in rights {
+        let operator = Arc::clone(&operator);
+        changes.spawn(async move { operator.run(right, start).await });
     }
     let mut run = Run {
         monitor: Monitor::new(cluster, recorder),
         clients,
+        changes,
         plan,
         cluster,
         recorder,
@@ -84,6 +97,11 @@ pub(crate) async fn run(
     run.monitor.read_views(run.cluster);
     run.enter_phase(&phase_tx, Phase::Finished);
     Ok(())
+}
+
+/// The user of a client that has none of its own.
+fn default_user(plan: &Plan) -> Option<String> {
+    (!plan.rights.is_empty()).then(|| SUPERUSER.to_owned())
 }
 
 impl Run<'_> {
@@ -147,6 +165,9 @@ impl Run<'_> {
             while let Some(result) = self.clients.try_join_next() {
                 result.context("a client task panicked; this is a bug in the harness")?;
             }
+            while let Some(result) = self.changes.try_join_next() {
+                result.context("an operator task panicked; this is a bug in the harness")?;
+            }
             for node in &mut self.cluster.nodes {
                 // A node whose disk is still failing would exit again immediately.
                 if node.poll_exit().is_some() && !node.machine.is_disk_failing {
@@ -172,7 +193,8 @@ impl Run<'_> {
         ));
     }
 
-    /// Waits until the nodes have converged and all clients are ready. Returns `false` on timeout.
+    /// Waits until the nodes have converged, all changes of rights have returned and all clients
+    /// are ready. Returns `false` on timeout.
     async fn await_convergence(&mut self) -> anyhow::Result<bool> {
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
@@ -181,7 +203,8 @@ impl Run<'_> {
             let clients = self.clients_ready.iter();
             let unready = clients.filter(|is_ready| !*is_ready.borrow()).count();
             let problem = match (problem, unready) {
-                (None, 0) => return Ok(true),
+                (None, 0) if self.changes.is_empty() => return Ok(true),
+                (None, 0) => format!("{} changes of rights are pending", self.changes.len()),
                 (None, unready) => format!("{unready} clients are not ready"),
                 (Some(problem), _) => problem,
             };
@@ -215,9 +238,9 @@ impl Run<'_> {
         });
         let topics: BTreeSet<String> = topics.collect();
         if !topics.is_empty() {
-            let reads = endpoints
-                .iter()
-                .map(|endpoint| client::read_retained(self.recorder, endpoint, &topics));
+            let reads = endpoints.iter().map(|endpoint| {
+                client::read_retained(self.recorder, endpoint, default_user(self.plan), &topics)
+            });
             futures::future::join_all(reads).await;
         }
     }

@@ -146,7 +146,11 @@ fn inconclusive_reasons(
         reasons.push("No client ever connected.".to_owned());
     }
     // A complete run always checks these properties, whatever its workload.
-    for name in ["equal views", "no stale entries", "recovery"] {
+    let mut required = vec!["equal views", "no stale entries", "recovery"];
+    if !plan.rights.is_empty() {
+        required.extend(["revocation", "acknowledged delivery"]);
+    }
+    for name in required {
         if properties
             .iter()
             .any(|property| property.name == name && property.result.checked == 0)

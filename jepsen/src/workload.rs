@@ -5,6 +5,7 @@
 //! The order in which a workload draws random numbers determines the plan that a seed generates.
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
+use quorate_checkers::history::Access;
 use quorate_checkers::rng::Rng;
 
 use crate::plan::{Op, ScriptBuilder, Settings, Subscription};
@@ -73,6 +74,13 @@ const WORKLOADS: &[Workload] = &[
     },
 ];
 
+/// Never combined with other workloads, because users and rules change how nodes treat all clients.
+const REVOCATION: &Workload = &Workload {
+    name: "revocation",
+    help: "rights are granted and revoked while their users publish and subscribe",
+    generate: revocation,
+};
+
 /// With fewer clients, shared subscriptions would have a single member and publishers would not
 /// contend for topics.
 const MIN_CLIENTS_PER_WORKLOAD: u32 = 6;
@@ -86,10 +94,11 @@ const ALL: &str = "all";
 pub(crate) fn value_parser() -> PossibleValuesParser {
     let names = WORKLOADS
         .iter()
+        .chain([REVOCATION])
         .map(|workload| (workload.name, workload.help));
     let combinations = [
         (MIXED, "qos and two other workloads chosen by the seed"),
-        (ALL, "all workloads at once"),
+        (ALL, "all workloads except revocation at once"),
     ];
     let values = names.chain(combinations);
     let values = values.map(|(name, help)| PossibleValue::new(name).help(help));
@@ -111,6 +120,7 @@ fn select(settings: &Settings) -> Vec<&'static Workload> {
         }
         name => WORKLOADS
             .iter()
+            .chain([REVOCATION])
             .filter(|workload| is_named(workload, name))
             .collect(),
     }
@@ -429,5 +439,204 @@ fn ghost(builder: &mut ScriptBuilder<'_>) {
             offline_ms: rng.below(1_500),
             next_replicant: Some(rng.below(replicants) as u32),
         });
+    }
+}
+
+/// Tests that nothing is delivered against a revocation. Each revoked right has a topic of its own,
+/// and each of its users has clients on every replicant, so that any faulty node has some.
+///
+/// | Topic | Revoked right |
+/// | --- | --- |
+/// | `rights/pub/N` | `writer` publishes. |
+/// | `rights/sub/N` | `reader` receives. |
+/// | `jobs/N` | `worker` receives through shared subscriptions; `standby` keeps its right. |
+/// | `rights/guest/N` | `guestN`, which both publishes and receives, logs in. |
+/// | `rights/kept` | None. |
+fn revocation(builder: &mut ScriptBuilder<'_>) {
+    for (user, access, filter) in [
+        ("writer", Access::Publish, "rights/kept"),
+        ("writer", Access::Publish, "rights/sub/+"),
+        ("writer", Access::Publish, "rights/guest/+"),
+        ("writer", Access::Publish, "jobs/+"),
+        ("reader", Access::Subscribe, "rights/kept"),
+        ("reader", Access::Subscribe, "rights/pub/+"),
+        ("reader", Access::Subscribe, "rights/guest/+"),
+        ("standby", Access::Subscribe, "jobs/+"),
+    ] {
+        builder.add_right(user, access, filter);
+    }
+    // Each topic with its RETAIN flag. The unaffected one is listed several times for more weight.
+    let mut topics = vec![("rights/kept".to_owned(), false); 4];
+    for round in 0..RULE_ROUNDS {
+        for (user, access, kind) in [
+            ("writer", Access::Publish, "pub"),
+            ("reader", Access::Subscribe, "sub"),
+        ] {
+            let topic = format!("rights/{kind}/{round}");
+            let revoke_ms = revocation_time(builder, round, RULE_ROUNDS);
+            let right = builder.add_right(user, access, &topic);
+            right.revoke_ms = Some(revoke_ms);
+            right.is_denied = round % 2 == 1;
+            right.grant_ms = revoke_ms.checked_sub(HOLD_MS).filter(|_| round % 4 >= 2);
+            topics.push((topic, round % 3 == 2));
+        }
+    }
+    for round in 0..CLIENT_ROUNDS {
+        let topic = format!("jobs/{round}");
+        let revoke_ms = revocation_time(builder, round, CLIENT_ROUNDS);
+        let right = builder.add_right("worker", Access::Subscribe, &topic);
+        (right.revoke_ms, right.is_denied) = (Some(revoke_ms), round % 2 == 1);
+        topics.extend([(topic, false), (add_guest(builder, round), false)]);
+    }
+    add_writers(builder, &topics);
+    add_readers(builder);
+    add_workers(builder);
+}
+
+/// How many publish rights are revoked in a run, and how many subscribe rights.
+const RULE_ROUNDS: u64 = 9;
+/// How many shared subscriptions lose their right in a run, and how many users are removed.
+const CLIENT_ROUNDS: u64 = 6;
+/// Leaves time for clients to connect and to use their rights.
+const FIRST_REVOCATION_MS: u64 = 3_000;
+/// How long before its revocation a right is granted, if that happens during the load.
+const HOLD_MS: u64 = 6_000;
+
+/// Divides the load into `rounds` equal periods, and picks a time in that of `round`.
+fn revocation_time(builder: &mut ScriptBuilder<'_>, round: u64, rounds: u64) -> u64 {
+    let period_ms = (builder.settings.time * 1_000 - FIRST_REVOCATION_MS) / rounds;
+    FIRST_REVOCATION_MS + round * period_ms + builder.rng.below(period_ms)
+}
+
+/// Adds a user that is removed in `round`, and its clients. Returns their topic.
+fn add_guest(builder: &mut ScriptBuilder<'_>, round: u64) -> String {
+    let (user, topic) = (format!("guest{round}"), format!("rights/guest/{round}"));
+    builder.add_right(&user, Access::Publish, &topic);
+    builder.add_right(&user, Access::Subscribe, &topic);
+    let revoke_ms = revocation_time(builder, round, CLIENT_ROUNDS);
+    builder.add_right(&user, Access::Login, &topic).revoke_ms = Some(revoke_ms);
+    let replicants = builder.settings.replicants;
+    let rate = builder.rate_share(replicants) * 0.1 / CLIENT_ROUNDS as f64;
+    for replicant in 0..replicants {
+        let qos = ((round + u64::from(replicant)) % 3) as u8;
+        let client = builder.add_user_client(&user, replicant);
+        client.subscribe(&topic, 2).is_persistent = qos == 2;
+        builder.add_steps(rate, |_| Op::Publish {
+            topic: topic.clone(),
+            qos,
+            retain: false,
+        });
+    }
+    topic
+}
+
+/// Adds three publishers to each replicant, with a maximum QoS of 0, 1 and 2.
+fn add_writers(builder: &mut ScriptBuilder<'_>, topics: &[(String, bool)]) {
+    let replicants = builder.settings.replicants;
+    let rate = builder.rate_share(3 * replicants) * 0.9;
+    for max_qos in 0..3 {
+        // On a cut-off node, a QoS 2 or retained message delays the packets that follow it. The
+        // first publisher sends neither, so that only the check of its right can stop it.
+        let mut topics = topics.to_vec();
+        topics.retain(|(_, retain)| max_qos > 0 || !retain);
+        for replicant in 0..replicants {
+            // rumqttc, the driver for clean sessions, leaks an in-flight slot for each denied QoS 2
+            // message.
+            builder.add_user_client("writer", replicant).is_persistent = max_qos == 2;
+            builder.add_steps(rate, |rng| {
+                let (topic, retain) = rng.pick(&topics).clone();
+                let qos = rng.below(max_qos + 1) as u8;
+                Op::Publish { topic, qos, retain }
+            });
+        }
+    }
+}
+
+fn add_readers(builder: &mut ScriptBuilder<'_>) {
+    const FILTER: &str = "rights/#";
+    let replicants = builder.settings.replicants;
+    for replicant in 0..replicants {
+        for is_persistent in [false, true] {
+            let client = builder.add_user_client("reader", replicant);
+            client.subscribe(FILTER, 2).is_persistent = is_persistent;
+        }
+        // Subscribes repeatedly, to receive the retained messages.
+        builder.add_user_client("reader", replicant);
+        let mut is_subscribed = false;
+        builder.add_steps(1.0, |_| {
+            let filter = FILTER.to_owned();
+            is_subscribed = !is_subscribed;
+            match is_subscribed {
+                true => Op::Subscribe(Subscription { filter, qos: 1 }),
+                false => Op::Unsubscribe { filter },
+            }
+        });
+    }
+    // Misses some revocations while it is offline, and resumes its session on any node.
+    let client = builder.add_user_client("reader", 0).subscribe(FILTER, 1);
+    (client.is_persistent, client.is_pinned) = (true, false);
+    builder.add_steps(0.25, |rng| Op::Disconnect {
+        graceful: rng.percent(50),
+        offline_ms: rng.below(3_000),
+        next_replicant: Some(rng.below(u64::from(replicants)) as u32),
+    });
+}
+
+/// Adds a group with persistent and a group with clean sessions for each topic `jobs/N`.
+fn add_workers(builder: &mut ScriptBuilder<'_>) {
+    let replicants = builder.settings.replicants;
+    for (group, is_persistent) in [("blue", true), ("red", false)] {
+        let standby = builder.rng.below(u64::from(replicants)) as u32;
+        let workers = (0..replicants).map(|replicant| ("worker", replicant));
+        for (user, replicant) in workers.chain([("standby", standby)]) {
+            let client = builder.add_user_client(user, replicant);
+            client.is_persistent = is_persistent;
+            for round in 0..CLIENT_ROUNDS {
+                client.subscribe(format!("$share/{group}/jobs/{round}"), 2);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::Plan;
+    use crate::plan::tests::settings;
+
+    #[test]
+    fn only_the_revocation_workload_has_rights() {
+        for seed in 0..10 {
+            for workload in [MIXED, ALL] {
+                assert!(
+                    Plan::new(settings(workload, "none", seed))
+                        .rights
+                        .is_empty()
+                );
+            }
+        }
+    }
+
+    /// The checker relies on this: a second right would outlast the revocation of the first.
+    #[test]
+    fn every_publish_is_allowed_by_exactly_one_right() {
+        for time in [5, 60] {
+            let mut settings = settings(REVOCATION.name, "none", 1);
+            settings.time = time;
+            let plan = Plan::new(settings);
+            for script in &plan.scripts {
+                for step in &script.steps {
+                    let Op::Publish { topic, .. } = &step.op else {
+                        continue;
+                    };
+                    let rights = plan.rights.iter().map(|planned| &planned.right);
+                    let rights = rights.filter(|right| {
+                        right.access == Access::Publish
+                            && right.covers(script.user.as_deref(), Access::Publish, topic)
+                    });
+                    assert_eq!(rights.count(), 1, "{} {topic}", script.client_id);
+                }
+            }
+        }
     }
 }

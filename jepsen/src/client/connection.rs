@@ -32,6 +32,8 @@ pub(super) enum ConnectionState {
 /// The node to connect to and the contents of the CONNECT packet.
 pub(super) struct ConnectOptions {
     pub(super) client_id: String,
+    /// `None` for an anonymous client.
+    pub(super) user: Option<String>,
     pub(super) node: String,
     pub(super) address: SocketAddr,
     pub(super) will: Option<Message>,
@@ -78,6 +80,7 @@ impl Connection {
         let operation = recorder.invoke(Action::Connect {
             connection: connection_id,
             client: options.client_id.clone(),
+            user: options.user.clone(),
             node: options.node.clone(),
             is_persistent: options.session.is_some(),
             will: options.will.clone(),

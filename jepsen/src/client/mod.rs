@@ -1,7 +1,9 @@
 //! Scripted MQTT clients that generate the load and record every operation in the history.
 //!
 //! After a session takeover, a client keeps its old, *superseded* connection open and publishes
-//! *probes* on it, to detect a node that still serves that connection.
+//! *probes* on it, to detect a node that still serves that connection. A client
+//! also publishes to a topic as soon as a revocation that concerns the topic has returned, to
+//! detect a node that applies it late.
 //!
 //! - `connection`: one MQTT connection, backed by one of two drivers.
 //! - `rumqttc_driver`: the driver for clean sessions, built on rumqttc's event loop.
@@ -15,13 +17,13 @@ mod raw;
 mod rumqttc_driver;
 mod tracker;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_checkers::history::{Message, Phase};
+use quorate_checkers::history::{Access, Message, Phase, Right};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -29,6 +31,9 @@ use self::connection::{ConnectOptions, Connection, ConnectionState};
 use self::raw::SessionState;
 use crate::plan::{Op, Script, Step};
 use crate::recorder::Recorder;
+
+/// The password of every user.
+pub(crate) const PASSWORD: &str = "password-of-the-harness";
 
 /// Steps overdue by more than this are skipped, so that a client does not send a burst after a
 /// stall. Also the interval between probes on superseded connections.
@@ -75,6 +80,12 @@ pub(crate) struct Client {
     reconnect_at: Instant,
     /// Each topic that the script publishes to, with its retain flag, for `send_final_publishes`.
     topics: BTreeSet<(String, bool)>,
+    /// The QoS and retain flag of the script's last publish to each topic, for `probe_revoked`.
+    last_publishes: BTreeMap<String, (u8, bool)>,
+    /// The rights whose revocation has returned, in that order.
+    revoked: watch::Receiver<Vec<Right>>,
+    /// How many of those `probe_revoked` has handled.
+    probed: usize,
 }
 
 impl Client {
@@ -84,15 +95,22 @@ impl Client {
         endpoints: Arc<Vec<MqttEndpoint>>,
         recorder: Recorder,
         phase: watch::Receiver<Phase>,
+        revoked: watch::Receiver<Vec<Right>>,
     ) -> (Self, watch::Receiver<bool>) {
         let (is_ready, ready_rx) = watch::channel(false);
         let now = Instant::now();
-        let topics = script.steps.iter().filter_map(|step| match &step.op {
-            Op::Publish { topic, retain, .. } => Some((topic.clone(), *retain)),
-            _ => None,
-        });
+        let (mut topics, mut last_publishes) = (BTreeSet::new(), BTreeMap::new());
+        for step in &script.steps {
+            if let Op::Publish { topic, qos, retain } = &step.op {
+                topics.insert((topic.clone(), *retain));
+                last_publishes.insert(topic.clone(), (*qos, *retain));
+            }
+        }
         let client = Self {
-            topics: topics.collect(),
+            topics,
+            last_publishes,
+            revoked,
+            probed: 0,
             session: script.is_persistent.then(Arc::default),
             messages: MessageGenerator {
                 run_id: recorder.run_id().to_owned(),
@@ -136,7 +154,13 @@ impl Client {
                 if phase == Phase::Load {
                     sleep_until(self.reconnect_at).await;
                 }
+                let is_removed = self.is_user_removed();
                 self.connect().await;
+                // One attempt after the removal is enough to test it.
+                if is_removed && self.connection.is_none() {
+                    self.is_ready.send_replace(true);
+                    return;
+                }
             }
             let is_ready = self.connection.as_ref().is_some_and(|connection| {
                 !connection.is_closed() && connection.is_idle(final_publishes_sent)
@@ -159,6 +183,26 @@ impl Client {
                 }
                 () = sleep_until(next_poll) => {}
                 _ = self.phase.changed() => {}
+                Ok(()) = self.revoked.changed() => self.probe_revoked(),
+            }
+        }
+    }
+
+    fn is_user_removed(&self) -> bool {
+        self.revoked.borrow().iter().any(|right| {
+            right.access == Access::Login && self.script.user.as_ref() == Some(&right.user)
+        })
+    }
+
+    /// Publishes to the topic of each newly revoked right, if the script uses that topic.
+    fn probe_revoked(&mut self) {
+        let rights = self.revoked.borrow()[self.probed..].to_vec();
+        self.probed += rights.len();
+        for Right { topic, .. } in rights {
+            if let Some(connection) = &self.connection
+                && let Some(&(qos, retain)) = self.last_publishes.get(&topic)
+            {
+                connection.publish(self.messages.next_message(topic, qos, retain));
             }
         }
     }
@@ -171,6 +215,7 @@ impl Client {
         });
         let options = ConnectOptions {
             client_id: self.script.client_id.clone(),
+            user: self.script.user.clone(),
             node: endpoint.node.clone(),
             address: endpoint.address,
             will,
@@ -180,9 +225,9 @@ impl Client {
         self.connection = Connection::open(&self.recorder, options).await;
         let Some(connection) = &self.connection else {
             // The node may have accepted the CONNECT and started a new session without
-            // subscriptions. Subscribe again, and try the next node.
+            // subscriptions. Subscribe again, and try the next node unless the client is pinned.
             self.is_subscribed = false;
-            self.script.replicant += 1;
+            self.script.replicant += u32::from(!self.script.is_pinned);
             return sleep(RETRY_INTERVAL).await;
         };
         let new_session = ConnectionState::Connected {
@@ -295,10 +340,12 @@ impl MessageGenerator {
 pub(crate) async fn read_retained(
     recorder: &Recorder,
     endpoint: &MqttEndpoint,
+    user: Option<String>,
     topics: &BTreeSet<String>,
 ) {
     let options = ConnectOptions {
         client_id: format!("reader-at-{}", endpoint.node),
+        user,
         node: endpoint.node.clone(),
         address: endpoint.address,
         will: None,

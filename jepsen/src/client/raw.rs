@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use parking_lot::Mutex;
 use quorate_checkers::history::{Event, Message, Response};
 use rumqttc::v5::mqttbytes::v5::{
-    Connect, ConnectProperties, ConnectReturnCode, Disconnect, DisconnectReasonCode, Filter,
+    Connect, ConnectProperties, ConnectReturnCode, Disconnect, DisconnectReasonCode, Filter, Login,
     Packet, PingReq, PubAck, PubComp, PubRec, PubRel, Publish, Subscribe, Unsubscribe,
 };
 use rumqttc::v5::mqttbytes::{Error as CodecError, QoS};
@@ -27,8 +27,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval_at};
 
 use super::connection::{ConnectOptions, ConnectionState, to_last_will, to_qos};
-use super::payload;
 use super::tracker::{PendingRequest, RequestTracker, is_accepted};
+use super::{PASSWORD, payload};
 
 const KEEP_ALIVE_S: u16 = 10;
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -173,7 +173,8 @@ impl Driver {
             properties: Some(properties),
         };
         let will = options.will.as_ref().map(to_last_will);
-        self.write_packet(&Packet::Connect(connect, will, None))?;
+        let login = options.user.as_ref().map(|user| Login::new(user, PASSWORD));
+        self.write_packet(&Packet::Connect(connect, will, login))?;
         self.flush().await?;
         let packet = self.read_packet().await?;
         let Packet::ConnAck(connack) = packet else {

@@ -8,6 +8,7 @@ use rumqttc::v5::mqttbytes::v5::Packet;
 use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
 use tokio::task::JoinHandle;
 
+use super::PASSWORD;
 use super::connection::{ConnectOptions, to_last_will};
 use super::raw::StateReporter;
 use super::tracker::PendingRequest;
@@ -28,6 +29,9 @@ pub(super) fn start(
         .set_keep_alive(KEEP_ALIVE)
         .set_outgoing_inflight_upper_limit(MAX_IN_FLIGHT)
         .set_clean_start(true);
+    if let Some(user) = &connect.user {
+        options.set_credentials(user, PASSWORD);
+    }
     if let Some(will) = &connect.will {
         options.set_last_will(to_last_will(will));
     }

@@ -1,9 +1,10 @@
 //! The API with which workloads add clients and their timed operations (*steps*) to a plan. All
 //! randomness derives from the run's seed.
 
+use quorate_checkers::history::{Access, Right};
 use quorate_checkers::rng::Rng;
 
-use super::{Op, Script, Settings, Step, Subscription};
+use super::{Op, PlannedRight, Script, Settings, Step, Subscription};
 
 /// No steps are scheduled at the very start of the load, while all clients connect.
 const WARM_UP_MS: u64 = 500;
@@ -21,6 +22,7 @@ pub(crate) struct ScriptBuilder<'a> {
     /// Target steps per second for each workload, summed over its clients.
     pub(crate) rate: u32,
     scripts: Vec<Script>,
+    rights: Vec<PlannedRight>,
 }
 
 impl<'a> ScriptBuilder<'a> {
@@ -32,6 +34,7 @@ impl<'a> ScriptBuilder<'a> {
             clients: settings.clients,
             rate: settings.rate,
             scripts: Vec::new(),
+            rights: Vec::new(),
         }
     }
 
@@ -44,7 +47,9 @@ impl<'a> ScriptBuilder<'a> {
             .between(MIN_CONNECT_TIMEOUT_MS, MAX_CONNECT_TIMEOUT_MS);
         self.scripts.push(Script {
             client_id: format!("{role}{number}"),
+            user: None,
             replicant,
+            is_pinned: false,
             connect_timeout_ms,
             subscriptions: Vec::new(),
             is_persistent: false,
@@ -53,6 +58,37 @@ impl<'a> ScriptBuilder<'a> {
         });
         let last = self.scripts.last_mut();
         last.unwrap_or_else(|| unreachable!("a script was just pushed"))
+    }
+
+    /// Adds a client that logs in as `user` and stays on `replicant` whatever happens to that node.
+    pub(crate) fn add_user_client(&mut self, user: &str, replicant: u32) -> &mut Script {
+        let script = self.add_client(&format!("{user}-"));
+        script.user = Some(user.to_owned());
+        (script.replicant, script.is_pinned) = (replicant, true);
+        script
+    }
+
+    /// Adds a right that is granted before the load and never revoked.
+    pub(crate) fn add_right(
+        &mut self,
+        user: &str,
+        access: Access,
+        topic: &str,
+    ) -> &mut PlannedRight {
+        let (user, topic) = (user.to_owned(), topic.to_owned());
+        self.rights.push(PlannedRight {
+            right: Right {
+                user,
+                access,
+                topic,
+            },
+            grant_ms: None,
+            revoke_ms: None,
+            is_denied: false,
+            core: self.rng.below(u64::from(self.settings.cores)) as u32,
+        });
+        let last = self.rights.last_mut();
+        last.unwrap_or_else(|| unreachable!("a right was just pushed"))
     }
 
     /// Schedules operations for the most recently added client at random times throughout the load,
@@ -109,11 +145,11 @@ impl<'a> ScriptBuilder<'a> {
         f64::from(self.rate) / f64::from(clients)
     }
 
-    pub(super) fn finish(mut self) -> Vec<Script> {
+    pub(super) fn finish(mut self) -> (Vec<Script>, Vec<PlannedRight>) {
         for script in &mut self.scripts {
             script.steps.sort_by_key(|step| step.at_ms);
         }
-        self.scripts
+        (self.scripts, self.rights)
     }
 }
 

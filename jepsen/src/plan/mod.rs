@@ -4,9 +4,11 @@
 //! The *workload* decides what the clients do, and the *nemesis* which faults are injected.
 //!
 //! - `script`: the operations of one client.
+//! - `right`: the grant and revocation of one right.
 //! - `builder`: the API with which workloads generate scripts.
 
 mod builder;
+mod right;
 mod script;
 
 use anyhow::ensure;
@@ -15,6 +17,7 @@ use quorate_checkers::rng::Rng;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::builder::ScriptBuilder;
+pub(crate) use self::right::PlannedRight;
 pub(crate) use self::script::{Op, Script, Step, Subscription};
 use crate::nemesis::{self, DiskFault, FaultKind, PlannedFault, Target};
 use crate::tier::Tier;
@@ -61,6 +64,9 @@ pub(crate) struct Plan {
     /// May be omitted from a plan file, because the scripts can be regenerated from the settings.
     #[serde(default)]
     pub(crate) scripts: Vec<Script>,
+    /// Generated together with the scripts. If there are none, the cluster has no users or rules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) rights: Vec<PlannedRight>,
     pub(crate) faults: Vec<PlannedFault>,
 }
 
@@ -75,6 +81,7 @@ impl Plan {
         let plan = Self {
             settings,
             scripts: Vec::new(),
+            rights: Vec::new(),
             faults,
         };
         plan.with_scripts()
@@ -121,7 +128,7 @@ impl Plan {
         if self.scripts.is_empty() {
             let mut builder = ScriptBuilder::new(&self.settings);
             workload::generate(&mut builder);
-            self.scripts = builder.finish();
+            (self.scripts, self.rights) = builder.finish();
         }
         self
     }

@@ -6,8 +6,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Script {
     pub(crate) client_id: String,
+    /// The user to log in as. Without one, the client is not subject to the plan's rights.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) user: Option<String>,
     /// Zero-based index of the replicant to connect to first.
     pub(crate) replicant: u32,
+    /// Whether the client retries the same replicant after a failed attempt to connect.
+    #[serde(default)]
+    pub(crate) is_pinned: bool,
     /// How long to wait for CONNACK before trying the next replicant.
     pub(crate) connect_timeout_ms: u64,
     /// Subscriptions to make at the start of every session.

@@ -1,10 +1,10 @@
 //! Selects the operations and events of a history that are relevant to a violation, whose
-//! *subjects* are the message IDs, clients, topics, nodes or revisions that it concerns.
+//! *subjects* are the message IDs, clients, users, topics, nodes or revisions that it concerns.
 
 use std::collections::BTreeMap;
 
 use quorate_checkers::history::{
-    Action, Entry, Event, FaultStage, Message, Micros, ReceivedMessage, Response,
+    Action, Entry, Event, FaultStage, Message, Micros, ReceivedMessage, Response, RightChange,
 };
 use quorate_checkers::indexed::IndexedHistory;
 use quorate_checkers::properties::Violation;
@@ -216,6 +216,19 @@ impl EventSelector<'_> {
                     is_relevant,
                     "closes the connection without DISCONNECT".to_owned(),
                 )
+            }
+            Action::ChangeRight {
+                node,
+                right,
+                change,
+            } => {
+                let description = match change {
+                    RightChange::Grant => format!("grants {right}"),
+                    RightChange::Remove => format!("removes {right}"),
+                    RightChange::Deny => format!("revokes {right} with a deny rule"),
+                };
+                let is_relevant = self.is_subject(&right.topic);
+                return is_relevant.then(|| (format!("operator on {node}"), description));
             }
         };
         is_relevant.then(|| (self.actor_name(*connection), description))

@@ -13,6 +13,7 @@ pub(super) enum OpKind {
     Publish,
     Subscribe,
     Connect,
+    ChangeRight,
 }
 
 impl OpKind {
@@ -21,6 +22,7 @@ impl OpKind {
             Self::Publish => "publish, QoS 1 and 2",
             Self::Subscribe => "subscribe",
             Self::Connect => "connect",
+            Self::ChangeRight => "grant or revoke",
         }
     }
 }
@@ -51,9 +53,10 @@ pub(super) struct Metrics<'a> {
 }
 
 impl<'a> Metrics<'a> {
-    pub(super) fn from_history(entries: &[Entry], history: &'a IndexedHistory) -> Self {
+    pub(super) fn from_history(entries: &'a [Entry], history: &'a IndexedHistory) -> Self {
         let end = history.end.max(1);
         let bucket_of = |at: Micros| (at as usize * BUCKETS / end as usize).min(BUCKETS - 1);
+        let node_of = |connection: &u32| history.client_and_node(*connection).1;
         // The node, kind and start time of each operation that has not succeeded yet.
         let mut pending = BTreeMap::new();
         let mut metrics = Self {
@@ -69,20 +72,21 @@ impl<'a> Metrics<'a> {
         for entry in entries.iter().filter(|entry| entry.at <= end) {
             match &entry.event {
                 Event::Invoke { operation, action } => {
-                    let (kind, connection) = match action {
+                    let (kind, node) = match action {
                         Action::Publish {
                             message,
                             connection,
-                        } if message.qos > 0 => (OpKind::Publish, connection),
+                        } if message.qos > 0 => (OpKind::Publish, node_of(connection)),
                         Action::Subscribe { connection, .. }
                         | Action::ReadRetained { connection, .. } => {
-                            (OpKind::Subscribe, connection)
+                            (OpKind::Subscribe, node_of(connection))
                         }
-                        Action::Connect { connection, .. } => (OpKind::Connect, connection),
+                        Action::Connect { connection, .. } => {
+                            (OpKind::Connect, node_of(connection))
+                        }
+                        Action::ChangeRight { node, .. } => (OpKind::ChangeRight, node.as_str()),
                         _ => continue,
                     };
-                    let connection = history.connections.get(connection);
-                    let node = connection.map_or("?", |connection| &connection.node);
                     metrics.node_stats.entry((node, kind)).or_default().invoked += 1;
                     pending.insert(*operation, (node, kind, entry.at));
                 }
