@@ -18,6 +18,10 @@ use super::topic::{Placeholders, Relation, RuleTopic};
 use crate::retained::QoS;
 use crate::topic::filter::TopicFilter;
 
+/// A list of up to this many rules is copied for a client if that leaves some of them out. Longer
+/// ones are always shared, to bound the memory per session.
+const MAX_NARROWED_RULES: usize = 32;
+
 /// What rules can know about a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Client<'a> {
@@ -111,7 +115,7 @@ impl Policy {
                 Some(Scope::Client(client.id.into())),
                 Some(Scope::Everyone),
             ];
-            lists = scopes.map(|scope| self.rules_in(&scope?).cloned());
+            lists = scopes.map(|scope| Some(narrowed(self.rules_in(&scope?)?, client)));
         }
         Permissions {
             lists,
@@ -183,8 +187,13 @@ impl Permissions {
 
     /// Whether both were built from the same rules. May be false although the rules are equal.
     pub fn is_same_as(&self, other: &Self) -> bool {
-        let address = |list: &Option<RuleList>| list.as_ref().map(Arc::as_ptr);
-        iter::zip(&self.lists, &other.lists).all(|(ours, theirs)| address(ours) == address(theirs))
+        let is_same = |lists: (&Option<RuleList>, &Option<RuleList>)| match lists {
+            (Some(ours), Some(theirs)) => {
+                Arc::ptr_eq(ours, theirs) || ours.len() <= MAX_NARROWED_RULES && ours == theirs
+            }
+            (ours, theirs) => ours == theirs,
+        };
+        iter::zip(&self.lists, &other.lists).all(is_same)
             && self.is_superuser == other.is_superuser
             && self.denies_by_default == other.denies_by_default
     }
@@ -268,6 +277,25 @@ impl Permissions {
     }
 }
 
+/// Leaves out the rules for other clients, so that their regular expressions and address ranges are
+/// not evaluated for every message.
+fn narrowed(list: &RuleList, client: Client<'_>) -> RuleList {
+    let is_relevant = |stored: &&Arc<StoredRule>| concerns(&stored.rule, client);
+    if list.len() > MAX_NARROWED_RULES || list.iter().all(|stored| is_relevant(&stored)) {
+        return Arc::clone(list);
+    }
+    Arc::new(list.iter().filter(is_relevant).cloned().collect())
+}
+
+#[inline]
+fn concerns(rule: &Rule, client: Client<'_>) -> bool {
+    rule.user.matches(client.user())
+        && rule.client.matches(Some(client.id))
+        && rule
+            .address
+            .is_none_or(|cidr| cidr.contains(client.address))
+}
+
 /// How `rule` relates to the topics of a request. `Disjoint` if any other condition fails.
 #[inline]
 fn relation(rule: &Rule, client: Client<'_>, request: Request, topics: &str) -> Relation {
@@ -283,19 +311,12 @@ fn relation(rule: &Rule, client: Client<'_>, request: Request, topics: &str) -> 
         Request::Subscribe { qos } => rule.action != Action::Publish && rule.qos.contains(qos),
         Request::Receive => rule.action != Action::Publish && (is_grant || rule.qos == QosSet::ALL),
     };
-    let (username, client_id) = (client.user(), client.id);
-    if !(applies
-        && rule.user.matches(username)
-        && rule.client.matches(Some(client_id))
-        && rule
-            .address
-            .is_none_or(|cidr| cidr.contains(client.address)))
-    {
+    if !applies || !concerns(rule, client) {
         return Relation::Disjoint;
     }
     let values = Placeholders {
-        username,
-        client_id,
+        username: client.user(),
+        client_id: client.id,
     };
     match (&rule.topic, request) {
         (RuleTopic::Any, _) => Relation::Covers,

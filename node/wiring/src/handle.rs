@@ -162,7 +162,8 @@ impl ClusterHandle {
                 if report.role == Role::Ready {
                     return PeerStatus::Isolated;
                 }
-                has_leader |= report.role == Role::Leader;
+                let is_voter = matches!(report.role, Role::Leader | Role::Follower);
+                has_leader |= is_voter && report.leader.is_some();
                 reached += 1;
             }
         }
