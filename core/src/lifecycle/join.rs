@@ -450,7 +450,11 @@ fn describe_user_data(state: &ClusterState) -> Option<String> {
     let view = state.view();
     // The message log's shard layout is stored as a setting, but is not user data.
     let internal_settings = usize::from(LogLayout::from_view(view).is_some());
+    // The access file is applied again after the join.
+    let (users, rules) = view.policy().api_counts();
     let counts = [
+        (users, "users"),
+        (rules, "ACL rules"),
         (view.route_count(), "subscriptions"),
         (view.retained_count(), "retained messages"),
         (view.ban_count(), "bans"),

@@ -4,12 +4,14 @@
 //! - `topic`, `rule`: an ACL rule and the topics to which it applies.
 //! - `permissions`: evaluates the rules for one client.
 //! - `policy`: the replicated users and rules.
+//! - `queries`: lists and compares users and rules for the admin API.
 //! - `command`, `tables`: changes to the policy, and the staging of imports.
 
 pub mod command;
 mod permissions;
 mod policy;
 mod principal;
+mod queries;
 mod rule;
 pub(crate) mod tables;
 #[cfg(test)]
@@ -20,6 +22,7 @@ mod user;
 pub use permissions::{Client, Coverage, Decision, Permissions, Reason, is_reserved};
 pub use policy::{Policy, PolicySettings};
 pub use principal::{Grant, Method, Principal, WillAuthor};
+pub use queries::RuleQuery;
 pub use rule::{
     Action, Cidr, NameMatcher, NameRegex, Permission, QosSet, Rule, RuleError, RuleId, StoredRule,
 };

@@ -123,6 +123,25 @@ impl Rule {
         }
     }
 
+    /// Whether, topics aside, this rule applies to every `action` request that `other` applies to.
+    pub(super) fn has_weaker_conditions(&self, other: &Self, action: Action) -> bool {
+        let includes = |ours: &NameMatcher, theirs: &NameMatcher| match theirs {
+            NameMatcher::Exact(name) => ours.matches(Some(name)),
+            _ => *ours == NameMatcher::Any || ours == theirs,
+        };
+        let includes_addresses = self.address.is_none_or(|ours| {
+            other.address.is_some_and(|theirs| {
+                ours.prefix_len <= theirs.prefix_len && ours.contains(theirs.address)
+            })
+        });
+        (self.action == Action::All || self.action == action)
+            && includes(&self.user, &other.user)
+            && includes(&self.client, &other.client)
+            && includes_addresses
+            && other.qos.0 & !self.qos.0 == 0
+            && (action == Action::Subscribe || self.retain.is_none() || self.retain == other.retain)
+    }
+
     /// The length of each variable-length field.
     pub(crate) fn text_lengths(&self) -> [usize; 3] {
         let topic = self.topic.as_str().unwrap_or_default();

@@ -129,7 +129,7 @@ impl TopicTemplate {
         }
     }
 
-    fn expand(&self, values: Placeholders<'_>, is_grant: bool) -> Option<CompactString> {
+    pub(super) fn expand(&self, values: Placeholders<'_>, is_grant: bool) -> Option<CompactString> {
         let (mut expanded, mut rest) = (CompactString::default(), self.text.as_str());
         while let Some(start) = rest.as_bytes().windows(2).position(|pair| pair == b"${") {
             expanded.push_str(rest.get(..start)?);
