@@ -138,9 +138,9 @@ impl LeaseTable {
     /// Raises the watermark, but not beyond this core's applied revision: later entries may add
     /// serving nodes that this core does not know of yet.
     fn publish_watermark(&self, term_state: &TermState, state: &ClusterState) {
-        if let Some(lowest) = term_state.lowest() {
-            raise_watermark(&self.watermark, lowest.min(state.revision()));
-        }
+        // If no node serves clients, there is none to wait for.
+        let lowest = term_state.lowest().unwrap_or(state.revision());
+        raise_watermark(&self.watermark, lowest.min(state.revision()));
     }
 
     /// Locks the state for `term`. If the stored state belongs to another term, it is reset first.

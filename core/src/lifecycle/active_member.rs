@@ -317,10 +317,12 @@ impl ActiveMember {
         *self.lease_deadline.borrow()
     }
 
-    /// Waits until the visibility watermark reaches `revision`, or this incarnation stops.
-    pub(crate) async fn wait_until_visible(&self, revision: Revision) {
+    /// Waits until the visibility watermark reaches `revision`. Returns false if this incarnation
+    /// stops first.
+    pub(crate) async fn wait_until_visible(&self, revision: Revision) -> bool {
         let mut watermark = self.watermark.clone();
-        let _ = watermark.wait_for(|watermark| *watermark >= revision).await;
+        let reached = watermark.wait_for(|watermark| *watermark >= revision);
+        reached.await.is_ok()
     }
 
     /// Marks this node down on shutdown if it serves clients, so that other nodes need not wait for

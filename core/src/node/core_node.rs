@@ -218,11 +218,12 @@ impl CoreNode {
         Some(self.active()?.sync_generation())
     }
 
-    /// Waits until every node that serves clients has applied `revision`, or this incarnation
-    /// stops.
-    pub async fn wait_applied_by_all(&self, revision: Revision) {
-        if let Some(active) = self.active() {
-            active.wait_until_visible(revision).await;
+    /// Waits until every node that serves clients has applied `revision`. Returns false if this
+    /// incarnation stops first.
+    pub async fn wait_applied_by_all(&self, revision: Revision) -> bool {
+        match self.active() {
+            Some(active) => active.wait_until_visible(revision).await,
+            None => false,
         }
     }
 

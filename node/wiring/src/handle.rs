@@ -176,10 +176,15 @@ impl ClusterHandle {
         }
     }
 
-    pub async fn wait_until_visible(&self, revision: Revision) {
+    /// Waits until every node that serves clients has applied `revision` or is marked down. Returns
+    /// false if this is a core and its incarnation stops first.
+    pub async fn wait_until_visible(&self, revision: Revision) -> bool {
         match self {
             Self::Core(node) => node.wait_applied_by_all(revision).await,
-            Self::Replicant(node) => node.wait_until_visible(revision).await,
+            Self::Replicant(node) => {
+                node.wait_until_visible(revision).await;
+                true
+            }
         }
     }
 
