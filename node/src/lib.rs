@@ -9,10 +9,13 @@
 //! - `process`: the async runtime, signals, the open file limit and the memory allocator.
 //! - `discovery`, `mqtt`: run the automatic search for cores, and the MQTT broker.
 //! - `admin`: the handlers of the admin API, including the health probes and metrics.
+//! - `access_file`: applies the users and ACL rules that `auth.file` declares.
 //! - `terminal`: a command's output, tables and errors.
 //!
-//! Imports run one way: from `cli` to `start` and `dev`, then to `admin`, then to the others.
+//! Imports run one way: from `cli` to `start` and `dev`, then to `access_file`, then to `admin`,
+//! then to the others.
 
+mod access_file;
 mod admin;
 pub mod cli;
 mod config;

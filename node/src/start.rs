@@ -31,7 +31,7 @@ use crate::mqtt::BrokerMetricsHandle;
 use crate::platform::{OsPlatform, random_seed};
 use crate::process::StopSignals;
 use crate::terminal::{Failure, Output};
-use crate::{config, logging, mqtt, pki, process};
+use crate::{access_file, config, logging, mqtt, pki, process};
 
 /// How long shutdown waits for in-flight admin requests.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
@@ -60,6 +60,7 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
     output.configuration_warnings(&warnings);
     // Fail on bad certificate or user files now, before a cluster is formed or joined.
     mqtt::check_files(&config)?;
+    access_file::check(&config)?;
     set_private_umask();
     process::pin_malloc_thresholds();
     let open_files = process::raise_open_file_limit();
@@ -108,12 +109,14 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     if let Some(discovery) = &discovery {
         tokio::spawn(Arc::clone(discovery).track_membership(cluster.clone()));
     }
-    let handlers = admin::router(LocalNode {
+    let local_node = Arc::new(LocalNode {
         cluster: cluster.clone(),
         config: config.clone(),
         broker: metrics.clone(),
         discovery: discovery.clone(),
     });
+    let access_file = tokio::spawn(access_file::watch(Arc::clone(&local_node)));
+    let handlers = admin::router(local_node);
     let (stop_admin, admin_stopping) = watch::channel(false);
     let unix = serve_unix(
         socket,
@@ -161,6 +164,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
         exit = &mut mqtt => Err(mqtt::exit_problem(exit)),
     };
     tracing::info!("node stopping");
+    access_file.abort();
     if !mqtt.is_finished() {
         stop_mqtt.send_replace(true);
         if let Ok(Err(problem)) = mqtt.await {

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use quorate_admin::api::{Code, Problem};
 use quorate_core::{InitError, JoinError, LeaveError, NodeError, OperationError, QueryError};
 use quorate_core::{ProposeError, StartError};
+use quorate_model::access::command::AccessRejection;
 use quorate_model::cluster::rules::{JoinRefusal, LeaveRefusal};
 use quorate_model::protocol::control::ControlResponse;
 use quorate_model::state::reply::Rejection;
@@ -212,8 +213,41 @@ pub(crate) fn from_query_error(error: &QueryError) -> Problem {
 pub(super) fn from_rejection(rejection: &Rejection) -> Problem {
     match rejection {
         Rejection::NoSuchClient => Problem::usage(rejection).with_hint(UNKNOWN_CLIENT_HINT),
+        Rejection::Access(rejection) => from_access_rejection(rejection),
         _ => Problem::new(Code::NotAllowed, rejection.to_string()),
     }
+}
+
+fn from_access_rejection(rejection: &AccessRejection) -> Problem {
+    let (code, hint) = match rejection {
+        AccessRejection::UserExists(_) => (
+            Code::Conflict,
+            "to change its password, run `quorate user passwd`",
+        ),
+        AccessRejection::NoSuchUser(_) => (Code::NotFound, "list the users: quorate user list"),
+        AccessRejection::NoSuchRule(_) => (Code::NotFound, "list the rules: quorate acl list"),
+        AccessRejection::DeclaredUser(_) | AccessRejection::DeclaredRule(_) => (
+            Code::Conflict,
+            "edit the file that auth.file names, on every core",
+        ),
+        AccessRejection::TooManyUsers => (
+            Code::Conflict,
+            "remove unused users, or authenticate clients by certificate or JWT",
+        ),
+        AccessRejection::TooManyRules | AccessRejection::TooManyRulesInScope => (
+            Code::Conflict,
+            "combine rules by using wildcards, ${username} or ${clientid} in their topics",
+        ),
+        AccessRejection::HashTooLong
+        | AccessRejection::RuleTooLong
+        | AccessRejection::TooManyEdits => (
+            Code::Usage,
+            "see the limits in docs/guides/authorization.md",
+        ),
+        AccessRejection::ImportInProgress => (Code::TryAgain, "try again when it has finished"),
+        AccessRejection::ImportDiscarded => (Code::TryAgain, STATUS_HINT),
+    };
+    Problem::new(code, rejection.to_string()).with_hint(hint)
 }
 
 pub(super) fn unexpected_response(response: &ControlResponse) -> Problem {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
+use super::acl::AclCommand;
 use super::bans::BanCommand;
 use super::clients::ClientCommand;
 use super::cluster::ClusterCommand;
@@ -14,6 +15,7 @@ use super::node::NodeCommand;
 use super::routes::RouteCommand;
 use super::sessions::SessionCommand;
 use super::tokens::TokenCommand;
+use super::users::UserCommand;
 use crate::dev::DevArgs;
 
 /// The text of `--version`. The suffix marks builds in which tests can enable crash points.
@@ -56,6 +58,12 @@ pub(super) enum Command {
     /// Show subscribed topic filters and the nodes they route to
     #[command(subcommand, arg_required_else_help = true)]
     Route(RouteCommand),
+    /// Add, import, list and remove MQTT users
+    #[command(subcommand, arg_required_else_help = true)]
+    User(UserCommand),
+    /// Manage and check the rules that say which topics clients may use
+    #[command(subcommand, arg_required_else_help = true)]
+    Acl(AclCommand),
     /// Ban client IDs, users and IP addresses
     #[command(subcommand, arg_required_else_help = true)]
     Ban(BanCommand),

@@ -4,6 +4,8 @@
 //! most call a running node's admin API. They share `global`, `page` and `ttl`.
 //! `usage` rewords clap's errors.
 
+mod access;
+mod acl;
 mod args;
 mod bans;
 mod clients;
@@ -20,6 +22,7 @@ mod status;
 mod tokens;
 mod ttl;
 mod usage;
+mod users;
 mod watch;
 
 use std::ffi::OsString;
@@ -64,6 +67,8 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         Command::Client(command) => block_on(clients::run(global.client()?, command, output)),
         Command::Session(command) => block_on(sessions::run(global.client()?, command, output)),
         Command::Route(command) => block_on(routes::run(global.client()?, command, output)),
+        Command::User(command) => block_on(users::run(global.client()?, command, output)),
+        Command::Acl(command) => block_on(acl::run(global.client()?, command, output)),
         Command::Ban(command) => block_on(bans::run(global.client()?, command, output)),
         Command::Config(command) => config::run(&command, global.dir.as_deref(), output),
         Command::Completions { shell } => usage::write_completions(shell, output),

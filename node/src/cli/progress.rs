@@ -1,13 +1,14 @@
-//! Shows the progress of a node joining or leaving the cluster, by polling that node's admin API.
+//! Shows the progress of a slow request, or of a node joining or leaving the cluster.
 //!
-//! The operation runs in the node, so it continues if the command is interrupted.
+//! A join or leave runs in the node and is polled, so it continues if the command is interrupted.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_admin::api::{Code, Operation, OperationKind, OperationResult, Problem};
 use quorate_admin::{AdminClient, ClientError};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::process::interrupted;
 use crate::terminal::{Failure, Output, one_line};
@@ -19,6 +20,37 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const SPINNER_TEMPLATE: &str = "{spinner} {msg}";
 const BAR_TEMPLATE: &str = "{spinner} {msg} [{bar:30}] {percent}%";
+const ELAPSED_TEMPLATE: &str = "{spinner} {msg} ({elapsed})";
+
+/// A request that completes within this time shows no progress.
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
+
+/// The label for a change that waits for every serving node.
+pub(super) const APPLYING: &str = "waiting for all nodes to apply the change";
+
+/// Awaits `request`. If it is slow, shows `label` on stderr: with a spinner on a terminal, and
+/// otherwise as one note.
+pub(super) async fn with_spinner<T>(
+    label: &'static str,
+    request: impl Future<Output = T>,
+    output: &Output,
+) -> T {
+    let mut request = pin!(request);
+    if let Ok(result) = timeout(QUIET_PERIOD, request.as_mut()).await {
+        return result;
+    }
+    if !output.is_interactive() {
+        output.note(label);
+        return request.await;
+    }
+    let bar = ProgressBar::no_length().with_elapsed(QUIET_PERIOD);
+    set_style(&bar, ELAPSED_TEMPLATE);
+    bar.set_message(label);
+    bar.enable_steady_tick(POLL_INTERVAL);
+    let result = request.await;
+    bar.finish_and_clear();
+    result
+}
 
 /// Shows the progress of the node's current operation until it finishes or Ctrl-C is pressed.
 /// `kind` names the operation that the caller has started: `"join"` or `"leave"`.
@@ -143,7 +175,7 @@ fn draw(bar: &ProgressBar, operation: &Operation) {
 }
 
 fn set_style(bar: &ProgressBar, template: &str) {
-    // A test checks both templates; an invalid one would only leave the style unchanged.
+    // A test checks the templates; an invalid one would only leave the style unchanged.
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style.progress_chars("=> "));
     }
@@ -173,7 +205,7 @@ mod tests {
 
     #[test]
     fn templates_are_valid() {
-        for template in [SPINNER_TEMPLATE, BAR_TEMPLATE] {
+        for template in [SPINNER_TEMPLATE, BAR_TEMPLATE, ELAPSED_TEMPLATE] {
             assert!(ProgressStyle::with_template(template).is_ok(), "{template}");
         }
     }

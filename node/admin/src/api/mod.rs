@@ -2,6 +2,8 @@
 //!
 //! The types' doc comments become the descriptions in the OpenAPI document.
 
+mod access;
+mod acl;
 mod bans;
 mod ca;
 mod clients;
@@ -14,7 +16,10 @@ mod routes;
 mod secret;
 mod sessions;
 mod tokens;
+mod users;
 
+pub use access::*;
+pub use acl::*;
 pub use bans::*;
 pub use clients::*;
 pub use cluster::*;
@@ -26,5 +31,6 @@ pub use routes::*;
 pub use secret::*;
 pub use sessions::*;
 pub use tokens::*;
+pub use users::*;
 
 pub use crate::problem::{Code, Problem};

@@ -97,7 +97,7 @@ impl AdminClient {
             .await
     }
 
-    pub(crate) async fn delete(&self, path: &str) -> Result<(), ClientError> {
+    pub(crate) async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         self.call(Method::DELETE, path, Vec::new(), WRITE_TIMEOUT)
             .await
     }

@@ -1,0 +1,362 @@
+//! ACL rules: `/api/v1/acl`.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::access::with_parameters;
+use super::{AccessSource, Applied, ImportFormat, PageRequest};
+use crate::client::{AdminClient, ClientError};
+
+/// Whether a rule allows or denies the requests that it matches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Permission {
+    Allow,
+    Deny,
+}
+
+impl Permission {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Allow => "allow",
+            Self::Deny => "deny",
+        }
+    }
+}
+
+/// The requests to which a rule applies. `subscribe` includes receiving each message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    Publish,
+    Subscribe,
+    All,
+}
+
+impl Action {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Publish => "publish",
+            Self::Subscribe => "subscribe",
+            Self::All => "all",
+        }
+    }
+}
+
+/// One page of the ACL rules, in the order in which they are checked.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RulePage {
+    /// The rules on this page.
+    pub rules: Vec<RuleInfo>,
+    /// Total number of selected rules across all pages.
+    pub total: u64,
+    /// Value of `from` for the next page; null on the last page.
+    pub next: Option<String>,
+    /// What happens to a request that no rule matches.
+    pub no_match: Permission,
+}
+
+/// An ACL rule. It applies if all of its conditions hold; a null condition always holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RuleInfo {
+    /// Rule ID; never reused.
+    pub id: u64,
+    /// Rules with a lower priority are checked first.
+    pub priority: i32,
+    /// What manages the rule.
+    pub source: AccessSource,
+    /// Whether the rule allows or denies.
+    pub permission: Permission,
+    /// The requests to which the rule applies.
+    pub action: Action,
+    /// Topic filter; null for all topics, including topics that start with `$`.
+    pub topic: Option<String>,
+    /// Whether `topic` matches only a SUBSCRIBE with exactly that filter.
+    pub literal: bool,
+    /// User name.
+    pub user: Option<String>,
+    /// Regular expression for the user name.
+    pub user_regex: Option<String>,
+    /// Whether the rule applies only to anonymous clients.
+    pub anonymous: bool,
+    /// Client ID.
+    pub client: Option<String>,
+    /// Regular expression for the client ID.
+    pub client_regex: Option<String>,
+    /// Range of client addresses.
+    pub address: Option<String>,
+    /// QoS levels of the PUBLISH or SUBSCRIBE.
+    pub qos: Option<Vec<u8>>,
+    /// RETAIN flag of the PUBLISH.
+    pub retain: Option<bool>,
+}
+
+impl RuleInfo {
+    pub fn describe_topic(&self) -> String {
+        match &self.topic {
+            Some(topic) if self.literal => format!("eq {topic}"),
+            Some(topic) => topic.clone(),
+            None => "(any)".to_owned(),
+        }
+    }
+
+    /// The conditions other than the action and the topic, such as `user=alice qos=0,1`.
+    pub fn describe_conditions(&self) -> String {
+        let qos = self.qos.as_ref().map(|levels| {
+            let levels: Vec<String> = levels.iter().map(u8::to_string).collect();
+            levels.join(",")
+        });
+        let conditions = [
+            ("anonymous", self.anonymous.then(String::new)),
+            ("user=", self.user.clone()),
+            ("user~", self.user_regex.clone()),
+            ("client=", self.client.clone()),
+            ("client~", self.client_regex.clone()),
+            ("address=", self.address.clone()),
+            ("qos=", qos),
+            ("retain=", self.retain.map(|flag| flag.to_string())),
+        ];
+        let conditions = conditions.into_iter();
+        let conditions = conditions.filter_map(|(key, value)| Some(format!("{key}{}", value?)));
+        conditions.collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Formats the rule without its ID, such as `allow publish plant/# for user=alice`.
+impl fmt::Display for RuleInfo {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (permission, action) = (self.permission.as_str(), self.action.as_str());
+        write!(formatter, "{permission} {action} {}", self.describe_topic())?;
+        match self.describe_conditions().as_str() {
+            "" => Ok(()),
+            conditions => write!(formatter, " for {conditions}"),
+        }
+    }
+}
+
+/// Restricts a list of rules.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct RuleFilter {
+    /// Only the rules that name this user
+    pub user: Option<String>,
+    /// Only the rules that name this client ID
+    pub client: Option<String>,
+}
+
+/// Request to add an ACL rule. An omitted condition always holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewRule {
+    /// Whether the rule allows or denies.
+    pub permission: Permission,
+    /// The requests to which the rule applies.
+    pub action: Action,
+    /// Topic filter, which may contain `${username}` and `${clientid}`.
+    pub topic: String,
+    /// User name.
+    pub user: Option<String>,
+    /// Whether the rule applies only to anonymous clients. Excludes `user`.
+    #[serde(default)]
+    pub anonymous: bool,
+    /// Client ID.
+    pub client: Option<String>,
+    /// Client address, or a range such as `10.0.0.0/8`.
+    pub address: Option<String>,
+    /// QoS levels of the PUBLISH or SUBSCRIBE.
+    pub qos: Option<Vec<u8>>,
+    /// RETAIN flag of the PUBLISH.
+    pub retain: Option<bool>,
+    /// Rules with a lower priority are checked first. The default is 0.
+    #[serde(default)]
+    pub priority: i32,
+    /// Whether to choose a priority that puts the rule before all others. Excludes `priority`.
+    #[serde(default)]
+    pub first: bool,
+}
+
+impl NewRule {
+    /// A rule for all clients, checked after the existing rules of priority 0.
+    pub fn new(permission: Permission, action: Action, topic: &str) -> Self {
+        Self {
+            permission,
+            action,
+            topic: topic.to_owned(),
+            user: None,
+            anonymous: false,
+            client: None,
+            address: None,
+            qos: None,
+            retain: None,
+            priority: 0,
+            first: false,
+        }
+    }
+}
+
+/// A new ACL rule, which holds on every serving node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RuleCreated {
+    /// Rule ID, used to remove it.
+    pub id: u64,
+    /// The rule's priority.
+    pub priority: i32,
+    /// Whether this is the first rule that the cluster has had, which makes the default deny.
+    pub first_rule: bool,
+    /// An earlier rule that decides the same requests, so that the new one never matches.
+    pub shadowed_by: Option<RuleInfo>,
+    /// Nodes that are down, and get the change when they rejoin.
+    pub unconfirmed: Vec<String>,
+}
+
+/// How to import a file of rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct RuleImport {
+    /// `mosquitto` for an ACL file, or `emqx` for an `acl.conf`
+    #[param(inline)]
+    pub format: ImportFormat,
+    /// Whether to remove the existing rules, other than those of the access file
+    #[serde(default)]
+    pub replace: bool,
+}
+
+/// The outcome of an import of rules, which holds on every serving node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RulesImported {
+    /// Number of rules added.
+    pub imported: u64,
+    /// Number of existing rules removed.
+    pub removed: u64,
+    /// Whether the cluster has had no rules before, so that the import made the default deny.
+    pub first_rule: bool,
+    /// Nodes that are down, and get the change when they rejoin.
+    pub unconfirmed: Vec<String>,
+}
+
+/// The request of an MQTT client that is to be checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum CheckedAction {
+    Publish,
+    Subscribe,
+}
+
+/// A client and a request to check against the rules.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct AclCheck {
+    /// `publish` or `subscribe`
+    #[param(inline)]
+    pub action: CheckedAction,
+    /// Topic name of the PUBLISH, or topic filter of the SUBSCRIBE
+    pub topic: String,
+    /// User name (default: an anonymous client)
+    pub user: Option<String>,
+    /// Client ID (default: one that no rule names)
+    pub client: Option<String>,
+    /// Client's IP address (default 0.0.0.0)
+    pub address: Option<String>,
+    /// QoS level (default 0)
+    #[serde(default)]
+    pub qos: u8,
+    /// RETAIN flag of the PUBLISH (default false)
+    #[serde(default)]
+    pub retain: bool,
+}
+
+/// Whether a request is allowed. `partial` is a subscription that is granted, but receives only
+/// some of its topics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AclDecision {
+    Allow,
+    Partial,
+    Deny,
+}
+
+/// What made a decision: a rule (`rule`), the lack of a matching one (`no_match`), the user's
+/// `superuser` flag, a topic under `$SYS` (`reserved`), or a shared subscription of which only some
+/// topics are allowed (`partial_share`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AclReason {
+    Rule,
+    NoMatch,
+    Superuser,
+    Reserved,
+    PartialShare,
+}
+
+/// The result of checking a request against the rules.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AclCheckResult {
+    /// Whether the request is allowed.
+    pub decision: AclDecision,
+    /// What made the decision.
+    pub reason: AclReason,
+    /// The rule that made the decision; for `partial`, the first one that allows some topics.
+    pub rule: Option<RuleInfo>,
+    /// Whether the name is not that of a stored user, and was checked as an external principal.
+    pub external: bool,
+}
+
+impl AdminClient {
+    pub async fn list_rules(&self, page: &PageRequest) -> Result<RulePage, ClientError> {
+        self.find_rules(&RuleFilter::default(), page).await
+    }
+
+    pub async fn find_rules(
+        &self,
+        filter: &RuleFilter,
+        page: &PageRequest,
+    ) -> Result<RulePage, ClientError> {
+        let parameters = [
+            ("user", filter.user.as_deref()),
+            ("client", filter.client.as_deref()),
+        ];
+        let path = with_parameters(page.path("/api/v1/acl"), &parameters);
+        self.get(&path).await
+    }
+
+    pub async fn add_rule(&self, rule: &NewRule) -> Result<RuleCreated, ClientError> {
+        self.post("/api/v1/acl", rule).await
+    }
+
+    pub async fn remove_rule(&self, id: u64) -> Result<Applied, ClientError> {
+        self.delete(&format!("/api/v1/acl/{id}")).await
+    }
+
+    /// Imports all rules in `text`, or none.
+    pub async fn import_rules(
+        &self,
+        options: &RuleImport,
+        text: String,
+    ) -> Result<RulesImported, ClientError> {
+        let (format, replace) = (options.format.as_str(), options.replace);
+        let path = format!("/api/v1/acl/import?format={format}&replace={replace}");
+        self.post_text(&path, text).await
+    }
+
+    pub async fn check_acl(&self, check: &AclCheck) -> Result<AclCheckResult, ClientError> {
+        let action = match check.action {
+            CheckedAction::Publish => "publish",
+            CheckedAction::Subscribe => "subscribe",
+        };
+        let (qos, retain) = (check.qos, check.retain);
+        let path = with_parameters(
+            format!("/api/v1/acl/check?action={action}&qos={qos}&retain={retain}"),
+            &[
+                ("topic", Some(check.topic.as_str())),
+                ("user", check.user.as_deref()),
+                ("client", check.client.as_deref()),
+                ("address", check.address.as_deref()),
+            ],
+        );
+        self.get(&path).await
+    }
+}

@@ -1,0 +1,142 @@
+//! MQTT users: `/api/v1/users`.
+//!
+//! A name travels in the query or the body. As a path segment it could collide with a route, and
+//! HTTP clients and proxies would normalise `.` and `..` away.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::access::with_parameters;
+use super::{AccessSource, Applied, ImportFormat, PageRequest, Secret};
+use crate::client::{AdminClient, ClientError, escape};
+
+/// One page of the MQTT users, sorted by name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UserPage {
+    /// The users on this page.
+    pub users: Vec<UserInfo>,
+    /// Total number of users across all pages.
+    pub total: u64,
+    /// Value of `from` for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// An MQTT user, without its password hash.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UserInfo {
+    /// User name.
+    pub id: String,
+    /// Whether the user is exempt from ACL rules.
+    pub superuser: bool,
+    /// Algorithm of the password hash.
+    pub scheme: String,
+    /// What manages the user.
+    pub source: AccessSource,
+}
+
+/// Request to add an MQTT user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewUser {
+    /// User name: 1 to 512 bytes, without control characters.
+    pub name: String,
+    /// Password: 1 to 1024 bytes.
+    #[schema(value_type = String)]
+    pub password: Secret,
+    /// Whether the user is exempt from ACL rules.
+    #[serde(default)]
+    pub superuser: bool,
+}
+
+/// A new MQTT user, which every serving node accepts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UserCreated {
+    /// User name.
+    pub id: String,
+    /// Whether this is the first user that the cluster has had, which ends anonymous access.
+    pub first_user: bool,
+    /// Nodes that are down, and get the change when they rejoin.
+    pub unconfirmed: Vec<String>,
+}
+
+/// Request to change an MQTT user. Omitted fields stay as they are.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UserUpdate {
+    /// User name.
+    pub name: String,
+    /// New password. Clients that logged in with the old one are disconnected.
+    #[schema(value_type = Option<String>)]
+    pub password: Option<Secret>,
+    /// Whether the user is exempt from ACL rules.
+    pub superuser: Option<bool>,
+}
+
+/// How to read a file of users.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct UserImport {
+    /// `mosquitto` for a password file, or `emqx` for a CSV or JSON export
+    #[param(inline)]
+    pub format: ImportFormat,
+    /// EMQX's password hash algorithm, such as `sha256` or `pbkdf2`
+    pub algorithm: Option<String>,
+    /// EMQX's salt position: `prefix`, `suffix` or `disable`
+    pub salt_position: Option<String>,
+    /// EMQX's PBKDF2 hash function, such as `sha256`
+    pub mac: Option<String>,
+    /// EMQX's PBKDF2 iteration count
+    pub iterations: Option<u32>,
+}
+
+/// The outcome of an import of users, which holds on every serving node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UsersImported {
+    /// Number of users in the file.
+    pub imported: u64,
+    /// How many of them replaced a user of the same name.
+    pub replaced: u64,
+    /// Whether these are the first users that the cluster has had, which ends anonymous access.
+    pub first_user: bool,
+    /// Nodes that are down, and get the change when they rejoin.
+    pub unconfirmed: Vec<String>,
+}
+
+impl AdminClient {
+    pub async fn list_users(&self, page: &PageRequest) -> Result<UserPage, ClientError> {
+        self.get(&page.path("/api/v1/users")).await
+    }
+
+    pub async fn add_user(&self, user: &NewUser) -> Result<UserCreated, ClientError> {
+        self.post("/api/v1/users", user).await
+    }
+
+    pub async fn update_user(&self, update: &UserUpdate) -> Result<Applied, ClientError> {
+        self.post("/api/v1/users/update", update).await
+    }
+
+    pub async fn remove_user(&self, name: &str) -> Result<Applied, ClientError> {
+        self.delete(&format!("/api/v1/users?name={}", escape(name)))
+            .await
+    }
+
+    /// Imports all users in `text`, or none.
+    pub async fn import_users(
+        &self,
+        options: &UserImport,
+        text: String,
+    ) -> Result<UsersImported, ClientError> {
+        let iterations = options.iterations.map(|count| count.to_string());
+        let path = with_parameters(
+            format!("/api/v1/users/import?format={}", options.format.as_str()),
+            &[
+                ("algorithm", options.algorithm.as_deref()),
+                ("salt_position", options.salt_position.as_deref()),
+                ("mac", options.mac.as_deref()),
+                ("iterations", iterations.as_deref()),
+            ],
+        );
+        self.post_text(&path, text).await
+    }
+}

@@ -1,0 +1,105 @@
+//! Reads and changes the policy on behalf of the handlers for users and ACL rules.
+//!
+//! A change is reported as done only once the visibility watermark has passed it. The watermark
+//! waits for a silent node until the leader marks it down, by which time its lease has expired.
+
+use std::time::Duration;
+
+use quorate_admin::api::{AccessSource, Code, Problem};
+use quorate_model::access::command::{AccessCommand, Edit};
+use quorate_model::access::{Policy, Source};
+use quorate_model::ids::Revision;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use quorate_model::state::view::ClusterView;
+
+use super::caller::Caller;
+use super::local_node::LocalNode;
+use super::problems::not_in_cluster;
+
+const LEADER_HINT: &str = "run `quorate cluster status` to check for a leader";
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns the policy in this node's view, which may miss the latest changes.
+pub(super) fn local_policy(node: &LocalNode) -> Result<Policy, Problem> {
+    let mut policy = None;
+    node.cluster
+        .view(|view| policy = Some(view.policy().clone()));
+    policy.ok_or_else(not_in_cluster)
+}
+
+/// Returns the policy with all committed changes. Needs a core and a quorum.
+pub(super) async fn current_policy(node: &LocalNode) -> Result<Policy, Problem> {
+    read_current(node, |view| view.policy().clone()).await
+}
+
+async fn read_current<T>(node: &LocalNode, query: fn(&ClusterView) -> T) -> Result<T, Problem> {
+    let core = node.core()?.core().ok_or_else(not_in_cluster)?;
+    let read = core.read(move |state| query(state.view())).await;
+    read.map(|read| read.value).map_err(try_again)
+}
+
+pub(super) fn try_again(error: impl ToString) -> Problem {
+    Problem::new(Code::TryAgain, error.to_string()).with_hint(LEADER_HINT)
+}
+
+/// Commits `edit` with its audit entry, and waits until it holds on every serving node. Also
+/// returns the result of [`confirm`].
+pub(super) async fn apply(
+    node: &LocalNode,
+    caller: &Caller,
+    action: &'static str,
+    target: String,
+    edit: Edit,
+) -> Result<(Reply, Vec<String>), Problem> {
+    let command = Command::Access(Box::new(AccessCommand::Edit(edit)));
+    let (revision, reply) = node.commit(caller, action, target, command).await?;
+    Ok((reply, confirm(node, revision).await?))
+}
+
+/// Waits until `revision` holds on every serving node. Returns the names of the members that would
+/// serve clients if they were not down.
+pub(super) async fn confirm(node: &LocalNode, revision: Revision) -> Result<Vec<String>, Problem> {
+    let wait = async {
+        // A core that loses its own lease starts a new incarnation, with a new watermark.
+        while !node.cluster.wait_until_visible(revision).await {
+            tokio::time::sleep(RESTART_POLL_INTERVAL).await;
+        }
+        // The watermark can arrive before the entry that marked a node down, hence the quorum read.
+        read_current(node, down_members).await
+    };
+    // Allows for repeated elections, but ends before the client's timeout.
+    let limit = node.config.cluster.timing.values().failover_timeout * 5 / 2;
+    match tokio::time::timeout(limit, wait).await {
+        Ok(Ok(unconfirmed)) => Ok(unconfirmed),
+        Ok(Err(_)) | Err(_) => Err(Problem::new(
+            Code::TryAgain,
+            "the change is committed, but not confirmed: some nodes may not enforce it yet",
+        )
+        .with_hint(
+            "run `quorate cluster status` to check for a leader and for lagging nodes; they \
+             apply the change when they catch up",
+        )),
+    }
+}
+
+fn down_members(view: &ClusterView) -> Vec<String> {
+    let members = view.members();
+    let down = members.filter(|member| member.roles.is_replicant() && !member.is_up());
+    down.map(|member| member.name.to_string()).collect()
+}
+
+/// Runs work that hashes passwords or visits a whole policy, off the async runtime.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Problem> + Send + 'static,
+) -> Result<T, Problem> {
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(|error| Problem::new(Code::Internal, error.to_string()))?
+}
+
+pub(super) const fn source_info(source: Source) -> AccessSource {
+    match source {
+        Source::Api => AccessSource::Api,
+        Source::File => AccessSource::File,
+    }
+}

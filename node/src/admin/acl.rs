@@ -1,0 +1,306 @@
+//! ACL rules: `/api/v1/acl`. They are read from this node's view, and changed through Raft.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::StatusCode;
+use quorate_admin::api::{
+    AclCheck, AclCheckResult, AclDecision, AclReason, Applied, CheckedAction, Code, ImportFormat,
+    NewRule, Permission, Problem, RuleCreated, RuleFilter, RuleImport, RuleInfo, RulePage,
+    RulesImported, decode_access_text,
+};
+use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
+use quorate_auth::import::{emqx_rules, mosquitto_rules};
+use quorate_model::access::command::Edit;
+use quorate_model::access::{
+    Client, Coverage, Method, Policy, Principal, Reason, RuleId, RuleQuery, Source, StoredRule,
+    UserName,
+};
+use quorate_model::state::reply::Reply;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+use utoipa_axum::routes;
+
+use super::access::{apply, blocking, confirm, current_policy, local_policy};
+use super::caller::Caller;
+use super::import::{Draft, invalid_file, read_body};
+use super::local_node::{HandlerState, Router};
+use super::rule_info::{parse_qos, parse_rule, rule_info};
+
+/// Stands in for an omitted client ID. No real one contains NUL, and no topic does.
+const UNNAMED_CLIENT: &str = "\0";
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(list_rules, add_rule))
+        .routes(routes!(remove_rule))
+        .routes(routes!(import_rules))
+        .routes(routes!(check_acl))
+}
+
+/// List ACL rules in the order in which they are checked.
+#[utoipa::path(
+    get,
+    path = "/api/v1/acl",
+    tag = "access",
+    params(RuleFilter, PageRequest),
+    responses((status = OK, body = RulePage), Problem)
+)]
+async fn list_rules(
+    State(node): HandlerState,
+    QueryParams(filter): QueryParams<RuleFilter>,
+    page: PageRequest,
+) -> Result<Json<RulePage>, Problem> {
+    let policy = local_policy(&node)?;
+    let page = blocking(move || rule_page(&policy, &filter, &page));
+    page.await.map(Json)
+}
+
+fn rule_page(
+    policy: &Policy,
+    filter: &RuleFilter,
+    page: &PageRequest,
+) -> Result<RulePage, Problem> {
+    let invalid = || Problem::usage("invalid `from`").with_hint("use the previous page's `next`");
+    let from = page.from.as_deref();
+    let from = from.map(|text| parse_cursor(text).ok_or_else(invalid));
+    let (rules, total) = policy.find_rules(RuleQuery {
+        user: filter.user.as_deref(),
+        client: filter.client.as_deref(),
+        from: from.transpose()?,
+        limit: page.limit as usize + 1,
+    });
+    let mut rules: Vec<RuleInfo> = rules.into_iter().map(rule_info).collect();
+    let next = page.truncate(&mut rules, cursor);
+    Ok(RulePage {
+        rules,
+        total: total as u64,
+        next,
+        no_match: match policy.settings().denies_by_default {
+            true => Permission::Deny,
+            false => Permission::Allow,
+        },
+    })
+}
+
+/// The whole sort key, so that the next page can be found even if this rule has been removed.
+fn cursor(rule: &RuleInfo) -> String {
+    format!("{}:{}:{}", rule.id, rule.priority, rule.source.as_str())
+}
+
+fn parse_cursor(text: &str) -> Option<(i32, Source, RuleId)> {
+    let (id, rest) = text.split_once(':')?;
+    let (priority, source) = match rest.split_once(':')? {
+        (priority, "api") => (priority, Source::Api),
+        (priority, "file") => (priority, Source::File),
+        _ => return None,
+    };
+    let id = RuleId::new(id.parse().ok()?);
+    Some((priority.parse().ok()?, source, id))
+}
+
+/// Add an ACL rule. From the first rule on, a request that no rule matches is denied.
+#[utoipa::path(
+    post,
+    path = "/api/v1/acl",
+    tag = "access",
+    request_body = NewRule,
+    responses((status = CREATED, body = RuleCreated), Problem)
+)]
+async fn add_rule(
+    State(node): HandlerState,
+    caller: Caller,
+    JsonBody(request): JsonBody<NewRule>,
+) -> Result<(StatusCode, Json<RuleCreated>), Problem> {
+    let rule = parse_rule(&request)?;
+    let policy = current_policy(&node).await?;
+    let first_rule = !policy.settings().denies_by_default;
+    let (new, shadowed_by) = blocking(move || {
+        let priority = choose_priority(&request, &policy)?;
+        let shadowing = policy.shadowing_rule(&rule, priority);
+        let new = StoredRule {
+            id: RuleId::default(),
+            priority,
+            source: Source::Api,
+            rule,
+        };
+        Ok((new, shadowing.and_then(|id| policy.rule(id)).map(rule_info)))
+    })
+    .await?;
+    let target = format!("{} (priority {})", rule_info(&new), new.priority);
+    let StoredRule { rule, priority, .. } = new;
+    let edit = Edit::AddRule { rule, priority };
+    let (reply, unconfirmed) = apply(&node, &caller, "acl.add", target, edit).await?;
+    let Reply::RuleAdded { id } = reply else {
+        let error = format!("unexpected reply: {reply:?}");
+        return Err(Problem::new(Code::Internal, error));
+    };
+    let created = RuleCreated {
+        id: id.get(),
+        priority,
+        first_rule,
+        shadowed_by,
+        unconfirmed,
+    };
+    Ok((StatusCode::CREATED, Json(created)))
+}
+
+fn choose_priority(request: &NewRule, policy: &Policy) -> Result<i32, Problem> {
+    match (request.first, request.priority) {
+        (false, priority) => Ok(priority),
+        (true, 0) => policy.first_priority().ok_or_else(|| {
+            Problem::new(Code::Conflict, "a rule has the lowest possible priority")
+                .with_hint("add that rule again with a higher priority, and remove the original")
+        }),
+        (true, _) => Err(Problem::usage("`first` and `priority` exclude each other")),
+    }
+}
+
+/// Remove an ACL rule. Existing subscriptions stop receiving what it allowed.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/acl/{id}",
+    tag = "access",
+    params(("id" = u64, Path, description = "Rule ID")),
+    responses((status = OK, body = Applied), Problem)
+)]
+async fn remove_rule(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(id): PathParam<u64>,
+) -> Result<Json<Applied>, Problem> {
+    let id = RuleId::new(id);
+    // Once the rule is gone, its ID alone would tell a reader of the audit log nothing.
+    let target = match local_policy(&node)?.rule(id) {
+        Some(stored) => format!("{id}: {}", rule_info(stored)),
+        None => id.to_string(),
+    };
+    let edit = Edit::RemoveRule { id };
+    let (_, unconfirmed) = apply(&node, &caller, "acl.remove", target, edit).await?;
+    Ok(Json(Applied { unconfirmed }))
+}
+
+/// Import all rules of a mosquitto ACL file or an EMQX `acl.conf`, or none if it has an error.
+///
+/// The rules get priority 0. Afterwards, a request that no rule matches is denied.
+#[utoipa::path(
+    post,
+    path = "/api/v1/acl/import",
+    tag = "access",
+    params(RuleImport),
+    request_body(content = String, content_type = "text/plain", description = "The file"),
+    responses((status = OK, body = RulesImported), Problem)
+)]
+async fn import_rules(
+    State(node): HandlerState,
+    caller: Caller,
+    QueryParams(options): QueryParams<RuleImport>,
+    body: Body,
+) -> Result<Json<RulesImported>, Problem> {
+    node.core()?;
+    let bytes = read_body(body).await?;
+    let rules = blocking(move || {
+        let text = decode_access_text(bytes)?;
+        match options.format {
+            ImportFormat::Mosquitto => mosquitto_rules(&text).map_err(invalid_file),
+            ImportFormat::Emqx => emqx_rules(&text).map_err(invalid_file),
+        }
+    })
+    .await?;
+    let imported = rules.len() as u64;
+    let (draft, policy) = Draft::begin(&node, Source::Api).await?;
+    let first_rule = !policy.settings().denies_by_default;
+    let (edits, removed) = blocking(move || {
+        let mut edits = match options.replace {
+            true => policy.edits_to_remove_api_rules(),
+            false => Vec::new(),
+        };
+        let removed = edits.len() as u64;
+        // A file without rules denies everything in the broker that it comes from.
+        edits.push(Edit::DenyByDefault);
+        let rules = rules.into_iter();
+        edits.extend(rules.map(|rule| Edit::AddRule { rule, priority: 0 }));
+        Ok((edits, removed))
+    })
+    .await?;
+    let format = options.format.as_str();
+    let target = format!("{format} rules: {imported}, removed: {removed}");
+    let revision = draft.commit(edits, &caller, "acl.import", target).await?;
+    Ok(Json(RulesImported {
+        imported,
+        removed,
+        first_rule,
+        unconfirmed: confirm(&node, revision).await?,
+    }))
+}
+
+/// Check whether a client may publish or subscribe, and find the rule that decides.
+///
+/// Rules that come with a client's JWT or from the HTTP backend are not considered.
+#[utoipa::path(
+    get,
+    path = "/api/v1/acl/check",
+    tag = "access",
+    params(AclCheck),
+    responses((status = OK, body = AclCheckResult), Problem)
+)]
+async fn check_acl(
+    State(node): HandlerState,
+    QueryParams(request): QueryParams<AclCheck>,
+) -> Result<Json<AclCheckResult>, Problem> {
+    let policy = local_policy(&node)?;
+    blocking(move || check(&policy, &request)).await.map(Json)
+}
+
+fn check(policy: &Policy, request: &AclCheck) -> Result<AclCheckResult, Problem> {
+    let name = request.user.as_deref().map(UserName::new).transpose();
+    let principal = name.map_err(Problem::usage)?.map(|name| {
+        let method = match policy.user(&name) {
+            Some(user) => Method::Password(user.password.clone()),
+            None => Method::Certificate,
+        };
+        Principal { name, method }
+    });
+    let address = match &request.address {
+        Some(text) => text
+            .parse::<IpAddr>()
+            .map_err(|_| Problem::usage(format!("{text:?} is not an IP address")))?,
+        None => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    let client = Client {
+        principal: principal.as_ref(),
+        id: request.client.as_deref().unwrap_or(UNNAMED_CLIENT),
+        address: address.to_canonical(),
+    };
+    let (permissions, qos) = (policy.permissions(client), parse_qos(request.qos)?);
+    let decision = match request.action {
+        CheckedAction::Publish => {
+            let topic = TopicName::new(request.topic.as_str()).map_err(Problem::usage)?;
+            permissions.publish(client, topic.as_str(), qos, request.retain)
+        }
+        CheckedAction::Subscribe => {
+            let filter = TopicFilter::new(request.topic.as_str()).map_err(Problem::usage)?;
+            permissions.subscribe(client, &filter, qos)
+        }
+    };
+    let (reason, rule) = match decision.reason {
+        Reason::Rule(id) => (AclReason::Rule, policy.rule(id).map(rule_info)),
+        Reason::GrantRule => (AclReason::Rule, None),
+        Reason::Default => (AclReason::NoMatch, None),
+        Reason::Superuser => (AclReason::Superuser, None),
+        Reason::Reserved => (AclReason::Reserved, None),
+        Reason::PartialShare => (AclReason::PartialShare, None),
+    };
+    Ok(AclCheckResult {
+        decision: match decision.coverage {
+            Coverage::All => AclDecision::Allow,
+            Coverage::Some => AclDecision::Partial,
+            Coverage::None => AclDecision::Deny,
+        },
+        reason,
+        rule,
+        external: principal.is_some_and(|principal| principal.method == Method::Certificate),
+    })
+}

@@ -1,0 +1,283 @@
+//! Applies many edits in one step: those of an imported file, or of the access file.
+//!
+//! The input is parsed and hashed first, because an idle draft expires. The edits are then staged
+//! one batch at a time, so that the entries of MQTT clients are committed in between.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use axum::body::Body;
+use futures::{StreamExt, TryStreamExt, stream};
+use quorate_admin::api::{Code, MAX_ACCESS_TEXT_BYTES, Problem};
+use quorate_auth::import::{AccessFile, ImportedSecret, ImportedUser};
+use quorate_auth::password;
+use quorate_model::access::command::{
+    AccessCommand, AccessRejection, Edit, IMPORT_IDLE_TIMEOUT_MS, ImportId,
+};
+use quorate_model::access::{Policy, Rule, RuleId, Source, StoredRule, User, UserName};
+use quorate_model::ids::{ClusterId, Revision};
+use quorate_model::limits::MAX_STAGED_EDITS;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::{Rejection, Reply};
+use quorate_wiring::ClusterHandle;
+use ring::digest::{Context, SHA256};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::access::{blocking, current_policy, local_policy, try_again};
+use super::caller::Caller;
+use super::local_node::LocalNode;
+use super::problems::from_rejection;
+use super::rule_info::rule_info;
+use crate::platform::random_seed;
+
+const BODY_TIMEOUT: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an import waits for another. Outlasts the draft of a core that crashed.
+const BEGIN_TIMEOUT: Duration = Duration::from_millis(IMPORT_IDLE_TIMEOUT_MS + 5_000);
+const BEGIN_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_BATCH_BYTES: usize = 1024 * 1024;
+/// Bounds the hashing that continues after a request has been dropped.
+const USERS_PER_HASHING_TASK: usize = 256;
+const MAX_HASHING_THREADS: usize = 8;
+
+pub(super) async fn read_body(body: Body) -> Result<Vec<u8>, Problem> {
+    let read = axum::body::to_bytes(body, MAX_ACCESS_TEXT_BYTES);
+    match timeout(BODY_TIMEOUT, read).await {
+        Ok(Ok(bytes)) => Ok(bytes.into()),
+        Ok(Err(error)) => Err(Problem::usage(format!("cannot read the file: {error}"))),
+        Err(_) => Err(Problem::usage(format!(
+            "the file was not received within {BODY_TIMEOUT:?}"
+        ))),
+    }
+}
+
+pub(super) fn invalid_file(error: impl ToString) -> Problem {
+    Problem::usage(error).with_hint("nothing was imported; correct the file and try again")
+}
+
+/// Hashes the cleartext passwords on up to half of the CPUs, leaving the rest to MQTT clients. For
+/// the access file of a cluster, the same password always gives the same hash.
+pub(super) async fn hash_users(
+    users: Vec<ImportedUser>,
+    access_file_of: Option<ClusterId>,
+) -> Result<Vec<(UserName, User)>, Problem> {
+    let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    stream::iter(users)
+        .chunks(USERS_PER_HASHING_TASK)
+        .map(move |users| blocking(move || hash_each(users, access_file_of)))
+        .buffered((cpus / 2).clamp(1, MAX_HASHING_THREADS))
+        .try_concat()
+        .await
+}
+
+fn hash_each(
+    users: Vec<ImportedUser>,
+    access_file_of: Option<ClusterId>,
+) -> Result<Vec<(UserName, User)>, Problem> {
+    let hash = |user: ImportedUser| -> Result<(UserName, User), Problem> {
+        let name = user.name;
+        let hashed = match (user.secret, access_file_of) {
+            (ImportedSecret::Hash(hash), _) => Ok(hash),
+            (ImportedSecret::Cleartext(text), None) => password::hash(text.as_bytes()),
+            (ImportedSecret::Cleartext(text), Some(cluster)) => {
+                password::hash_for(cluster, &name, text.as_bytes())
+            }
+        };
+        let stored = User {
+            password: hashed.map_err(|error| invalid_file(format!("user {name:?}: {error}")))?,
+            is_superuser: user.is_superuser,
+            source: access_file_of.map_or(Source::Api, |_| Source::File),
+        };
+        Ok((name, stored))
+    };
+    users.into_iter().map(hash).collect()
+}
+
+/// An import in progress. Dropping it before it is committed aborts it.
+pub(super) struct Draft<'a> {
+    node: &'a LocalNode,
+    id: ImportId,
+    is_committed: bool,
+}
+
+impl<'a> Draft<'a> {
+    /// Starts an import once no other is in progress, and returns the policy that it starts from.
+    pub(super) async fn begin(
+        node: &'a LocalNode,
+        source: Source,
+    ) -> Result<(Self, Policy), Problem> {
+        let id = ImportId::new(random_seed());
+        let draft = Self {
+            node,
+            id,
+            is_committed: false,
+        };
+        let deadline = Instant::now() + BEGIN_TIMEOUT;
+        loop {
+            match propose(&node.cluster, AccessCommand::BeginImport { id, source }).await? {
+                None => return Ok((draft, local_policy(node)?)),
+                Some(Rejection::Access(AccessRejection::ImportInProgress))
+                    if Instant::now() < deadline =>
+                {
+                    sleep(BEGIN_RETRY_INTERVAL).await;
+                }
+                Some(rejection) => return Err(from_rejection(&rejection)),
+            }
+        }
+    }
+
+    /// Stages `edits`, and commits them with one audit entry.
+    pub(super) async fn commit(
+        mut self,
+        edits: Vec<Edit>,
+        caller: &Caller,
+        action: &'static str,
+        target: String,
+    ) -> Result<Revision, Problem> {
+        self.stage(edits).await.map_err(|mut problem| {
+            problem.error.insert_str(0, "nothing was imported: ");
+            problem
+        })?;
+        let command = Command::Access(Box::new(AccessCommand::CommitImport { id: self.id }));
+        let (revision, _) = self.node.commit(caller, action, target, command).await?;
+        self.is_committed = true;
+        Ok(revision)
+    }
+
+    async fn stage(&self, edits: Vec<Edit>) -> Result<(), Problem> {
+        let mut remaining = edits.into_iter();
+        loop {
+            let edits = next_batch(&mut remaining);
+            if edits.is_empty() {
+                return Ok(());
+            }
+            let command = AccessCommand::Stage { id: self.id, edits };
+            if let Some(rejection) = propose(&self.node.cluster, command).await? {
+                return Err(from_rejection(&rejection));
+            }
+        }
+    }
+}
+
+impl Drop for Draft<'_> {
+    fn drop(&mut self) {
+        if self.is_committed {
+            return;
+        }
+        let (cluster, id) = (self.node.cluster.clone(), self.id);
+        // Best effort: the next import replaces a draft that has been idle for long enough.
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime
+                .spawn(async move { propose(&cluster, AccessCommand::AbortImport { id }).await });
+        }
+    }
+}
+
+/// Commits a step that needs no audit entry. Returns its rejection, if any.
+async fn propose(
+    cluster: &ClusterHandle,
+    command: AccessCommand,
+) -> Result<Option<Rejection>, Problem> {
+    let commands = vec![Command::Access(Box::new(command))];
+    let outcome = timeout(STEP_TIMEOUT, cluster.propose(commands)).await;
+    let outcome = outcome.map_err(|_| try_again("the cluster did not respond in time"))?;
+    match outcome.map_err(try_again)?.replies.into_iter().next() {
+        Some(Reply::Rejected(rejection)) => Ok(Some(rejection)),
+        _ => Ok(None),
+    }
+}
+
+fn next_batch(edits: &mut impl Iterator<Item = Edit>) -> Vec<Edit> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    while batch.len() < MAX_STAGED_EDITS
+        && bytes < MAX_BATCH_BYTES
+        && let Some(edit) = edits.next()
+    {
+        bytes += edit.bytes();
+        batch.push(edit);
+    }
+    batch
+}
+
+/// Makes `file` the access file's part of the policy. Returns false if it is that already.
+pub(crate) async fn apply_access_file(
+    node: &LocalNode,
+    cluster: ClusterId,
+    file: AccessFile,
+) -> Result<bool, Problem> {
+    let (users, rules) = (hash_users(file.users, Some(cluster)).await?, file.rules);
+    let target = format!("users: {}, rules: {}", users.len(), rules.len());
+    let (digest, users, rules) = blocking(move || {
+        let users = BTreeMap::from_iter(users);
+        Ok((digest(&users, &rules)?, users, rules))
+    })
+    .await?;
+    if current_policy(node).await?.settings().file_digest == Some(digest) {
+        return Ok(false);
+    }
+    let (draft, policy) = Draft::begin(node, Source::File).await?;
+    // Another core may have applied the same content while this one waited for its turn.
+    if policy.settings().file_digest == Some(digest) {
+        return Ok(false);
+    }
+    let mut edits = blocking(move || Ok(policy.edits_to_declare(users, rules))).await?;
+    edits.push(Edit::SetFileDigest(digest));
+    let caller = Caller::local(node.config.node.name.as_str());
+    draft
+        .commit(edits, &caller, "access-file.apply", target)
+        .await?;
+    Ok(true)
+}
+
+/// Identifies the content of an access file. Replicants receive the digest, so it covers the hashes
+/// and not the text, against which cleartext passwords could be guessed quickly.
+fn digest(users: &BTreeMap<UserName, User>, rules: &[(i32, Rule)]) -> Result<[u8; 32], Problem> {
+    let mut context = Context::new(&SHA256);
+    let mut add = |field: &[u8]| {
+        context.update(&(field.len() as u64).to_le_bytes());
+        context.update(field);
+    };
+    add(&(users.len() as u64).to_le_bytes());
+    for (name, user) in users {
+        add(name.as_str().as_bytes());
+        add(user.password.reveal().as_bytes());
+        add(&[u8::from(user.is_superuser)]);
+    }
+    for (priority, rule) in rules {
+        let json = serde_json::to_vec(&rule_info(&StoredRule {
+            id: RuleId::default(),
+            priority: *priority,
+            source: Source::File,
+            rule: rule.clone(),
+        }));
+        add(&json.map_err(|error| Problem::new(Code::Internal, error.to_string()))?);
+    }
+    let mut digest = [0; 32];
+    digest.copy_from_slice(context.finish().as_ref());
+    Ok(digest)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::access::PasswordHash;
+
+    use super::*;
+
+    #[test]
+    fn batches_are_bounded_in_count_and_size() {
+        let mut small = vec![Edit::DenyByDefault; MAX_STAGED_EDITS + 1].into_iter();
+        let lengths = [(); 3].map(|()| next_batch(&mut small).len());
+        assert_eq!(lengths, [MAX_STAGED_EDITS, 1, 0]);
+
+        let large = Edit::AddUser {
+            name: UserName::new("u".repeat(512)).unwrap(),
+            password: PasswordHash::new("h".repeat(1024)),
+            is_superuser: false,
+            replace: true,
+        };
+        let expected = MAX_BATCH_BYTES.div_ceil(large.bytes());
+        assert!(expected < MAX_STAGED_EDITS);
+        assert_eq!(next_batch(&mut std::iter::repeat(large)).len(), expected);
+    }
+}

@@ -1,0 +1,231 @@
+//! MQTT users: `/api/v1/users`. They are read from this node's view, and changed through Raft.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::StatusCode;
+use quorate_admin::api::{
+    Applied, ImportFormat, NewUser, Problem, Secret, UserCreated, UserImport, UserInfo, UserPage,
+    UserUpdate, UsersImported, decode_access_text,
+};
+use quorate_admin::{JsonBody, PageRequest, QueryParams};
+use quorate_auth::import::{EmqxHashing, emqx_users, mosquitto_users};
+use quorate_auth::password;
+use quorate_model::access::command::Edit;
+use quorate_model::access::{PasswordHash, Policy, Source, User, UserName};
+use serde::Deserialize;
+use utoipa_axum::routes;
+
+use super::access::{apply, blocking, confirm, current_policy, local_policy, source_info};
+use super::caller::Caller;
+use super::import::{Draft, hash_users, invalid_file, read_body};
+use super::local_node::{HandlerState, Router};
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(list_users, add_user, remove_user))
+        .routes(routes!(update_user))
+        .routes(routes!(import_users))
+}
+
+/// List MQTT users.
+#[utoipa::path(
+    get,
+    path = "/api/v1/users",
+    tag = "access",
+    params(PageRequest),
+    responses((status = OK, body = UserPage), Problem)
+)]
+async fn list_users(
+    State(node): HandlerState,
+    page: PageRequest,
+) -> Result<Json<UserPage>, Problem> {
+    let from = page.from.as_deref().map(parse_name).transpose()?;
+    let policy = local_policy(&node)?;
+    let to_info = |(name, user): (&UserName, &User)| UserInfo {
+        id: name.to_string(),
+        superuser: user.is_superuser,
+        scheme: password::scheme(&user.password).to_owned(),
+        source: source_info(user.source),
+    };
+    let users = policy.users_from(from.as_ref());
+    let mut users: Vec<UserInfo> = users.take(page.limit as usize + 1).map(to_info).collect();
+    let next = page.truncate(&mut users, |user| user.id.clone());
+    let total = policy.user_count() as u64;
+    Ok(Json(UserPage { users, total, next }))
+}
+
+/// Add an MQTT user. The first user ends anonymous access, unless the configuration keeps it.
+#[utoipa::path(
+    post,
+    path = "/api/v1/users",
+    tag = "access",
+    request_body = NewUser,
+    responses((status = CREATED, body = UserCreated), Problem)
+)]
+async fn add_user(
+    State(node): HandlerState,
+    caller: Caller,
+    JsonBody(request): JsonBody<NewUser>,
+) -> Result<(StatusCode, Json<UserCreated>), Problem> {
+    let edit = Edit::AddUser {
+        name: parse_name(&request.name)?,
+        password: hash(request.password).await?,
+        is_superuser: request.superuser,
+        replace: false,
+    };
+    let first_user = !current_policy(&node).await?.settings().has_had_users;
+    let target = match request.superuser {
+        true => format!("{} (superuser)", request.name),
+        false => request.name.clone(),
+    };
+    let (_, unconfirmed) = apply(&node, &caller, "user.add", target, edit).await?;
+    let created = UserCreated {
+        id: request.name,
+        first_user,
+        unconfirmed,
+    };
+    Ok((StatusCode::CREATED, Json(created)))
+}
+
+/// Change an MQTT user's password or superuser flag.
+#[utoipa::path(
+    post,
+    path = "/api/v1/users/update",
+    tag = "access",
+    request_body = UserUpdate,
+    responses((status = OK, body = Applied), Problem)
+)]
+async fn update_user(
+    State(node): HandlerState,
+    caller: Caller,
+    JsonBody(request): JsonBody<UserUpdate>,
+) -> Result<Json<Applied>, Problem> {
+    let name = parse_name(&request.name)?;
+    let target = match (request.password.is_some(), request.superuser) {
+        (true, Some(flag)) => format!("{name} (password, superuser={flag})"),
+        (true, None) => format!("{name} (password)"),
+        (false, Some(flag)) => format!("{name} (superuser={flag})"),
+        (false, None) => {
+            let problem = Problem::usage("there is nothing to change");
+            return Err(problem.with_hint("give `password`, `superuser` or both"));
+        }
+    };
+    let password = match request.password {
+        Some(password) => Some(hash(password).await?),
+        None => None,
+    };
+    let edit = Edit::UpdateUser {
+        name,
+        password,
+        is_superuser: request.superuser,
+    };
+    let (_, unconfirmed) = apply(&node, &caller, "user.update", target, edit).await?;
+    Ok(Json(Applied { unconfirmed }))
+}
+
+#[derive(Deserialize)]
+struct NameQuery {
+    name: String,
+}
+
+/// Remove an MQTT user, and disconnect its clients. Rules that name the user stay.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/users",
+    tag = "access",
+    params(("name" = String, Query, description = "User name")),
+    responses((status = OK, body = Applied), Problem)
+)]
+async fn remove_user(
+    State(node): HandlerState,
+    caller: Caller,
+    QueryParams(query): QueryParams<NameQuery>,
+) -> Result<Json<Applied>, Problem> {
+    let name = parse_name(&query.name)?;
+    let edit = Edit::RemoveUser { name };
+    let (_, unconfirmed) = apply(&node, &caller, "user.remove", query.name, edit).await?;
+    Ok(Json(Applied { unconfirmed }))
+}
+
+/// Import all users of a mosquitto password file or an EMQX export, or none if it has an error.
+///
+/// Password hashes are kept. Users of the same name are replaced.
+#[utoipa::path(
+    post,
+    path = "/api/v1/users/import",
+    tag = "access",
+    params(UserImport),
+    request_body(content = String, content_type = "text/plain", description = "The file"),
+    responses((status = OK, body = UsersImported), Problem)
+)]
+async fn import_users(
+    State(node): HandlerState,
+    caller: Caller,
+    QueryParams(options): QueryParams<UserImport>,
+    body: Body,
+) -> Result<Json<UsersImported>, Problem> {
+    node.core()?;
+    // Read the body first: a client that is still sending would miss an early response.
+    let bytes = read_body(body).await?;
+    let (format, hashing) = (options.format, emqx_hashing(&options)?);
+    let users = blocking(move || {
+        let text = decode_access_text(bytes)?;
+        match format {
+            ImportFormat::Mosquitto => mosquitto_users(&text).map_err(invalid_file),
+            ImportFormat::Emqx => emqx_users(&text, hashing).map_err(invalid_file),
+        }
+    })
+    .await?;
+    let users = hash_users(users, None).await?;
+    let imported = users.len() as u64;
+    let (draft, policy) = Draft::begin(&node, Source::Api).await?;
+    let first_user = imported > 0 && !policy.settings().has_had_users;
+    let (edits, replaced) = blocking(move || Ok(edits_to_add(users, &policy))).await?;
+    let target = format!("{} users: {imported}", format.as_str());
+    let revision = draft.commit(edits, &caller, "user.import", target).await?;
+    Ok(Json(UsersImported {
+        imported,
+        replaced,
+        first_user,
+        unconfirmed: confirm(&node, revision).await?,
+    }))
+}
+
+/// Also returns how many of the users exist already.
+fn edits_to_add(users: Vec<(UserName, User)>, policy: &Policy) -> (Vec<Edit>, u64) {
+    let existing = users.iter().filter(|(name, _)| policy.user(name).is_some());
+    let replaced = existing.count() as u64;
+    let edits = users.into_iter().map(|(name, user)| Edit::AddUser {
+        name,
+        password: user.password,
+        is_superuser: user.is_superuser,
+        replace: true,
+    });
+    (edits.collect(), replaced)
+}
+
+fn emqx_hashing(options: &UserImport) -> Result<Option<EmqxHashing>, Problem> {
+    let (position, mac) = (options.salt_position.as_deref(), options.mac.as_deref());
+    match (options.format, &options.algorithm) {
+        (ImportFormat::Emqx, Some(algorithm)) => {
+            let hashing = EmqxHashing::new(algorithm, position, mac, options.iterations);
+            hashing.map(Some).map_err(Problem::usage)
+        }
+        (_, None) if position.or(mac).is_none() && options.iterations.is_none() => Ok(None),
+        (ImportFormat::Emqx, None) => Err(Problem::usage(
+            "--salt-position, --mac and --iterations need --algorithm",
+        )),
+        (ImportFormat::Mosquitto, _) => Err(Problem::usage(
+            "a mosquitto password file names its algorithm; omit the hashing options",
+        )),
+    }
+}
+
+fn parse_name(name: &str) -> Result<UserName, Problem> {
+    UserName::new(name).map_err(Problem::usage)
+}
+
+async fn hash(secret: Secret) -> Result<PasswordHash, Problem> {
+    blocking(move || password::hash(secret.expose().as_bytes()).map_err(Problem::usage)).await
+}

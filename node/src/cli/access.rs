@@ -1,0 +1,68 @@
+//! What `quorate user` and `quorate acl` share: the file to import, and the note on down nodes.
+
+use std::fs::File;
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use quorate_admin::api::{ImportFormat, decode_access_text};
+
+use crate::access_file::read_bounded;
+use crate::terminal::{Failure, Output};
+
+#[derive(Debug, Args)]
+pub(super) struct ImportArgs {
+    /// Broker that the file comes from
+    #[arg(long)]
+    format: Format,
+    /// File to import, or - for stdin
+    file: PathBuf,
+    /// Print JSON
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Format {
+    Mosquitto,
+    Emqx,
+}
+
+impl ImportArgs {
+    pub(super) const fn format(&self) -> ImportFormat {
+        match self.format {
+            Format::Mosquitto => ImportFormat::Mosquitto,
+            Format::Emqx => ImportFormat::Emqx,
+        }
+    }
+
+    pub(super) fn read(&self) -> Result<String, Failure> {
+        let bytes = match self.file.to_str() {
+            Some("-") => read_bounded(std::io::stdin()),
+            _ => File::open(&self.file).and_then(read_bounded),
+        };
+        let bytes = bytes.map_err(|error| {
+            Failure::usage(
+                format!("cannot read {}: {error}", self.file.display()),
+                "give the path of a readable file, or - for stdin",
+            )
+        })?;
+        Ok(decode_access_text(bytes)?)
+    }
+}
+
+pub(super) fn note_unconfirmed(nodes: &[String], output: &Output) {
+    if !nodes.is_empty() {
+        let nodes = nodes.join(", ");
+        output.note(&format!(
+            "these nodes are down, and get the change when they rejoin: {nodes}"
+        ));
+    }
+}
+
+/// Formats a count, such as `1 rule` or `2 rules`.
+pub(super) fn count(number: u64, noun: &str) -> String {
+    match number {
+        1 => format!("1 {noun}"),
+        _ => format!("{number} {noun}s"),
+    }
+}

@@ -1,0 +1,304 @@
+//! `quorate acl`: manages and checks the rules that say which topics a client may use.
+
+use clap::{Args, Subcommand, ValueEnum, value_parser};
+use quorate_admin::AdminClient;
+use quorate_admin::api::{
+    AclCheck, AclDecision, AclReason, Action, CheckedAction, NewRule, Permission, RuleFilter,
+    RuleImport, RuleInfo,
+};
+
+use super::access::{ImportArgs, count, note_unconfirmed};
+use super::page::PageArgs;
+use super::progress::{APPLYING, with_spinner};
+use super::prompt::confirm;
+use crate::terminal::{Failure, Output, Table, one_line};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum AclCommand {
+    /// Add a rule; from the first one on, whatever no rule allows is denied
+    Add(AddArgs),
+    /// List rules in the order in which they are checked
+    List {
+        /// Show only the rules that name this user
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+        /// Show only the rules that name this client ID
+        #[arg(long, value_name = "ID")]
+        client: Option<String>,
+        #[command(flatten)]
+        page: PageArgs,
+    },
+    /// Remove a rule; existing subscriptions stop receiving what it allowed
+    Remove {
+        /// Rule ID, as shown by `quorate acl list`
+        id: u64,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Import a mosquitto ACL file or an EMQX acl.conf, after the existing rules
+    Import {
+        #[command(flatten)]
+        source: ImportArgs,
+        /// Remove the existing rules, other than those of the access file
+        #[arg(long)]
+        replace: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Show whether a client may publish or subscribe, and which rule decides
+    Check(CheckArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct AddArgs {
+    /// Whether the rule allows or denies
+    permission: PermissionArg,
+    /// Requests to which the rule applies
+    #[arg(long)]
+    action: ActionArg,
+    /// Topic filter; may contain ${username} and ${clientid}
+    #[arg(long, value_name = "FILTER")]
+    topic: String,
+    /// Apply only to this user
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Apply only to anonymous clients
+    #[arg(long, conflicts_with = "user")]
+    anonymous: bool,
+    /// Apply only to this client ID
+    #[arg(long, value_name = "ID")]
+    client: Option<String>,
+    /// Apply only to this IP address or range, such as 10.0.0.0/8
+    #[arg(long, value_name = "CIDR")]
+    address: Option<String>,
+    /// Apply only to these QoS levels, such as 0,1
+    #[arg(long, value_name = "LEVELS", value_delimiter = ',')]
+    #[arg(value_parser = value_parser!(u8).range(0..=2))]
+    qos: Option<Vec<u8>>,
+    /// Apply only to retained publishes or, with `false`, only to the others
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    retain: Option<bool>,
+    /// Rules with a lower priority are checked first
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 0,
+        allow_negative_numbers = true
+    )]
+    priority: i32,
+    /// Check the rule before all existing ones
+    #[arg(long, conflicts_with = "priority")]
+    first: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CheckArgs {
+    /// Request to check
+    #[arg(long)]
+    action: CheckedActionArg,
+    /// Topic to publish to, or filter to subscribe to
+    #[arg(long)]
+    topic: String,
+    /// Name of a stored user, or from a certificate, a JWT or the HTTP backend
+    #[arg(long, value_name = "NAME", required_unless_present = "anonymous")]
+    user: Option<String>,
+    /// Check an anonymous client
+    #[arg(long, conflicts_with = "user")]
+    anonymous: bool,
+    /// Client ID [default: one that no rule names]
+    #[arg(long, value_name = "ID")]
+    client: Option<String>,
+    /// Client's IP address [default: 0.0.0.0]
+    #[arg(long, value_name = "IP")]
+    address: Option<String>,
+    /// QoS of the request
+    #[arg(long, default_value_t = 0, value_parser = value_parser!(u8).range(0..=2))]
+    qos: u8,
+    /// Check a retained publish
+    #[arg(long)]
+    retain: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum PermissionArg {
+    Allow,
+    Deny,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum ActionArg {
+    Publish,
+    Subscribe,
+    All,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum CheckedActionArg {
+    Publish,
+    Subscribe,
+}
+
+pub(super) async fn run(
+    admin: AdminClient,
+    command: AclCommand,
+    output: &Output,
+) -> Result<(), Failure> {
+    match command {
+        AclCommand::Add(args) => add(&admin, args, output).await,
+        AclCommand::List {
+            user,
+            client,
+            page: args,
+        } => {
+            let filter = RuleFilter { user, client };
+            let page = admin.find_rules(&filter, &args.request()).await?;
+            let if_empty = match page.no_match {
+                Permission::Allow => "no rules; every client may use every topic",
+                Permission::Deny => "no rules found; whatever no rule allows is denied",
+            };
+            output.list(args.json, &page, &table(&page.rules), if_empty)?;
+            args.hint_next(page.total, page.next.as_deref(), output);
+            Ok(())
+        }
+        AclCommand::Remove { id, yes } => {
+            confirm(&format!("Remove rule {id}?"), yes)?;
+            let applied = with_spinner(APPLYING, admin.remove_rule(id), output).await?;
+            output.line(&format!("removed rule {id}"))?;
+            note_unconfirmed(&applied.unconfirmed, output);
+            Ok(())
+        }
+        AclCommand::Import {
+            source,
+            replace,
+            yes,
+        } => {
+            let (format, text) = (source.format(), source.read()?);
+            if replace {
+                confirm(
+                    "Replace all rules, other than those of the access file?",
+                    yes,
+                )?;
+            }
+            let options = RuleImport { format, replace };
+            let import = admin.import_rules(&options, text);
+            let result = with_spinner("importing rules", import, output).await?;
+            let imported = format!("imported {}", count(result.imported, "rule"));
+            match result.removed {
+                _ if source.json => output.json(&result)?,
+                0 => output.line(&imported)?,
+                removed => output.line(&format!("{imported}, replacing {removed}"))?,
+            }
+            note_first_rule(result.first_rule, output);
+            note_unconfirmed(&result.unconfirmed, output);
+            Ok(())
+        }
+        AclCommand::Check(args) => check(&admin, args, output).await,
+    }
+}
+
+async fn add(admin: &AdminClient, args: AddArgs, output: &Output) -> Result<(), Failure> {
+    let rule = NewRule {
+        permission: match args.permission {
+            PermissionArg::Allow => Permission::Allow,
+            PermissionArg::Deny => Permission::Deny,
+        },
+        action: match args.action {
+            ActionArg::Publish => Action::Publish,
+            ActionArg::Subscribe => Action::Subscribe,
+            ActionArg::All => Action::All,
+        },
+        topic: args.topic,
+        user: args.user,
+        anonymous: args.anonymous,
+        client: args.client,
+        address: args.address,
+        qos: args.qos,
+        retain: args.retain,
+        priority: args.priority,
+        first: args.first,
+    };
+    let created = with_spinner(APPLYING, admin.add_rule(&rule), output).await?;
+    let id = created.id;
+    match args.json {
+        true => output.json(&created)?,
+        false => output.line(&format!("added rule {id}"))?,
+    }
+    note_first_rule(created.first_rule, output);
+    if let Some(earlier) = &created.shadowed_by {
+        let earlier = describe(earlier);
+        output.warning(&format!(
+            "rule {id} never matches, because it comes after {earlier}"
+        ));
+        output.hint(&format!(
+            "run `quorate acl remove {id}` and, to override that rule, add it again with --first"
+        ));
+    }
+    note_unconfirmed(&created.unconfirmed, output);
+    Ok(())
+}
+
+async fn check(admin: &AdminClient, args: CheckArgs, output: &Output) -> Result<(), Failure> {
+    let request = AclCheck {
+        action: match args.action {
+            CheckedActionArg::Publish => CheckedAction::Publish,
+            CheckedActionArg::Subscribe => CheckedAction::Subscribe,
+        },
+        topic: args.topic,
+        user: args.user.filter(|_| !args.anonymous),
+        client: args.client,
+        address: args.address,
+        qos: args.qos,
+        retain: args.retain,
+    };
+    let result = admin.check_acl(&request).await?;
+    if args.json {
+        return output.json(&result);
+    }
+    let decision = match result.decision {
+        AclDecision::Allow => "allow",
+        AclDecision::Partial => "allowed in part",
+        AclDecision::Deny => "deny",
+    };
+    let rule = result.rule.as_ref().map(describe);
+    let reason = match result.reason {
+        AclReason::Rule => rule.as_deref().unwrap_or("a rule"),
+        AclReason::NoMatch => "no rule matches",
+        AclReason::Superuser => "the user is a superuser",
+        AclReason::Reserved => "only the broker publishes to $SYS",
+        AclReason::PartialShare => "a shared subscription needs access to all of its topics",
+    };
+    output.line(&format!("{decision}: {}", one_line(reason)))?;
+    if result.external {
+        output.note("no such user is stored; checked as a name from a certificate, JWT or backend");
+    }
+    Ok(())
+}
+
+fn describe(rule: &RuleInfo) -> String {
+    format!("rule {} ({rule})", rule.id)
+}
+
+fn note_first_rule(is_first: bool, output: &Output) {
+    if is_first {
+        output.note("the default is now deny: clients may use only the topics that a rule allows");
+    }
+}
+
+fn table(rules: &[RuleInfo]) -> Table<'_, RuleInfo> {
+    Table::new(rules)
+        .right("ID", |rule| rule.id)
+        .right("PRIORITY", |rule| rule.priority)
+        .left("PERMISSION", |rule| rule.permission.as_str())
+        .left("ACTION", |rule| rule.action.as_str())
+        .left("TOPIC", RuleInfo::describe_topic)
+        .left("CONDITIONS", RuleInfo::describe_conditions)
+        .left("SOURCE", |rule| rule.source.as_str())
+}

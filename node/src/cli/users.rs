@@ -1,0 +1,195 @@
+//! `quorate user`: manages the MQTT users that the cluster stores.
+
+use clap::{ArgAction, Subcommand};
+use quorate_admin::AdminClient;
+use quorate_admin::api::{NewUser, UserImport, UserInfo, UserUpdate};
+
+use super::access::{ImportArgs, count, note_unconfirmed};
+use super::page::PageArgs;
+use super::progress::{APPLYING, with_spinner};
+use super::prompt::{confirm, read_password};
+use crate::terminal::{Failure, Output, Table, one_line};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum UserCommand {
+    /// Add a user; the first one ends anonymous access
+    Add {
+        /// MQTT user name
+        name: String,
+        /// Read the password from stdin instead of prompting for it
+        #[arg(long)]
+        password_stdin: bool,
+        /// Exempt the user from ACL rules
+        #[arg(long)]
+        superuser: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Change a user's password, and disconnect its clients
+    Passwd {
+        /// MQTT user name
+        name: String,
+        /// Read the password from stdin instead of prompting for it
+        #[arg(long)]
+        password_stdin: bool,
+    },
+    /// Make a user a superuser, or an ordinary user again
+    Set {
+        /// MQTT user name
+        name: String,
+        /// Whether the user is exempt from ACL rules
+        #[arg(long, required = true, value_name = "BOOL", action = ArgAction::Set)]
+        superuser: bool,
+    },
+    /// List users, without their password hashes
+    List(PageArgs),
+    /// Remove a user, and disconnect its clients
+    Remove {
+        /// MQTT user name
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Import a mosquitto password file or an EMQX user export, replacing users of the same name
+    Import {
+        #[command(flatten)]
+        source: ImportArgs,
+        /// EMQX's password hash algorithm, such as sha256 or pbkdf2; not needed for bcrypt
+        #[arg(long, value_name = "NAME")]
+        algorithm: Option<String>,
+        /// EMQX's salt position: prefix, suffix or disable
+        #[arg(long, value_name = "POSITION", requires = "algorithm")]
+        salt_position: Option<String>,
+        /// EMQX's PBKDF2 hash function, such as sha256
+        #[arg(long, value_name = "NAME", requires = "algorithm")]
+        mac: Option<String>,
+        /// EMQX's PBKDF2 iteration count
+        #[arg(long, value_name = "N", requires = "algorithm")]
+        iterations: Option<u32>,
+    },
+}
+
+pub(super) async fn run(
+    client: AdminClient,
+    command: UserCommand,
+    output: &Output,
+) -> Result<(), Failure> {
+    match command {
+        UserCommand::Add {
+            name,
+            password_stdin,
+            superuser,
+            json,
+        } => {
+            let user = NewUser {
+                name,
+                password: read_password(password_stdin)?,
+                superuser,
+            };
+            let created = with_spinner(APPLYING, client.add_user(&user), output).await?;
+            match json {
+                true => output.json(&created)?,
+                false => output.line(&format!("added user {}", one_line(&created.id)))?,
+            }
+            note_first_user(created.first_user, output);
+            note_unconfirmed(&created.unconfirmed, output);
+            Ok(())
+        }
+        UserCommand::Passwd {
+            name,
+            password_stdin,
+        } => {
+            let done = format!("changed the password of {name}");
+            let request = UserUpdate {
+                name,
+                password: Some(read_password(password_stdin)?),
+                superuser: None,
+            };
+            update(&client, &request, &done, output).await
+        }
+        UserCommand::Set { name, superuser } => {
+            let done = match superuser {
+                true => format!("{name} is a superuser"),
+                false => format!("{name} is not a superuser"),
+            };
+            let request = UserUpdate {
+                name,
+                password: None,
+                superuser: Some(superuser),
+            };
+            update(&client, &request, &done, output).await
+        }
+        UserCommand::List(args) => {
+            let page = client.list_users(&args.request()).await?;
+            output.list(args.json, &page, &table(&page.users), "no users")?;
+            args.hint_next(page.total, page.next.as_deref(), output);
+            Ok(())
+        }
+        UserCommand::Remove { name, yes } => {
+            let shown = one_line(&name);
+            let question = format!("Remove user {shown} and disconnect its clients?");
+            confirm(&question, yes)?;
+            let applied = with_spinner(APPLYING, client.remove_user(&name), output).await?;
+            output.line(&format!("removed user {shown}"))?;
+            note_unconfirmed(&applied.unconfirmed, output);
+            Ok(())
+        }
+        UserCommand::Import {
+            source,
+            algorithm,
+            salt_position,
+            mac,
+            iterations,
+        } => {
+            let options = UserImport {
+                format: source.format(),
+                algorithm,
+                salt_position,
+                mac,
+                iterations,
+            };
+            let import = client.import_users(&options, source.read()?);
+            let result = with_spinner("importing users", import, output).await?;
+            let imported = format!("imported {}", count(result.imported, "user"));
+            match result.replaced {
+                _ if source.json => output.json(&result)?,
+                0 => output.line(&imported)?,
+                replaced => output.line(&format!("{imported}, replacing {replaced}"))?,
+            }
+            note_first_user(result.first_user, output);
+            note_unconfirmed(&result.unconfirmed, output);
+            Ok(())
+        }
+    }
+}
+
+async fn update(
+    client: &AdminClient,
+    request: &UserUpdate,
+    done: &str,
+    output: &Output,
+) -> Result<(), Failure> {
+    let applied = with_spinner(APPLYING, client.update_user(request), output).await?;
+    output.line(&one_line(done))?;
+    note_unconfirmed(&applied.unconfirmed, output);
+    Ok(())
+}
+
+fn note_first_user(is_first: bool, output: &Output) {
+    if is_first {
+        output.note("anonymous access has ended, except where allow_anonymous is true");
+    }
+}
+
+fn table(users: &[UserInfo]) -> Table<'_, UserInfo> {
+    Table::new(users)
+        .left("NAME", |user| &user.id)
+        .left(
+            "SUPERUSER",
+            |user| if user.superuser { "yes" } else { "no" },
+        )
+        .left("HASH", |user| &user.scheme)
+        .left("SOURCE", |user| user.source.as_str())
+}

@@ -1,0 +1,126 @@
+//! Users and rules that are declared in `auth.file`.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_mqtt::reason::ReasonCode;
+use serde_json::json;
+
+use super::users_and_rules::{add_user, can_log_in, listed_ids, login, may_publish};
+use crate::support::assertions::{EXIT_CONFIG, EXIT_USAGE, assert_refused};
+use crate::support::cluster::Cluster;
+use crate::support::command::run;
+use crate::support::node::{FAST_TIMING, Node};
+use crate::support::wait::{holds_for, wait_for_value};
+
+const APPLIED: &str = "applied the access file";
+const IN_EFFECT: &str = "access file is already in effect";
+
+fn user(name: &str, password: &str) -> String {
+    format!("[[user]]\nname = {name:?}\npassword = {password:?}\n")
+}
+
+fn allow(topic: &str) -> String {
+    format!("[[rule]]\npermission = \"allow\"\naction = \"all\"\ntopic = {topic:?}\n")
+}
+
+/// Replaces the file as Kubernetes does: by swapping a symbolic link.
+fn publish(path: &Path, parts: &[String]) {
+    let target = tempfile::NamedTempFile::new_in(path.parent().unwrap());
+    let (_, target) = target.unwrap().keep().unwrap();
+    fs::write(&target, parts.concat()).unwrap();
+    let link = path.with_extension("new");
+    symlink(target, &link).unwrap();
+    fs::rename(link, path).unwrap();
+}
+
+fn settings(path: &Path) -> Vec<String> {
+    let file = format!("auth.file={}", path.display());
+    vec![file, FAST_TIMING.to_owned()]
+}
+
+fn log_count(nodes: &[Node], text: &str) -> usize {
+    let logs = nodes.iter().map(Node::full_log);
+    logs.map(|log| log.matches(text).count()).sum()
+}
+
+#[test]
+fn changes_to_the_file_are_applied() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("access.toml");
+    let (alice, bob) = (user("alice", "secret"), user("bob", "secret"));
+    publish(&path, &[alice.clone(), bob, allow("a"), allow("b")]);
+    let node = Node::start_serving(dir.path(), "core1", settings(&path));
+    let address = node.mqtt_address();
+    node.wait_for_log(APPLIED);
+    let mut client = login(address, "alice", "alice");
+    assert!(may_publish(&mut client, "b") && !may_publish(&mut client, "c"));
+    for line in ["user remove alice --yes", "acl remove 1 --yes"] {
+        assert_refused(&node.cli(line), EXIT_USAGE, &["access file"], "auth.file");
+    }
+    add_user(&node, "manual");
+
+    let mut bob = login(address, "bob", "bob");
+    let changed = user("bob", "changed");
+    publish(&path, &[changed, alice.clone(), allow("a"), allow("c")]);
+    bob.expect_disconnect(ReasonCode::NotAuthorized);
+    assert!(can_log_in(address, "bob", "changed"));
+    assert!(may_publish(&mut client, "c") && !may_publish(&mut client, "b"));
+    assert_eq!(listed_ids(&node, "acl list"), json!([1, 3]));
+
+    publish(&path, &[alice, "[[rule".to_owned()]);
+    node.wait_for_log("line 4");
+    publish(&path, &[]);
+    node.wait_for_log("the file is empty");
+    fs::remove_file(&path).unwrap();
+    node.wait_for_log("No such file");
+    assert!(may_publish(&mut client, "c") && can_log_in(address, "bob", "changed"));
+
+    publish(&path, &["# nothing\n".to_owned()]);
+    client.expect_disconnect(ReasonCode::NotAuthorized);
+    assert_eq!(listed_ids(&node, "user list"), json!(["manual"]));
+    assert!(!may_publish(&mut login(address, "manual", "manual"), "a"));
+}
+
+#[test]
+fn invalid_file_fails_the_start_of_a_core_only() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("access.toml");
+    let node = Node::new(dir.path(), "core1").with(settings(&path));
+    let start = node.start_expecting_failure();
+    assert_refused(&start, EXIT_CONFIG, &["auth.file"], "");
+
+    publish(&path, &[user("alice", "secret"), "[[rule".to_owned()]);
+    let file = format!("auth.file={}", path.display());
+    let check = run(&["config", "check", "--set", &file]);
+    for output in [check, node.start_expecting_failure()] {
+        assert_refused(&output, EXIT_CONFIG, &["access.toml", "line 4"], "");
+    }
+
+    let mut cluster = Cluster::form(dir.path(), 1);
+    let replicant = cluster.new_replicant(dir.path(), "rep1");
+    cluster.add_replicant(replicant.with(settings(&path)));
+}
+
+#[test]
+fn cores_apply_a_file_once_and_do_not_fight() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::form(dir.path(), 3);
+    let paths = [0, 1, 2].map(|n| dir.path().join(format!("access{n}.toml")));
+    cluster.cores.iter_mut().for_each(Node::kill);
+    for (core, path) in cluster.cores.iter_mut().zip(&paths) {
+        publish(path, &[user("alice", "secret"), allow("a")]);
+        core.settings.extend(settings(path));
+        core.start();
+    }
+    let counts = || [APPLIED, IN_EFFECT].map(|text| log_count(&cluster.cores, text));
+    wait_for_value("the outcomes", [1, 2], counts);
+
+    publish(&paths[1], &[user("bob", "secret"), allow("a")]);
+    wait_for_value("the outcomes", [2, 2], counts);
+    holds_for(Duration::from_secs(1), || assert_eq!(counts(), [2, 2]));
+    assert_eq!(listed_ids(&cluster.cores[1], "user list"), json!(["bob"]));
+    assert_eq!(listed_ids(&cluster.cores[1], "acl list"), json!([1]));
+}
