@@ -1,4 +1,6 @@
 //! Authentication, authorisation and the protection of the admin API, on real processes.
 
+mod access_file;
 mod mosquitto;
 mod replicant_secret;
+mod users_and_rules;
