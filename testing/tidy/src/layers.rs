@@ -12,15 +12,16 @@ pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("raft-store", "model"),
     ("transport", "model"),
     ("conf", "model"),
+    ("auth", "model conf"),
     ("admin", ""),
     ("discovery", "model conf"),
     ("core", "model transport raft-store conf"),
     ("replicant", "model transport"),
-    ("broker", "model transport mqtt conf"),
+    ("broker", "model transport mqtt conf auth"),
     ("wiring", "model transport broker core replicant"),
     (
         "node",
-        "model mqtt raft-store transport conf admin discovery core replicant broker wiring",
+        "model mqtt raft-store transport conf auth admin discovery core replicant broker wiring",
     ),
 ];
 
@@ -37,7 +38,7 @@ const TOOLS: &[(&str, &str)] = &[
     ),
     (
         "benches",
-        "model mqtt raft-store transport core broker checkers",
+        "model mqtt raft-store transport auth core broker checkers",
     ),
 ];
 

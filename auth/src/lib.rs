@@ -1,0 +1,4 @@
+//! Authenticates MQTT clients.
+
+pub mod import;
+pub mod password;
