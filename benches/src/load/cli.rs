@@ -12,6 +12,7 @@ use super::scenario::backlog::Backlog;
 use super::scenario::connect::Connect;
 use super::scenario::idle::Idle;
 use super::scenario::latency::Latency;
+use super::scenario::login::Login;
 use super::scenario::million_filters::MillionFilters;
 use super::scenario::offline_sessions::OfflineSessions;
 use super::scenario::reconnect::Reconnect;
@@ -44,6 +45,7 @@ enum Scenario {
     Latency(Latency),
     Idle(Idle),
     Connect(Connect),
+    Login(Login),
     Reconnect(Reconnect),
     Subscribe(Subscribe),
     Million(MillionFilters),
@@ -86,6 +88,7 @@ impl Cli {
             Scenario::Soak(scenario) => scenario.run(target),
             Scenario::Idle(scenario) => scenario.run(target),
             Scenario::Connect(scenario) => scenario.run(target),
+            Scenario::Login(scenario) => scenario.run(target),
             Scenario::Subscribe(scenario) => scenario.run(target),
             Scenario::Visibility(scenario) => scenario.run(target),
             Scenario::Takeover(scenario) => scenario.run(target),

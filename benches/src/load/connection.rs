@@ -2,7 +2,7 @@
 //! packets and passes them to a `ClientHandler`.
 
 use std::io::{self, Read, Write};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use mio::net::TcpStream;
@@ -13,7 +13,6 @@ use quorate_mqtt::version::Version;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::handler::{ClientHandler, CloseCause};
-use super::source_addresses::SourceAddresses;
 
 /// Limits the reads from one socket per turn (iteration) of the event loop, so that a busy
 /// connection cannot starve the others.
@@ -50,12 +49,12 @@ pub(super) enum ReadOutcome {
 
 impl Connection {
     /// Starts a non-blocking connect to `target`.
-    pub(super) fn open(target: SocketAddr, sources: &mut SourceAddresses) -> io::Result<Self> {
+    pub(super) fn open(target: SocketAddr, source: Option<IpAddr>) -> io::Result<Self> {
         let domain = Domain::for_address(target);
         let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
         socket.set_nonblocking(true)?;
         socket.set_tcp_nodelay(true)?;
-        if let Some(source) = sources.next_address() {
+        if let Some(source) = source {
             socket.bind(&SocketAddr::new(source, 0).into())?;
         }
         match socket.connect(&target.into()) {

@@ -46,11 +46,11 @@ pub struct Target {
     #[arg(long, global = true, default_value_t = 50, value_name = "COUNT")]
     pub concurrent: usize,
 
-    /// User name for all clients
+    /// User name; {n} stands for the number of the client, starting at 0
     #[arg(long, global = true, value_name = "NAME")]
     pub user_name: Option<String>,
 
-    /// Password for all clients; visible to other users of this machine
+    /// Password, which may also contain {n}; visible to other users of this machine
     #[arg(long, global = true, requires = "user_name")]
     pub password: Option<String>,
 
@@ -144,7 +144,8 @@ impl Target {
         Meter::start(self.broker_processes())
     }
 
-    pub fn connect_packet<'a>(&'a self, client_id: &'a str) -> Connect<'a> {
+    /// Returns a CONNECT without credentials, which `encode_connect` adds.
+    pub fn connect_packet<'a>(&self, client_id: &'a str) -> Connect<'a> {
         let version = self.version();
         Connect {
             // MQTT 3.1.1 has no session expiry: only Clean Session = 0 makes a session persistent.
@@ -152,14 +153,24 @@ impl Target {
             session_expiry_s: (self.persistent && version.is_v5())
                 .then_some(PERSISTENT_SESSION_EXPIRY_S),
             keep_alive_s: LONG_KEEP_ALIVE_S,
-            user_name: self.user_name.as_deref(),
-            password: self.password.as_deref().map(str::as_bytes),
             ..Connect::new(version, client_id)
         }
     }
 
-    pub fn write_connect(&self, client_id: &str, out: &mut Vec<u8>) {
-        let connect = Packet::Connect(self.connect_packet(client_id));
+    pub fn write_connect(&self, client: usize, client_id: &str, out: &mut Vec<u8>) {
+        self.encode_connect(client, self.connect_packet(client_id), out);
+    }
+
+    /// Appends `connect` with the credentials of client number `client`.
+    pub fn encode_connect(&self, client: usize, connect: Connect<'_>, out: &mut Vec<u8>) {
+        let expand = |template: &str| template.replace("{n}", &client.to_string());
+        let user_name = self.user_name.as_deref().map(expand);
+        let password = self.password.as_deref().map(expand);
+        let connect = Packet::Connect(Connect {
+            user_name: user_name.as_deref(),
+            password: password.as_deref().map(str::as_bytes),
+            ..connect
+        });
         quorate_mqtt::codec::encode(self.version(), &connect, out);
     }
 }

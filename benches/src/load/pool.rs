@@ -2,13 +2,14 @@
 //! Clients are identified by index, and a `ClientHandler` supplies their MQTT behaviour.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use mio::event::Event;
 use mio::{Events, Interest, Poll, Token};
 use quorate_mqtt::version::Version;
+use socket2::SockRef;
 
 use super::connection::{Connection, ReadContext, ReadOutcome};
 use super::handler::{ClientHandler, CloseCause};
@@ -78,6 +79,12 @@ impl ConnectionPool {
 
     /// Starts connecting `client`. The result is reported to the handler's `on_open` or `on_close`.
     pub fn open(&mut self, client: usize) -> Result<()> {
+        let source = self.sources.next_address();
+        self.open_from(client, source)
+    }
+
+    /// Like [`open`](Self::open), from the address `source`. With `None`, the kernel chooses.
+    pub fn open_from(&mut self, client: usize, source: Option<IpAddr>) -> Result<()> {
         let slots = &mut self.connections.by_client;
         if slots.len() <= client {
             slots.resize_with(client + 1, || None);
@@ -90,7 +97,7 @@ impl ConnectionPool {
             .alternate_target
             .filter(|(first_client, _)| client >= *first_client);
         let target = alternate.map_or(self.target, |(_, address)| address);
-        let mut connection = Connection::open(target, &mut self.sources)
+        let mut connection = Connection::open(target, source)
             .with_context(|| format!("cannot connect to {target}"))?;
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll
@@ -105,6 +112,17 @@ impl ConnectionPool {
     pub fn close(&mut self, client: usize) {
         if let Some(slot) = self.connections.by_client.get_mut(client) {
             *slot = None;
+        }
+    }
+
+    /// Makes closing the socket reset the connection, so that its port is free at once instead of
+    /// staying in TIME_WAIT.
+    pub fn reset_on_close(&self, client: usize) -> io::Result<()> {
+        match self.connections.by_client.get(client) {
+            Some(Some(connection)) => {
+                SockRef::from(&connection.socket).set_linger(Some(Duration::ZERO))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -311,7 +311,7 @@ impl ClientHandler for ClientGroup {
             session_expiry_s: self.options.session_expiry_s,
             ..self.target.connect_packet(&self.clients[client].client_id)
         };
-        encode(self.version, &Packet::Connect(connect), out);
+        self.target.encode_connect(client, connect, out);
     }
 
     fn on_packet(

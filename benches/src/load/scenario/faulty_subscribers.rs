@@ -74,7 +74,7 @@ impl FaultySubscribers {
     pub(super) fn on_open(&mut self, index: usize, out: &mut Vec<u8>) {
         let client = &mut self.clients[index];
         client.subscriptions.restart();
-        self.target.write_connect(&client.client_id, out);
+        self.target.write_connect(index, &client.client_id, out);
     }
 
     /// Subscribes after CONNACK and acknowledges messages.

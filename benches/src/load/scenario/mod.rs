@@ -2,7 +2,7 @@
 //! returns a report.
 //!
 //! - Messages: `throughput`, `latency`, `million_filters`, `soak`.
-//! - Connections and subscriptions: `connect`, `idle`, `subscribe`.
+//! - Connections and subscriptions: `connect`, `login`, `idle`, `subscribe`.
 //! - Persistent sessions: `reconnect`, `offline_sessions`, `backlog`.
 //! - Across cluster nodes: `takeover`, `visibility`.
 //!
@@ -15,6 +15,7 @@ pub mod connect;
 mod faulty_subscribers;
 pub mod idle;
 pub mod latency;
+pub mod login;
 pub mod million_filters;
 pub mod offline_sessions;
 mod plan;

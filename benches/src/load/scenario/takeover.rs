@@ -90,7 +90,7 @@ impl ClientHandler for TakeoverClients<'_> {
     fn on_open(&mut self, client: usize, out: &mut Vec<u8>) {
         let id_index = client % self.clients;
         let client_id = format!("quorate-bench-{}-takeover-{id_index}", std::process::id());
-        self.target.write_connect(&client_id, out);
+        self.target.write_connect(id_index, &client_id, out);
     }
 
     fn on_packet(

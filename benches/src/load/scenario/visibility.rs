@@ -162,7 +162,7 @@ impl Subscriber {
 impl ClientHandler for PairedClients<'_> {
     fn on_open(&mut self, client: usize, out: &mut Vec<u8>) {
         let client_id = format!("quorate-bench-{}-visible-{client}", std::process::id());
-        self.target.write_connect(&client_id, out);
+        self.target.write_connect(client, &client_id, out);
     }
 
     fn on_packet(

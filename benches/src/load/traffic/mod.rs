@@ -353,7 +353,7 @@ impl ClientHandler for Traffic {
             None => &self.subscribers[client].client_id,
             Some(index) => &self.publishers[index].client_id,
         };
-        self.target.write_connect(client_id, out);
+        self.target.write_connect(client, client_id, out);
     }
 
     #[inline]

@@ -190,7 +190,7 @@ impl ClientHandler for BacklogPublishers {
     fn on_open(&mut self, client: usize, out: &mut Vec<u8>) {
         let pid = std::process::id();
         let id = format!("quorate-bench-{pid}-backlog-publisher-{client}");
-        self.target.write_connect(&id, out);
+        self.target.write_connect(client, &id, out);
     }
 
     fn on_packet(

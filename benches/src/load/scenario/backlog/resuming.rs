@@ -4,7 +4,6 @@
 use std::time::Instant;
 
 use anyhow::Result;
-use quorate_mqtt::codec::encode;
 use quorate_mqtt::packet::{Connect, Packet, Publish};
 
 use crate::load::handler::{ClientHandler, CloseCause};
@@ -120,7 +119,7 @@ impl ClientHandler for ResumingClients {
             session_expiry_s: version.is_v5().then_some(SESSION_EXPIRY_S),
             ..self.target.connect_packet(&self.clients[client].id)
         };
-        encode(version, &Packet::Connect(connect), out);
+        self.target.encode_connect(client, connect, out);
     }
 
     fn on_packet(
