@@ -13,7 +13,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use crate::support::client::{encode_subscribe, message};
@@ -42,17 +42,24 @@ impl Connection {
         address: SocketAddr,
         client_id: &str,
     ) -> io::Result<(Self, bool)> {
-        let connect = Connect {
-            clean_start: false,
-            session_expiry_s: Some(SESSION_EXPIRY_S),
-            ..Connect::new(Version::V5, client_id)
-        };
-        Self::open(address, connect).await
+        Self::open(address, persistent_connect(client_id)).await
     }
 
     /// Sends `connect` and waits for a successful CONNACK. Also returns its Session Present flag.
-    async fn open(address: SocketAddr, connect: Connect<'_>) -> io::Result<(Self, bool)> {
-        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    pub(super) async fn open(
+        address: SocketAddr,
+        connect: Connect<'_>,
+    ) -> io::Result<(Self, bool)> {
+        Self::open_from(TcpSocket::new_v4()?, address, connect).await
+    }
+
+    /// Like [`Self::open`], with a socket that the caller has configured.
+    pub(super) async fn open_from(
+        socket: TcpSocket,
+        address: SocketAddr,
+        connect: Connect<'_>,
+    ) -> io::Result<(Self, bool)> {
+        let stream = timeout(CONNECT_TIMEOUT, socket.connect(address)).await??;
         stream.set_nodelay(true)?;
         let mut connection = Self {
             stream,
@@ -121,6 +128,14 @@ impl Connection {
         };
         let body = &self.input[self.consumed - body_bytes..self.consumed];
         Ok(decode(Version::V5, Frame { first_byte, body }).unwrap())
+    }
+}
+
+pub(super) fn persistent_connect(client_id: &str) -> Connect<'_> {
+    Connect {
+        clean_start: false,
+        session_expiry_s: Some(SESSION_EXPIRY_S),
+        ..Connect::new(Version::V5, client_id)
     }
 }
 

@@ -3,7 +3,8 @@
 //!
 //! The cluster has three cores and three replicants. Devices start on the `PRIMARY` replicant and
 //! fail over to `STANDBY`. `scenario` drives the cluster, `workload` runs the clients over
-//! `connection`, and `ledger` checks delivery.
+//! `connection`, and `ledger` checks delivery. `authenticated` is a separate scenario, with users
+//! and ACL rules.
 //!
 //! Run these one at a time against a release build:
 //!
@@ -15,6 +16,7 @@
 //!
 //! `FLEET_SESSIONS` overrides the number of sessions. Timings are printed, not asserted.
 
+mod authenticated;
 mod connection;
 mod ledger;
 mod scenario;

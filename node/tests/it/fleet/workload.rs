@@ -22,7 +22,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use super::connection::{Connection, unexpected_packet_error};
 use super::ledger::Ledger;
 
-const RETRY_DELAY: Duration = Duration::from_millis(500);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How often a publisher sends the messages that have become due.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum unacknowledged messages per publisher; below the broker's default Receive Maximum.
@@ -32,7 +32,7 @@ const PAYLOAD_BYTES: usize = 64;
 const FILTERS_PER_PACKET: usize = 50;
 /// The number of devices that may create their sessions at once. The limit keeps the setup of a
 /// test from overloading the cluster.
-const CONCURRENT_SUBSCRIBES: usize = 100;
+pub(super) const CONCURRENT_SUBSCRIBES: usize = 100;
 
 /// The shape of a fleet. Topics are numbered, and each matches one filter of one session.
 #[derive(Clone, Copy)]
