@@ -48,6 +48,14 @@ install_venv() {
     "$1/bin/pip" install --quiet --disable-pip-version-check --require-hashes --requirement "$2"
 }
 
+# install_node_modules DIR SOURCE: installs the locked dependencies of the npm package in SOURCE.
+install_node_modules() {
+    need node:nodejs npm:npm
+    mkdir -p "$1"
+    cp "$2"/package{,-lock}.json "$1"
+    npm ci --prefix "$1" --ignore-scripts --prefer-offline --no-audit --no-fund
+}
+
 # Builds the tests and the debug binaries. Test commands always use --workspace: selecting
 # fewer packages enables fewer features, which makes Cargo rebuild most dependencies.
 build() {
