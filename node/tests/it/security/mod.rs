@@ -2,5 +2,6 @@
 
 mod access_file;
 mod mosquitto;
+mod oidc;
 mod replicant_secret;
 mod users_and_rules;
