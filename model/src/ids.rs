@@ -81,6 +81,10 @@ integer_newtype! {
     TokenId(u64), "{:016x}"
 }
 integer_newtype! {
+    /// The public ID of an API key.
+    ApiKeyId(u64), "{:016x}"
+}
+integer_newtype! {
     /// Generated when a cluster is formed; keeps nodes of different clusters apart.
     ClusterId(u128), "{:032x}"
 }

@@ -12,6 +12,7 @@
 //! - `digest`, `table`: a table of rows, and the hashes with which replicas are compared.
 //! - `topic`: topic names and filters, and filter matching.
 //! - `retained`, `access`: retained messages; users, principals and ACL rules.
+//! - `admin`: API keys, operator accounts and the audit log.
 //! - `session`: client ownership, persistent sessions and wills.
 //! - `stable_hash`, `routing`: the hash that nodes must agree on, and the route table.
 //! - `cluster`: members, join tokens, CAs, bans and the membership rules.
@@ -30,6 +31,7 @@ pub mod topic;
 mod validated_text;
 
 pub mod access;
+pub mod admin;
 pub mod cluster;
 pub mod frame;
 pub mod ids;

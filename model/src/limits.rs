@@ -47,6 +47,17 @@ pub const MAX_RULE_TEXT_BYTES: usize = 1024;
 /// Maximum number of edits in one step of an import. Bounds the work of one Raft entry.
 pub const MAX_STAGED_EDITS: usize = 1_000;
 
+/// Maximum number of valid API keys, not counting login keys.
+pub const MAX_API_KEYS: usize = 1_000;
+pub const MAX_API_KEY_NAME_BYTES: usize = 128;
+pub const MAX_OPERATORS: usize = 1_000;
+/// A further login revokes the operator's oldest login key.
+pub const MAX_LOGINS_PER_OPERATOR: usize = 16;
+/// Number of audit entries retained; older entries are dropped.
+pub const MAX_AUDIT_ENTRIES: usize = 10_000;
+/// Longer fields of an audit entry are truncated.
+pub const MAX_AUDIT_TEXT_BYTES: usize = 1024;
+
 pub const MAX_MEMBERS: usize = 10_000;
 /// Maximum number of members with the core role. Raft works best with few voters.
 pub const MAX_CORES: usize = 15;

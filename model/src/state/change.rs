@@ -4,10 +4,11 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::command::AccessChange;
+use crate::admin::ApiKey;
 use crate::cluster::Cluster;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::member::Member;
-use crate::ids::{NodeId, Origin};
+use crate::ids::{ApiKeyId, NodeId, Origin};
 use crate::retained::Retained;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
@@ -54,6 +55,13 @@ pub enum Change {
         key: String,
     },
     Access(Box<AccessChange>),
+    ApiKeySet {
+        id: ApiKeyId,
+        key: Box<ApiKey>,
+    },
+    ApiKeyRemoved {
+        id: ApiKeyId,
+    },
 }
 
 impl Change {

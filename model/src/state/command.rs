@@ -8,6 +8,7 @@ use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::command::AccessCommand;
+use crate::admin::{AdminCommand, AuditRecord};
 use crate::cluster::ClusterName;
 use crate::cluster::authority::SecretKey;
 use crate::cluster::ban::{Ban, BanSubject};
@@ -262,6 +263,27 @@ pub enum Command {
 
     /// Changes users or ACL rules.
     Access(Box<AccessCommand>),
+
+    /// Changes API keys or operator accounts.
+    Admin(Box<AdminCommand>),
+    /// Appends to the audit log.
+    Audit {
+        record: Box<AuditRecord>,
+        /// If set, the record is dropped unless the previous command of the request was accepted.
+        describes_previous: bool,
+    },
+}
+
+impl Command {
+    /// Returns commands that make this change and audit it, or do neither. They must be proposed
+    /// together.
+    pub fn audited(self, record: Option<AuditRecord>) -> Vec<Self> {
+        let audit = record.map(|record| Self::Audit {
+            record: Box::new(record),
+            describes_previous: true,
+        });
+        std::iter::once(self).chain(audit).collect()
+    }
 }
 
 const _: () = assert!(size_of::<ArchivedCommand>() <= 32);

@@ -63,6 +63,8 @@ fn heap_bytes(command: &Command) -> usize {
         Command::Access(command) => {
             SLACK_BYTES * 8 + command.edits().iter().map(Edit::bytes).sum::<usize>()
         }
+        Command::Admin(command) => SLACK_BYTES * 8 + command.text_bytes(),
+        Command::Audit { record, .. } => SLACK_BYTES * 8 + record.text_bytes(),
         Command::Append { messages, .. } => messages.len(),
         Command::ReleaseIds { ids } => size_of_val(ids.as_slice()),
         Command::Trim {

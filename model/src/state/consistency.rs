@@ -19,6 +19,7 @@ pub(super) fn find_violation(
         .or_else(|| ownership_violation(view, core))
         .or_else(|| session_violation(view, core))
         .or_else(|| token_violation(view, core))
+        .or_else(|| login_violation(view, core))
         .or_else(|| authority_violation(core))
         .or_else(|| event_violation(progress, core))
 }
@@ -141,6 +142,15 @@ fn token_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
         }
     }
     None
+}
+
+/// Every login key belongs to an existing operator.
+fn login_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
+    view.api_keys.iter().find_map(|(id, key)| {
+        let name = key.operator.as_ref()?;
+        (!core.operators.contains(name))
+            .then(|| format!("login key {id} belongs to the unknown operator {name:?}"))
+    })
 }
 
 /// The cluster's CAs are bounded in number, and their serials are consecutive and at least 1.

@@ -1,10 +1,11 @@
 //! The part of the cluster state that only cores hold: client owners, tombstones of removed nodes,
-//! applied requests, join tokens, certificate authorities, the event history, wills and persistent
-//! sessions.
+//! applied requests, join tokens, certificate authorities, the event history, wills, persistent
+//! sessions, operator accounts and the audit log.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use crate::admin::{AuditLog, Operators};
 use crate::cluster::event::Event;
 use crate::digest::RowHasher;
 use crate::ids::{Digest, NodeId, Offset, Revision, Timestamp};
@@ -49,6 +50,8 @@ pub(super) struct CoreRows {
     pub(super) wills: Table<Wills>,
     pub(super) sessions: Table<Sessions>,
     pub(super) subscriptions: Table<Subscriptions>,
+    pub(super) operators: Table<Operators>,
+    pub(super) audit_log: Table<AuditLog>,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
 }
@@ -74,6 +77,8 @@ impl CoreRows {
             self.wills.digest(),
             self.sessions.digest(),
             self.subscriptions.digest(),
+            self.operators.digest(),
+            self.audit_log.digest(),
         ]
         .into_iter()
         .fold(voters_digest(&self.voters), Digest::with)
@@ -89,6 +94,8 @@ impl CoreRows {
         self.wills.validate();
         self.sessions.validate();
         self.subscriptions.validate();
+        self.operators.validate();
+        self.audit_log.validate();
     }
 }
 

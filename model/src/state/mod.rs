@@ -38,6 +38,8 @@ pub mod view;
 
 use std::collections::BTreeSet;
 
+use crate::access::UserName;
+use crate::admin::{AuditEntry, Operator};
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::token::Token;
@@ -249,6 +251,7 @@ impl ClusterState {
             time: self.progress.time,
             claimed_bytes: 0,
             sessions_created: &mut self.sessions_created,
+            was_previous_accepted: false,
         };
         let commands = request.commands.iter();
         let replies = commands.map(|command| execute(&mut tx, command)).collect();
@@ -377,6 +380,27 @@ impl ClusterState {
     pub fn events(&self) -> impl Iterator<Item = (Revision, &Event)> {
         let rows = self.core.rows.events.iter();
         rows.map(|((revision, _), event)| (*revision, event))
+    }
+
+    pub fn operator(&self, name: &UserName) -> Option<&Operator> {
+        self.core.rows.operators.get(name)
+    }
+
+    /// The operator accounts in name order.
+    pub fn operators(&self) -> impl Iterator<Item = (&UserName, &Operator)> {
+        self.core.rows.operators.iter()
+    }
+
+    /// The audit entries with IDs up to `newest`, newest first.
+    pub fn audit_log(&self, newest: u64) -> impl Iterator<Item = (u64, &AuditEntry)> {
+        let log = &self.core.rows.audit_log;
+        let newest = log.last().map_or(0, |(id, _)| newest.min(*id));
+        let ids = (1..=newest).rev();
+        ids.map_while(move |id| Some((id, log.get(&id)?)))
+    }
+
+    pub fn audit_entry_count(&self) -> usize {
+        self.core.rows.audit_log.len()
     }
 
     /// Takes a point-in-time copy of the state in constant time.

@@ -39,6 +39,8 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::AddAuthority { .. }
         | Command::RemoveAuthority { .. }
         | Command::Access(_)
+        | Command::Admin(_)
+        | Command::Audit { .. }
         | Command::OfferWills { .. }
         | Command::ExpireSessions
         | Command::AdvanceCursors { .. }

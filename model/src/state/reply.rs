@@ -7,6 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::RuleId;
 use crate::access::command::AccessRejection;
+use crate::admin::AdminRejection;
 use crate::cluster::rules::{JoinRefusal, TokenRefusal};
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Revision, Sequence, TokenId};
 use crate::limits::MAX_CORES;
@@ -144,6 +145,8 @@ pub enum Rejection {
     UserMismatch,
     #[error("{0}")]
     Access(AccessRejection),
+    #[error("{0}")]
+    Admin(AdminRejection),
 }
 
 /// Why a whole request was rejected without executing any of its commands. `node` is the sender,

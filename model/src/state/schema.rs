@@ -437,6 +437,7 @@ fn rejection_tag(rejection: &Rejection) -> u64 {
         Rejection::WrongRaftGroup => 19,
         Rejection::UserMismatch => 20,
         Rejection::Access(_) => 21,
+        Rejection::Admin(_) => 22,
     }
 }
 

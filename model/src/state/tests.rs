@@ -1,6 +1,7 @@
 //! Tests of the cluster state machine: request deduplication, claims, incarnations and retained
 //! messages. The submodules cover sessions, wills, membership and security.
 
+mod admin;
 mod groups;
 mod harness;
 mod isolation;

@@ -1,5 +1,5 @@
-//! The cluster view: members, routes, retained messages, users, rules, bans and settings. It is the
-//! part of the cluster state that cores stream to replicants.
+//! The cluster view: members, routes, retained messages, users, rules, API keys, bans and settings.
+//! It is the part of the cluster state that cores stream to replicants.
 //!
 //! On cores and replicants alike, only [`ClusterView::apply_change`] modifies the tables, so a
 //! replicant that has applied every change has the same view as its core.
@@ -9,11 +9,12 @@ use std::sync::OnceLock;
 
 use crate::access::Policy;
 use crate::access::tables::AccessTables;
+use crate::admin::{ApiKey, ApiKeys};
 use crate::cluster::Cluster;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::member::Member;
 use crate::digest::RowHasher;
-use crate::ids::{Digest, Incarnation, NodeId, Revision, Timestamp};
+use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Revision, Timestamp};
 use crate::limits::{MAX_RETAINED_BYTES, MAX_RETAINED_PAYLOAD_BYTES, MAX_ROUTE_BYTES};
 use crate::retained::scan::{self, ScanResult};
 use crate::retained::totals::RetainedTotals;
@@ -70,6 +71,7 @@ pub(crate) struct ViewTables {
     pub(crate) bans: Table<Bans>,
     pub(crate) settings: Table<Settings>,
     pub(crate) access: AccessTables,
+    pub(crate) api_keys: Table<ApiKeys>,
 }
 
 impl ClusterView {
@@ -216,6 +218,12 @@ impl ClusterView {
                 tables.settings.remove(&key);
             }
             Change::Access(change) => tables.access.apply(*change),
+            Change::ApiKeySet { id, key } => {
+                tables.api_keys.insert(id, *key);
+            }
+            Change::ApiKeyRemoved { id } => {
+                tables.api_keys.remove(&id);
+            }
         }
     }
 
@@ -350,6 +358,15 @@ impl ClusterView {
         &self.tables.access.policy
     }
 
+    pub fn api_key(&self, id: ApiKeyId) -> Option<&ApiKey> {
+        self.tables.api_keys.get(&id)
+    }
+
+    /// The API keys and login keys in ID order. Expired ones remain until further keys are created.
+    pub fn api_keys(&self) -> impl Iterator<Item = (ApiKeyId, &ApiKey)> {
+        self.tables.api_keys.iter().map(|(id, key)| (*id, key))
+    }
+
     pub fn ban(&self, subject: &BanSubject) -> Option<&Ban> {
         self.tables.bans.get(subject)
     }
@@ -444,6 +461,7 @@ impl ViewTables {
             self.bans.digest(),
             self.settings.digest(),
             self.access.digest(),
+            self.api_keys.digest(),
         ]
         .into_iter()
         .fold(cluster_digest(self.cluster.as_ref()), Digest::with)
@@ -456,6 +474,7 @@ impl ViewTables {
         self.bans.validate();
         self.settings.validate();
         self.access.validate();
+        self.api_keys.validate();
     }
 }
 

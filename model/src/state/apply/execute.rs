@@ -3,8 +3,8 @@
 
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
-    access, authorities, bans_and_settings, clients, membership, routes_and_retained, sessions,
-    tokens,
+    access, admin, authorities, bans_and_settings, clients, membership, routes_and_retained,
+    sessions, tokens,
 };
 use crate::state::command::Command;
 use crate::state::reply::{Rejection, Reply};
@@ -102,10 +102,24 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             drops_messages,
         } => sessions::advance_cursors(tx, *shard, sessions, *drops_messages),
         Command::Access(command) => access::execute(tx, command).map_err(Rejection::Access),
+        Command::Admin(command) => admin::execute(tx, command).map_err(Rejection::Admin),
+        Command::Audit {
+            record,
+            describes_previous,
+        } => {
+            if tx.was_previous_accepted || !*describes_previous {
+                admin::audit(tx, record);
+            }
+            Ok(Reply::Done)
+        }
         Command::Append { .. } | Command::ReleaseIds { .. } | Command::Trim { .. } => {
             Err(Rejection::WrongRaftGroup)
         }
     };
+    tx.was_previous_accepted = result.is_ok();
+    if result.is_ok() {
+        admin::audit_replicant(tx, command);
+    }
     result.unwrap_or_else(Reply::Rejected)
 }
 

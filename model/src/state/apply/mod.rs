@@ -8,9 +8,11 @@
 //! - `sessions`, `groups`: persistent sessions and their shared subscriptions.
 //! - `routes_and_retained`: routes and retained messages.
 //! - `access`: users and ACL rules.
+//! - `admin`: API keys, operator accounts and the audit log.
 //! - `bans_and_settings`: bans and cluster-wide settings.
 
 pub(crate) mod access;
+pub(crate) mod admin;
 pub(crate) mod admission;
 pub(crate) mod authorities;
 pub(crate) mod bans_and_settings;

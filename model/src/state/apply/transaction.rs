@@ -27,6 +27,8 @@ pub(in crate::state) struct Transaction<'a> {
     pub(in crate::state) claimed_bytes: usize,
     /// Persistent sessions created by the whole entry so far; used to derive unique session IDs.
     pub(in crate::state) sessions_created: &'a mut u64,
+    /// Whether the request has a command before the current one, and that command was accepted.
+    pub(in crate::state) was_previous_accepted: bool,
 }
 
 pub(super) type CommandResult = Result<Reply, Rejection>;

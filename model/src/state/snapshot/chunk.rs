@@ -9,6 +9,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::command::AccessHeader;
 use crate::access::{StoredRule, User, UserName};
+use crate::admin::{ApiKey, AuditEntry, Operator};
 use crate::cluster::Cluster;
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::ban::{Ban, BanSubject};
@@ -16,7 +17,7 @@ use crate::cluster::event::Event;
 use crate::cluster::member::Member;
 use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
-use crate::ids::{Digest, Incarnation, NodeId, Revision, Timestamp, TokenId};
+use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Revision, Timestamp, TokenId};
 use crate::retained::Retained;
 use crate::routing::route_table::RouteKey;
 use crate::session::client_id::ClientId;
@@ -69,6 +70,9 @@ pub(in crate::state) enum Chunk {
         is_draft: bool,
         rows: Vec<StoredRule>,
     },
+    ApiKeys(Vec<(ApiKeyId, ApiKey)>),
+    Operators(Vec<(UserName, Operator)>),
+    AuditLog(Vec<(u64, AuditEntry)>),
 }
 
 /// Checks the chunks of a snapshot as they arrive, without storing them. It verifies that the

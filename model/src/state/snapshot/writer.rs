@@ -66,6 +66,7 @@ impl StateSnapshot {
                     .into_iter()
                     .flatten(),
             )
+            .chain(pages(&view.api_keys).map(Chunk::ApiKeys))
             .chain(pages(&core.owners).map(Chunk::Owners))
             .chain(pages(&core.tombstones).map(Chunk::Tombstones))
             .chain(pages(&core.requests).map(Chunk::Requests))
@@ -75,6 +76,8 @@ impl StateSnapshot {
             .chain(pages(&core.wills).map(Chunk::Wills))
             .chain(pages(&core.sessions).map(Chunk::Sessions))
             .chain(pages(&core.subscriptions).map(Chunk::Subscriptions))
+            .chain(pages(&core.operators).map(Chunk::Operators))
+            .chain(pages(&core.audit_log).map(Chunk::AuditLog))
             .chain([Chunk::End { digest }]);
         Self {
             revision: progress.revision,

@@ -97,6 +97,8 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         | Change::MemberSet(_)
         | Change::MemberRemoved { .. }
         | Change::Access(_)
+        | Change::ApiKeySet { .. }
+        | Change::ApiKeyRemoved { .. }
         | Change::BanSet { .. }
         | Change::BanRemoved { .. } => None,
     }

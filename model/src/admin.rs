@@ -1,0 +1,221 @@
+//! The credentials of the admin API, and the audit log of the changes made through it.
+//!
+//! API keys are in the view, so every node can check them. Operator accounts and the audit log are
+//! only on cores. A *login key* is the API key that an operator receives by logging in.
+
+use std::net::IpAddr;
+
+use rkyv::{Archive, Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::access::{PasswordHash, UserName};
+use crate::digest::RowHasher;
+use crate::ids::{ApiKeyId, Timestamp};
+use crate::limits::{MAX_API_KEY_NAME_BYTES, MAX_API_KEYS, MAX_OPERATORS, MAX_PASSWORD_HASH_BYTES};
+use crate::table::Schema;
+
+/// The audit log's name for a caller on a node's Unix socket.
+pub const SOCKET_ACTOR: &str = "admin.sock";
+
+/// The SHA-256 hash of a key's 256-bit secret, which is too long to guess from the hash.
+pub type KeyHash = [u8; 32];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Role {
+    Viewer,
+    Admin,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ApiKey {
+    pub hash: KeyHash,
+    pub role: Role,
+    pub name: Option<String>,
+    /// The owner of a login key.
+    pub operator: Option<UserName>,
+    pub created: Timestamp,
+    pub expires: Option<Timestamp>,
+}
+
+impl ApiKey {
+    pub fn has_expired(&self, now: Timestamp) -> bool {
+        self.expires.is_some_and(|expires| expires <= now)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Operator {
+    pub role: Role,
+    pub password: PasswordHash,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum AdminCommand {
+    CreateKey {
+        id: ApiKeyId,
+        hash: KeyHash,
+        role: Role,
+        name: Option<String>,
+        expires: Option<Timestamp>,
+    },
+    RevokeKey {
+        id: ApiKeyId,
+    },
+    AddOperator {
+        name: UserName,
+        operator: Operator,
+    },
+    /// Also revokes the operator's login keys.
+    SetPassword {
+        name: UserName,
+        password: PasswordHash,
+    },
+    /// Also revokes the operator's login keys.
+    RemoveOperator {
+        name: UserName,
+    },
+    /// Creates a login key. Rejected unless `verified`, the hash against which the proposer checked
+    /// the password, is still the operator's.
+    LogIn {
+        name: UserName,
+        verified: PasswordHash,
+        id: ApiKeyId,
+        hash: KeyHash,
+        expires: Timestamp,
+    },
+}
+
+impl AdminCommand {
+    /// The total length of the command's strings.
+    pub(crate) fn text_bytes(&self) -> usize {
+        match self {
+            Self::CreateKey { name, .. } => name.as_ref().map_or(0, String::len),
+            Self::RevokeKey { .. } => 0,
+            Self::RemoveOperator { name } => name.as_str().len(),
+            Self::AddOperator {
+                name,
+                operator: Operator { password, .. },
+            }
+            | Self::SetPassword { name, password }
+            | Self::LogIn {
+                name,
+                verified: password,
+                ..
+            } => name.as_str().len() + password.reveal().len(),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, Error)]
+pub enum AdminRejection {
+    #[error("there is no API key {0}")]
+    NoSuchKey(ApiKeyId),
+    #[error("API key ID {0} is already in use")]
+    KeyIdInUse(ApiKeyId),
+    #[error("a cluster can have at most {MAX_API_KEYS} API keys")]
+    TooManyKeys,
+    #[error(
+        "an API key's name must have 1 to {MAX_API_KEY_NAME_BYTES} bytes and no control characters"
+    )]
+    InvalidKeyName,
+    #[error("the operator {0:?} already exists")]
+    OperatorExists(UserName),
+    #[error("there is no operator {0:?}")]
+    NoSuchOperator(UserName),
+    #[error("a cluster can have at most {MAX_OPERATORS} operators")]
+    TooManyOperators,
+    #[error("a password hash must not exceed {MAX_PASSWORD_HASH_BYTES} bytes")]
+    HashTooLong,
+    #[error("the account changed during the login")]
+    StaleLogin,
+}
+
+/// Describes one change for the audit log. It must not contain secrets.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct AuditRecord {
+    pub actor: String,
+    /// `None` unless the request arrived over TCP.
+    pub address: Option<IpAddr>,
+    /// The name of the node that received the request.
+    pub node: String,
+    pub action: String,
+    pub target: String,
+}
+
+impl AuditRecord {
+    pub(crate) fn text_bytes(&self) -> usize {
+        self.actor.len() + self.node.len() + self.action.len() + self.target.len()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct AuditEntry {
+    pub time: Timestamp,
+    pub record: AuditRecord,
+}
+
+pub(crate) struct ApiKeys;
+pub(crate) struct Operators;
+/// Keyed by consecutive numbers, starting at 1.
+pub(crate) struct AuditLog;
+
+impl Schema for ApiKeys {
+    const TAG: u8 = 22;
+    type Key = ApiKeyId;
+    type Value = ApiKey;
+
+    fn hash(id: &ApiKeyId, key: &ApiKey, hasher: &mut RowHasher) {
+        hasher.write_u64(id.get());
+        hasher.write_bytes(&key.hash);
+        hasher.write_u64(key.role as u64);
+        // Names are never empty, so the empty string can stand for `None`.
+        hasher.write_str(key.name.as_deref().unwrap_or_default());
+        hasher.write_str(key.operator.as_ref().map_or("", UserName::as_str));
+        hasher.write_u64(key.created.get());
+        hasher.write_option(key.expires.map(Timestamp::get));
+    }
+
+    fn row_bytes(_: &ApiKeyId, key: &ApiKey) -> usize {
+        let operator = key.operator.as_ref().map_or("", UserName::as_str);
+        128 + key.name.as_ref().map_or(0, String::len) + operator.len()
+    }
+}
+
+impl Schema for Operators {
+    const TAG: u8 = 23;
+    type Key = UserName;
+    type Value = Operator;
+
+    fn hash(name: &UserName, operator: &Operator, hasher: &mut RowHasher) {
+        hasher.write_str(name.as_str());
+        hasher.write_u64(operator.role as u64);
+        hasher.write_str(operator.password.reveal());
+    }
+
+    fn row_bytes(name: &UserName, operator: &Operator) -> usize {
+        32 + name.as_str().len() + operator.password.reveal().len()
+    }
+}
+
+impl Schema for AuditLog {
+    const TAG: u8 = 24;
+    type Key = u64;
+    type Value = AuditEntry;
+
+    fn hash(id: &u64, entry: &AuditEntry, hasher: &mut RowHasher) {
+        let record = &entry.record;
+        hasher.write_u64(*id);
+        hasher.write_u64(entry.time.get());
+        for text in [&record.actor, &record.node, &record.action, &record.target] {
+            hasher.write_str(text);
+        }
+        match record.address {
+            Some(address) => hasher.write_address(address),
+            None => hasher.write_bytes(&[]),
+        }
+    }
+
+    fn row_bytes(_: &u64, entry: &AuditEntry) -> usize {
+        80 + entry.record.text_bytes()
+    }
+}

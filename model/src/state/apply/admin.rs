@@ -1,0 +1,191 @@
+//! Command handlers for API keys, operator accounts and the audit log.
+
+use crate::access::UserName;
+use crate::admin::{
+    AdminCommand, AdminRejection, ApiKey, AuditEntry, AuditRecord, Operator, SOCKET_ACTOR,
+};
+use crate::ids::ApiKeyId;
+use crate::limits::{
+    MAX_API_KEY_NAME_BYTES, MAX_API_KEYS, MAX_AUDIT_ENTRIES, MAX_AUDIT_TEXT_BYTES,
+    MAX_LOGINS_PER_OPERATOR, MAX_OPERATORS, MAX_PASSWORD_HASH_BYTES,
+};
+use crate::state::apply::transaction::Transaction;
+use crate::state::change::Change;
+use crate::state::command::Command;
+use crate::state::reply::Reply;
+
+/// Each new key removes up to this many expired ones, so that they cannot accumulate.
+const MAX_EXPIRED_KEYS_PER_COMMAND: usize = 64;
+
+pub(super) fn execute(
+    tx: &mut Transaction<'_>,
+    command: &AdminCommand,
+) -> Result<Reply, AdminRejection> {
+    match command {
+        AdminCommand::CreateKey {
+            id,
+            hash,
+            role,
+            name,
+            expires,
+        } => {
+            if !name.as_deref().is_none_or(is_valid_key_name) {
+                return Err(AdminRejection::InvalidKeyName);
+            }
+            let keys = tx.view.api_keys();
+            let keys = keys.filter(|(_, key)| key.operator.is_none() && !key.has_expired(tx.time));
+            if keys.count() >= MAX_API_KEYS {
+                return Err(AdminRejection::TooManyKeys);
+            }
+            let key = ApiKey {
+                hash: *hash,
+                role: *role,
+                name: name.clone(),
+                operator: None,
+                created: tx.time,
+                expires: *expires,
+            };
+            add_key(tx, *id, key)?;
+        }
+        AdminCommand::RevokeKey { id } => {
+            tx.view.api_key(*id).ok_or(AdminRejection::NoSuchKey(*id))?;
+            tx.emit(Change::ApiKeyRemoved { id: *id });
+        }
+        AdminCommand::AddOperator { name, operator } => {
+            let operators = &tx.core.rows.operators;
+            if operators.contains(name) {
+                return Err(AdminRejection::OperatorExists(name.clone()));
+            }
+            if operators.len() >= MAX_OPERATORS {
+                return Err(AdminRejection::TooManyOperators);
+            }
+            set_operator(tx, name, operator.clone())?;
+        }
+        AdminCommand::SetPassword { name, password } => {
+            let existing = tx.core.rows.operators.get(name);
+            let existing = existing.ok_or_else(|| AdminRejection::NoSuchOperator(name.clone()))?;
+            let operator = Operator {
+                role: existing.role,
+                password: password.clone(),
+            };
+            set_operator(tx, name, operator)?;
+            trim_logins(tx, name, 0);
+        }
+        AdminCommand::RemoveOperator { name } => {
+            let removed = tx.core.rows.operators.remove(name);
+            removed.ok_or_else(|| AdminRejection::NoSuchOperator(name.clone()))?;
+            trim_logins(tx, name, 0);
+        }
+        AdminCommand::LogIn {
+            name,
+            verified,
+            id,
+            hash,
+            expires,
+        } => {
+            let operator = tx.core.rows.operators.get(name);
+            let operator = operator.filter(|operator| operator.password == *verified);
+            let key = ApiKey {
+                hash: *hash,
+                role: operator.ok_or(AdminRejection::StaleLogin)?.role,
+                name: None,
+                operator: Some(name.clone()),
+                created: tx.time,
+                expires: Some(*expires),
+            };
+            add_key(tx, *id, key)?;
+            trim_logins(tx, name, MAX_LOGINS_PER_OPERATOR);
+        }
+    }
+    Ok(Reply::Done)
+}
+
+fn is_valid_key_name(name: &str) -> bool {
+    (1..=MAX_API_KEY_NAME_BYTES).contains(&name.len()) && !name.contains(char::is_control)
+}
+
+fn add_key(tx: &mut Transaction<'_>, id: ApiKeyId, key: ApiKey) -> Result<(), AdminRejection> {
+    if tx.view.api_key(id).is_some() {
+        return Err(AdminRejection::KeyIdInUse(id));
+    }
+    let keys = tx.view.api_keys();
+    let expired = keys.filter(|(_, key)| key.has_expired(tx.time));
+    let expired = expired.take(MAX_EXPIRED_KEYS_PER_COMMAND);
+    let expired: Vec<ApiKeyId> = expired.map(|(id, _)| id).collect();
+    for id in expired {
+        tx.emit(Change::ApiKeyRemoved { id });
+    }
+    let key = Box::new(key);
+    tx.emit(Change::ApiKeySet { id, key });
+    Ok(())
+}
+
+fn set_operator(
+    tx: &mut Transaction<'_>,
+    name: &UserName,
+    operator: Operator,
+) -> Result<(), AdminRejection> {
+    if operator.password.reveal().len() > MAX_PASSWORD_HASH_BYTES {
+        return Err(AdminRejection::HashTooLong);
+    }
+    tx.core.rows.operators.insert(name.clone(), operator);
+    Ok(())
+}
+
+/// Revokes all but the newest `keep` login keys of an operator.
+fn trim_logins(tx: &mut Transaction<'_>, name: &UserName, keep: usize) {
+    let keys = tx.view.api_keys();
+    let logins = keys.filter(|(_, key)| key.operator.as_ref() == Some(name));
+    let mut logins: Vec<_> = logins.map(|(id, key)| (key.created, id)).collect();
+    logins.sort_unstable();
+    for (_, id) in logins.into_iter().rev().skip(keep) {
+        tx.emit(Change::ApiKeyRemoved { id });
+    }
+}
+
+/// Appends to the audit log, dropping the oldest entry if it is full.
+pub(super) fn audit(tx: &mut Transaction<'_>, record: &AuditRecord) {
+    let record = AuditRecord {
+        actor: truncated(&record.actor),
+        address: record.address,
+        node: truncated(&record.node),
+        action: truncated(&record.action),
+        target: truncated(&record.target),
+    };
+    let (log, time) = (&mut tx.core.rows.audit_log, tx.time);
+    let id = log.last().map_or(1, |(last, _)| last + 1);
+    log.insert(id, AuditEntry { time, record });
+    if let Some(oldest) = id.checked_sub(MAX_AUDIT_ENTRIES as u64) {
+        log.remove(&oldest);
+    }
+}
+
+/// Audits an accepted kick or ban if a replicant proposed it. A replicant cannot propose audit
+/// records, so it can neither omit nor forge one.
+pub(super) fn audit_replicant(tx: &mut Transaction<'_>, command: &Command) {
+    let (action, target) = match command {
+        Command::Kick { client } => ("client.kick", client.to_string()),
+        Command::Ban { subject, .. } => ("ban.add", subject.to_string()),
+        Command::Unban { subject } => ("ban.remove", subject.to_string()),
+        _ => return,
+    };
+    let member = tx.view.member(tx.origin.node);
+    if let Some(replicant) = member.filter(|member| !member.roles.is_core()) {
+        let record = AuditRecord {
+            actor: SOCKET_ACTOR.to_owned(),
+            address: None,
+            node: replicant.name.to_string(),
+            action: action.to_owned(),
+            target,
+        };
+        audit(tx, &record);
+    }
+}
+
+fn truncated(text: &str) -> String {
+    let mut end = text.len().min(MAX_AUDIT_TEXT_BYTES);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    text[..end].to_owned()
+}

@@ -1,0 +1,157 @@
+//! Tests of API keys, operator accounts and the audit log.
+
+use super::*;
+use crate::access::PasswordHash;
+use crate::admin::{AdminCommand, AdminRejection, AuditRecord, Role};
+use crate::cluster::ban::BanSubject;
+use crate::ids::ApiKeyId;
+use crate::state::permissions::may_replicant_propose;
+
+fn admin(command: AdminCommand) -> Command {
+    Command::Admin(Box::new(command))
+}
+
+fn alice() -> UserName {
+    UserName::new("alice").unwrap()
+}
+
+fn add_alice() -> Command {
+    let operator = Operator {
+        role: Role::Viewer,
+        password: PasswordHash::new("first"),
+    };
+    let name = alice();
+    admin(AdminCommand::AddOperator { name, operator })
+}
+
+fn log_in(id: u64, verified: &str) -> Command {
+    admin(AdminCommand::LogIn {
+        name: alice(),
+        verified: PasswordHash::new(verified),
+        id: ApiKeyId::new(id),
+        hash: [0; 32],
+        expires: Timestamp::NEVER,
+    })
+}
+
+fn create_key(id: u64, expires: Option<u64>) -> Command {
+    admin(AdminCommand::CreateKey {
+        id: ApiKeyId::new(id),
+        hash: [1; 32],
+        role: Role::Admin,
+        name: Some("ci".to_owned()),
+        expires: expires.map(Timestamp::new),
+    })
+}
+
+fn record(target: &str) -> AuditRecord {
+    AuditRecord {
+        actor: "operator:alice".to_owned(),
+        address: Some([10, 0, 0, 1].into()),
+        node: "core1@h".to_owned(),
+        action: "test".to_owned(),
+        target: target.to_owned(),
+    }
+}
+
+fn unconditional_audit(target: &str) -> Command {
+    Command::Audit {
+        record: Box::new(record(target)),
+        describes_previous: false,
+    }
+}
+
+fn key_ids(cluster: &TestCluster) -> Vec<u64> {
+    let keys = cluster.state.view().api_keys();
+    keys.map(|(id, _)| id.get()).collect()
+}
+
+fn audit_records(cluster: &TestCluster) -> Vec<AuditRecord> {
+    let entries = cluster.state.audit_log(u64::MAX);
+    entries.map(|(_, entry)| entry.record.clone()).collect()
+}
+
+#[test]
+fn login_keys_end_with_the_password_and_with_the_account() {
+    let mut cluster = TestCluster::formed();
+    cluster.accepts(create_key(1, None));
+    cluster.accepts(add_alice());
+    cluster.accepts(log_in(2, "first"));
+    assert_eq!(key_ids(&cluster), [1, 2]);
+    cluster.snapshot_round_trip();
+
+    let (name, password) = (alice(), PasswordHash::new("second"));
+    cluster.accepts(admin(AdminCommand::SetPassword { name, password }));
+    assert_eq!(key_ids(&cluster), [1]);
+    let stale = Rejection::Admin(AdminRejection::StaleLogin);
+    cluster.rejects(log_in(3, "first"), &stale);
+
+    cluster.accepts(log_in(4, "second"));
+    cluster.accepts(admin(AdminCommand::RemoveOperator { name: alice() }));
+    assert_eq!(key_ids(&cluster), [1]);
+    cluster.rejects(log_in(5, "second"), &stale);
+}
+
+#[test]
+fn excess_logins_revoke_the_oldest() {
+    let mut cluster = TestCluster::formed();
+    cluster.accepts(add_alice());
+    let max = limits::MAX_LOGINS_PER_OPERATOR as u64;
+    for id in (0..=max).rev() {
+        cluster.time += 1;
+        cluster.accepts(log_in(id, "first"));
+    }
+    assert_eq!(key_ids(&cluster), (0..max).collect::<Vec<_>>());
+}
+
+#[test]
+fn new_key_removes_expired_keys() {
+    let mut cluster = TestCluster::formed();
+    cluster.accepts(create_key(1, Some(2_000)));
+    cluster.time = 2_000;
+    cluster.accepts(create_key(2, None));
+    assert_eq!(key_ids(&cluster), [2]);
+}
+
+#[test]
+fn rejected_change_is_not_audited() {
+    let mut cluster = TestCluster::formed();
+    let mut commands = add_alice().audited(Some(record("accepted")));
+    commands.extend(add_alice().audited(Some(record("duplicate"))));
+    cluster.submit(1, 1, commands).unwrap();
+    assert_eq!(audit_records(&cluster), [record("accepted")]);
+    cluster.snapshot_round_trip();
+}
+
+#[test]
+fn audit_log_is_bounded() {
+    let mut cluster = TestCluster::formed();
+    let commands = vec![unconditional_audit("t"); limits::MAX_AUDIT_ENTRIES];
+    cluster.submit(1, 1, commands).unwrap();
+    cluster.accepts(unconditional_audit(&"€".repeat(1_000)));
+    assert_eq!(cluster.state.audit_entry_count(), limits::MAX_AUDIT_ENTRIES);
+    let oldest = cluster.state.audit_log(3).map(|(id, _)| id);
+    assert_eq!(oldest.collect::<Vec<_>>(), [3, 2]);
+    assert_eq!(audit_records(&cluster)[0].target, "€".repeat(341));
+}
+
+#[test]
+fn replicant_is_audited_only_as_itself() {
+    for command in [create_key(1, None), add_alice(), unconditional_audit("t")] {
+        assert!(!may_replicant_propose(NodeId::new(3), &command));
+    }
+    let mut cluster = TestCluster::formed();
+    cluster.accepts(join(replicant(3)));
+    assert_eq!(cluster.start(3, 2), Reply::Done);
+    let subject = BanSubject::Client(client("c"));
+    let commands = vec![kick("unknown"), Command::Unban { subject }];
+    cluster.submit(3, 2, commands).unwrap();
+    let expected = AuditRecord {
+        actor: "admin.sock".to_owned(),
+        address: None,
+        node: cluster.member(3).name.to_string(),
+        action: "ban.remove".to_owned(),
+        target: "client:c".to_owned(),
+    };
+    assert_eq!(audit_records(&cluster), [expected]);
+}
