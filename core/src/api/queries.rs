@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use quorate_model::admin::AuditRecord;
 use quorate_model::cluster::Cluster;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::event::Event;
@@ -16,7 +17,7 @@ use quorate_model::ids::{NodeId, Revision, Timestamp, TokenId};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
-use quorate_model::state::reply::Rejection;
+use quorate_model::state::reply::{Rejection, Reply};
 use quorate_transport::{CaFingerprint, CertificateAuthority, JoinToken};
 use tokio::time::Instant;
 
@@ -161,6 +162,7 @@ impl Queries {
         &self,
         role: TokenRole,
         lifetime: Duration,
+        audit: Option<AuditRecord>,
     ) -> Result<(JoinToken, Timestamp), QueryError> {
         let ca_fingerprint = self.token_ca_fingerprint()?;
         let token = JoinToken::generate(role, ca_fingerprint).map_err(internal)?;
@@ -171,7 +173,13 @@ impl Queries {
             lifetime_ms: millis(lifetime),
         };
         let id = token.id;
-        self.propose(command).await.map_err(|error| match error {
+        // The caller cannot know the ID, so it is put in front of the caller's description.
+        let audit = audit.map(|mut record| {
+            record.target = format!("{id} ({})", record.target);
+            record
+        });
+        let result = self.propose(command, audit).await;
+        result.map_err(|error| match error {
             QueryError::Propose(ProposeError::Timeout | ProposeError::Stopped) => {
                 QueryError::TokenOutcomeUnknown { id }
             }
@@ -205,22 +213,25 @@ impl Queries {
         signer.ok_or_else(|| internal("no certificate authority is trusted"))
     }
 
-    pub(crate) async fn rotate_ca(&self) -> Result<(), QueryError> {
+    pub(crate) async fn rotate_ca(&self, audit: Option<AuditRecord>) -> Result<(), QueryError> {
         let membership = self.identity.membership().ok_or(QueryError::NotInCluster)?;
         let status = self.confirmed_status().await?;
         let serial = status.newest_ca_serial + 1;
         let generated =
             CertificateAuthority::generate(membership.cluster, serial, self.context.clock.now());
         let authority = generated.map_err(internal)?;
-        self.propose(Command::AddAuthority {
+        let command = Command::AddAuthority {
             serial,
             certificate: authority.certificate().to_vec(),
             key: SecretKey::new(authority.key_bytes().to_vec()),
-        })
-        .await
+        };
+        self.propose(command, audit).await
     }
 
-    pub(crate) async fn finish_ca_rotation(&self) -> Result<(), QueryError> {
+    pub(crate) async fn finish_ca_rotation(
+        &self,
+        audit: Option<AuditRecord>,
+    ) -> Result<(), QueryError> {
         let status = self.confirmed_status().await?;
         if status.ca_count < 2 {
             return Err(QueryError::NoRotation);
@@ -241,7 +252,8 @@ impl Queries {
             serial: newest - 1,
             renewed: status.members.iter().map(|member| member.id).collect(),
         };
-        self.propose(command).await.map_err(|error| match error {
+        let result = self.propose(command, audit).await;
+        result.map_err(|error| match error {
             // The node was admitted after the check above, with a certificate from the old CA.
             QueryError::Rejected(Rejection::AuthorityInUse { node }) => {
                 let core = self.peers.core();
@@ -272,8 +284,12 @@ impl Queries {
         Ok((self.context.clock.now(), tokens.await?))
     }
 
-    pub(crate) async fn revoke_token(&self, id: TokenId) -> Result<(), QueryError> {
-        self.propose(Command::RevokeToken { id }).await
+    pub(crate) async fn revoke_token(
+        &self,
+        id: TokenId,
+        audit: Option<AuditRecord>,
+    ) -> Result<(), QueryError> {
+        self.propose(Command::RevokeToken { id }, audit).await
     }
 
     /// Waits briefly for a newly started node to form its cluster, so that a command issued right
@@ -288,12 +304,19 @@ impl Queries {
     }
 
     /// Proposes `command` and waits until it is applied. A rejection is returned as an error.
-    async fn propose(&self, command: Command) -> Result<(), QueryError> {
+    async fn propose(
+        &self,
+        command: Command,
+        audit: Option<AuditRecord>,
+    ) -> Result<(), QueryError> {
         self.wait_formed().await;
         let timeout = self.context.settings.timing.query_timeout;
-        let proposal = self.peers.core().propose_with_timeout(command, timeout);
-        let result = proposal.await?.reply.into_result();
-        result.map(drop).map_err(QueryError::Rejected)
+        let replica = self.peers.core().replica();
+        let proposal = replica.propose_with_timeout(command.audited(audit), timeout);
+        match proposal.await?.replies.into_iter().next() {
+            Some(Reply::Rejected(rejection)) => Err(QueryError::Rejected(rejection)),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -499,6 +499,10 @@ impl Serve for Services {
                 let feed = Arc::clone(&self.feed);
                 async move { feed.handle(&peer, &request).await }.boxed()
             }
+            (caller, Service::Admin) => match self.control.context.admin_handler.get() {
+                Some(handler) => handler.serve(caller, service, request),
+                None => std::future::ready(Bytes::new()).boxed(),
+            },
             (Caller::Node(peer), _) => {
                 let control = Arc::clone(&self.control);
                 async move { control.handle(&peer, &request).await }.boxed()

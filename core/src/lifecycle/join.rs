@@ -457,6 +457,7 @@ fn describe_user_data(state: &ClusterState) -> Option<String> {
         (view.setting_count() - internal_settings, "settings"),
         (state.owner_count(), "clients"),
         (state.tokens().count(), "join tokens"),
+        (state.operators().count(), "operators"),
     ];
     let descriptions: Vec<String> = counts
         .into_iter()

@@ -1,7 +1,7 @@
 //! The settings and dependencies that a core is started with.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quinn::AsyncUdpSocket;
 use quorate_model::cluster::ClusterName;
@@ -56,6 +56,7 @@ pub(crate) struct NodeContext {
     pub(crate) clock: Arc<dyn WallClock>,
     pub(crate) observer: Arc<dyn ApplyObserver>,
     pub(crate) refusals: Arc<RefusalLog>,
+    pub(crate) admin_handler: OnceLock<Arc<dyn Serve>>,
     failure: SetOnce<String>,
 }
 
@@ -72,6 +73,7 @@ impl NodeContext {
             clock,
             observer,
             refusals: Arc::default(),
+            admin_handler: OnceLock::new(),
             failure: SetOnce::new(),
         }
     }

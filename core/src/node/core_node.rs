@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_model::admin::AuditRecord;
 use quorate_model::cluster::event::Event;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::{Token, TokenRole};
@@ -16,7 +17,7 @@ use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::timing::Timing;
-use quorate_transport::JoinToken;
+use quorate_transport::{JoinToken, Serve};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -277,8 +278,14 @@ impl CoreNode {
     }
 }
 
-/// The admin API.
+/// The admin API. An `audit` record is committed together with the change.
 impl CoreNode {
+    /// Sets the handler of forwarded admin API requests, unless there is one. Until then, they get
+    /// an empty response.
+    pub fn set_admin_handler(&self, handler: Arc<dyn Serve>) {
+        let _ = self.context.admin_handler.set(handler);
+    }
+
     fn in_cluster(&self) -> Result<Arc<ActiveMember>, QueryError> {
         self.active().ok_or(QueryError::NotInCluster)
     }
@@ -300,9 +307,10 @@ impl CoreNode {
         &self,
         role: TokenRole,
         lifetime: Duration,
+        audit: Option<AuditRecord>,
     ) -> Result<(JoinToken, Timestamp), QueryError> {
         let active = self.in_cluster()?;
-        active.queries.create_token(role, lifetime).await
+        active.queries.create_token(role, lifetime, audit).await
     }
 
     /// Returns the current time, against which to compare expiry times, and all join tokens.
@@ -310,23 +318,27 @@ impl CoreNode {
         self.in_cluster()?.queries.tokens().await
     }
 
-    pub async fn revoke_token(&self, id: TokenId) -> Result<(), QueryError> {
-        self.in_cluster()?.queries.revoke_token(id).await
+    pub async fn revoke_token(
+        &self,
+        id: TokenId,
+        audit: Option<AuditRecord>,
+    ) -> Result<(), QueryError> {
+        self.in_cluster()?.queries.revoke_token(id, audit).await
     }
 
     /// Starts a CA rotation by adding a new CA. Once all cores trust it, each gets a certificate
     /// from it. The old CA stays trusted until [`CoreNode::finish_ca_rotation`].
-    pub async fn rotate_ca(&self) -> Result<(), QueryError> {
+    pub async fn rotate_ca(&self, audit: Option<AuditRecord>) -> Result<(), QueryError> {
         if self.context.settings.pki.is_some() {
             return Err(QueryError::ExternalCa);
         }
-        self.in_cluster()?.queries.rotate_ca().await
+        self.in_cluster()?.queries.rotate_ca(audit).await
     }
 
     /// Removes the old CA. Fails while a member may still need that CA, because the member is
     /// unreachable or has no certificate from the new CA yet.
-    pub async fn finish_ca_rotation(&self) -> Result<(), QueryError> {
-        self.in_cluster()?.queries.finish_ca_rotation().await
+    pub async fn finish_ca_rotation(&self, audit: Option<AuditRecord>) -> Result<(), QueryError> {
+        self.in_cluster()?.queries.finish_ca_rotation(audit).await
     }
 
     /// Sends one control request to a member, which may be this node.

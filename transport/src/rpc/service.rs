@@ -33,6 +33,8 @@ pub enum Service {
     Shard = 8,
     /// Appends to and reads from the message log.
     Log = 9,
+    /// Admin API requests that a replicant forwards to a core.
+    Admin = 10,
 }
 
 /// The remote side of a connection.
@@ -76,7 +78,7 @@ pub trait Serve: Send + Sync + 'static {
 }
 
 impl Service {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Admission,
         Self::Raft,
         Self::Control,
@@ -86,6 +88,7 @@ impl Service {
         Self::Relayed,
         Self::Shard,
         Self::Log,
+        Self::Admin,
     ];
 
     pub(crate) fn from_u8(number: u8) -> Option<Self> {
@@ -103,7 +106,7 @@ impl Service {
             // `Relayed` needs a core because the receiver trusts the origin that the relay states.
             (Self::Raft | Self::Relayed | Self::Shard, Caller::Node(peer)) => peer.roles.is_core(),
             (
-                Self::Control | Self::Feed | Self::Messages | Self::Relay | Self::Log,
+                Self::Control | Self::Feed | Self::Messages | Self::Relay | Self::Log | Self::Admin,
                 Caller::Node(_),
             ) => true,
         }

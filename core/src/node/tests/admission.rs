@@ -96,7 +96,7 @@ async fn node_id_is_bound_to_its_key() {
         AdmissionResponse::Refused(AdmissionRefusal::InvalidProof)
     );
     // Once admitted, the node is recognised by its key, even after its token has been revoked.
-    member.revoke_token(first_token.id).await.unwrap();
+    member.revoke_token(first_token.id, None).await.unwrap();
     let response = admit(&first_token, &own_key, &own_key).await;
     assert!(matches!(response, AdmissionResponse::Admitted(_)));
     member.shutdown().await;

@@ -10,7 +10,7 @@ use crate::{FaultPoint, JoinError, JoinOptions, OperationError, Phase};
 async fn join_resumes_after_disk_failure_and_token_revocation() {
     let (seed, joiner, member) = start_seed().await;
     let token = admit_then_fail_disk(&joiner, &seed, &member).await;
-    member.revoke_token(token.id).await.unwrap();
+    member.revoke_token(token.id, None).await.unwrap();
     let node = joiner.start().await;
     assert_eq!(node.phase(), Phase::Joining);
     wait_for_outcome(&node).await.unwrap();

@@ -66,7 +66,7 @@ async fn certificate_is_renewed_without_a_quorum() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn admission_racing_ca_removal_keeps_the_old_ca() {
     let (seed, joiner, member) = start_seed().await;
-    member.rotate_ca().await.unwrap();
+    member.rotate_ca(None).await.unwrap();
     // `finish_ca_rotation` checks the reports, which lag behind the stored certificates.
     let renewed = async {
         loop {
@@ -83,7 +83,7 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
     let (was_reached, resume) = seed.pause_at(FaultPoint::OldCaRetiring);
     let finish_task = tokio::spawn({
         let member = member.clone();
-        async move { member.finish_ca_rotation().await }
+        async move { member.finish_ca_rotation(None).await }
     });
     was_reached.await;
     admit_then_fail_disk(&joiner, &seed, &member).await;
@@ -97,7 +97,7 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
     let node = joiner.start().await;
     wait_for_phase(&node, Phase::Member).await;
     let finished = async {
-        while let Err(error) = member.finish_ca_rotation().await {
+        while let Err(error) = member.finish_ca_rotation(None).await {
             assert!(
                 matches!(error, QueryError::OldCaStillNeeded { .. }),
                 "{error}"

@@ -55,7 +55,7 @@ impl Fixture {
     async fn start() -> Self {
         let seed = TestMachine::new("seed");
         let member = start_single_node(&seed).await;
-        let token = member.create_token(TokenRole::Replicant, HOUR);
+        let token = member.create_token(TokenRole::Replicant, HOUR, None);
         let (token, _) = token.await.unwrap();
         let (environment, config) = (Environment::system(1), TransportConfig::default());
         let key = NodeKey::generate().unwrap();

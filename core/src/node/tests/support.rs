@@ -391,7 +391,10 @@ pub(super) async fn start_single_node(machine: &Arc<TestMachine>) -> Node {
 }
 
 pub(super) async fn create_core_token(node: &Node) -> JoinToken {
-    node.create_token(TokenRole::Core, HOUR).await.unwrap().0
+    node.create_token(TokenRole::Core, HOUR, None)
+        .await
+        .unwrap()
+        .0
 }
 
 pub(super) fn join_options(seed: &TestMachine, token: JoinToken) -> JoinOptions {

@@ -43,7 +43,9 @@ impl AdminClient {
     }
 
     async fn create_token(&self, request_id: u64) {
-        let created = self.node.create_token(TokenRole::Core, TOKEN_LIFETIME);
+        let created = self
+            .node
+            .create_token(TokenRole::Core, TOKEN_LIFETIME, None);
         let process = &self.process;
         match created.await {
             Ok((token, _)) => process.admin().store_token(request_id, token),
@@ -93,7 +95,7 @@ impl AdminClient {
     }
 
     async fn begin_rotation(&self) {
-        let result = self.node.rotate_ca().await;
+        let result = self.node.rotate_ca(None).await;
         self.log_rotation("begins", &result);
         // If a rotation is already in progress, it only remains to finish it.
         if matches!(
@@ -105,7 +107,7 @@ impl AdminClient {
     }
 
     async fn finish_rotation(&self) {
-        let result = self.node.finish_ca_rotation().await;
+        let result = self.node.finish_ca_rotation(None).await;
         self.log_rotation("finishes", &result);
         // `NoRotation` means that an earlier attempt succeeded but its response was lost.
         if matches!(result, Ok(()) | Err(QueryError::NoRotation)) {
