@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_admin::api::{Code, Problem};
-use quorate_admin::{AdminSocket, serve_tcp, serve_unix};
+use quorate_admin::{AdminSocket, ServerTls, serve_tcp, serve_unix};
 use quorate_broker::{Peers, ServingLease};
 use quorate_conf::{Config, Isolation, LoadedConfig};
 use quorate_core::{BootstrapDiscovery, CoreConfig, SystemClock};
@@ -74,6 +74,7 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
 /// Locks the data directory, starts all components and stops them again on exit.
 async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> {
     let mut signals = StopSignals::new()?;
+    let admin_tls = load_admin_tls(&config)?;
     let dir = DataDir::open(&config.node.data_dir)
         .map_err(|error| problems::from_data_dir_error(&error))?;
     let socket = AdminSocket::bind(&dir.path().join(ADMIN_SOCKET_FILE)).await;
@@ -108,21 +109,25 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     if let Some(discovery) = &discovery {
         tokio::spawn(Arc::clone(discovery).track_membership(cluster.clone()));
     }
-    let handlers = admin::router(LocalNode {
+    let local_node = Arc::new(LocalNode {
         cluster: cluster.clone(),
         config: config.clone(),
         broker: metrics.clone(),
         discovery: discovery.clone(),
     });
+    let service = admin::service(local_node);
     let (stop_admin, admin_stopping) = watch::channel(false);
+    if let Some(tls) = admin_tls.clone() {
+        tokio::spawn(tls.reload_on_change(config.cluster.timing.values().file_reload));
+    }
     let unix = serve_unix(
         socket,
-        handlers.clone(),
+        service.clone(),
         wait_for_stop(admin_stopping.clone()),
     );
-    let tcp = serve_tcp(listener, handlers, wait_for_stop(admin_stopping));
-    // `serve_unix` returns `()`, so the task yields only the result of `serve_tcp`.
-    let admin = tokio::spawn(async { tokio::join!(unix, tcp).1 });
+    let tcp = serve_tcp(listener, admin_tls, service, wait_for_stop(admin_stopping));
+    // Separate tasks, so that a flood of TCP connections cannot delay the socket.
+    let admin = futures::future::join(tokio::spawn(unix), tokio::spawn(tcp));
     tracing::info!(
         name = %config.node.name,
         transport = %config.transport.bind,
@@ -175,6 +180,16 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     // Requests that are still running after the timeout are abandoned.
     let _ = tokio::time::timeout(ADMIN_SHUTDOWN_TIMEOUT, admin).await;
     result
+}
+
+pub(crate) fn load_admin_tls(config: &Config) -> Result<Option<ServerTls>, Problem> {
+    let files = config.admin.cert.as_ref().zip(config.admin.key.as_ref());
+    let tls = files.map(|(cert, key)| ServerTls::load(cert, key));
+    tls.transpose().map_err(|error| {
+        Problem::new(Code::Configuration, format!("admin API: {error}")).with_hint(
+            "set admin.cert and admin.key to PEM files with a certificate and its private key",
+        )
+    })
 }
 
 /// What a core or replicant is built from, besides its configuration.

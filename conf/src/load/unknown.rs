@@ -9,7 +9,12 @@ use crate::sections::schema::{self, PathKind, SECTIONS, VARIABLE_PREFIX, childre
 use crate::value::listener_id::{ListenerName, ListenerNameError};
 
 /// Variables that belong to the CLI and are not configuration keys.
-pub(super) const CLI_VARIABLES: [&str; 2] = ["QUORATE_ADMIN", "QUORATE_TOKEN"];
+pub(super) const CLI_VARIABLES: [&str; 4] = [
+    "QUORATE_ADMIN",
+    "QUORATE_ADMIN_CA",
+    "QUORATE_API_KEY",
+    "QUORATE_TOKEN",
+];
 
 /// The error for a `path` that matches no key or section.
 pub(super) fn unknown_path(path: &[&str], origin: &Origin) -> Problem {

@@ -1,6 +1,6 @@
 //! Tests for the validation of node, cluster, transport and admin settings.
 
-use super::fixture::with_flags;
+use super::fixture::{Fixture, with_flags};
 use crate::Discovery;
 
 #[track_caller]
@@ -230,20 +230,30 @@ fn udp_transport_and_tcp_admin_may_share_port_number() {
 }
 
 #[test]
-fn admin_api_must_bind_loopback() {
-    assert_rejected(
-        &["admin.bind=0.0.0.0:18083"],
-        "admin.bind: 0.0.0.0:18083 is not loopback, and the admin API has no authentication \
-         (--set admin.bind)",
-        "set admin.bind to 127.0.0.1:18083 and access it from this machine",
-    );
+fn admin_api_on_network_warns_without_tls() {
+    let warnings = |fixture: Fixture| {
+        let mut warnings = fixture.warnings();
+        warnings.retain(|warning| warning.starts_with("admin."));
+        warnings
+    };
+    let expected =
+        "admin.bind: API keys and passwords cross the network unencrypted (--set admin.bind)";
+    let open = "admin.bind=0.0.0.0:18083";
+    assert_eq!(warnings(with_flags(&[open])), [expected]);
+    let tls = with_flags(&[open, "admin.cert=DIR/cert", "admin.key=DIR/key"]);
+    assert!(warnings(tls.touch("cert").touch("key")).is_empty());
     for loopback in ["127.0.0.2:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
-        assert!(
-            with_flags(&[&format!("admin.bind={loopback}")])
-                .load()
-                .is_ok()
-        );
+        assert!(warnings(with_flags(&[&format!("admin.bind={loopback}")])).is_empty());
     }
+}
+
+#[test]
+fn admin_certificate_requires_key() {
+    assert_rejected(
+        &["admin.cert=DIR/cert"],
+        "admin.cert: admin.key is not set (--set admin.cert)",
+        "set both admin.cert and admin.key to serve HTTPS",
+    );
 }
 
 #[test]
@@ -322,7 +332,7 @@ fn all_problems_are_reported_together() {
     let problems = with_flags(&[
         "node.nmae=x",
         "node.roles=replicant",
-        "admin.bind=0.0.0.0:1",
+        "admin.cert=DIR/cert",
         "transport.bind=127.0.0.1:0",
     ])
     .problems();

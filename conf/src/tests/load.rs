@@ -284,7 +284,7 @@ fn missing_or_malformed_file_is_reported() {
     assert!(problem.starts_with("not valid TOML: "), "{problem}");
     assert!(problem.ends_with(" (FILE:2)"), "{problem}");
     assert!(!problem.contains("hunter2"));
-    let with_flags = malformed.set("node.nmae=x").set("admin.bind=0.0.0.0:1");
+    let with_flags = malformed.set("node.nmae=x").set("admin.cert=DIR/cert");
     let problems = with_flags.problems();
     assert_eq!(
         problems.len(),

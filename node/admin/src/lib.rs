@@ -9,19 +9,25 @@
 //!
 //! Each module imports only from those listed after it:
 //!
-//! - `server`: serves a set of handlers, with request checks, limits and the OpenAPI document.
+//! - `server`: serves a set of handlers, with access control, limits and the OpenAPI document.
 //! - [`api`]: the types and [`AdminClient`] calls of each resource.
 //! - `client`: performs one HTTP exchange.
-//! - `problem`, `socket_path`: the error type, and the length limit of a Unix socket path.
+//! - `problem`, `secret`, `socket_path`, `tls`: the error type, redacted strings, the length limit
+//!   of a Unix socket path, and the TLS configuration of both sides.
 
 pub mod api;
 mod client;
 mod problem;
+mod secret;
 mod server;
 mod socket_path;
+mod tls;
 
 pub use api::{HealthCheck, PageRequest};
 pub use client::{AdminClient, ClientError, UrlError};
 pub use server::{
-    AdminSocket, BindError, HttpError, JsonBody, PathParam, QueryParams, serve_tcp, serve_unix,
+    AdminService, AdminSocket, Backend, BindError, HttpError, JsonBody, LOGIN_PATH, PathParam,
+    Peer, QueryParams, discard_body, is_import, is_open_to_members, read_at_least, read_small_body,
+    serve_tcp, serve_unix,
 };
+pub use tls::{ServerTls, TlsError};

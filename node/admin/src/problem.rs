@@ -23,9 +23,10 @@ pub struct Problem {
 
 /// Category of an error: an invalid request (`usage`), an unreachable node or cluster
 /// (`unavailable`), an unexpected failure (`internal`), a timeout or a conflict with a running
-/// operation (`try_again`), an operation that is not permitted in the current state
-/// (`not_allowed`), or one that the configuration prevents (`configuration`). Each maps to one CLI
-/// exit code.
+/// operation (`try_again`), an operation that is not permitted for the caller or in the current
+/// state (`not_allowed`), one that the configuration prevents (`configuration`), an unknown object
+/// (`not_found`), a conflict with an existing one (`conflict`), or missing or invalid credentials
+/// (`unauthenticated`). Each maps to one CLI exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Code {
@@ -41,6 +42,12 @@ pub enum Code {
     NotAllowed,
     /// The node's configuration is invalid or does not allow the operation.
     Configuration,
+    /// The object does not exist.
+    NotFound,
+    /// The request conflicts with an existing object.
+    Conflict,
+    /// The credentials are missing or invalid.
+    Unauthenticated,
 }
 
 impl Problem {
@@ -76,23 +83,26 @@ impl IntoResponses for Problem {
 }
 
 impl Code {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 9] = [
         Self::Usage,
         Self::Unavailable,
         Self::Internal,
         Self::TryAgain,
         Self::NotAllowed,
         Self::Configuration,
+        Self::NotFound,
+        Self::Conflict,
+        Self::Unauthenticated,
     ];
 
     /// Returns the CLI exit code, following BSD's `sysexits.h`.
     pub fn exit_code(self) -> u8 {
         match self {
-            Self::Usage => 64,
+            Self::Usage | Self::NotFound | Self::Conflict => 64,
             Self::Unavailable => 69,
             Self::Internal => 70,
             Self::TryAgain => 75,
-            Self::NotAllowed => 77,
+            Self::NotAllowed | Self::Unauthenticated => 77,
             Self::Configuration => 78,
         }
     }
@@ -104,7 +114,9 @@ impl Code {
             Self::Unavailable | Self::TryAgain => StatusCode::SERVICE_UNAVAILABLE,
             Self::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             Self::NotAllowed => StatusCode::FORBIDDEN,
-            Self::Configuration => StatusCode::CONFLICT,
+            Self::Configuration | Self::Conflict => StatusCode::CONFLICT,
+            Self::NotFound => StatusCode::NOT_FOUND,
+            Self::Unauthenticated => StatusCode::UNAUTHORIZED,
         }
     }
 
@@ -116,7 +128,9 @@ impl Code {
             StatusCode::REQUEST_TIMEOUT
             | StatusCode::TOO_MANY_REQUESTS
             | StatusCode::GATEWAY_TIMEOUT => Self::TryAgain,
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Self::NotAllowed,
+            StatusCode::UNAUTHORIZED => Self::Unauthenticated,
+            StatusCode::FORBIDDEN => Self::NotAllowed,
+            StatusCode::NOT_FOUND => Self::NotFound,
             StatusCode::CONFLICT => Self::Configuration,
             status if status.is_client_error() => Self::Usage,
             _ => Self::Internal,
@@ -130,7 +144,8 @@ mod tests {
 
     #[test]
     fn each_code_maps_to_a_status_and_back() {
-        for code in Code::ALL {
+        // `Conflict` shares its status with `Configuration`.
+        for code in Code::ALL.into_iter().filter(|code| *code != Code::Conflict) {
             let retry_after = code == Code::TryAgain;
             assert_eq!(Code::from_status(code.http_status(), retry_after), code);
         }
@@ -139,7 +154,7 @@ mod tests {
     #[test]
     fn exit_codes_follow_sysexits() {
         let codes = Code::ALL.map(Code::exit_code);
-        assert_eq!(codes, [64, 69, 70, 75, 77, 78]);
+        assert_eq!(codes, [64, 69, 70, 75, 77, 78, 64, 64, 77]);
     }
 
     #[test]
@@ -152,6 +167,9 @@ mod tests {
             "try_again",
             "not_allowed",
             "configuration",
+            "not_found",
+            "conflict",
+            "unauthenticated",
         ];
         assert_eq!(names, expected);
     }

@@ -3,13 +3,14 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use quorate_admin::api::{BanInfo, BanPage, BanRequest, Problem};
+use quorate_admin::api::{BanInfo, BanPage, BanRequest, Code, Problem};
 use quorate_admin::{JsonBody, PageRequest, PathParam};
 use quorate_core::{SystemClock, WallClock};
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::state::command::Command;
 use utoipa_axum::routes;
 
+use super::caller::Caller;
 use super::local_node::{HandlerState, Router};
 
 pub(super) fn router() -> Router {
@@ -55,6 +56,7 @@ async fn list_bans(State(node): HandlerState, page: PageRequest) -> Result<Json<
 )]
 async fn ban(
     State(node): HandlerState,
+    caller: Caller,
     JsonBody(request): JsonBody<BanRequest>,
 ) -> Result<StatusCode, Problem> {
     let subject = parse_subject(&request.subject)?;
@@ -63,9 +65,9 @@ async fn ban(
         .ttl_s
         .map(|seconds| now.plus_millis(seconds.saturating_mul(1_000)));
     let reason = request.reason;
-    tracing::info!(%subject, reason, "operator is adding ban");
     let ban = Ban { reason, until };
-    node.propose(Command::Ban { subject, ban }).await?;
+    let (target, command) = (subject.to_string(), Command::Ban { subject, ban });
+    node.commit(&caller, "ban.add", target, command).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -79,6 +81,7 @@ async fn ban(
 )]
 async fn unban(
     State(node): HandlerState,
+    caller: Caller,
     PathParam(text): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
     let subject = parse_subject(&text)?;
@@ -88,11 +91,11 @@ async fn unban(
     node.cluster
         .view(|view| is_banned = view.ban(&subject).is_some());
     if !is_banned {
-        let problem = Problem::usage(format!("{text} is not banned"));
+        let problem = Problem::new(Code::NotFound, format!("{text} is not banned"));
         return Err(problem.with_hint("run `quorate ban list` to see the active bans"));
     }
-    tracing::info!(%subject, "operator is removing ban");
-    node.propose(Command::Unban { subject }).await?;
+    let (target, command) = (subject.to_string(), Command::Unban { subject });
+    node.commit(&caller, "ban.remove", target, command).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -5,7 +5,8 @@ use axum::http::StatusCode;
 use quorate_admin::api::Problem;
 use utoipa_axum::routes;
 
-use super::local_node::{HandlerState, Router};
+use super::caller::Caller;
+use super::local_node::{HandlerState, Router, log_change};
 use super::problems::from_query_error;
 
 pub(super) fn router() -> Router {
@@ -21,9 +22,11 @@ pub(super) fn router() -> Router {
     tag = "cluster",
     responses((status = NO_CONTENT, description = "Both CAs are trusted"), Problem)
 )]
-async fn rotate_ca(State(node): HandlerState) -> Result<StatusCode, Problem> {
-    let result = node.core()?.rotate_ca().await;
+async fn rotate_ca(State(node): HandlerState, caller: Caller) -> Result<StatusCode, Problem> {
+    let record = node.audit_record(&caller, "ca.rotate", String::new());
+    let result = node.core()?.rotate_ca(Some(record.clone())).await;
     result.map_err(|error| from_query_error(&error))?;
+    log_change(&record);
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -34,8 +37,13 @@ async fn rotate_ca(State(node): HandlerState) -> Result<StatusCode, Problem> {
     tag = "cluster",
     responses((status = NO_CONTENT, description = "Only the new CA is trusted"), Problem)
 )]
-async fn finish_ca_rotation(State(node): HandlerState) -> Result<StatusCode, Problem> {
-    let result = node.core()?.finish_ca_rotation().await;
+async fn finish_ca_rotation(
+    State(node): HandlerState,
+    caller: Caller,
+) -> Result<StatusCode, Problem> {
+    let record = node.audit_record(&caller, "ca.finish", String::new());
+    let result = node.core()?.finish_ca_rotation(Some(record.clone())).await;
     result.map_err(|error| from_query_error(&error))?;
+    log_change(&record);
     Ok(StatusCode::NO_CONTENT)
 }

@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use futures::future::join_all;
-use quorate_admin::api::{ClientInfo, ClientPage, Problem, SessionInfo};
+use quorate_admin::api::{ClientInfo, ClientPage, Code, Problem, SessionInfo};
 use quorate_admin::{PageRequest, PathParam};
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::control::{
@@ -17,6 +17,7 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use utoipa_axum::routes;
 
+use super::caller::Caller;
 use super::local_node::{HandlerState, LocalNode, Router};
 use super::problems::{UNKNOWN_CLIENT_HINT, unexpected_response};
 
@@ -65,7 +66,8 @@ async fn show_client(
     owners.clients.retain(|(client, _)| client.as_str() == id);
     let client = describe(&node, &owners.clients).await.pop();
     client.map(Json).ok_or_else(|| {
-        Problem::usage(format!("no client with ID {id:?}")).with_hint(UNKNOWN_CLIENT_HINT)
+        Problem::new(Code::NotFound, format!("no client with ID {id:?}"))
+            .with_hint(UNKNOWN_CLIENT_HINT)
     })
 }
 
@@ -82,11 +84,12 @@ async fn show_client(
 )]
 async fn kick_client(
     State(node): HandlerState,
+    caller: Caller,
     PathParam(id): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
     let client = ClientId::new(id.as_str()).map_err(Problem::usage)?;
-    tracing::info!(client = %client, "operator requested deletion of a client's session");
-    node.propose(Command::Kick { client }).await?;
+    let command = Command::Kick { client };
+    node.commit(&caller, "client.kick", id, command).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -21,6 +21,7 @@ use quorate_wiring::ClusterHandle;
 use serde::Deserialize;
 use utoipa_axum::routes;
 
+use super::caller::Caller;
 use super::local_node::{HandlerState, Router};
 use super::node::this_node;
 use super::problems;
@@ -104,12 +105,15 @@ async fn history(
 )]
 async fn force_leave(
     State(node): HandlerState,
+    caller: Caller,
     JsonBody(request): JsonBody<ForceLeaveRequest>,
 ) -> Result<StatusCode, Problem> {
     let core = node.core()?;
     let name = NodeName::new(request.name).map_err(Problem::usage)?;
+    let target = name.to_string();
     let result = core.force_leave(name).await;
     result.map_err(|error| problems::from_leave_error(&error))?;
+    node.audit(&caller, "cluster.force-leave", target).await;
     Ok(StatusCode::NO_CONTENT)
 }
 

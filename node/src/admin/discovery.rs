@@ -9,6 +9,7 @@ use quorate_core::BootstrapStatus;
 use quorate_wiring::ClusterHandle;
 use utoipa_axum::routes;
 
+use super::caller::Caller;
 use super::local_node::{HandlerState, Router};
 use super::problems::from_node_error;
 
@@ -46,6 +47,7 @@ async fn discovery(State(node): HandlerState) -> Json<Option<DiscoveryStatus>> {
 )]
 async fn set_discovery(
     State(node): HandlerState,
+    caller: Caller,
     JsonBody(request): JsonBody<DiscoveryRequest>,
 ) -> Result<StatusCode, Problem> {
     let discovery = node.discovery.as_ref().ok_or_else(not_configured)?;
@@ -59,6 +61,12 @@ async fn set_discovery(
         let restarted = core.restart_bootstrap().await;
         restarted.map_err(|error| from_node_error(&error.into()))?;
     }
+    let action = match request.enabled {
+        true => "discovery.enable",
+        false => "discovery.disable",
+    };
+    let target = node.config.node.name.to_string();
+    node.audit(&caller, action, target).await;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -8,21 +8,31 @@ use std::time::Duration;
 use axum::extract::State;
 use quorate_admin::api::{Code, Problem};
 use quorate_conf::Config;
-use quorate_core::CoreNode;
-use quorate_model::ids::NodeId;
+use quorate_core::{CoreNode, QueryError};
+use quorate_model::admin::{AdminCommand, AuditRecord};
+use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse};
+use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_replicant::JoinError;
 use quorate_wiring::ClusterHandle;
+use tokio::time::timeout;
 use utoipa_axum::router::OpenApiRouter;
 
+use super::caller::Caller;
 use super::problems;
 use crate::discovery::Discovery;
 use crate::mqtt::BrokerMetricsHandle;
 
 /// How long a request waits for its command to be committed.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a request waits for the audit entry of a change that has already happened.
+const AUDIT_WAIT: Duration = Duration::from_secs(2);
+
+/// How long a join or leave is followed on behalf of its caller.
+pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 pub(super) type Router = OpenApiRouter<Arc<LocalNode>>;
 pub(super) type HandlerState = State<Arc<LocalNode>>;
@@ -96,20 +106,115 @@ impl LocalNode {
         Err(last_error)
     }
 
-    /// Proposes `command` and waits until it is committed or rejected.
-    pub(super) async fn propose(&self, command: Command) -> Result<(), Problem> {
+    /// Runs `query` on a state that includes everything committed before the call. Needs a core.
+    pub(super) async fn read<T>(
+        &self,
+        query: impl FnOnce(&ClusterState) -> T,
+    ) -> Result<T, Problem> {
+        let core = self.core()?.core().ok_or_else(problems::not_in_cluster)?;
+        match core.read(query).await {
+            Ok(read) => Ok(read.value),
+            Err(error) => Err(problems::from_query_error(&QueryError::Read(error))),
+        }
+    }
+
+    /// Describes a change for the audit log. `action` is like `user.add`.
+    pub(super) fn audit_record(
+        &self,
+        caller: &Caller,
+        action: &str,
+        target: String,
+    ) -> AuditRecord {
+        let this_node = || self.config.node.name.to_string();
+        AuditRecord {
+            actor: caller.identity.actor.clone(),
+            address: caller.address,
+            node: caller.via.clone().unwrap_or_else(this_node),
+            action: action.to_owned(),
+            target,
+        }
+    }
+
+    /// Commits `command` together with its audit entry, and waits until this node has applied it.
+    /// A rejected command leaves no entry.
+    pub(super) async fn commit(
+        &self,
+        caller: &Caller,
+        action: &'static str,
+        target: String,
+        command: Command,
+    ) -> Result<(Revision, Reply), Problem> {
         let try_again = |error: &dyn Display| {
             Problem::new(Code::TryAgain, error.to_string())
                 .with_hint("run `quorate cluster status` to check for a leader")
         };
-        let outcome =
-            tokio::time::timeout(PROPOSE_TIMEOUT, self.cluster.propose(vec![command])).await;
+        let record = self.audit_record(caller, action, target);
+        // The state machine itself audits the few changes that a replicant may propose.
+        let is_core = matches!(self.cluster, ClusterHandle::Core(_));
+        let commands = command.audited(is_core.then(|| record.clone()));
+        let outcome = timeout(PROPOSE_TIMEOUT, self.cluster.propose(commands)).await;
         let outcome = outcome
             .map_err(|_| try_again(&"request timed out; it may still take effect"))?
             .map_err(|error| try_again(&error))?;
-        match outcome.replies.into_iter().next() {
-            Some(Reply::Rejected(rejection)) => Err(problems::from_rejection(&rejection)),
-            _ => Ok(()),
-        }
+        let reply = outcome.replies.into_iter().next().unwrap_or(Reply::Done);
+        let reply = reply.into_result();
+        let reply = reply.map_err(|rejection| problems::from_rejection(&rejection))?;
+        log_change(&record);
+        Ok((outcome.revision, reply))
     }
+
+    /// Commits a change to keys or operators, and waits until every node with a lease has applied
+    /// it. The other nodes do not trust their view; see `gateway`.
+    pub(super) async fn change_credentials(
+        &self,
+        caller: &Caller,
+        action: &'static str,
+        target: String,
+        command: AdminCommand,
+    ) -> Result<(), Problem> {
+        let command = Command::Admin(Box::new(command));
+        let (revision, _) = self.commit(caller, action, target, command).await?;
+        let mut has_leases = false;
+        self.cluster.view(|view| {
+            let mut members = view.members();
+            has_leases = members.any(|member| member.is_up() && member.roles.is_replicant());
+        });
+        if has_leases {
+            // A timeout is not a failure: by then, every lease from before the change has expired.
+            let limit = self.config.cluster.timing.values().failover_timeout;
+            let _ = timeout(limit, self.cluster.wait_until_visible(revision)).await;
+        }
+        Ok(())
+    }
+
+    /// Audits a change that is not a single command, after it has happened. It is only logged if
+    /// this node is a replicant or cannot commit.
+    pub(super) async fn audit(&self, caller: &Caller, action: &'static str, target: String) {
+        let record = self.audit_record(caller, action, target);
+        log_change(&record);
+        let Some(core) = self.core().ok().and_then(CoreNode::core) else {
+            return;
+        };
+        let command = Command::Audit {
+            record: Box::new(record),
+            describes_previous: false,
+        };
+        // Detached, so that it outlasts the request; the timeout bounds it.
+        let task = tokio::spawn(async move {
+            if let Err(error) = core.propose_with_timeout(command, PROPOSE_TIMEOUT).await {
+                tracing::warn!(action, %error, "audit entry may not have been committed");
+            }
+        });
+        let _ = timeout(AUDIT_WAIT, task).await;
+    }
+}
+
+pub(super) fn log_change(record: &AuditRecord) {
+    tracing::info!(
+        action = record.action.as_str(),
+        object = ?record.target,
+        actor = ?record.actor,
+        address = ?record.address,
+        "admin change"
+    );
 }

@@ -1,5 +1,7 @@
 //! This node's membership: `/api/v1/node`.
 
+use std::sync::Arc;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -11,9 +13,11 @@ use quorate_conf::CoreAddress;
 use quorate_core::{CoreNode, JoinOptions, MembershipState, OperationStep, Phase, Role};
 use quorate_transport::TokenError;
 use quorate_wiring::ClusterHandle;
+use tokio::time::timeout;
 use utoipa_axum::routes;
 
-use super::local_node::{HandlerState, LocalNode, Router};
+use super::caller::Caller;
+use super::local_node::{HandlerState, LocalNode, OPERATION_TIMEOUT, Router};
 use super::problems;
 
 pub(super) fn router() -> Router {
@@ -31,13 +35,15 @@ pub(super) fn router() -> Router {
     tag = "node",
     responses((status = NO_CONTENT, description = "Cluster created"), Problem)
 )]
-async fn init(State(node): HandlerState) -> Result<StatusCode, Problem> {
+async fn init(State(node): HandlerState, caller: Caller) -> Result<StatusCode, Problem> {
     let core = node.core().map_err(|_| {
         Problem::new(Code::NotAllowed, "a replicant cannot create a cluster")
             .with_hint("start a node with the core role, and point this replicant at it")
     })?;
     let result = core.init().await;
     result.map_err(|error| problems::from_init_error(&error))?;
+    let target = node.config.node.name.to_string();
+    node.audit(&caller, "node.init", target).await;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -51,6 +57,7 @@ async fn init(State(node): HandlerState) -> Result<StatusCode, Problem> {
 )]
 async fn join(
     State(node): HandlerState,
+    caller: Caller,
     JsonBody(request): JsonBody<JoinRequest>,
 ) -> Result<StatusCode, Problem> {
     let core = node.core().map_err(|_| {
@@ -75,7 +82,28 @@ async fn join(
     // Once this succeeds, `operation` reports this join and never an earlier operation.
     let result = core.join(options).await;
     result.map_err(|error| problems::from_join_error(&error))?;
+    // Detached: it ends with the join, or at the timeout.
+    tokio::spawn(audit_join(node, caller));
     Ok(StatusCode::ACCEPTED)
+}
+
+/// Audits a successful join in the new cluster. The audit log of the old one is discarded.
+async fn audit_join(node: Arc<LocalNode>, caller: Caller) {
+    let Ok(mut operation) = node.core().map(CoreNode::watch_operation) else {
+        return;
+    };
+    let mut has_joined = false;
+    let finished = operation.wait_for(|operation| {
+        let operation = operation.as_ref();
+        let join = operation.filter(|operation| operation.step.is_joining());
+        has_joined = join.is_some_and(|join| matches!(join.outcome, Some(Ok(_))));
+        join.is_none_or(|join| join.outcome.is_some())
+    });
+    let is_finished = timeout(OPERATION_TIMEOUT, finished).await.is_ok();
+    if is_finished && has_joined {
+        let target = node.config.node.name.to_string();
+        node.audit(&caller, "node.join", target).await;
+    }
 }
 
 /// Start leaving the cluster. Poll `/api/v1/node/operation` for progress.
@@ -85,7 +113,7 @@ async fn join(
     tag = "node",
     responses((status = ACCEPTED, description = "Leave started"), Problem)
 )]
-async fn leave(State(node): HandlerState) -> Result<StatusCode, Problem> {
+async fn leave(State(node): HandlerState, caller: Caller) -> Result<StatusCode, Problem> {
     let core = node.core().map_err(|_| {
         let error = "a replicant leaves by being stopped; its clients reconnect to other nodes";
         Problem::new(Code::NotAllowed, error).with_hint(format!(
@@ -96,6 +124,8 @@ async fn leave(State(node): HandlerState) -> Result<StatusCode, Problem> {
     })?;
     let result = core.leave().await;
     result.map_err(|error| problems::from_leave_error(&error))?;
+    let target = node.config.node.name.to_string();
+    node.audit(&caller, "node.leave", target).await;
     Ok(StatusCode::ACCEPTED)
 }
 

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use quorate_admin::api::{Code, Problem};
 use quorate_core::{InitError, JoinError, LeaveError, NodeError, OperationError, QueryError};
 use quorate_core::{ProposeError, StartError};
+use quorate_model::admin::AdminRejection;
 use quorate_model::cluster::rules::{JoinRefusal, LeaveRefusal};
 use quorate_model::protocol::control::ControlResponse;
 use quorate_model::state::reply::Rejection;
@@ -35,6 +36,7 @@ const REACHABLE_HINT: &str =
 const STATUS_HINT: &str = "check which nodes are up: quorate cluster status";
 pub(super) const UNKNOWN_CLIENT_HINT: &str =
     "run `quorate client list`, or `quorate session list` for offline clients";
+pub(super) const UNKNOWN_KEY_HINT: &str = "run `quorate api-key list` to see the IDs";
 
 pub(crate) fn from_operation_error(error: &OperationError) -> Problem {
     match error {
@@ -143,7 +145,7 @@ pub(crate) fn from_leave_error(error: &LeaveError) -> Problem {
         LeaveError::NotAllowed(detail) => {
             problem(Code::NotAllowed).with_hint(leave_refusal_hint(detail))
         }
-        LeaveError::UnknownNode(_) => problem(Code::Usage).with_hint(STATUS_HINT),
+        LeaveError::UnknownNode(_) => problem(Code::NotFound).with_hint(STATUS_HINT),
         LeaveError::Unavailable(_) | LeaveError::StillInProgress => {
             problem(Code::TryAgain).with_hint(STATUS_HINT)
         }
@@ -209,9 +211,30 @@ pub(crate) fn from_query_error(error: &QueryError) -> Problem {
     }
 }
 
+fn from_admin_rejection(rejection: &AdminRejection) -> Problem {
+    let problem = |code| Problem::new(code, rejection.to_string());
+    match rejection {
+        AdminRejection::NoSuchKey(_) => problem(Code::NotFound).with_hint(UNKNOWN_KEY_HINT),
+        AdminRejection::NoSuchOperator(_) => {
+            problem(Code::NotFound).with_hint("list the operators: quorate operator list")
+        }
+        AdminRejection::OperatorExists(_) => problem(Code::Conflict)
+            .with_hint("to change its password, run `quorate operator passwd`"),
+        AdminRejection::TooManyKeys | AdminRejection::TooManyOperators => {
+            problem(Code::Conflict).with_hint("remove unused ones first")
+        }
+        AdminRejection::InvalidKeyName | AdminRejection::HashTooLong => problem(Code::Usage),
+        AdminRejection::KeyIdInUse(_) => problem(Code::TryAgain),
+        AdminRejection::StaleLogin => problem(Code::Unauthenticated),
+    }
+}
+
 pub(super) fn from_rejection(rejection: &Rejection) -> Problem {
     match rejection {
-        Rejection::NoSuchClient => Problem::usage(rejection).with_hint(UNKNOWN_CLIENT_HINT),
+        Rejection::Admin(rejection) => from_admin_rejection(rejection),
+        Rejection::NoSuchClient => {
+            Problem::new(Code::NotFound, rejection.to_string()).with_hint(UNKNOWN_CLIENT_HINT)
+        }
         _ => Problem::new(Code::NotAllowed, rejection.to_string()),
     }
 }

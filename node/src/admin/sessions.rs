@@ -4,7 +4,9 @@
 
 use axum::Json;
 use axum::extract::State;
-use quorate_admin::api::{BacklogInfo, PersistentSessionInfo, PersistentSessionPage, Problem};
+use quorate_admin::api::{
+    BacklogInfo, Code, PersistentSessionInfo, PersistentSessionPage, Problem,
+};
 use quorate_admin::{PageRequest, PathParam};
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, SessionReport};
@@ -76,8 +78,11 @@ async fn show_session(
     let mut sessions = found.sessions.into_iter();
     let session = sessions.find(|session| session.client == client);
     session.map(Json).ok_or_else(|| {
-        Problem::usage(format!("no persistent session for client {client:?}"))
-            .with_hint("run `quorate session list` to see all sessions")
+        Problem::new(
+            Code::NotFound,
+            format!("no persistent session for client {client:?}"),
+        )
+        .with_hint("run `quorate session list` to see all sessions")
     })
 }
 

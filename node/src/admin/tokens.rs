@@ -14,7 +14,8 @@ use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Timestamp, TokenId};
 use utoipa_axum::routes;
 
-use super::local_node::{HandlerState, Router};
+use super::caller::Caller;
+use super::local_node::{HandlerState, Router, log_change};
 use super::problems::from_query_error;
 
 pub(super) fn router() -> Router {
@@ -33,15 +34,21 @@ pub(super) fn router() -> Router {
 )]
 async fn create_token(
     State(node): HandlerState,
+    caller: Caller,
     JsonBody(request): JsonBody<CreateTokenRequest>,
 ) -> Result<(StatusCode, Json<NewToken>), Problem> {
-    let role = match request.role {
-        api::TokenRole::Core => TokenRole::Core,
-        api::TokenRole::Replicant => TokenRole::Replicant,
+    let (role, target) = match request.role {
+        api::TokenRole::Core => (TokenRole::Core, "core"),
+        api::TokenRole::Replicant => (TokenRole::Replicant, "replicant"),
     };
+    let record = node.audit_record(&caller, "token.create", target.to_owned());
     let lifetime = Duration::from_secs(request.ttl_s);
-    let created = node.core()?.create_token(role, lifetime).await;
+    let created = node
+        .core()?
+        .create_token(role, lifetime, Some(record.clone()))
+        .await;
     let (token, expires) = created.map_err(|error| from_query_error(&error))?;
+    log_change(&record);
     let token = NewToken {
         id: token.id.to_string(),
         token: Secret::new(token.reveal()),
@@ -78,6 +85,7 @@ async fn list_tokens(State(node): HandlerState) -> Result<Json<Vec<TokenInfo>>, 
 )]
 async fn revoke_token(
     State(node): HandlerState,
+    caller: Caller,
     PathParam(id): PathParam<String>,
 ) -> Result<StatusCode, Problem> {
     let core = node.core()?;
@@ -85,8 +93,11 @@ async fn revoke_token(
         // Do not echo the value: it may be the secret token, pasted by mistake.
         Problem::usage("invalid token ID").with_hint("run `quorate token list` to see the IDs")
     })?;
-    let result = core.revoke_token(TokenId::new(id)).await;
+    let id = TokenId::new(id);
+    let record = node.audit_record(&caller, "token.revoke", id.to_string());
+    let result = core.revoke_token(id, Some(record.clone())).await;
     result.map_err(|error| from_query_error(&error))?;
+    log_change(&record);
     Ok(StatusCode::NO_CONTENT)
 }
 

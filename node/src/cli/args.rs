@@ -6,11 +6,14 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
+use super::api_keys::ApiKeyCommand;
+use super::audit::AuditCommand;
 use super::bans::BanCommand;
 use super::clients::ClientCommand;
 use super::cluster::ClusterCommand;
 use super::global::GlobalArgs;
 use super::node::NodeCommand;
+use super::operators::OperatorCommand;
 use super::routes::RouteCommand;
 use super::sessions::SessionCommand;
 use super::tokens::TokenCommand;
@@ -47,6 +50,15 @@ pub(super) enum Command {
     /// Create, list and revoke join tokens
     #[command(subcommand, arg_required_else_help = true)]
     Token(TokenCommand),
+    /// Create, list and revoke keys for the admin API
+    #[command(subcommand, arg_required_else_help = true)]
+    ApiKey(ApiKeyCommand),
+    /// Manage the accounts that can log in to the admin API
+    #[command(subcommand, arg_required_else_help = true)]
+    Operator(OperatorCommand),
+    /// Show the changes made through the admin API
+    #[command(subcommand, arg_required_else_help = true)]
+    Audit(AuditCommand),
     /// List, inspect and disconnect MQTT clients
     #[command(subcommand, arg_required_else_help = true)]
     Client(ClientCommand),

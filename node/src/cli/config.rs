@@ -24,6 +24,7 @@ pub(super) fn run(
             let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
             output.configuration_warnings(&loaded.warnings);
             mqtt::check_files(&loaded.config)?;
+            crate::start::load_admin_tls(&loaded.config)?;
             output.line("configuration ok")
         }
         ConfigCommand::Show { origin, sources } => {

@@ -4,21 +4,28 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quorate_admin::AdminClient;
-use quorate_admin::api::Problem;
+use quorate_admin::api::{Problem, Secret};
 
 use crate::data_dir::ADMIN_SOCKET_FILE;
 use crate::terminal::ColorChoice;
 
 const DEFAULT_DATA_DIR: &str = "quorate-data";
 const DATA_DIR_ENV_VAR: &str = "QUORATE_NODE__DATA_DIR";
+/// There is no flag for the key, because other users can see a command line.
+const API_KEY_ENV_VAR: &str = "QUORATE_API_KEY";
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub(super) struct GlobalArgs {
-    /// Admin API URL of the node to manage, instead of the local admin socket
+    /// Admin API URL to use instead of the local admin socket; needs QUORATE_API_KEY
     #[arg(long, global = true, value_name = "URL")]
     #[arg(env = "QUORATE_ADMIN", hide_env_values = true)]
     admin: Option<String>,
+
+    /// PEM file with the CA that verifies an https:// admin API [default: the system's CAs]
+    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(env = "QUORATE_ADMIN_CA", hide_env_values = true)]
+    admin_ca: Option<PathBuf>,
 
     /// Data directory of the node [env: QUORATE_NODE__DATA_DIR] [default: quorate-data]
     // The variable is not read through clap's `env`: `dev` has a `--dir` too, and must not pick up
@@ -39,9 +46,17 @@ impl GlobalArgs {
     }
 
     pub(super) fn client(&self) -> Result<AdminClient, Problem> {
-        match &self.admin {
-            Some(url) => AdminClient::http(url).map_err(Problem::usage),
-            None => Ok(AdminClient::unix(self.data_dir().join(ADMIN_SOCKET_FILE))),
+        let mut client = match &self.admin {
+            Some(url) => AdminClient::http(url).map_err(Problem::usage)?,
+            None => AdminClient::unix(self.data_dir().join(ADMIN_SOCKET_FILE)),
+        };
+        if let Some(ca) = &self.admin_ca {
+            client = client.with_ca(ca);
         }
+        let key = std::env::var(API_KEY_ENV_VAR).unwrap_or_default();
+        Ok(match key.trim() {
+            "" => client,
+            key => client.with_api_key(Secret::new(key)),
+        })
     }
 }

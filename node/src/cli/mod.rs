@@ -1,10 +1,12 @@
 //! The `quorate` command line: parses the arguments, runs the command and reports the result.
 //!
 //! `args` lists the command groups. Each group has a module with its arguments and its output, and
-//! most call a running node's admin API. They share `global`, `page` and `ttl`.
+//! most call a running node's admin API. They share `global`, `page`, `prompt` and `ttl`.
 //! `usage` rewords clap's errors.
 
+mod api_keys;
 mod args;
+mod audit;
 mod bans;
 mod clients;
 mod cluster;
@@ -12,8 +14,10 @@ mod config;
 mod discovery;
 mod global;
 mod node;
+mod operators;
 mod page;
 mod progress;
+mod prompt;
 mod routes;
 mod sessions;
 mod status;
@@ -61,6 +65,9 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         Command::Node(command) => node::run(global, command, output),
         Command::Cluster(command) => block_on(cluster::run(global.client()?, command, output)),
         Command::Token(command) => block_on(tokens::run(global.client()?, command, output)),
+        Command::ApiKey(command) => block_on(api_keys::run(global.client()?, command, output)),
+        Command::Operator(command) => block_on(operators::run(global.client()?, command, output)),
+        Command::Audit(command) => block_on(audit::run(global.client()?, command, output)),
         Command::Client(command) => block_on(clients::run(global.client()?, command, output)),
         Command::Session(command) => block_on(sessions::run(global.client()?, command, output)),
         Command::Route(command) => block_on(routes::run(global.client()?, command, output)),

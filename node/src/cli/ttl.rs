@@ -1,4 +1,4 @@
-//! Parses the lifetime of a join token or ban from the command line, such as `30m`, `24h` or `7d`.
+//! Parses the lifetime of a join token, API key or ban, such as `30m`, `24h` or `7d`.
 
 use std::str::FromStr;
 
@@ -31,7 +31,7 @@ impl FromStr for Ttl {
             Err(_) => return Err(TtlError::OutOfRange),
         };
         let seconds = duration.as_secs();
-        // The command line applies the limits for join tokens to bans too.
+        // The command line applies the limits for join tokens to keys and bans too.
         let range = MIN_TOKEN_LIFETIME_MS..=MAX_TOKEN_LIFETIME_MS;
         if range.contains(&(seconds * 1000)) {
             Ok(Self { seconds })

@@ -55,8 +55,8 @@ fn usage_errors_exit_64_with_a_hint() {
         ),
         ("cluster history --limit 0", "1..=1000", ""),
         (
-            "--admin https://h cluster status",
-            "does not support HTTPS",
+            "--admin ftp://h cluster status",
+            "invalid admin address",
             "",
         ),
     ] {

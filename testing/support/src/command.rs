@@ -48,6 +48,8 @@ pub fn quorate(arguments: &[&str]) -> Command {
     command.args(arguments);
     for name in [
         "QUORATE_ADMIN",
+        "QUORATE_ADMIN_CA",
+        "QUORATE_API_KEY",
         "QUORATE_TOKEN",
         "QUORATE_NODE__DATA_DIR",
         "QUORATE_WRITE_GOLDEN",

@@ -272,10 +272,15 @@ impl Node {
 
     /// Sends a GET request to the admin port and returns the raw response, including its headers.
     pub fn http_get(&self, path: &str) -> Option<String> {
+        self.http_exchange(&format!(
+            "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"
+        ))
+    }
+
+    /// Sends a raw request to the admin port and reads until the node closes the connection.
+    pub fn http_exchange(&self, request: &str) -> Option<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.admin_port)).ok()?;
         stream.set_read_timeout(Some(READ_TIMEOUT)).ok()?;
-        let request =
-            format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).ok()?;
         let mut response = String::new();
         stream.read_to_string(&mut response).ok()?;

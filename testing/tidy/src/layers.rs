@@ -20,7 +20,7 @@ pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("wiring", "model transport broker core replicant"),
     (
         "node",
-        "model mqtt raft-store transport conf admin discovery core replicant broker wiring",
+        "model mqtt raft-store transport conf auth admin discovery core replicant broker wiring",
     ),
 ];
 

@@ -8,6 +8,7 @@ use super::Findings;
 use crate::diagnostics::{Origin, Problem};
 use crate::load::secrets::{cookie_weakness, permission_warning};
 use crate::sections::Config;
+use crate::sections::admin::AdminConfig;
 use crate::sections::cluster::DiscoveryStrategy;
 use crate::sections::discovery::{Discovery, EtcdConfig};
 use crate::sections::schema::entry_path;
@@ -18,14 +19,25 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     check_cookie(config, findings);
     check_transport(&config.transport, findings);
     check_secret_files(config, findings);
-    let bind = config.admin.bind;
-    if !bind.ip().to_canonical().is_loopback() {
-        let port = bind.port();
-        findings.reject(
+    check_admin(&config.admin, findings);
+}
+
+fn check_admin(admin: &AdminConfig, findings: &mut Findings<'_>) {
+    let hint = "set both admin.cert and admin.key to serve HTTPS";
+    match (&admin.cert, &admin.key) {
+        (Some(cert), Some(key)) => {
+            findings.require_readable("admin.cert", cert);
+            findings.require_readable("admin.key", key);
+            findings.warnings.extend(permission_warning(key));
+        }
+        (Some(_), None) => findings.reject("admin.cert", "admin.key is not set", hint),
+        (None, Some(_)) => findings.reject("admin.key", "admin.cert is not set", hint),
+        (None, None) if admin.bind.ip().to_canonical().is_loopback() => {}
+        (None, None) => findings.warn(
             "admin.bind",
-            &format!("{bind} is not loopback, and the admin API has no authentication"),
-            &format!("set admin.bind to 127.0.0.1:{port} and access it from this machine"),
-        );
+            "API keys and passwords cross the network unencrypted",
+            hint,
+        ),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::problem::{Code, Problem};
 use crate::socket_path::PathTooLong;
 
 /// A failed admin API request. The client connects through a Unix socket or over TCP. `socket` is
-/// the path of the Unix socket; `target` is either that path or the `http://` URL.
+/// the path of the Unix socket; `target` is either that path or the URL.
 #[derive(Debug, Error)]
 pub enum ClientError {
     #[error("no node is running at {}", socket.display())]
@@ -23,6 +23,8 @@ pub enum ClientError {
     PathTooLong(#[from] PathTooLong),
     #[error("cannot reach {target}: {source}")]
     Unreachable { target: String, source: io::Error },
+    #[error("TLS handshake with {target} failed: {source}")]
+    Handshake { target: String, source: io::Error },
     #[error("{target} did not respond within {after:?}")]
     TimedOut { target: String, after: Duration },
     /// The server's response was not valid HTTP or not the expected JSON.
@@ -51,11 +53,15 @@ impl From<ClientError> for Problem {
                 problem(Code::Configuration).with_hint("use a data directory with a shorter path")
             }
             ClientError::Unreachable { .. } => problem(Code::Unavailable),
+            ClientError::Handshake { .. } => problem(Code::Unavailable).with_hint(
+                "check that the node has admin.cert, that the certificate names this host, and \
+                 that --admin-ca is its CA",
+            ),
             ClientError::TimedOut { .. } => problem(Code::TryAgain)
                 .with_hint("run `quorate cluster status` to check for a quorum"),
-            ClientError::InvalidResponse { .. } => {
-                problem(Code::Internal).with_hint("check that this is a node's admin address")
-            }
+            ClientError::InvalidResponse { .. } => problem(Code::Internal).with_hint(
+                "check that this is a node's admin address, and use https:// if it has admin.cert",
+            ),
             ClientError::Problem(problem) => problem,
         }
     }

@@ -12,20 +12,24 @@ use std::time::Duration;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
-use hyper::header::{CONTENT_TYPE, HOST, RETRY_AFTER};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use rustls_pki_types::ServerName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 
 pub use self::error::ClientError;
+use self::url::AdminUrl;
 pub use self::url::UrlError;
 use crate::problem::{Code, Problem};
-use crate::socket_path;
+use crate::secret::Secret;
+use crate::{socket_path, tls};
 
 /// Large enough for the longest membership history (1,000 events), or for the status of a cluster
 /// with tens of thousands of nodes.
@@ -37,18 +41,25 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for changes, which need a Raft commit and possibly an election first.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Timeout for imports, which hash passwords and commit many Raft entries.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(600);
+
+const JSON: &str = "application/json";
+
 /// A client for one node's admin API.
 ///
 /// Calls are infrequent, so each opens its own connection and no state is kept between them.
 #[derive(Debug, Clone)]
 pub struct AdminClient {
     target: Target,
+    api_key: Option<Secret>,
+    ca: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone)]
 enum Target {
     Unix(PathBuf),
-    Tcp { authority: String },
+    Tcp(AdminUrl),
 }
 
 struct RawResponse {
@@ -61,17 +72,35 @@ struct RawResponse {
 impl AdminClient {
     /// Creates a client for the Unix socket of a local node.
     pub fn unix(socket: impl Into<PathBuf>) -> Self {
+        Self::new(Target::Unix(socket.into()))
+    }
+
+    /// Creates a client for `http://HOST[:PORT]` or `https://HOST[:PORT]`. The port defaults to
+    /// 18083.
+    pub fn http(url: &str) -> Result<Self, UrlError> {
+        Ok(Self::new(Target::Tcp(url::parse(url)?)))
+    }
+
+    fn new(target: Target) -> Self {
         Self {
-            target: Target::Unix(socket.into()),
+            target,
+            api_key: None,
+            ca: None,
         }
     }
 
-    /// Creates a client for `http://HOST[:PORT]`. The port defaults to 18083.
-    pub fn http(url: &str) -> Result<Self, UrlError> {
-        let authority = url::parse_authority(url)?;
-        Ok(Self {
-            target: Target::Tcp { authority },
-        })
+    /// Sends `key` as a Bearer token with every request.
+    #[must_use]
+    pub fn with_api_key(mut self, key: Secret) -> Self {
+        self.api_key = Some(key);
+        self
+    }
+
+    /// Verifies an HTTPS server against the certificates in this PEM file instead of the system's.
+    #[must_use]
+    pub fn with_ca(mut self, file: impl Into<PathBuf>) -> Self {
+        self.ca = Some(file.into());
+        self
     }
 
     /// Returns the socket path or URL, for use in messages.
@@ -92,6 +121,17 @@ impl AdminClient {
         self.call(Method::POST, path, body, WRITE_TIMEOUT).await
     }
 
+    /// Sends a file to a path that ends in `/import`.
+    pub(crate) async fn post_text<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: String,
+    ) -> Result<T, ClientError> {
+        let body = body.into_bytes();
+        let exchange = self.exchange(Method::POST, path, "text/plain", body, IMPORT_TIMEOUT);
+        self.decode(&exchange.await?)
+    }
+
     pub(crate) async fn post_empty(&self, path: &str) -> Result<(), ClientError> {
         self.call(Method::POST, path, b"{}".to_vec(), WRITE_TIMEOUT)
             .await
@@ -105,13 +145,12 @@ impl AdminClient {
     /// Calls a health probe. Returns whether the status is 2xx, and the body in either case.
     pub(crate) async fn probe(&self, path: &str) -> Result<(bool, String), ClientError> {
         let response = self
-            .exchange(Method::GET, path, Vec::new(), READ_TIMEOUT)
+            .exchange(Method::GET, path, JSON, Vec::new(), READ_TIMEOUT)
             .await?;
         let text = String::from_utf8_lossy(&response.body).into_owned();
         Ok((response.status.is_success(), text))
     }
 
-    /// Sends a request and decodes the JSON response. A non-2xx status becomes an error.
     async fn call<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -119,9 +158,13 @@ impl AdminClient {
         body: Vec<u8>,
         time_limit: Duration,
     ) -> Result<T, ClientError> {
-        let response = self.exchange(method, path, body, time_limit).await?;
+        self.decode(&self.exchange(method, path, JSON, body, time_limit).await?)
+    }
+
+    /// Decodes a JSON response. A non-2xx status becomes an error.
+    fn decode<T: DeserializeOwned>(&self, response: &RawResponse) -> Result<T, ClientError> {
         if !response.status.is_success() {
-            return Err(ClientError::Problem(self.parse_problem(&response)));
+            return Err(ClientError::Problem(self.parse_problem(response)));
         }
         // Treat the empty body of `204 No Content` as `null`, which deserialises to `()`.
         let json: &[u8] = if response.body.is_empty() {
@@ -136,21 +179,26 @@ impl AdminClient {
         &self,
         method: Method,
         path: &str,
+        content_type: &str,
         body: Vec<u8>,
         time_limit: Duration,
     ) -> Result<RawResponse, ClientError> {
         let host = match &self.target {
-            Target::Unix(_) => "localhost",
-            Target::Tcp { authority } => authority,
+            Target::Unix(_) => "localhost".to_owned(),
+            Target::Tcp(url) => url.authority(),
         };
-        let request = Request::builder()
+        let mut request = Request::builder()
             .method(method)
             .uri(path)
             .header(HOST, host)
-            .header(CONTENT_TYPE, "application/json")
+            .header(CONTENT_TYPE, content_type)
             .body(Full::from(body))
             .map_err(|error| self.invalid_response(error))?;
-        let response = timeout(time_limit, self.send(request)).await;
+        if let Some(key) = &self.api_key {
+            request.headers_mut().insert(AUTHORIZATION, bearer(key)?);
+        }
+        // Boxed, because the state of a TLS connection is large.
+        let response = timeout(time_limit, Box::pin(self.send(request))).await;
         response.map_err(|_| ClientError::TimedOut {
             target: self.address(),
             after: time_limit,
@@ -165,10 +213,21 @@ impl AdminClient {
                 let stream = stream.map_err(|error| self.target.connect_error(error))?;
                 self.send_over(stream, request).await
             }
-            Target::Tcp { authority } => {
-                let stream = TcpStream::connect(authority).await;
+            Target::Tcp(url) => {
+                let stream = TcpStream::connect(url.authority()).await;
                 let stream = stream.map_err(|error| self.target.connect_error(error))?;
-                self.send_over(stream, request).await
+                if !url.is_https {
+                    return self.send_over(stream, request).await;
+                }
+                let config = tls::client_config(self.ca.as_deref()).map_err(usage_error)?;
+                let host = url.host.trim_matches(['[', ']']).to_owned();
+                let name = ServerName::try_from(host).map_err(usage_error)?;
+                let stream = TlsConnector::from(config).connect(name, stream).await;
+                let stream = stream.map_err(|source| ClientError::Handshake {
+                    target: self.address(),
+                    source,
+                })?;
+                self.send_over(Box::new(stream), request).await
             }
         }
     }
@@ -244,7 +303,7 @@ impl Target {
             (Self::Unix(path), ErrorKind::PermissionDenied) => ClientError::PermissionDenied {
                 socket: path.clone(),
             },
-            (Self::Tcp { .. }, ErrorKind::ConnectionRefused) => ClientError::ConnectionRefused {
+            (Self::Tcp(_), ErrorKind::ConnectionRefused) => ClientError::ConnectionRefused {
                 target: self.to_string(),
             },
             _ => ClientError::Unreachable {
@@ -259,9 +318,20 @@ impl fmt::Display for Target {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unix(path) => path.display().fmt(formatter),
-            Self::Tcp { authority } => write!(formatter, "http://{authority}"),
+            Self::Tcp(url) => url.fmt(formatter),
         }
     }
+}
+
+fn bearer(key: &Secret) -> Result<HeaderValue, ClientError> {
+    let value = HeaderValue::try_from(format!("Bearer {}", key.expose()));
+    let mut value = value.map_err(|_| usage_error("the API key contains invalid characters"))?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+fn usage_error(error: impl ToString) -> ClientError {
+    ClientError::Problem(Problem::usage(error))
 }
 
 /// Escapes a client ID, topic or name, which may contain any character, for use in a URL.

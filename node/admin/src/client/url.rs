@@ -1,5 +1,6 @@
 //! Parses the admin API URL given with `--admin`.
 
+use std::fmt;
 use std::str::FromStr;
 
 use hyper::Uri;
@@ -8,27 +9,44 @@ use thiserror::Error;
 const DEFAULT_PORT: u16 = 18083;
 
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum UrlError {
-    #[error("the admin API does not support HTTPS; use http://HOST:PORT")]
-    Https,
-    #[error("invalid admin address `{0}`; expected http://HOST:PORT")]
-    Malformed(String),
+#[error("invalid admin address `{0}`; expected http://HOST:PORT or https://HOST:PORT")]
+pub struct UrlError(String);
+
+#[derive(Debug, Clone)]
+pub(super) struct AdminUrl {
+    pub(super) is_https: bool,
+    /// An IPv6 address is in brackets.
+    pub(super) host: String,
+    port: u16,
 }
 
-/// Extracts `HOST:PORT` from `[http://]HOST[:PORT]`.
-pub(super) fn parse_authority(url: &str) -> Result<String, UrlError> {
-    let malformed = || UrlError::Malformed(url.to_owned());
+impl AdminUrl {
+    pub(super) fn authority(&self) -> String {
+        format!("{}:{}", self.host, self.port)
+    }
+}
+
+impl fmt::Display for AdminUrl {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = if self.is_https { "https" } else { "http" };
+        write!(formatter, "{scheme}://{}", self.authority())
+    }
+}
+
+/// Parses `[http[s]://]HOST[:PORT]`.
+pub(super) fn parse(url: &str) -> Result<AdminUrl, UrlError> {
+    let malformed = || UrlError(url.to_owned());
     let with_scheme = if url.contains("://") {
         url.to_owned()
     } else {
         format!("http://{url}")
     };
     let uri = Uri::from_str(&with_scheme).map_err(|_| malformed())?;
-    match uri.scheme_str() {
-        Some("http") => {}
-        Some("https") => return Err(UrlError::Https),
+    let is_https = match uri.scheme_str() {
+        Some("http") => false,
+        Some("https") => true,
         _ => return Err(malformed()),
-    }
+    };
     let authority = uri.authority().ok_or_else(malformed)?;
     let has_no_path_or_query = uri.path() == "/" && uri.query().is_none();
     if !has_no_path_or_query || authority.host().is_empty() || authority.as_str().contains('@') {
@@ -36,11 +54,15 @@ pub(super) fn parse_authority(url: &str) -> Result<String, UrlError> {
     }
     // Distinguish a missing port from an invalid one, as in `host:` or `host:99999`.
     let after_host = &authority.as_str()[authority.host().len()..];
-    match (after_host, authority.port_u16()) {
-        ("", _) => Ok(format!("{}:{DEFAULT_PORT}", authority.host())),
-        (_, Some(port)) => Ok(format!("{}:{port}", authority.host())),
-        (_, None) => Err(malformed()),
-    }
+    let port = match after_host {
+        "" => DEFAULT_PORT,
+        _ => authority.port_u16().ok_or_else(malformed)?,
+    };
+    Ok(AdminUrl {
+        is_https,
+        host: authority.host().to_owned(),
+        port,
+    })
 }
 
 #[cfg(test)]
@@ -48,17 +70,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepts_only_plain_http_urls() {
+    fn accepts_only_scheme_host_and_port() {
         for (url, expected) in [
-            ("http://127.0.0.1:18083", "127.0.0.1:18083"),
-            ("http://localhost:1/", "localhost:1"),
-            ("http://localhost", "localhost:18083"),
-            ("localhost:1", "localhost:1"),
-            ("http://[::1]:8080", "[::1]:8080"),
+            ("http://127.0.0.1:18083", "http://127.0.0.1:18083"),
+            ("http://localhost:1/", "http://localhost:1"),
+            ("https://example.com", "https://example.com:18083"),
+            ("localhost:1", "http://localhost:1"),
+            ("http://[::1]:8080", "http://[::1]:8080"),
         ] {
-            assert_eq!(parse_authority(url).as_deref(), Ok(expected), "{url}");
+            assert_eq!(parse(url).unwrap().to_string(), expected);
         }
-        assert_eq!(parse_authority("https://localhost"), Err(UrlError::Https));
         for bad in [
             "",
             "http://",
@@ -70,8 +91,7 @@ mod tests {
             "http://localhost:",
             "http://localhost:99999",
         ] {
-            let error = UrlError::Malformed(bad.to_owned());
-            assert_eq!(parse_authority(bad), Err(error), "{bad}");
+            assert_eq!(parse(bad).unwrap_err(), UrlError(bad.to_owned()));
         }
     }
 }

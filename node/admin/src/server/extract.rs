@@ -1,8 +1,6 @@
 //! Wrappers around axum's extractors that reject bad requests in the admin API's JSON error format
 //! instead of plain text.
 
-use std::time::Duration;
-
 use axum::Json;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
@@ -12,11 +10,9 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::http_error::HttpError;
+use super::body::{BODY_TIMEOUT, timed_out};
+use super::http_error::{HttpError, MAX_BODY_BYTES};
 use crate::api::PageRequest;
-
-/// Stops a slowly sent body from occupying one of the server's limited connections.
-const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Like `axum::Json`, with a timeout for reading the body.
 pub struct JsonBody<T>(pub T);
@@ -29,10 +25,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
         match timeout(BODY_TIMEOUT, read_body).await {
             Ok(Ok(Json(value))) => Ok(Self(value)),
             Ok(Err(rejection)) => Err(body_error(&rejection)),
-            Err(_) => Err(HttpError::invalid_request(
-                StatusCode::REQUEST_TIMEOUT,
-                format!("request body not received within {BODY_TIMEOUT:?}"),
-            )),
+            Err(_) => Err(timed_out()),
         }
     }
 }
@@ -41,7 +34,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
 /// one that states the limit.
 fn body_error(rejection: &JsonRejection) -> HttpError {
     match rejection.status() {
-        StatusCode::PAYLOAD_TOO_LARGE => HttpError::body_too_large(),
+        StatusCode::PAYLOAD_TOO_LARGE => HttpError::body_too_large(MAX_BODY_BYTES),
         status => HttpError::invalid_request(status, rejection.body_text()),
     }
 }

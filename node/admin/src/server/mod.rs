@@ -1,44 +1,47 @@
-//! The admin API's HTTP/1.1 servers, on a Unix socket and on loopback TCP.
+//! The admin API's HTTP/1.1 servers, on a Unix socket and on TCP.
 //!
 //! Each server limits the number and age of its connections, closes them on shutdown, and joins
 //! every task before it returns. `socket` creates the socket file, `listener` accepts connections
-//! and `connection` serves one. A request passes through `guard` and `router` to a handler, which
-//! parses it with the types in `extract`.
+//! and `connection` serves one. A request passes through `service` and `router` to a handler, which
+//! parses it with the types in `extract`. `body` reads uploads.
 
+mod body;
 mod connection;
 mod extract;
-mod guard;
 mod http_error;
 mod listener;
 mod router;
+mod service;
 mod socket;
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
-use axum::Router;
-use hyper_util::service::TowerToHyperService;
 use thiserror::Error;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::timeout;
 use tracing::{error, warn};
-use utoipa_axum::router::OpenApiRouter;
 
-use self::connection::{DRAIN_TIMEOUT, run_connection};
+pub use self::body::{discard_body, is_import, read_at_least, read_small_body};
+use self::connection::{Connection, DRAIN_TIMEOUT};
 pub use self::extract::{JsonBody, PathParam, QueryParams};
-use self::guard::Exposure;
 pub use self::http_error::HttpError;
 use self::listener::Listener;
-use self::router::router;
+pub use self::router::LOGIN_PATH;
+use self::service::Trust;
+pub use self::service::{AdminService, Backend, Peer, is_open_to_members};
 pub use self::socket::AdminSocket;
 use crate::socket_path::PathTooLong;
+use crate::tls::ServerTls;
 
-/// Limit on open connections per server. Further connections wait in the kernel's listen backlog.
+/// Limit on open connections per server.
 const MAX_CONNECTIONS: usize = 256;
 
 /// On shutdown, each connection has `DRAIN_TIMEOUT` to finish its request. Its task is aborted if
@@ -54,25 +57,21 @@ pub enum BindError {
     NotASocket(PathBuf),
     #[error("another process is listening on {}", .0.display())]
     InUse(PathBuf),
-    #[error("the admin API has no authentication and must listen on loopback, not on {0}")]
-    NotLoopback(SocketAddr),
     #[error("cannot create socket {}: {source}", path.display())]
     Io {
         path: PathBuf,
         source: std::io::Error,
     },
-    #[error("cannot get the listener's address: {0}")]
-    NoAddress(std::io::Error),
 }
 
 /// Serves the admin API until `shutdown` completes, then removes the socket file.
 pub async fn serve_unix(
     socket: AdminSocket,
-    handlers: OpenApiRouter,
+    service: AdminService,
     shutdown: impl Future<Output = ()> + Send,
 ) {
     let (listener, file) = (socket.listener, socket.path);
-    let mut connections = Connections::new(router(handlers, Exposure::Unix));
+    let mut connections = Connections::new(service, None);
     connections.accept_until(&listener, shutdown).await;
     // Remove the file before draining, so that clients find a working socket or none.
     drop(listener);
@@ -82,37 +81,43 @@ pub async fn serve_unix(
     connections.drain().await;
 }
 
-/// Serves the admin API until `shutdown` completes. Fails unless `listener` is bound to a loopback
-/// address.
+/// Serves the admin API until `shutdown` completes. With `tls`, it serves only HTTPS.
 pub async fn serve_tcp(
     listener: TcpListener,
-    handlers: OpenApiRouter,
+    tls: Option<ServerTls>,
+    service: AdminService,
     shutdown: impl Future<Output = ()> + Send,
-) -> Result<(), BindError> {
-    let address = listener.local_addr().map_err(BindError::NoAddress)?;
-    if !address.ip().is_loopback() {
-        return Err(BindError::NotLoopback(address));
-    }
-    let mut connections = Connections::new(router(handlers, Exposure::Loopback));
+) {
+    let mut connections = Connections::new(service, tls);
     connections.accept_until(&listener, shutdown).await;
     drop(listener);
     connections.drain().await;
-    Ok(())
 }
 
 /// The connection tasks of one server.
 struct Connections {
-    service: TowerToHyperService<Router>,
+    service: AdminService,
+    tls: Option<ServerTls>,
     tasks: JoinSet<()>,
+    /// One per task that has not been evicted, oldest first.
+    slots: Vec<Slot>,
     /// Set to true to make all connections shut down gracefully.
     draining: watch::Sender<bool>,
 }
 
+struct Slot {
+    network: Option<IpAddr>,
+    trust: Trust,
+    task: AbortHandle,
+}
+
 impl Connections {
-    fn new(router: Router) -> Self {
+    fn new(service: AdminService, tls: Option<ServerTls>) -> Self {
         Self {
-            service: TowerToHyperService::new(router),
+            service,
+            tls,
             tasks: JoinSet::new(),
+            slots: Vec::new(),
             draining: watch::Sender::new(false),
         }
     }
@@ -124,17 +129,38 @@ impl Connections {
     ) {
         let mut shutdown = pin!(shutdown);
         loop {
-            let has_capacity = self.tasks.len() < MAX_CONNECTIONS;
+            // An evicted connection counts until its task has ended.
+            let has_capacity = self.tasks.len() < MAX_CONNECTIONS + usize::from(L::EVICTS);
             tokio::select! {
                 biased;
                 () = &mut shutdown => return,
                 Some(result) = self.tasks.join_next() => log_task_failure(result),
-                stream = listener.accept_with_retry() , if has_capacity => {
-                    let service = self.service.clone();
-                    let draining = self.draining.subscribe();
-                    self.tasks.spawn(run_connection(stream, service, draining));
+                (stream, peer) = listener.accept_with_retry(), if has_capacity => {
+                    self.make_room();
+                    let (network, trust) = (peer.network(), Trust::default());
+                    let connection = Connection {
+                        service: self.service.clone(),
+                        peer,
+                        trust: trust.clone(),
+                        draining: self.draining.subscribe(),
+                    };
+                    let tls = self.tls.as_ref().map(ServerTls::acceptor);
+                    let task = self.tasks.spawn(connection.run(stream, tls));
+                    self.slots.push(Slot { network, trust, task });
                 }
             }
+        }
+    }
+
+    fn make_room(&mut self) {
+        self.slots.retain(|slot| !slot.task.is_finished());
+        if self.slots.len() < MAX_CONNECTIONS {
+            return;
+        }
+        let slots = self.slots.iter();
+        let slots = slots.map(|slot| (slot.trust.is_granted(), slot.network));
+        if let Some(victim) = choose_victim(&slots.collect::<Vec<_>>()) {
+            self.slots.remove(victim).task.abort();
         }
     }
 
@@ -152,8 +178,39 @@ impl Connections {
     }
 }
 
+/// Picks the connection to evict, given whether each is authenticated and its network, oldest
+/// first. Unauthenticated connections go first, and among them the oldest of the network that has
+/// the most. A flood therefore displaces only its own connections.
+fn choose_victim(slots: &[(bool, Option<IpAddr>)]) -> Option<usize> {
+    let mut groups = BTreeMap::new();
+    for (index, group) in slots.iter().enumerate() {
+        let (count, _oldest) = groups.entry(*group).or_insert((0_usize, index));
+        *count += 1;
+    }
+    let ranks = groups
+        .into_iter()
+        .map(|((is_trusted, _), (count, oldest))| (is_trusted, Reverse(count), oldest));
+    ranks.min().map(|(_, _, oldest)| oldest)
+}
+
 fn log_task_failure(result: Result<(), JoinError>) {
-    if let Err(error) = result {
+    if let Err(error) = result
+        && error.is_panic()
+    {
         error!(%error, "admin connection task failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flood_evicts_its_own_oldest_connection() {
+        let slot = |is_trusted, host: u8| (is_trusted, Some(IpAddr::from([10, 0, 0, host])));
+        let (operator, probe, flood) = (slot(true, 1), slot(false, 2), slot(false, 3));
+        let slots = [operator, operator, operator, probe, flood, flood];
+        assert_eq!(choose_victim(&slots), Some(4));
+        assert_eq!(choose_victim(&slots[..3]), Some(0));
     }
 }

@@ -1,18 +1,22 @@
-//! Adds what every endpoint shares to the node's handlers: the OpenAPI document, the request checks
-//! and JSON errors for unknown paths.
+//! Adds what every endpoint shares to the node's handlers: the OpenAPI document and JSON errors for
+//! unknown paths.
 
+use axum::Router;
 use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, State};
+use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use axum::{Router, middleware};
+use serde_json::{Value, json};
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::guard::{Exposure, guard};
-use super::http_error::{HttpError, MAX_BODY_BYTES};
+use super::http_error::HttpError;
 use crate::problem::Problem;
+
+/// These paths and [`LOGIN_PATH`] are the only ones that need no key.
+pub(super) const PROBE_PATHS: [&str; 3] = ["/livez", "/readyz", "/metrics"];
+pub const LOGIN_PATH: &str = "/api/v1/login";
 
 #[derive(OpenApi)]
 #[openapi(
@@ -24,19 +28,61 @@ use crate::problem::Problem;
 )]
 struct ApiDoc;
 
-pub(super) fn router(handlers: OpenApiRouter, exposure: Exposure) -> Router {
+pub(super) fn router(handlers: OpenApiRouter) -> Router {
     let (router, openapi) = OpenApiRouter::<Bytes>::with_openapi(ApiDoc::openapi())
         .routes(routes!(openapi_json))
         .merge(handlers.with_state(()))
         .split_for_parts();
     // Serialisation cannot fail: the document is built from our own types.
-    let openapi = openapi.to_json().unwrap_or_default();
+    let mut openapi = serde_json::to_value(openapi).unwrap_or_default();
+    describe_access_control(&mut openapi);
     router
         .fallback(async || HttpError::unknown_path())
         .method_not_allowed_fallback(async || HttpError::method_not_allowed())
-        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
-        .layer(middleware::from_fn_with_state(exposure, guard))
-        .with_state(Bytes::from(openapi))
+        .with_state(Bytes::from(openapi.to_string()))
+}
+
+/// Adds the Bearer scheme, and the errors that follow from an operation's method and path.
+fn describe_access_control(openapi: &mut Value) {
+    openapi["components"]["securitySchemes"]["bearer"] = json!({
+        "type": "http",
+        "scheme": "bearer",
+        "description": "An API key, or the key that a login returns.",
+    });
+    for (path, item) in openapi["paths"].as_object_mut().into_iter().flatten() {
+        let is_probe = PROBE_PATHS.contains(&path.as_str());
+        let (is_login, is_import) = (path == LOGIN_PATH, path.ends_with("/import"));
+        for method in ["get", "post", "put", "patch", "delete"] {
+            let Some(operation) = item.get_mut(method) else {
+                continue;
+            };
+            if !is_probe && !is_login {
+                operation["security"] = json!([{ "bearer": [] }]);
+            }
+            let is_change = method != "get" && !is_login;
+            let errors = [
+                ("401", !is_probe, "Missing or invalid credentials"),
+                (
+                    "403",
+                    is_change,
+                    "Not allowed for the role or in this state",
+                ),
+                ("404", path.contains('{'), "No such object"),
+                ("409", is_change, "Conflict with the current state"),
+                ("429", is_login || is_import, "Throttled; see `Retry-After`"),
+                ("default", true, "Error"),
+            ];
+            for (status, applies, description) in errors {
+                if applies && operation["responses"].get(status).is_none() {
+                    let schema = json!({ "$ref": "#/components/schemas/Problem" });
+                    operation["responses"][status] = json!({
+                        "description": description,
+                        "content": { "application/json": { "schema": schema } },
+                    });
+                }
+            }
+        }
+    }
 }
 
 /// Get this OpenAPI document.

@@ -113,5 +113,10 @@ async fn openapi_document_defines_the_error_types() {
     for name in ["Problem", "Code"] {
         assert!(schemas[name].is_object(), "{name} is missing: {schemas}");
     }
+    let scheme = &openapi["components"]["securitySchemes"]["bearer"];
+    assert_eq!(scheme["scheme"], "bearer");
+    let operation = &openapi["paths"]["/api/v1/openapi.json"]["get"];
+    assert!(operation["security"][0]["bearer"].is_array(), "{operation}");
+    assert!(operation["responses"]["401"].is_object(), "{operation}");
     server.stop().await;
 }

@@ -33,7 +33,7 @@ async fn garbage_only_closes_its_connection() {
 #[tokio::test]
 async fn oversized_body_is_rejected() {
     let mut server = TestServer::start().await;
-    let head = "POST /api/v1/node/join HTTP/1.1\r\nHost: localhost\r\n\
+    let head = "POST /api/v1/node/join HTTP/1.1\r\nAuthorization: Bearer admin\r\n\
                 Content-Type: application/json\r\n";
     let with_length = http::send(&server, &format!("{head}Content-Length: 4294967296\r\n")).await;
     assert_eq!(with_length.status, 413, "{with_length:?}");
@@ -56,29 +56,12 @@ async fn incomplete_headers_time_out() {
 }
 
 #[tokio::test]
-async fn non_loopback_host_is_rejected() {
-    let mut server = TestServer::start().await;
-    for head in [
-        "GET /livez HTTP/1.1\r\nHost: evil.example\r\n",
-        "GET /livez HTTP/1.1\r\nHost: localhost\r\nHost: evil.example\r\n",
-        "GET http://evil.example/livez HTTP/1.1\r\nHost: localhost\r\n",
-        "GET /livez HTTP/1.0\r\n",
-    ] {
-        let response = http::send(&server, head).await;
-        assert_eq!(response.status, 403, "{head}: {response:?}");
-        assert_eq!(parse_problem(&response).code, Code::NotAllowed);
-    }
-    let port = server.address.port();
-    let loopback_request = format!("GET /livez HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n");
-    assert_eq!(http::send(&server, &loopback_request).await.status, 200);
-    server.stop().await;
-}
-
-#[tokio::test]
 async fn post_without_json_content_type_is_rejected() {
     let mut server = TestServer::start().await;
     for content_type in ["", "Content-Type: text/plain\r\n"] {
-        let head = format!("POST /api/v1/node/leave HTTP/1.1\r\nHost: localhost\r\n{content_type}");
+        let head = format!(
+            "POST /api/v1/node/leave HTTP/1.1\r\n{content_type}Authorization: Bearer admin\r\n"
+        );
         let response = http::send(&server, &head).await;
         assert_eq!(response.status, 415, "{response:?}");
         assert_eq!(parse_problem(&response).code, Code::Usage);
@@ -92,13 +75,14 @@ async fn bad_requests_return_a_problem_body() {
     let mut server = TestServer::start().await;
     let post = |path: &str, body: &str| {
         format!(
-            "POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
+            "POST {path} HTTP/1.1\r\nAuthorization: Bearer admin\r\nConnection: close\r\n\
              Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
         )
     };
-    let get =
-        |path: &str| format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    let get = |path: &str| {
+        format!("GET {path} HTTP/1.1\r\nAuthorization: Bearer admin\r\nConnection: close\r\n\r\n")
+    };
     for (request, status) in [
         (get("/api/v2/cluster"), 404),
         (get("/"), 404),
@@ -145,7 +129,6 @@ async fn responses_are_not_cached() {
     server.stop().await;
 }
 
-/// Idle connections fill the connection limit only until their header timeout expires.
 #[tokio::test]
 async fn idle_connections_do_not_lock_out_clients() {
     let mut server = TestServer::start().await;
@@ -155,6 +138,9 @@ async fn idle_connections_do_not_lock_out_clients() {
         idle.push(TcpStream::connect(server.address).await.unwrap());
     }
     assert_eq!(http::get(&server, "/livez").await.status, 200);
+    // The newest idle connection has not timed out, so the probe did not wait for a timeout.
+    let still_open = idle.last().unwrap().try_read(&mut [0]).unwrap_err();
+    assert_eq!(still_open.kind(), std::io::ErrorKind::WouldBlock);
     drop(idle);
     server.stop().await;
 }

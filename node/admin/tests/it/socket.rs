@@ -1,15 +1,13 @@
-//! Tests how the admin API listens: the socket file's permissions and cleanup, shutdown, and the
-//! restriction of TCP to loopback.
+//! Tests how the admin API listens: the socket file's permissions and cleanup, and shutdown.
 //!
 //! The Unix socket is bound in a private staging directory and then moved into place, so that other
 //! users can never connect to it.
 
 use std::os::unix::net::UnixListener;
 
-use quorate_admin::{AdminSocket, BindError, serve_tcp};
+use quorate_admin::{AdminSocket, BindError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, UnixStream};
-use utoipa_axum::router::OpenApiRouter;
+use tokio::net::UnixStream;
 
 use crate::common::{TestServer, permission_bits};
 
@@ -84,14 +82,4 @@ async fn shutdown_does_not_hang_on_stalled_client() {
     stalled.read_exact(&mut status).await.unwrap();
     assert_eq!(&status, b"HTTP/1.1 100");
     server.stop().await;
-}
-
-#[tokio::test]
-async fn tcp_server_requires_loopback() {
-    let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
-    let result = serve_tcp(listener, OpenApiRouter::new(), async {}).await;
-    assert!(
-        matches!(result, Err(BindError::NotLoopback(_))),
-        "{result:?}"
-    );
 }

@@ -192,10 +192,10 @@ fn metrics_page_is_up_to_date() {
 const API_INTRODUCTION: &str = "\
 # Admin API reference
 
-Every node serves this API on `admin.sock` in its data directory and over HTTP on `admin.bind`. It
-has no authentication, so `admin.bind` must be a loopback address. Request and response bodies are
-JSON unless noted. Every POST needs `Content-Type: application/json`, even without a body. The
-OpenAPI description is at `/api/v1/openapi.json`.
+Every node serves this API on `admin.sock` in its data directory and over HTTP on `admin.bind`,
+where it needs [an API key](../guides/admin-api.md). Request and response bodies are JSON unless
+noted. Every POST other than an import needs `Content-Type: application/json`, even without a body.
+The OpenAPI description is at `/api/v1/openapi.json`.
 
 A *core* is a Raft member that stores the cluster state and the *message log*, which holds messages
 for persistent sessions and is separate from the Raft log of the cluster state. A session's
@@ -203,7 +203,7 @@ for persistent sessions and is separate from the Raft log of the cluster state. 
 and acknowledges no publishes, while it cannot confirm with the cores that it is still a member.
 
 ```sh
-curl http://127.0.0.1:18083/api/v1/cluster/status
+curl -H \"Authorization: Bearer $QUORATE_API_KEY\" http://127.0.0.1:18083/api/v1/cluster/status
 ```
 ";
 
@@ -211,8 +211,14 @@ curl http://127.0.0.1:18083/api/v1/cluster/status
 fn api_page_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start_standalone(dir.path(), "core1");
-    let openapi = response_body(&node, "/api/v1/openapi.json");
-    let openapi: Value = serde_json::from_str(&openapi).unwrap();
+    let key = node.cli("api-key create --role viewer");
+    let request = format!(
+        "GET /api/v1/openapi.json HTTP/1.0\r\nAuthorization: Bearer {}\r\n\r\n",
+        key.expect_success().trim()
+    );
+    let response = node.http_exchange(&request).unwrap();
+    let (_, openapi) = response.split_once("\r\n\r\n").unwrap();
+    let openapi: Value = serde_json::from_str(openapi).unwrap();
 
     let mut page = format!("{API_INTRODUCTION}\n## Endpoints\n");
     for (path, methods) in object_entries(&openapi["paths"]) {

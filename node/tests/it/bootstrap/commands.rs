@@ -119,10 +119,13 @@ fn check_commands(strategy: &str) {
         replicant.name
     );
     check(&replicant, "node leave", EXIT_NOT_ALLOWED, &error);
-    let error = "error: this node is a replicant; this operation requires a core\n\
-        hint: run the command on a core, or select one with --admin URL\n";
+    let error = "error: this node is a replicant; this operation requires a core or an API key\n\
+        hint: run the command on a core, or set QUORATE_API_KEY to a key from \
+        `quorate api-key create`\n";
     check(&replicant, FORCE_LEAVE, EXIT_NOT_ALLOWED, error);
-    check(&replicant, "token list", EXIT_NOT_ALLOWED, error);
+    let error = "error: this node is not in a cluster yet\n\
+        hint: run `quorate cluster status` to see its progress\n";
+    check(&replicant, "token list", EXIT_UNAVAILABLE, error);
     check_discovery_switch(&replicant);
     let join = "node join --core core1@127.0.0.1";
     let error = "error: this node is a replicant; replicants join through discovery and cannot be \

@@ -8,10 +8,12 @@ use std::sync::{Arc, Mutex};
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::request::Parts;
 use axum::http::{Method, Uri};
 use axum::routing::any;
-use quorate_admin::api::Problem;
-use quorate_admin::{AdminSocket, serve_unix};
+use futures::future::BoxFuture;
+use quorate_admin::api::{Identity, Problem, Secret};
+use quorate_admin::{AdminService, AdminSocket, Backend, serve_unix};
 use serde::Serialize;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -37,18 +39,32 @@ struct Script {
     requests: Vec<String>,
 }
 
+/// The node has only a Unix socket, which needs no key.
+struct NoKeys;
+
+impl Backend for NoKeys {
+    fn authenticate<'a>(
+        &'a self,
+        _: Secret,
+        _: &'a Parts,
+    ) -> BoxFuture<'a, Result<Identity, Problem>> {
+        unreachable!("a key was checked on the Unix socket")
+    }
+}
+
 impl ScriptedNode {
     pub(crate) fn start() -> Self {
         let script = Arc::<Mutex<Script>>::default();
         let handlers: OpenApiRouter = OpenApiRouter::<Arc<Mutex<Script>>>::new()
             .route("/api/v1/{*path}", any(handle))
             .with_state(Arc::clone(&script));
+        let service = AdminService::new(handlers, Arc::new(NoKeys));
         let data_dir = tempfile::tempdir().unwrap();
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_all().build().unwrap();
         runtime.block_on(async {
             let socket = AdminSocket::bind(&data_dir.path().join("admin.sock")).await;
-            tokio::spawn(serve_unix(socket.unwrap(), handlers, pending::<()>()));
+            tokio::spawn(serve_unix(socket.unwrap(), service, pending::<()>()));
         });
         Self {
             script,

@@ -23,7 +23,7 @@ pub(crate) struct RawResponse {
 }
 
 pub(crate) async fn get(server: &TestServer, path: &str) -> RawResponse {
-    let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n");
+    let head = format!("GET {path} HTTP/1.1\r\nAuthorization: Bearer admin\r\n");
     send(server, &head).await
 }
 

@@ -8,10 +8,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::extract::State;
+use axum::http::request::Parts;
 use axum::routing::{delete, get, post};
-use quorate_admin::api::{CreateTokenRequest, JoinRequest, Problem};
+use futures::future::BoxFuture;
+use quorate_admin::api::{
+    AdminRole, Code, CreateTokenRequest, Identity, JoinRequest, Problem, Secret,
+};
 use quorate_admin::{
-    AdminClient, AdminSocket, JsonBody, PageRequest, PathParam, serve_tcp, serve_unix,
+    AdminClient, AdminService, AdminSocket, Backend, JsonBody, PageRequest, PathParam, serve_tcp,
+    serve_unix,
 };
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -38,6 +43,30 @@ impl FakeNode {
     }
 }
 
+/// The valid keys are `admin` and `viewer`.
+impl Backend for FakeNode {
+    fn authenticate<'a>(
+        &'a self,
+        key: Secret,
+        _: &'a Parts,
+    ) -> BoxFuture<'a, Result<Identity, Problem>> {
+        Box::pin(async move {
+            let role = match key.expose() {
+                "admin" => AdminRole::Admin,
+                "viewer" => AdminRole::Viewer,
+                _ => return Err(Problem::new(Code::Unauthenticated, "invalid key")),
+            };
+            Ok(Identity {
+                actor: "test".to_owned(),
+                role,
+                key_id: None,
+                operator: None,
+                expires: None,
+            })
+        })
+    }
+}
+
 type Node = State<Arc<FakeNode>>;
 
 /// One handler for each way of passing arguments, rather than for each endpoint.
@@ -59,6 +88,9 @@ fn handlers(node: Arc<FakeNode>) -> OpenApiRouter {
         node.record(format!("list {:?} {}", page.from, page.limit))?;
         Ok(r#"{"clients":[],"total":7}"#)
     }
+    async fn import(node: Node, text: String) -> Result<(), Problem> {
+        node.record(format!("import {}", text.len()))
+    }
     OpenApiRouter::<Arc<FakeNode>>::new()
         .route("/livez", get(async || "ok\n"))
         .route("/api/v1/node/leave", post(leave))
@@ -67,12 +99,14 @@ fn handlers(node: Arc<FakeNode>) -> OpenApiRouter {
         .route("/api/v1/tokens/{id}", delete(remove))
         .route("/api/v1/clients/{id}", delete(remove))
         .route("/api/v1/clients", get(list))
+        .route("/api/v1/users/import", post(import))
         .with_state(node)
 }
 
 /// The Unix and TCP admin servers, both backed by the same fake node.
 pub(crate) struct TestServer {
     pub(crate) node: Arc<FakeNode>,
+    pub(crate) service: AdminService,
     pub(crate) socket: PathBuf,
     pub(crate) address: SocketAddr,
     pub(crate) dir: TempDir,
@@ -83,12 +117,13 @@ pub(crate) struct TestServer {
 impl TestServer {
     pub(crate) async fn start() -> Self {
         let node = Arc::new(FakeNode::default());
-        let handlers = handlers(Arc::clone(&node));
+        let service = AdminService::new(handlers(Arc::clone(&node)), Arc::<FakeNode>::clone(&node));
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("admin.sock");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut server = Self {
             node,
+            service: service.clone(),
             socket: socket.clone(),
             address: listener.local_addr().unwrap(),
             dir,
@@ -97,10 +132,10 @@ impl TestServer {
         };
         let shutdown = server.shutdown_signal();
         let admin_socket = AdminSocket::bind(&socket).await.unwrap();
-        let unix = serve_unix(admin_socket, handlers.clone(), shutdown);
+        let unix = serve_unix(admin_socket, service.clone(), shutdown);
         server.tasks.push(tokio::spawn(unix));
         let shutdown = server.shutdown_signal();
-        let tcp = async move { serve_tcp(listener, handlers, shutdown).await.unwrap() };
+        let tcp = serve_tcp(listener, None, service, shutdown);
         server.tasks.push(tokio::spawn(tcp));
         server
     }
@@ -117,7 +152,8 @@ impl TestServer {
     }
 
     pub(crate) fn tcp_client(&self) -> AdminClient {
-        AdminClient::http(&format!("http://{}", self.address)).unwrap()
+        let client = AdminClient::http(&format!("http://{}", self.address));
+        client.unwrap().with_api_key(Secret::new("admin"))
     }
 
     pub(crate) async fn stop(&mut self) {

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The secret of a join token.
+/// A password, an API key or a join token.
 ///
 /// Only [`Secret::expose`] and JSON serialisation reveal it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -1,0 +1,92 @@
+//! API keys: `/api/v1/api-keys`.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Problem, Secret};
+use crate::client::{AdminClient, ClientError};
+
+/// What a caller may do: a `viewer` can read, and an `admin` can also make changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum AdminRole {
+    Viewer,
+    Admin,
+}
+
+impl fmt::Display for AdminRole {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Viewer => "viewer",
+            Self::Admin => "admin",
+        })
+    }
+}
+
+/// An API key without its secret, which the cluster does not store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ApiKeyInfo {
+    /// Key ID, used to revoke it.
+    pub id: String,
+    /// Label given at creation; null if there is none.
+    pub name: Option<String>,
+    /// What the key permits.
+    pub role: AdminRole,
+    /// Creation time in RFC 3339 format.
+    pub created: String,
+    /// Expiry time in RFC 3339 format; null if the key is valid until it is revoked.
+    pub expires: Option<String>,
+}
+
+/// A newly created API key. This is the only response that contains the secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NewApiKey {
+    /// Key ID, used to revoke it.
+    pub id: String,
+    /// The secret to send as `Authorization: Bearer KEY`.
+    #[schema(value_type = String)]
+    pub key: Secret,
+    /// Label given at creation; null if there is none.
+    pub name: Option<String>,
+    /// What the key permits.
+    pub role: AdminRole,
+    /// Expiry time in RFC 3339 format; null if the key is valid until it is revoked.
+    pub expires: Option<String>,
+}
+
+/// Request to create an API key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateApiKeyRequest {
+    /// What the key permits.
+    pub role: AdminRole,
+    /// Label for lists and the audit log, at most 128 bytes.
+    pub name: Option<String>,
+    /// Lifetime in seconds, at least 1. If omitted, the key is valid until it is revoked.
+    pub ttl_s: Option<u64>,
+}
+
+impl AdminClient {
+    pub async fn create_api_key(
+        &self,
+        request: &CreateApiKeyRequest,
+    ) -> Result<NewApiKey, ClientError> {
+        self.post("/api/v1/api-keys", request).await
+    }
+
+    pub async fn list_api_keys(&self) -> Result<Vec<ApiKeyInfo>, ClientError> {
+        self.get("/api/v1/api-keys").await
+    }
+
+    pub async fn revoke_api_key(&self, id: &str) -> Result<(), ClientError> {
+        // A secret pasted by mistake must not end up in a URL, which proxies log.
+        if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            let problem = Problem::usage("invalid API key ID")
+                .with_hint("run `quorate api-key list` to see the IDs");
+            return Err(ClientError::Problem(problem));
+        }
+        self.delete(&format!("/api/v1/api-keys/{id}")).await
+    }
+}

@@ -1,0 +1,266 @@
+//! [`AdminService`], the only path to a handler. It authenticates and authorises each request
+//! before routing it, and denies by default: a new endpoint is protected without further code.
+//!
+//! Credentials travel only in the `Authorization` header, which a browser never adds by itself. A
+//! hostile web page therefore gains nothing from CSRF or DNS rebinding, and any `Host` is accepted.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{DefaultBodyLimit, Request};
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, EXPECT};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use futures::future::BoxFuture;
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
+use tokio::sync::Semaphore;
+use utoipa_axum::router::OpenApiRouter;
+
+use super::body::{MAX_IMPORT_BYTES, discard_body, is_import, read_import};
+use super::http_error::{HttpError, MAX_BODY_BYTES};
+use super::router::{LOGIN_PATH, PROBE_PATHS, router};
+use crate::api::{AdminRole, Code, Identity, Problem, Secret};
+
+/// Each import is held in memory while its handler runs.
+const MAX_CONCURRENT_IMPORTS: usize = 2;
+
+/// How a request reached this node. Handlers find it in the request's extensions, together with the
+/// [`Identity`] if a key was checked.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Peer {
+    /// `admin.sock`, which file permissions protect. It needs no key.
+    Socket,
+    Tcp(IpAddr),
+    /// The member `node` received the request, over TCP from `address` or else on its socket.
+    Forwarded {
+        node: String,
+        address: Option<IpAddr>,
+    },
+}
+
+impl Peer {
+    pub fn address(&self) -> Option<IpAddr> {
+        match self {
+            Self::Socket => None,
+            Self::Tcp(address) => Some(*address),
+            Self::Forwarded { address, .. } => *address,
+        }
+    }
+
+    /// The unit for limits per address: an IPv4 address, or the /64 of an IPv6 address, because one
+    /// host usually controls all of it.
+    pub fn network(&self) -> Option<IpAddr> {
+        Some(match self.address()?.to_canonical() {
+            IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> 64 << 64).into()),
+            address @ IpAddr::V4(_) => address,
+        })
+    }
+}
+
+/// The node behind the API.
+pub trait Backend: Send + Sync + 'static {
+    /// Checks the key that came with the request `head`.
+    fn authenticate<'a>(
+        &'a self,
+        key: Secret,
+        head: &'a Parts,
+    ) -> BoxFuture<'a, Result<Identity, Problem>>;
+
+    /// Whether an admitted request goes to [`Backend::forward`] instead of a local handler.
+    fn should_forward(&self, _peer: &Peer, _head: &Parts) -> Result<bool, Problem> {
+        Ok(false)
+    }
+
+    /// Has another node serve the request.
+    fn forward(&self, _peer: Peer, _request: Request) -> BoxFuture<'_, Response> {
+        Box::pin(async { HttpError::unknown_path().into_response() })
+    }
+}
+
+/// A request extension that tells the connection's owner whether a request on it was authenticated.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Trust(Arc<AtomicBool>);
+
+impl Trust {
+    pub(super) fn is_granted(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn grant(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// A node's handlers behind the access checks. Clones share the limits.
+#[derive(Clone)]
+pub struct AdminService {
+    router: Router,
+    backend: Arc<dyn Backend>,
+    imports: Arc<Semaphore>,
+}
+
+impl AdminService {
+    pub fn new(handlers: OpenApiRouter, backend: Arc<dyn Backend>) -> Self {
+        Self {
+            router: router(handlers),
+            backend,
+            imports: Arc::new(Semaphore::new(MAX_CONCURRENT_IMPORTS)),
+        }
+    }
+
+    pub async fn respond(&self, peer: Peer, request: Request) -> Response {
+        let result = self.dispatch(peer, request).await;
+        let mut response = result.unwrap_or_else(IntoResponse::into_response);
+        // Responses may contain keys or join tokens, and none is worth caching.
+        let no_store = HeaderValue::from_static("no-store");
+        response.headers_mut().insert(CACHE_CONTROL, no_store);
+        response
+    }
+
+    async fn dispatch(&self, peer: Peer, request: Request) -> Result<Response, HttpError> {
+        let (mut head, mut body) = request.into_parts();
+        let should_forward = match self.admit(&peer, &mut head).await {
+            Ok(should_forward) => should_forward,
+            Err(error) => {
+                // A client that expects `100 Continue` has not started to send.
+                if is_import(&head) && !head.headers.contains_key(EXPECT) {
+                    discard_body(body);
+                }
+                return Err(error);
+            }
+        };
+        if should_forward {
+            let request = Request::from_parts(head, body);
+            return Ok(self.backend.forward(peer, request).await);
+        }
+        let mut import_permit = None;
+        if is_import(&head) {
+            let Ok(permit) = self.imports.try_acquire() else {
+                discard_body(body);
+                let reason = "other imports are in progress";
+                return Err(HttpError::too_many_requests(reason, Duration::from_secs(5)));
+            };
+            import_permit = Some(permit);
+            body = Body::from(read_import(body).await?);
+        }
+        let limit = DefaultBodyLimit::max(body_limit(&head));
+        head.extensions.insert(peer);
+        let mut request = Request::from_parts(head, body);
+        limit.apply(&mut request);
+        let response = TowerToHyperService::new(self.router.clone()).call(request);
+        let Ok(response) = response.await;
+        drop(import_permit);
+        Ok(response)
+    }
+
+    /// Makes all checks that precede reading the body. Returns whether to forward the request.
+    async fn admit(&self, peer: &Peer, head: &mut Parts) -> Result<bool, HttpError> {
+        // HAProxy's `option httpchk` sends OPTIONS unless it is given a method.
+        if head.method == Method::OPTIONS && PROBE_PATHS.contains(&head.uri.path()) {
+            head.method = Method::GET;
+        }
+        if needs_key(peer, head) {
+            let key = bearer_token(&head.headers).ok_or_else(missing_key)?;
+            let identity = self.backend.authenticate(key, head).await?;
+            if let Some(trust) = head.extensions.get::<Trust>() {
+                trust.grant();
+            }
+            if identity.role != AdminRole::Admin && needs_admin(head) {
+                let error = "this operation requires the admin role, but the caller is a viewer";
+                let hint = "use a key from `quorate api-key create --role admin`";
+                return Err(Problem::new(Code::NotAllowed, error).with_hint(hint).into());
+            }
+            head.extensions.insert(identity);
+        }
+        check_body_headers(head)?;
+        Ok(self.backend.should_forward(peer, head)?)
+    }
+}
+
+fn is_read(head: &Parts) -> bool {
+    head.method == Method::GET || head.method == Method::HEAD
+}
+
+/// Whether a core serves this request to any member without a key. The responses contain neither
+/// secrets nor anything about operators.
+pub fn is_open_to_members(head: &Parts) -> bool {
+    is_read(head) && ["/api/v1/cluster/history", "/api/v1/tokens"].contains(&head.uri.path())
+}
+
+fn needs_key(peer: &Peer, head: &Parts) -> bool {
+    let path = head.uri.path();
+    let is_public = PROBE_PATHS.contains(&path) || path == LOGIN_PATH;
+    match peer {
+        Peer::Socket => false,
+        Peer::Tcp(_) => !is_public,
+        Peer::Forwarded { .. } => !is_public && !is_open_to_members(head),
+    }
+}
+
+fn needs_admin(head: &Parts) -> bool {
+    !is_read(head) && head.uri.path() != "/api/v1/logout"
+}
+
+fn bearer_token(headers: &HeaderMap) -> Option<Secret> {
+    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    let is_bearer = scheme.eq_ignore_ascii_case("bearer");
+    is_bearer.then(|| Secret::new(token.trim()))
+}
+
+fn missing_key() -> Problem {
+    Problem::new(Code::Unauthenticated, "this request requires an API key").with_hint(
+        "set QUORATE_API_KEY, or send `Authorization: Bearer KEY`; create a key on a core with \
+         `quorate api-key create --role admin`",
+    )
+}
+
+fn body_limit(head: &Parts) -> usize {
+    match is_import(head) {
+        true => MAX_IMPORT_BYTES,
+        false => MAX_BODY_BYTES,
+    }
+}
+
+fn check_body_headers(head: &Parts) -> Result<(), HttpError> {
+    let length = head.headers.get(CONTENT_LENGTH);
+    let length = length.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+    if length.is_some_and(|length| length > body_limit(head) as u64) {
+        return Err(HttpError::body_too_large(body_limit(head)));
+    }
+    // A browser does not send JSON across origins, so a web page cannot attempt logins.
+    let expected = match is_import(head) {
+        true => "text/plain",
+        false => "application/json",
+    };
+    let media_type = head.headers.get(CONTENT_TYPE);
+    let media_type = media_type.and_then(|value| value.to_str().ok()?.split(';').next());
+    let is_expected = media_type.is_some_and(|found| found.trim().eq_ignore_ascii_case(expected));
+    if head.method == Method::POST && !is_expected {
+        return Err(HttpError::invalid_request(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            format!("this POST requires `Content-Type: {expected}`, even without a body"),
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ipv6_peers_are_grouped_by_prefix() {
+        let network = |address: &str| {
+            let peer = Peer::Tcp(address.parse().unwrap());
+            peer.network().unwrap().to_string()
+        };
+        assert_eq!(network("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::");
+        assert_eq!(network("::ffff:10.0.0.1"), "10.0.0.1");
+    }
+}

@@ -1,0 +1,125 @@
+//! The TLS configuration of the admin API's server and client.
+
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::crypto::ring::default_provider;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls_pki_types::pem::{self, PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use thiserror::Error;
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+#[derive(Debug, Error)]
+pub enum TlsError {
+    #[error("cannot read {}: {source}", path.display())]
+    Unreadable {
+        path: PathBuf,
+        source: std::io::Error,
+    },
+    /// Omits the parser's error, which may quote a line of a private key.
+    #[error("{} contains no valid {expected} in PEM format", path.display())]
+    Malformed {
+        path: PathBuf,
+        expected: &'static str,
+    },
+    #[error("unusable certificate or key: {0}")]
+    Unusable(#[from] rustls::Error),
+}
+
+/// The server's certificate. Clones share it.
+#[derive(Clone)]
+pub struct ServerTls {
+    cert: PathBuf,
+    key: PathBuf,
+    config: watch::Sender<Arc<ServerConfig>>,
+}
+
+impl ServerTls {
+    pub fn load(cert: &Path, key: &Path) -> Result<Self, TlsError> {
+        Ok(Self {
+            config: watch::Sender::new(server_config(cert, key)?),
+            cert: cert.to_owned(),
+            key: key.to_owned(),
+        })
+    }
+
+    /// Checks the files every `interval` and reloads them after a change. Only new connections are
+    /// affected.
+    pub async fn reload_on_change(self, interval: Duration) -> Infallible {
+        let mut previous = None;
+        loop {
+            let contents = Some([&self.cert, &self.key].map(|path| std::fs::read(path).ok()));
+            // The first round also reloads, in case the files have changed since `load`.
+            if contents != previous {
+                match server_config(&self.cert, &self.key) {
+                    Ok(config) => {
+                        self.config.send_replace(config);
+                        tracing::info!(cert = %self.cert.display(), "loaded admin certificate");
+                    }
+                    // The files may be replaced one by one; the next change triggers a retry.
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot reload admin.cert; keeping the old one");
+                    }
+                }
+                previous = contents;
+            }
+            tokio::time::sleep(interval).await;
+        }
+    }
+
+    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+        TlsAcceptor::from(Arc::clone(&self.config.borrow()))
+    }
+}
+
+fn server_config(cert: &Path, key: &Path) -> Result<Arc<ServerConfig>, TlsError> {
+    let chain = read_certificates(cert)?;
+    let private_key = PrivateKeyDer::from_pem_file(key);
+    let private_key = private_key.map_err(|error| pem_error(error, key, "private key"))?;
+    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(chain, private_key)?;
+    Ok(Arc::new(config))
+}
+
+/// Trusts the certificates in `ca`, or the system's roots if it is `None`.
+pub(crate) fn client_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, TlsError> {
+    let mut roots = RootCertStore::empty();
+    match ca {
+        Some(ca) => {
+            for certificate in read_certificates(ca)? {
+                roots.add(certificate)?;
+            }
+        }
+        None => _ = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs),
+    }
+    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    Ok(Arc::new(config))
+}
+
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let certificates: Result<Vec<_>, pem::Error> =
+        CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    let error = match certificates {
+        Ok(certificates) if !certificates.is_empty() => return Ok(certificates),
+        Ok(_) => pem::Error::NoItemsFound,
+        Err(error) => error,
+    };
+    Err(pem_error(error, path, "certificate"))
+}
+
+fn pem_error(error: pem::Error, path: &Path, expected: &'static str) -> TlsError {
+    let path = path.to_owned();
+    match error {
+        pem::Error::Io(source) => TlsError::Unreadable { path, source },
+        _ => TlsError::Malformed { path, expected },
+    }
+}

@@ -1,0 +1,105 @@
+//! Tests which requests reach a handler, depending on their key and on how they arrived.
+
+use axum::body::Body;
+use axum::http::Request;
+use quorate_admin::Peer;
+
+use crate::common::{TestServer, http};
+
+const JSON: &str = "Content-Type: application/json\r\n";
+
+#[tokio::test]
+async fn requests_without_a_valid_key_are_challenged() {
+    let mut server = TestServer::start().await;
+    for line in [
+        "GET /",
+        "GET /api/v1/clients",
+        "GET /api/v1/openapi.json",
+        "GET /livez/../api/v1/clients",
+        "OPTIONS /api/v1/clients",
+        "POST /api/v1/node/leave",
+        "DELETE /api/v1/clients/a",
+    ] {
+        for credentials in ["", "Bearer", "Bearer wrong", "Basic admin"] {
+            let head = format!("{line} HTTP/1.1\r\n{JSON}Authorization: {credentials}\r\n");
+            let response = http::send(&server, &head).await;
+            assert_eq!(response.status, 401, "{head}: {response:?}");
+            assert!(response.head.contains("www-authenticate: bearer"));
+        }
+    }
+    assert!(server.node.calls().is_empty());
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn viewer_can_only_read() {
+    let mut server = TestServer::start().await;
+    for (line, status) in [
+        ("POST /api/v1/node/leave", 403),
+        ("DELETE /api/v1/clients/a", 403),
+        ("GET /api/v1/clients", 200),
+    ] {
+        let head = format!("{line} HTTP/1.1\r\n{JSON}Authorization: bearer viewer\r\n");
+        assert_eq!(http::send(&server, &head).await.status, status, "{line}");
+    }
+    assert_eq!(server.node.calls(), ["list None 100"]);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn probes_need_no_key_and_accept_any_host() {
+    let mut server = TestServer::start().await;
+    for head in [
+        "GET /livez HTTP/1.0\r\n",
+        "HEAD /livez HTTP/1.0\r\n",
+        "OPTIONS /livez HTTP/1.0\r\n",
+        "GET /livez HTTP/1.1\r\nHost: lb.example\r\nAuthorization: Bearer wrong\r\n",
+    ] {
+        assert_eq!(http::send(&server, head).await.status, 200, "{head}");
+    }
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn forwarded_request_is_not_trusted_like_the_socket() {
+    let mut server = TestServer::start().await;
+    let forwarded = Peer::Forwarded {
+        node: "rep1@h".to_owned(),
+        address: None,
+    };
+    for (peer, status) in [(forwarded, 401), (Peer::Socket, 200)] {
+        let request = Request::delete("/api/v1/tokens/1").body(Body::empty());
+        let response = server.service.respond(peer, request.unwrap()).await;
+        assert_eq!(response.status().as_u16(), status);
+    }
+    assert_eq!(server.node.calls(), ["remove 1"]);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn import_is_read_only_after_authentication() {
+    const BYTES: usize = 3 << 20;
+    let mut server = TestServer::start().await;
+    let head = |key: &str, length: usize| {
+        format!(
+            "POST /api/v1/users/import HTTP/1.1\r\nContent-Type: text/plain\r\n\
+             Authorization: Bearer {key}\r\nContent-Length: {length}\r\n"
+        )
+    };
+    for (key, length, status) in [
+        ("wrong", BYTES, 401),
+        ("viewer", BYTES, 403),
+        ("admin", (256 << 20) + 1, 413),
+    ] {
+        let head = head(key, length) + "Expect: 100-continue\r\n";
+        assert_eq!(http::send(&server, &head).await.status, status, "{key}");
+    }
+    for (body, status) in [(vec![b'x'; BYTES], 200), (b"a\n\xff".to_vec(), 400)] {
+        let head = head("admin", body.len()) + "Connection: close\r\n\r\n";
+        let request = [head.into_bytes(), body].concat();
+        let response = http::parse(&http::send_raw(&server, &request).await);
+        assert_eq!(response.status, status, "{response:?}");
+    }
+    assert_eq!(server.node.calls(), [format!("import {BYTES}")]);
+    server.stop().await;
+}

@@ -1,0 +1,182 @@
+//! Operator logins and the caller's identity: `/api/v1/login`, `logout` and `whoami`. Only cores
+//! have the accounts, so logins are checked and throttled there.
+
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::{Extension, Json};
+use parking_lot::Mutex;
+use quorate_admin::api::{Code, Identity, LoginRequest, NewApiKey, Problem, Secret};
+use quorate_admin::{HttpError, JsonBody, Peer};
+use quorate_auth::password;
+use quorate_core::{SystemClock, WallClock};
+use quorate_model::access::{PasswordHash, UserName};
+use quorate_model::admin::{AdminCommand, ApiKey, Operator};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::api_keys::identity;
+use super::caller::Caller;
+use super::key_secret;
+use super::local_node::{HandlerState, LocalNode, Router};
+use super::throttle::Throttle;
+
+const LOGIN_LIFETIME_MS: u64 = 60 * 60 * 1_000;
+
+/// Passwords that are checked at a time. Other logins wait for up to `QUEUE_TIMEOUT`.
+const MAX_CONCURRENT_CHECKS: usize = 2;
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Checked in place of an unknown operator's hash, so that timing reveals no names.
+static DECOY: LazyLock<Option<PasswordHash>> = LazyLock::new(|| password::hash(b"decoy").ok());
+
+struct Logins {
+    node: Arc<LocalNode>,
+    throttle: Mutex<Throttle>,
+    checks: Arc<Semaphore>,
+}
+
+pub(super) fn router(node: Arc<LocalNode>) -> Router {
+    let logins = Logins {
+        node,
+        throttle: Mutex::new(Throttle::new()),
+        checks: Arc::new(Semaphore::new(MAX_CONCURRENT_CHECKS)),
+    };
+    let router: Router = OpenApiRouter::<Arc<Logins>>::new()
+        .routes(routes!(login))
+        .with_state(Arc::new(logins));
+    router.routes(routes!(logout)).routes(routes!(whoami))
+}
+
+/// Exchange an operator's name and password for an API key that is valid for one hour.
+#[utoipa::path(
+    post,
+    path = "/api/v1/login",
+    tag = "credentials",
+    request_body = LoginRequest,
+    responses((status = OK, body = NewApiKey), Problem)
+)]
+async fn login(
+    State(logins): State<Arc<Logins>>,
+    Extension(peer): Extension<Peer>,
+    JsonBody(request): JsonBody<LoginRequest>,
+) -> Result<Json<NewApiKey>, HttpError> {
+    let name = UserName::new(request.name).map_err(|_| wrong_credentials())?;
+    let attempt = (name.clone(), peer.network());
+    let charged = logins.throttle.lock().charge(&attempt, Instant::now());
+    charged.map_err(|wait| HttpError::too_many_requests("too many failed logins", wait))?;
+    let operator = match logins.check(&name, request.password).await {
+        Ok(Some(operator)) => operator,
+        Ok(None) => {
+            // The name is omitted: it may be a password typed into the wrong field.
+            tracing::warn!(address = ?peer.address(), "operator login failed");
+            return Err(wrong_credentials().into());
+        }
+        Err(error) => {
+            logins.throttle.lock().refund(&attempt, Instant::now());
+            return Err(error);
+        }
+    };
+    logins
+        .throttle
+        .lock()
+        .record_success(&attempt, Instant::now());
+
+    let (secret, stored) = key_secret::generate()?;
+    let now = SystemClock.now();
+    let expires = now.plus_millis(LOGIN_LIFETIME_MS);
+    let key = ApiKey {
+        hash: stored.hash,
+        role: operator.role,
+        name: None,
+        operator: Some(name.clone()),
+        created: now,
+        expires: Some(expires),
+    };
+    let caller = Caller::new(identity(stored.id, &key), &peer);
+    let target = name.to_string();
+    let command = AdminCommand::LogIn {
+        name,
+        verified: operator.password,
+        id: stored.id,
+        hash: stored.hash,
+        expires,
+    };
+    let node = &logins.node;
+    node.change_credentials(&caller, "operator.login", target, command)
+        .await?;
+    Ok(Json(NewApiKey {
+        id: stored.id.to_string(),
+        key: secret,
+        name: None,
+        role: caller.identity.role,
+        expires: caller.identity.expires,
+    }))
+}
+
+impl Logins {
+    /// Returns the account if it exists and has this password.
+    async fn check(&self, name: &UserName, secret: Secret) -> Result<Option<Operator>, HttpError> {
+        let operator = self
+            .node
+            .read(|state| state.operator(name).cloned())
+            .await?;
+        let permit = timeout(QUEUE_TIMEOUT, Arc::clone(&self.checks).acquire_owned()).await;
+        let permit = permit.map_err(|_| {
+            HttpError::too_many_requests("too many concurrent logins", QUEUE_TIMEOUT)
+        })?;
+        let check = tokio::task::spawn_blocking(move || {
+            // Held here, because the work continues if the client disconnects.
+            let _permit = permit;
+            let decoy = DECOY.as_ref();
+            let hash = operator.as_ref().map(|found| &found.password).or(decoy);
+            let is_valid =
+                hash.is_some_and(|hash| password::verify(hash, secret.expose().as_bytes()));
+            operator.filter(|_| is_valid)
+        });
+        let result = check.await;
+        result.map_err(|error| Problem::new(Code::Internal, error.to_string()).into())
+    }
+}
+
+/// Revoke the caller's key, which must come from a login.
+#[utoipa::path(
+    post,
+    path = "/api/v1/logout",
+    tag = "credentials",
+    responses((status = NO_CONTENT, description = "The key is revoked on all nodes"), Problem)
+)]
+async fn logout(State(node): HandlerState, caller: Caller) -> Result<StatusCode, Problem> {
+    let id = caller
+        .identity
+        .key_id
+        .as_deref()
+        .and_then(key_secret::parse_id);
+    let (Some(id), Some(operator)) = (id, caller.identity.operator.clone()) else {
+        return Err(Problem::usage("the caller is not a logged-in operator")
+            .with_hint("to revoke an API key, run `quorate api-key revoke ID`"));
+    };
+    let command = AdminCommand::RevokeKey { id };
+    node.change_credentials(&caller, "operator.logout", operator, command)
+        .await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Get the caller's identity and role.
+#[utoipa::path(
+    get,
+    path = "/api/v1/whoami",
+    tag = "credentials",
+    responses((status = OK, body = Identity), Problem)
+)]
+async fn whoami(caller: Caller) -> Json<Identity> {
+    Json(caller.identity)
+}
+
+fn wrong_credentials() -> Problem {
+    Problem::new(Code::Unauthenticated, "wrong operator name or password")
+}

@@ -1,0 +1,168 @@
+//! Limits password guessing, per network and per account. Time is an argument.
+//!
+//! An attempt is charged before the password is checked, so that concurrent attempts cannot exceed
+//! a limit, and is refunded unless the password was wrong. An account recovers faster than a
+//! network, so one network cannot exhaust it. Many networks can, but the account's limit does not
+//! apply to those from which the operator has logged in before.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use quorate_model::access::UserName;
+
+const NETWORK_BURST: u32 = 10;
+const NETWORK_INTERVAL: Duration = Duration::from_secs(10);
+const ACCOUNT_BURST: u32 = 30;
+const ACCOUNT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A full table forgets the entry that is closest to recovery.
+const MAX_TRACKED: usize = 4_096;
+/// The oldest successful login is forgotten first.
+const MAX_KNOWN_LOGINS: usize = 1_024;
+
+/// The account, and the network (`None` for a Unix socket) from which it is tried.
+pub(super) type Attempt = (UserName, Option<IpAddr>);
+
+pub(super) struct Throttle {
+    networks: Buckets<Option<IpAddr>>,
+    accounts: Buckets<UserName>,
+    known_logins: VecDeque<Attempt>,
+}
+
+impl Throttle {
+    pub(super) const fn new() -> Self {
+        Self {
+            networks: Buckets::new(NETWORK_BURST, NETWORK_INTERVAL),
+            accounts: Buckets::new(ACCOUNT_BURST, ACCOUNT_INTERVAL),
+            known_logins: VecDeque::new(),
+        }
+    }
+
+    /// Charges the attempt, or returns how long the caller must wait.
+    pub(super) fn charge(&mut self, attempt: &Attempt, now: Instant) -> Result<(), Duration> {
+        let (account, network) = attempt;
+        let mut wait = self.networks.wait(network, now);
+        if !self.known_logins.contains(attempt) {
+            wait = wait.max(self.accounts.wait(account, now));
+        }
+        if !wait.is_zero() {
+            return Err(wait);
+        }
+        self.networks.charge(network, now);
+        self.accounts.charge(account, now);
+        Ok(())
+    }
+
+    pub(super) fn refund(&mut self, (account, network): &Attempt, now: Instant) {
+        self.networks.refund(network, now);
+        self.accounts.refund(account, now);
+    }
+
+    pub(super) fn record_success(&mut self, attempt: &Attempt, now: Instant) {
+        self.refund(attempt, now);
+        self.known_logins.retain(|known| known != attempt);
+        self.known_logins.push_front(attempt.clone());
+        self.known_logins.truncate(MAX_KNOWN_LOGINS);
+    }
+}
+
+/// Token buckets, each stored as the time at which it will be full again.
+struct Buckets<K> {
+    burst: u32,
+    interval: Duration,
+    full_at: BTreeMap<K, Instant>,
+}
+
+impl<K: Ord + Clone> Buckets<K> {
+    const fn new(burst: u32, interval: Duration) -> Self {
+        Self {
+            burst,
+            interval,
+            full_at: BTreeMap::new(),
+        }
+    }
+
+    fn debt(&self, key: &K, now: Instant) -> Duration {
+        let full_at = self.full_at.get(key);
+        full_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now))
+    }
+
+    fn wait(&self, key: &K, now: Instant) -> Duration {
+        let allowance = self.interval * (self.burst - 1);
+        self.debt(key, now).saturating_sub(allowance)
+    }
+
+    fn charge(&mut self, key: &K, now: Instant) {
+        if self.full_at.len() >= MAX_TRACKED && !self.full_at.contains_key(key) {
+            let fullest = self.full_at.iter().min_by_key(|(_, at)| **at);
+            if let Some(fullest) = fullest.map(|(key, _)| key.clone()) {
+                self.full_at.remove(&fullest);
+            }
+        }
+        let debt = (self.debt(key, now) + self.interval).min(self.interval * self.burst);
+        self.full_at.insert(key.clone(), now + debt);
+    }
+
+    fn refund(&mut self, key: &K, now: Instant) {
+        let debt = self.debt(key, now).saturating_sub(self.interval);
+        if debt.is_zero() {
+            self.full_at.remove(key);
+        } else {
+            self.full_at.insert(key.clone(), now + debt);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    fn attempt(name: &str, host: u32) -> Attempt {
+        let address = Ipv4Addr::from_bits(host).into();
+        (UserName::new(name).unwrap(), Some(address))
+    }
+
+    #[test]
+    fn one_network_is_throttled_without_locking_the_account() {
+        let (mut throttle, start) = (Throttle::new(), Instant::now());
+        let mut guesses = 0;
+        for second in 0..=600 {
+            let now = start + Duration::from_secs(second);
+            while throttle.charge(&attempt("alice", 1), now).is_ok() {
+                guesses += 1;
+            }
+            assert_eq!(throttle.charge(&attempt("alice", 2), now), Ok(()));
+            throttle.refund(&attempt("alice", 2), now);
+        }
+        assert_eq!(guesses, NETWORK_BURST + 60);
+    }
+
+    #[test]
+    fn distributed_guessing_spares_known_networks() {
+        let (mut throttle, now) = (Throttle::new(), Instant::now());
+        throttle.record_success(&attempt("alice", 0), now);
+        for host in 1..=ACCOUNT_BURST {
+            assert_eq!(throttle.charge(&attempt("alice", host), now), Ok(()));
+        }
+        let stranger = attempt("alice", 99);
+        assert_eq!(throttle.charge(&stranger, now), Err(ACCOUNT_INTERVAL));
+        assert_eq!(throttle.charge(&attempt("alice", 0), now), Ok(()));
+        assert_eq!(throttle.charge(&stranger, now + ACCOUNT_INTERVAL), Ok(()));
+    }
+
+    #[test]
+    fn full_table_keeps_throttled_entries() {
+        let (mut throttle, now) = (Throttle::new(), Instant::now());
+        while throttle.charge(&attempt("alice", 0), now).is_ok() {}
+        for host in 1..MAX_TRACKED as u32 + 10 {
+            let other = attempt(&host.to_string(), host);
+            assert_eq!(throttle.charge(&other, now), Ok(()));
+        }
+        assert_eq!(throttle.networks.full_at.len(), MAX_TRACKED);
+        assert_eq!(throttle.accounts.full_at.len(), MAX_TRACKED);
+        assert!(throttle.charge(&attempt("alice", 0), now).is_err());
+    }
+}

@@ -1,0 +1,291 @@
+//! The admin API's keys, roles, logins, TLS, forwarding and audit log.
+
+use std::fs;
+
+use quorate_admin::api::{AuditPage, NewApiKey};
+use serde_json::{Value, json};
+
+use crate::support::assertions::{
+    EXIT_NOT_ALLOWED, EXIT_UNAVAILABLE, EXIT_USAGE, assert_contains, assert_refused,
+};
+use crate::support::ca::TestCa;
+use crate::support::cluster::Cluster;
+use crate::support::command::{CommandOutput, quorate, run_to_exit, words};
+use crate::support::node::{FAST_TIMING, Node};
+use crate::support::wait::{ensure, wait_for_value, wait_until};
+
+const PASSWORD: &str = "correct horse";
+
+struct Response {
+    status: u16,
+    /// In lower case.
+    head: String,
+    body: Value,
+}
+
+/// `endpoint` is a method and a path below `/api/v1`, such as `GET /whoami`.
+fn call(node: &Node, key: Option<&str>, endpoint: &str, body: &Value) -> Response {
+    let line = endpoint.replacen(' ', " /api/v1", 1);
+    let authorization = key.map_or_else(String::new, |key| {
+        format!("Authorization: Bearer {key}\r\n")
+    });
+    let body = body
+        .as_object()
+        .map_or_else(String::new, |_| body.to_string());
+    let request = format!(
+        "{line} HTTP/1.0\r\n{authorization}Content-Type: application/json\r\n\
+         Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let response = node.http_exchange(&request).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    Response {
+        status: head.split(' ').nth(1).unwrap().parse().unwrap(),
+        head: head.to_lowercase(),
+        body: serde_json::from_str(body).unwrap_or_default(),
+    }
+}
+
+fn status_of(node: &Node, key: &str, endpoint: &str) -> u16 {
+    call(node, Some(key), endpoint, &Value::Null).status
+}
+
+fn login(node: &Node, name: &str, password: &str) -> Response {
+    let request = json!({"name": name, "password": password});
+    call(node, None, "POST /login", &request)
+}
+
+fn create_key(core: &Node, role: &str) -> NewApiKey {
+    let output = core.cli(&format!("api-key create --role {role} --name test --json"));
+    serde_json::from_str(output.expect_quiet_success()).unwrap()
+}
+
+/// Runs a command on the node's socket, unless `line` has `--admin`.
+fn cli_with(node: &Node, key: &str, line: &str, stdin: &str) -> CommandOutput {
+    let mut command = quorate(&words(line));
+    command.arg("--dir").arg(&node.dir);
+    command.env("QUORATE_API_KEY", key);
+    run_to_exit(command, stdin)
+}
+
+fn add_alice(core: &Node) {
+    let line = "operator add alice --role viewer --password-stdin";
+    cli_with(core, "", line, PASSWORD).expect_quiet_success();
+}
+
+fn audit_log(core: &Node) -> AuditPage {
+    serde_json::from_str(core.cli("audit list --json").expect_success()).unwrap()
+}
+
+#[test]
+fn only_an_admin_key_creates_a_core_token_over_http() {
+    let dir = tempfile::tempdir().unwrap();
+    let core = Node::start_standalone(dir.path(), "core1");
+    let (viewer, admin) = (create_key(&core, "viewer"), create_key(&core, "admin"));
+    let request = json!({"role": "core", "ttl_s": 60});
+    let create = |key| call(&core, key, "POST /tokens", &request);
+
+    let anonymous = create(None);
+    assert_eq!(anonymous.status, 401);
+    assert_contains(&anonymous.head, "www-authenticate: bearer");
+    let guessed = format!("qk_{}_{}", admin.id, "0".repeat(64));
+    assert_eq!(create(Some(&guessed)).status, 401);
+    assert_eq!(create(Some(viewer.key.expose())).status, 403);
+    assert!(core.token_ids().unwrap().is_empty());
+    assert_eq!(create(Some(admin.key.expose())).status, 201);
+
+    let keys = call(
+        &core,
+        Some(viewer.key.expose()),
+        "GET /api-keys",
+        &Value::Null,
+    );
+    let visible = format!("{} {:?} {}", keys.body, audit_log(&core), core.full_log());
+    assert_contains(&visible, &admin.id);
+    assert!(!visible.contains(admin.key.expose()));
+}
+
+#[test]
+fn load_balancer_probes_need_neither_key_nor_host() {
+    let dir = tempfile::tempdir().unwrap();
+    let core = Node::start_standalone(dir.path(), "core1");
+    core.wait_for_http("/readyz", &["200 OK"]);
+    for request in [
+        "GET /readyz HTTP/1.0\r\n\r\n",
+        "OPTIONS /readyz HTTP/1.0\r\n\r\n",
+        "HEAD /livez HTTP/1.0\r\n\r\n",
+        "GET /metrics HTTP/1.1\r\nHost: 10.0.0.1\r\nConnection: close\r\n\r\n",
+    ] {
+        assert_contains(&core.http_exchange(request).unwrap(), "200 OK");
+    }
+}
+
+#[test]
+fn replicant_forwards_changes_only_with_a_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), 2, 1);
+    let (core, replicant) = (&cluster.cores[0], &cluster.replicants[0]);
+    let (viewer, admin) = (create_key(core, "viewer"), create_key(core, "admin"));
+    for line in ["api-key create --role admin", "token create --role core"] {
+        let run = |key| cli_with(replicant, key, line, "");
+        assert_refused(
+            &run(""),
+            EXIT_NOT_ALLOWED,
+            &["replicant"],
+            "QUORATE_API_KEY",
+        );
+        assert_refused(&run("qk_1_2"), EXIT_NOT_ALLOWED, &["invalid"], "");
+        assert_refused(&run(viewer.key.expose()), EXIT_NOT_ALLOWED, &["viewer"], "");
+        run(admin.key.expose()).expect_success();
+    }
+    replicant.cli("audit list").expect_failure(EXIT_NOT_ALLOWED);
+    for line in ["cluster history", "token list", "ban add client:a"] {
+        replicant.cli(line).expect_success();
+    }
+    let key = admin.key.expose();
+    assert_eq!(status_of(replicant, key, "DELETE /bans/client:a"), 204);
+    assert_eq!(status_of(replicant, key, "DELETE /clients/unknown"), 404);
+
+    let actor = format!("key:{} (test)", admin.id);
+    let expected = [
+        ("ban.remove", actor.as_str(), Some("127.0.0.1")),
+        ("ban.add", "admin.sock", None),
+        ("token.create", actor.as_str(), None),
+        ("api-key.create", actor.as_str(), None),
+    ];
+    let log = audit_log(&cluster.cores[1]).entries;
+    for (entry, expected) in log[..4].iter().zip(expected) {
+        let address = entry.address.as_deref();
+        assert_eq!(
+            (entry.action.as_str(), entry.actor.as_str(), address),
+            expected
+        );
+        assert_eq!(entry.node, replicant.name);
+    }
+    assert!(
+        log.iter().any(|entry| entry.action == "node.join"),
+        "{log:?}"
+    );
+
+    // An upload of several chunks reaches the core intact: it finds the invalid last line.
+    let lines = "x\n".repeat(400_000);
+    let head = format!(
+        "POST /api/v1/none/import HTTP/1.0\r\nAuthorization: Bearer {key}\r\n\
+         Content-Type: text/plain\r\nContent-Length: {}\r\n\r\n",
+        lines.len() + 1
+    );
+    // The declared length ends within the two bytes of the last character.
+    let response = replicant.http_exchange(&format!("{head}{lines}é")).unwrap();
+    assert_contains(&response, "line 400001: not valid UTF-8");
+
+    let nodes = [core, &cluster.cores[1], replicant];
+    let key = viewer.key.expose();
+    assert_eq!(
+        nodes.map(|node| status_of(node, key, "GET /bans")),
+        [200; 3]
+    );
+    core.cli(&format!("api-key revoke {}", viewer.id))
+        .expect_success();
+    assert_eq!(
+        nodes.map(|node| status_of(node, key, "GET /bans")),
+        [401; 3]
+    );
+}
+
+#[test]
+fn replicant_without_a_lease_serves_only_diagnostics() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), 1, 1);
+    let viewer = create_key(&cluster.cores[0], "viewer");
+    cluster.cores[0].kill();
+    let status = |endpoint| status_of(&cluster.replicants[0], viewer.key.expose(), endpoint);
+    wait_for_value("the status of a read", 503, || status("GET /bans"));
+    assert_eq!(status("GET /cluster/status"), 200);
+}
+
+#[test]
+fn login_ends_with_logout_new_password_or_removal() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), 1, 1);
+    let (core, replicant) = (&cluster.cores[0], &cluster.replicants[0]);
+    let no_password = core.cli("operator add alice --role viewer");
+    assert_refused(&no_password, EXIT_USAGE, &["password"], "--password-stdin");
+    add_alice(core);
+    let log_in = |password| {
+        let response = login(replicant, "alice", password);
+        let key = response.body["key"].as_str().unwrap().to_owned();
+        let identity = call(replicant, Some(&key), "GET /whoami", &Value::Null).body;
+        assert_eq!(identity["actor"], "operator:alice");
+        assert_eq!(status_of(replicant, &key, "DELETE /operators/alice"), 403);
+        key
+    };
+    let assert_ended = |key: &str| assert_eq!(status_of(replicant, key, "GET /whoami"), 401);
+
+    let key = log_in(PASSWORD);
+    assert_eq!(status_of(replicant, &key, "POST /logout"), 204);
+    assert_ended(&key);
+
+    let key = log_in(PASSWORD);
+    cli_with(core, "", "operator passwd alice --password-stdin", "new\n").expect_success();
+    assert_ended(&key);
+    assert_eq!(login(replicant, "alice", PASSWORD).status, 401);
+
+    let key = log_in("new");
+    core.cli("operator remove alice").expect_success();
+    assert_ended(&key);
+    core.cli("operator remove alice").expect_failure(EXIT_USAGE);
+}
+
+#[test]
+fn core_throttles_failed_logins_from_any_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), 1, 1);
+    let (core, replicant) = (&cluster.cores[0], &cluster.replicants[0]);
+    add_alice(core);
+    let wrong = login(replicant, "alice", "wrong");
+    let unknown = login(replicant, "bob", "decoy");
+    assert_eq!((wrong.status, &wrong.body), (401, &unknown.body));
+    let mut attempts = (0..20).map(|_| login(replicant, "alice", "wrong"));
+    let throttled = attempts.find(|response| response.status != 401).unwrap();
+    assert_eq!(throttled.status, 429);
+    assert_contains(&throttled.head, "retry-after: ");
+    // One further attempt may have become available in the meantime.
+    login(core, "alice", "wrong");
+    assert_eq!(login(core, "alice", PASSWORD).status, 429);
+}
+
+#[test]
+fn https_is_verified_and_its_certificate_reloaded() {
+    let dir = tempfile::tempdir().unwrap();
+    let (first_ca, second_ca) = (TestCa::generate(), TestCa::generate());
+    let [_, cert, key] = first_ca.files();
+    let settings = [
+        format!("admin.cert={}", cert.display()),
+        format!("admin.key={}", key.display()),
+        FAST_TIMING.to_owned(),
+    ];
+    let core = Node::new(dir.path(), "core1").with(settings).started();
+    let api_key = create_key(&core, "viewer").key;
+    let run = |ca: &TestCa| {
+        let (port, ca) = (core.admin_port, ca.file_path("ca.pem"));
+        let ca = ca.display();
+        let line = format!("cluster status --admin https://127.0.0.1:{port} --admin-ca {ca}");
+        cli_with(&core, api_key.expose(), &line, "")
+    };
+    run(&first_ca).expect_success();
+    assert_refused(&run(&second_ca), EXIT_UNAVAILABLE, &["TLS"], "--admin-ca");
+    assert!(
+        !core
+            .http_get("/livez")
+            .unwrap_or_default()
+            .contains("200 OK")
+    );
+
+    let [_, new_cert, new_key] = second_ca.files();
+    fs::copy(new_cert, cert).unwrap();
+    fs::copy(new_key, key).unwrap();
+    wait_until("the new certificate is served", || {
+        let output = run(&second_ca);
+        ensure(output.code == 0, output)
+    });
+}
