@@ -2,6 +2,7 @@
 //! messages. The submodules cover sessions, wills, membership, security and access control.
 
 mod access;
+mod admin;
 mod groups;
 mod harness;
 mod isolation;

@@ -25,6 +25,7 @@ pub(super) fn run(
             output.configuration_warnings(&loaded.warnings);
             mqtt::check_files(&loaded.config)?;
             crate::access_file::check(&loaded.config)?;
+            crate::start::load_admin_tls(&loaded.config)?;
             output.line("configuration ok")
         }
         ConfigCommand::Show { origin, sources } => {

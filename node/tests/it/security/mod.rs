@@ -1,6 +1,7 @@
 //! Authentication, authorisation and the protection of the admin API, on real processes.
 
 mod access_file;
+mod admin_api;
 mod mosquitto;
 mod oidc;
 mod replicant_secret;
