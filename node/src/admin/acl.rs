@@ -3,13 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use axum::Json;
-use axum::body::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
     AclCheck, AclCheckResult, AclDecision, AclReason, Applied, CheckedAction, Code, ImportFormat,
     NewRule, Permission, Problem, RuleCreated, RuleFilter, RuleImport, RuleInfo, RulePage,
-    RulesImported, decode_access_text,
+    RulesImported,
 };
 use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_auth::import::{emqx_rules, mosquitto_rules};
@@ -25,7 +24,7 @@ use utoipa_axum::routes;
 
 use super::access::{apply, blocking, confirm, current_policy, local_policy};
 use super::caller::Caller;
-use super::import::{Draft, invalid_file, read_body};
+use super::import::{Draft, invalid_file};
 use super::local_node::{HandlerState, Router};
 use super::rule_info::{parse_qos, parse_rule, rule_info};
 
@@ -197,16 +196,12 @@ async fn import_rules(
     State(node): HandlerState,
     caller: Caller,
     QueryParams(options): QueryParams<RuleImport>,
-    body: Body,
+    text: String,
 ) -> Result<Json<RulesImported>, Problem> {
     node.core()?;
-    let bytes = read_body(body).await?;
-    let rules = blocking(move || {
-        let text = decode_access_text(bytes)?;
-        match options.format {
-            ImportFormat::Mosquitto => mosquitto_rules(&text).map_err(invalid_file),
-            ImportFormat::Emqx => emqx_rules(&text).map_err(invalid_file),
-        }
+    let rules = blocking(move || match options.format {
+        ImportFormat::Mosquitto => mosquitto_rules(&text).map_err(invalid_file),
+        ImportFormat::Emqx => emqx_rules(&text).map_err(invalid_file),
     })
     .await?;
     let imported = rules.len() as u64;

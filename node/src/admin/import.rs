@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use axum::body::Body;
 use futures::{StreamExt, TryStreamExt, stream};
-use quorate_admin::api::{Code, MAX_ACCESS_TEXT_BYTES, Problem};
+use quorate_admin::api::{Code, Problem};
 use quorate_auth::import::{AccessFile, ImportedSecret, ImportedUser};
 use quorate_auth::password;
 use quorate_model::access::command::{
@@ -31,7 +30,6 @@ use super::problems::from_rejection;
 use super::rule_info::rule_info;
 use crate::platform::random_seed;
 
-const BODY_TIMEOUT: Duration = Duration::from_secs(120);
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an import waits for another. Outlasts the draft of a core that crashed.
 const BEGIN_TIMEOUT: Duration = Duration::from_millis(IMPORT_IDLE_TIMEOUT_MS + 5_000);
@@ -40,17 +38,6 @@ const MAX_BATCH_BYTES: usize = 1024 * 1024;
 /// Bounds the hashing that continues after a request has been dropped.
 const USERS_PER_HASHING_TASK: usize = 256;
 const MAX_HASHING_THREADS: usize = 8;
-
-pub(super) async fn read_body(body: Body) -> Result<Vec<u8>, Problem> {
-    let read = axum::body::to_bytes(body, MAX_ACCESS_TEXT_BYTES);
-    match timeout(BODY_TIMEOUT, read).await {
-        Ok(Ok(bytes)) => Ok(bytes.into()),
-        Ok(Err(error)) => Err(Problem::usage(format!("cannot read the file: {error}"))),
-        Err(_) => Err(Problem::usage(format!(
-            "the file was not received within {BODY_TIMEOUT:?}"
-        ))),
-    }
-}
 
 pub(super) fn invalid_file(error: impl ToString) -> Problem {
     Problem::usage(error).with_hint("nothing was imported; correct the file and try again")

@@ -1,12 +1,11 @@
 //! MQTT users: `/api/v1/users`. They are read from this node's view, and changed through Raft.
 
 use axum::Json;
-use axum::body::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
     Applied, ImportFormat, NewUser, Problem, Secret, UserCreated, UserImport, UserInfo, UserPage,
-    UserUpdate, UsersImported, decode_access_text,
+    UserUpdate, UsersImported,
 };
 use quorate_admin::{JsonBody, PageRequest, QueryParams};
 use quorate_auth::import::{EmqxHashing, emqx_users, mosquitto_users};
@@ -18,7 +17,7 @@ use utoipa_axum::routes;
 
 use super::access::{apply, blocking, confirm, current_policy, local_policy, source_info};
 use super::caller::Caller;
-use super::import::{Draft, hash_users, invalid_file, read_body};
+use super::import::{Draft, hash_users, invalid_file};
 use super::local_node::{HandlerState, Router};
 
 pub(super) fn router() -> Router {
@@ -163,18 +162,13 @@ async fn import_users(
     State(node): HandlerState,
     caller: Caller,
     QueryParams(options): QueryParams<UserImport>,
-    body: Body,
+    text: String,
 ) -> Result<Json<UsersImported>, Problem> {
     node.core()?;
-    // Read the body first: a client that is still sending would miss an early response.
-    let bytes = read_body(body).await?;
     let (format, hashing) = (options.format, emqx_hashing(&options)?);
-    let users = blocking(move || {
-        let text = decode_access_text(bytes)?;
-        match format {
-            ImportFormat::Mosquitto => mosquitto_users(&text).map_err(invalid_file),
-            ImportFormat::Emqx => emqx_users(&text, hashing).map_err(invalid_file),
-        }
+    let users = blocking(move || match format {
+        ImportFormat::Mosquitto => mosquitto_users(&text).map_err(invalid_file),
+        ImportFormat::Emqx => emqx_users(&text, hashing).map_err(invalid_file),
     })
     .await?;
     let users = hash_users(users, None).await?;

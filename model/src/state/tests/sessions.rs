@@ -182,7 +182,7 @@ fn session_ends_on_expiry_clean_start_or_plain_claim() {
 fn session_cannot_be_claimed_by_another_user() {
     let mut cluster = TestCluster::formed();
     let request_as = |user: &str| SessionRequest {
-        user: crate::access::UserName::new(user).ok(),
+        user: UserName::new(user).ok(),
         ..session(None, 60)
     };
     cluster.grant(1, "a", request_as("ann"));
