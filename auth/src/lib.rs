@@ -1,4 +1,46 @@
-//! Authenticates MQTT clients.
+//! Authenticates MQTT clients, and imports the users and rules of other brokers.
+//!
+//! An [`Authenticator`] turns a [`Login`] into a principal. It never blocks its caller: hashes and
+//! signatures are checked on a pool of threads, and HTTP requests are made on one more thread.
+//! The crate knows nothing of MQTT packets, and does not evaluate ACL rules; `quorate-model` does.
+//!
+//! ```text
+//! Login --> chain --> verdict, if nothing slow is needed
+//!             |-----> queue --> HTTP backend --> verdict, or on to the rest of the chain
+//!             `-----> queue --> password hash or JWT signature --> verdict
+//!                                 `-- unknown key --> queue --> JWKS fetch --> checked again
+//! ```
+//!
+//! | Module | Responsibility |
+//! | --- | --- |
+//! | `authenticator` | The entry point. |
+//! | `workers`, `queue` | The threads, and the queues in which logins wait for them. |
+//! | `scheduler` | The order in which waiting logins are served. |
+//! | `chain` | Which checks a login needs on its listener. |
+//! | [`password`], [`scram`], `jwt`, `backend` | The checks. |
+//! | `acl`, `template`, `client` | Rules in JSON, placeholders and the HTTP client. |
+//! | `login`, `error` | The input and the results. |
+//! | [`import`] | Parsers for users and rules in files. |
 
+mod acl;
+mod authenticator;
+mod backend;
+mod chain;
+mod client;
+mod error;
+#[cfg(test)]
+mod fixture;
 pub mod import;
+mod jwt;
+mod login;
 pub mod password;
+mod queue;
+mod scheduler;
+pub mod scram;
+mod template;
+mod workers;
+
+pub use authenticator::{Authenticator, Progress};
+pub use error::{Refusal, SetupError};
+pub use login::{Certificate, Login, Verdict};
+pub use workers::{Stats, Ticket};

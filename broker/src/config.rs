@@ -3,7 +3,11 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use quorate_conf::{AuthConfig, Config, Listener, MqttConfig, SessionsConfig, SubscribeConfig};
+use quorate_auth::{Authenticator, SetupError};
+use quorate_conf::{
+    AuthConfig, Config, HttpAuthConfig, JwtConfig, Listener, MqttConfig, SessionsConfig,
+    SubscribeConfig,
+};
 use quorate_model::retained::RetainedQuota;
 use quorate_mqtt::limits::Limits;
 
@@ -17,6 +21,8 @@ pub struct BrokerConfig {
     pub subscribe: SubscribeConfig,
     pub sessions: SessionsConfig,
     pub auth: AuthConfig,
+    pub auth_jwt: JwtConfig,
+    pub auth_http: HttpAuthConfig,
     /// Seeds the hash tables, so that clients cannot choose colliding topics or client IDs.
     pub hash_seed: u64,
 }
@@ -30,8 +36,14 @@ impl BrokerConfig {
             subscribe: config.subscribe.clone(),
             sessions: config.sessions.clone(),
             auth: config.auth.clone(),
+            auth_jwt: config.auth_jwt.clone(),
+            auth_http: config.auth_http.clone(),
             hash_seed,
         }
+    }
+
+    pub(crate) fn authenticator(&self) -> Result<Authenticator, SetupError> {
+        Authenticator::new(&self.listeners, &self.auth, &self.auth_jwt, &self.auth_http)
     }
 
     /// Resolves `broker.threads = "auto"` to the number of CPUs available to this process.

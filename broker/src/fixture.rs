@@ -17,7 +17,6 @@ use quorate_mqtt::session::{ConnectParams, Input, Session};
 use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 
-use crate::authentication::Authenticator;
 use crate::cluster::Peers;
 use crate::config::BrokerConfig;
 use crate::connection::{Connections, Identity, Listener};
@@ -72,7 +71,7 @@ pub(crate) fn shared() -> Shared {
         ..BrokerConfig::default()
     };
     config.broker.threads = NonZeroU16::new(1);
-    let authenticator = Authenticator::new(&config.auth).unwrap();
+    let authenticator = config.authenticator().unwrap();
     let waker = Waker::new(Poll::new().unwrap().registry(), Token(0)).unwrap();
     Shared::new(
         config,

@@ -23,10 +23,9 @@
 //! | Shared by the reactors | `shared`, `cluster`, `mailbox`, `message_log`, `peers`, `routing` |
 //! | A reactor's tables | `session`, `connection`, `turn` |
 //! | Interface to the cluster | `proposals`, `control_plane` |
-//! | Protocols and settings | `authentication`, `config`, `tls`, `websocket`, `proxy_protocol` |
+//! | Protocols and settings | `config`, `tls`, `websocket`, `proxy_protocol` |
 //! | Basics | `metrics`, `ids`, `util` |
 
-mod authentication;
 mod authorization;
 mod broker;
 mod cluster;
@@ -62,7 +61,6 @@ mod turn;
 mod util;
 pub mod websocket;
 
-pub use authentication::{GenerateLineError, ParseLineError, TextError, UserFileError, user_line};
 pub use broker::{Broker, StartError, SteppedBroker};
 pub use cluster::{Peers, ServingLease};
 pub use config::BrokerConfig;

@@ -19,6 +19,8 @@ pub struct Metrics {
     pub(crate) reactors: AtomicUsize,
     /// Clients that failed authentication.
     pub unauthenticated: AtomicU64,
+    /// Pending logins, and failures of the servers that check them.
+    pub logins: Arc<quorate_auth::Stats>,
     /// Messages that this node's clients have published.
     pub published: AtomicU64,
     /// Messages delivered to this node's clients.

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use quorate_auth::Authenticator;
 use quorate_mqtt::limits::Limits;
 
-use crate::authentication::Authenticator;
 use crate::cluster::{Inbox, Lease, LivePolicy, LogClient, Peers, PendingRetained, Proposer};
 use crate::config::BrokerConfig;
 use crate::connection::{Listener, PartialPacketTotals};
@@ -56,7 +56,10 @@ impl Shared {
         peers: Peers,
         clock: Clock,
     ) -> Self {
-        let metrics = Arc::new(Metrics::default());
+        let metrics = Arc::new(Metrics {
+            logins: Arc::clone(authenticator.stats()),
+            ..Metrics::default()
+        });
         let mailboxes = Arc::new(Mailboxes::new(mailboxes, config.hash_seed));
         let proposals = Arc::new(Proposals::default());
         let proposer = Proposer::new(&proposals, &control, &mailboxes, &peers, &metrics);

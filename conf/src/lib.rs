@@ -29,14 +29,17 @@ pub use example::{ExampleKind, example};
 pub use load::{LoadedConfig, Sources, load};
 pub use sections::Config;
 pub use sections::admin::AdminConfig;
-pub use sections::auth::{AuthConfig, DenyAction};
+pub use sections::auth::{
+    AuthConfig, AuthMethod, DenyAction, HttpAuthConfig, HttpMethod, JwtConfig, TokenField,
+};
 pub use sections::broker::{BrokerConfig, SubscribeConfig};
 pub use sections::cluster::{ClusterConfig, DiscoveryStrategy, Isolation};
 pub use sections::discovery::{
     Discovery, DnsConfig, DnsRecord, EtcdConfig, K8sConfig, McastConfig, PodAddress, StaticConfig,
 };
 pub use sections::listeners::{
-    Listener, ListenerConfig, ListenerTls, ListenersConfig, TlsVersion, Verify, WebSocketConfig,
+    CertificateName, Listener, ListenerConfig, ListenerTls, ListenersConfig, TlsVersion, Verify,
+    WebSocketConfig,
 };
 pub use sections::log::{LogConfig, LogFormat};
 pub use sections::mqtt::{MqttConfig, SharedStrategy};

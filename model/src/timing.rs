@@ -37,7 +37,7 @@ pub struct Timing {
     pub rebalance_quiet: Duration,
     /// Interval at which a core checks whether its certificate needs renewal.
     pub certificate_check: Duration,
-    /// Interval at which listener certificates and user files are checked for changes.
+    /// Interval at which listener certificates and the access file are checked for changes.
     pub file_reload: Duration,
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
         config, warnings, ..
     } = loaded;
     output.configuration_warnings(&warnings);
-    // Fail on bad certificate or user files now, before a cluster is formed or joined.
+    // Fail on bad certificates or keys now, before a cluster is formed or joined.
     mqtt::check_files(&config)?;
     set_private_umask();
     process::pin_malloc_thresholds();

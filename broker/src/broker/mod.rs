@@ -1,5 +1,5 @@
-//! The handle to a running broker: binds the listeners, starts the reactor threads, reloads users
-//! and certificates, and shuts down gracefully.
+//! The handle to a running broker: binds the listeners, starts the reactor threads, reloads
+//! certificates, and shuts down gracefully.
 
 mod stepped;
 
@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpListener;
 use mio::{Poll, Waker};
-use quorate_conf::ListenerKind;
+use quorate_auth::SetupError;
+use quorate_conf::{ListenerKind, Verify};
 use socket2::SockRef;
 pub use stepped::SteppedBroker;
 use thiserror::Error;
 
-use crate::authentication::{Authenticator, UserFileError};
 use crate::cluster::Peers;
 use crate::config::BrokerConfig;
 use crate::connection::{Listener, ListenerError};
@@ -38,8 +38,6 @@ const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Broker {
     shared: Arc<Shared>,
     reactor_threads: Vec<JoinHandle<io::Result<()>>>,
-    /// The thread that verifies passwords. `None` if no user file is configured.
-    password_thread: Option<JoinHandle<()>>,
     /// Each QUIC listener, with its index in the configuration.
     quic_listeners: Vec<(usize, QuicListener)>,
     addresses: Vec<SocketAddr>,
@@ -57,22 +55,22 @@ pub enum StartError {
     #[error(transparent)]
     Listener(#[from] ListenerError),
     #[error(transparent)]
-    Users(#[from] UserFileError),
+    Authentication(#[from] SetupError),
     #[error("failed to start the broker: {0}")]
     System(#[from] io::Error),
 }
 
 impl Broker {
-    /// Checks that the user file and certificates named in `config` can be loaded. Binds nothing.
+    /// Checks that the keys and certificates named in `config` can be loaded. Binds nothing.
     pub fn validate_config(config: &BrokerConfig) -> Result<(), StartError> {
-        Authenticator::new(&config.auth)?;
+        config.authenticator()?;
         for listener in &config.listeners {
             Listener::new(listener.clone())?;
         }
         Ok(())
     }
 
-    /// Loads the users, binds all listeners and starts serving as a single node.
+    /// Binds all listeners and starts serving as a single node.
     pub fn start(config: BrokerConfig, control: Arc<dyn ControlPlane>) -> Result<Self, StartError> {
         Self::start_with_peers(config, control, Peers::default())
     }
@@ -83,7 +81,7 @@ impl Broker {
         control: Arc<dyn ControlPlane>,
         peers: Peers,
     ) -> Result<Self, StartError> {
-        let authenticator = Authenticator::new(&config.auth)?;
+        let authenticator = config.authenticator()?;
         let mut listeners = Vec::new();
         let mut sockets = Vec::new();
         for (listener_index, listener) in config.listeners.iter().enumerate() {
@@ -143,16 +141,13 @@ impl Broker {
         // `peers` was created before the broker; connect the two, so that messages from other nodes
         // reach the reactors.
         shared.peers.attach(&shared.inbox, &*shared.control);
+        shared.authenticator.start()?;
+        warn_of_open_listeners(&shared);
         let reactor_threads = reactors.into_iter().map(Reactor::spawn);
         let reactor_threads = reactor_threads.collect::<io::Result<_>>()?;
-        let clock = shared.clock;
-        let password_thread = shared
-            .authenticator
-            .spawn_password_worker(move || clock.now())?;
         Ok(Self {
             shared,
             reactor_threads,
-            password_thread,
             quic_listeners,
             addresses,
         })
@@ -195,19 +190,12 @@ impl Broker {
         &self.shared.metrics
     }
 
-    /// Reloads the user file and returns the number of users. Connected clients are unaffected
-    /// until they re-authenticate. On error, nothing changes.
-    pub fn reload_users(&self) -> Result<usize, UserFileError> {
-        self.shared.authenticator.reload_users()
-    }
-
     /// Returns whether all broker threads are still running. A thread exits on its own only after a
     /// fatal error. The caller must then shut down; [`drain`](Self::drain) reports the error.
     pub fn is_serving(&self) -> bool {
         let is_running = |thread: &JoinHandle<_>| !thread.is_finished();
-        let password_thread = self.password_thread.as_ref();
         self.reactor_threads.iter().all(is_running)
-            && password_thread.is_none_or(|password_thread| !password_thread.is_finished())
+            && self.shared.authenticator.is_running()
             && self
                 .quic_listeners
                 .iter()
@@ -236,10 +224,24 @@ impl Broker {
             result = result.and(join(thread));
         }
         self.shared.authenticator.close();
-        if let Some(password_thread) = self.password_thread {
-            join(password_thread);
-        }
         result
+    }
+}
+
+fn warn_of_open_listeners(shared: &Shared) {
+    let policy = shared.policy.get();
+    for (index, listener) in shared.config.listeners.iter().enumerate() {
+        let (address, tls) = (listener.common.bind, listener.tls.as_ref());
+        let is_restricted = address.ip().to_canonical().is_loopback()
+            || tls.is_some_and(|tls| tls.verify == Verify::Required);
+        if !is_restricted && shared.authenticator.allows_anonymous(index, &policy) {
+            tracing::warn!(
+                listener = %listener.id,
+                %address,
+                "listener accepts anonymous clients from the network; to require authentication, \
+                 run `quorate user add` and do not set allow_anonymous to true"
+            );
+        }
     }
 }
 

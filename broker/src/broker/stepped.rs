@@ -12,7 +12,6 @@ use quorate_model::ids::Timestamp;
 use tokio::sync::oneshot;
 
 use super::{StartError, create_polls};
-use crate::authentication::Authenticator;
 use crate::cluster::Peers;
 use crate::config::BrokerConfig;
 use crate::connection::{Listener, Socket};
@@ -45,7 +44,7 @@ impl SteppedBroker {
         peers: Peers,
         wall_clock: fn() -> Timestamp,
     ) -> Result<Self, StartError> {
-        let authenticator = Authenticator::new(&config.auth)?;
+        let authenticator = config.authenticator()?;
         let listeners = config.listeners.iter().cloned().map(Listener::new);
         let listeners = listeners.collect::<Result<_, _>>()?;
         let (polls, mailboxes) = create_polls(config.threads())?;
@@ -86,7 +85,7 @@ impl SteppedBroker {
             listener_index: 0,
             socket: Socket::Bridge {
                 stream: mio::net::UnixStream::from_std(stream),
-                has_verified_cert: false,
+                client_names: None,
                 _drop_guard: drop_guard,
             },
             peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),

@@ -1,5 +1,5 @@
-//! Negotiates a CONNECT and authenticates the client by certificate, password or MQTT 5 enhanced
-//! authentication (an exchange of AUTH packets). An authenticated client is passed on to `claim`.
+//! Negotiates a CONNECT and has the client authenticated, by its listener's authenticators or by
+//! SCRAM (an exchange of MQTT 5 AUTH packets). An authenticated client is passed on to `claim`.
 //!
 //! Also handles re-authentication: an AUTH exchange on an established connection, during which
 //! other packets continue to flow.
@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use data_encoding::BASE64;
-use quorate_model::access::{Method, Principal, UserName};
+use quorate_auth::scram::{self, Step};
+use quorate_auth::{Login, Progress, Refusal, Verdict};
+use quorate_conf::CertificateName;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::codec::{DecodeError, decode, decode_connect};
@@ -19,7 +21,6 @@ use quorate_mqtt::session::{ConnectParams, NegotiatedLimits};
 use quorate_mqtt::version::Version;
 
 use super::bans;
-use crate::authentication::{AuthDecision, Password, PasswordJob, Step};
 use crate::connection::{
     AuthStage, Authenticating, Connection, Connections, PendingConnect, Phase,
 };
@@ -27,7 +28,7 @@ use crate::ids::{ConnectionKey, SessionKey};
 use crate::mailbox::ReactorEvent;
 use crate::session::Sessions;
 use crate::shared::Shared;
-use crate::turn::{Effect, Turn};
+use crate::turn::{Effect, Timer, Turn};
 use crate::util::random_bytes;
 
 /// Size of an MQTT 5 CONNACK without properties.
@@ -117,90 +118,85 @@ impl HandshakeHandler<'_> {
         let Some(connection) = self.connections.get(key) else {
             return;
         };
-        // The deadline for sending CONNECT also applies to authentication.
+        // The deadline for sending CONNECT stays in force for a client that needs no slow check.
         let Phase::AwaitingConnect { deadline } = connection.phase else {
             panic!("CONNECT handled in an unexpected phase: {connection:?}");
         };
-        let has_certificate = connection.has_verified_cert();
+        let (shared, identity) = (self.shared, connection.anonymous_identity());
+        let listener = usize::from(identity.listener);
         self.handshakes.connect_count += 1;
-        let pending = Box::new(PendingConnect::new(
-            params,
-            connection.anonymous_identity(),
-            self.handshakes.connect_count,
-            deadline,
-        ));
-        match self.shared.authenticator.decide(connect, has_certificate) {
-            // No credentials need checking: the client has a verified certificate, or anonymous
-            // access is allowed.
-            AuthDecision::Accept => self.start_claim(key, pending),
-            AuthDecision::Reject(reason) => {
-                tracing::debug!(%reason, "connect refused: authentication failed");
-                self.refuse_unauthenticated(key, connect.version, reason);
+        let connect_seq = self.handshakes.connect_count;
+        let mut pending = Box::new(PendingConnect::new(params, identity, connect_seq, deadline));
+        // An authentication method takes precedence over a password and a certificate.
+        if let Some(method) = connect.auth_method {
+            let data = connect.auth_data.unwrap_or_default();
+            let step = begin_exchange(shared, listener, method, data);
+            if matches!(step, Step::Challenge { .. }) {
+                self.start_auth_timeout(key, &mut pending);
             }
-            AuthDecision::Password {
-                name: username,
-                password,
-            } => {
-                self.start_password_check(key, pending, username, password);
-            }
-            AuthDecision::Method {
-                name: method,
-                initial_data,
-            } => {
-                let step = self
-                    .shared
-                    .authenticator
-                    .begin_exchange(method, initial_data, &nonce());
-                self.on_auth_step(key, pending, step);
+            return self.on_auth_step(key, pending, step);
+        }
+        let tls = shared.listeners[listener].config.tls.as_ref();
+        let kind = tls.map_or(CertificateName::CommonName, |tls| tls.certificate_name);
+        let names = connection.client_names();
+        let login = Login {
+            client_id: pending.params.client_id.clone(),
+            address: connection.peer,
+            user_name: connect.user_name.map(str::to_owned),
+            password: connect.password.map(<[u8]>::to_vec),
+            certificate: names.map(|names| names.to_certificate(kind)),
+        };
+        let (mailboxes, reactor) = (Arc::clone(&shared.mailboxes), self.turn.reactor());
+        let reply = move |verdict: Verdict| {
+            let connection = key;
+            mailboxes[reactor.index()].push(ReactorEvent::LoginChecked {
+                connection,
+                verdict,
+            });
+        };
+        let policy = shared.policy.get();
+        match (shared.authenticator).authenticate(listener, login, &policy, reply) {
+            Progress::Done(verdict) => self.on_verdict(key, pending, verdict),
+            Progress::Pending(ticket) => {
+                self.start_auth_timeout(key, &mut pending);
+                self.set_authenticating(key, pending, AuthStage::Check { _ticket: ticket });
             }
         }
     }
 
-    /// Queues the password for a worker thread, because hashing it would stall the reactor. The
-    /// result arrives in this reactor's mailbox and is passed to `on_password_checked`. Reads from
-    /// the connection are paused until then.
-    fn start_password_check(
+    /// Replaces the deadline for CONNECT, which is too short for a login that waits behind many.
+    fn start_auth_timeout(&mut self, key: ConnectionKey, pending: &mut PendingConnect) {
+        let timeout_ms = self.shared.config.auth.timeout.get().as_millis() as u64;
+        pending.deadline = self.turn.now().plus_millis(timeout_ms);
+        self.turn.set_timer(pending.deadline, Timer::Connect(key));
+    }
+
+    pub(crate) fn on_login_checked(&mut self, key: ConnectionKey, verdict: Verdict) {
+        // The connection may have closed or timed out during the check.
+        if let Some(authenticating) = self.connections.take_authenticating(key) {
+            self.on_verdict(key, authenticating.pending, verdict);
+        }
+    }
+
+    /// The claim checks that the principal is still valid, since users may have changed meanwhile.
+    fn on_verdict(
         &mut self,
         key: ConnectionKey,
-        pending: Box<PendingConnect>,
-        username: &str,
-        password: &[u8],
+        mut pending: Box<PendingConnect>,
+        verdict: Verdict,
     ) {
-        let (mailboxes, reactor) = (Arc::clone(&self.shared.mailboxes), self.turn.reactor());
-        let job = PasswordJob {
-            name: username.into(),
-            password: Password::new(password),
-            deadline: pending.deadline,
-            callback: Box::new(move |user| {
-                let connection = key;
-                mailboxes[reactor.index()].push(ReactorEvent::PasswordChecked { connection, user });
-            }),
-        };
-        if self.shared.authenticator.queue_password_check(job).is_err() {
-            tracing::debug!("connect refused: password check queue is full");
-            let version = pending.params.negotiated.version;
-            return self.refuse(key, version, ReasonCode::ServerBusy);
+        match verdict {
+            Ok(principal) => {
+                pending.identity.principal = principal;
+                self.start_claim(key, pending);
+            }
+            Err(refusal) => {
+                let (client, address) = (&pending.params.client_id, pending.identity.address);
+                tracing::debug!(?client, %address, %refusal, "connect refused: login failed");
+                let reason = report_refusal(self.shared, refusal);
+                self.refuse(key, pending.params.negotiated.version, reason);
+            }
         }
-        self.set_authenticating(key, pending, AuthStage::Password);
-    }
-
-    /// Handles the result of a password check. `user` is `None` if the user name or password was
-    /// wrong.
-    pub(crate) fn on_password_checked(&mut self, key: ConnectionKey, user: Option<Arc<str>>) {
-        // The connection may have closed during the check.
-        let Some(Authenticating { mut pending, .. }) = self.connections.take_authenticating(key)
-        else {
-            return;
-        };
-        if user.is_none() {
-            let version = pending.params.negotiated.version;
-            let client_id = pending.params.client_id.as_str();
-            tracing::debug!(client_id, "connect refused: unknown user or wrong password");
-            let reason = ReasonCode::BadUserNameOrPassword;
-            return self.refuse_unauthenticated(key, version, reason);
-        }
-        pending.identity.principal = user.and_then(principal);
-        self.start_claim(key, pending);
     }
 
     /// Handles a packet during enhanced authentication, when only AUTH and DISCONNECT are allowed.
@@ -225,7 +221,7 @@ impl HandshakeHandler<'_> {
             return;
         };
         let AuthStage::Exchange(exchange) = stage else {
-            panic!("reads must be paused during a password check");
+            panic!("reads must be paused during a check of credentials");
         };
         let is_same_method = auth.method == pending.params.auth_method.as_deref();
         if auth.reason != ReasonCode::ContinueAuthentication || !is_same_method {
@@ -249,15 +245,11 @@ impl HandshakeHandler<'_> {
                 self.refuse(key, Version::V5, ReasonCode::ImplementationSpecificError);
             }
             Step::Granted { data, user } => {
-                pending.identity.principal = principal(user);
                 // The method's last message to the client is sent in the CONNACK.
                 pending.final_auth_data = Some(data);
-                self.start_claim(key, pending);
+                self.on_verdict(key, pending, Ok(Some(Box::new(user))));
             }
-            Step::Refused(refusal) => {
-                tracing::debug!(%refusal, "connect refused: authentication failed");
-                self.refuse_unauthenticated(key, Version::V5, refusal.reason_code());
-            }
+            Step::Refused(refusal) => self.on_verdict(key, pending, Err(refusal)),
         }
     }
 
@@ -303,7 +295,7 @@ impl HandshakeHandler<'_> {
             Phase::Authenticating(authenticating) => {
                 let Authenticating { pending, stage } = &**authenticating;
                 let refusal = (version(pending), ReasonCode::ServerBusy);
-                (pending.deadline, stage.is_password().then_some(refusal))
+                (pending.deadline, stage.is_check().then_some(refusal))
             }
             Phase::Claiming(pending) => (
                 pending.deadline,
@@ -354,12 +346,6 @@ impl HandshakeHandler<'_> {
         self.connections.refuse(key, version, reason, self.turn);
     }
 
-    fn refuse_unauthenticated(&mut self, key: ConnectionKey, version: Version, reason: ReasonCode) {
-        let metrics = &self.shared.metrics;
-        metrics.unauthenticated.fetch_add(1, Ordering::Relaxed);
-        self.refuse(key, version, reason);
-    }
-
     /// Handles an AUTH packet from a connected client. The session has checked that its method
     /// matches the CONNECT's.
     pub(crate) fn on_reauthenticate(
@@ -373,9 +359,8 @@ impl HandshakeHandler<'_> {
         let entry = &mut self.sessions[session];
         let step = match (auth.reason, entry.reauthentication.take()) {
             (ReasonCode::ReAuthenticate, None) => {
-                self.shared
-                    .authenticator
-                    .begin_exchange(method, data, &nonce())
+                let listener = usize::from(entry.access.identity().listener);
+                begin_exchange(self.shared, listener, method, data)
             }
             (ReasonCode::ContinueAuthentication, Some(exchange)) => exchange.advance(data),
             // The client continued without an exchange in progress, or restarted during one.
@@ -386,9 +371,7 @@ impl HandshakeHandler<'_> {
                 entry.reauthentication = Some(next);
                 (ReasonCode::ContinueAuthentication, data)
             }
-            Step::Granted { data, user }
-                if entry.access.user().map(UserName::as_str) == Some(&*user) =>
-            {
+            Step::Granted { data, user } if entry.access.user() == Some(&user.name) => {
                 (ReasonCode::Success, data)
             }
             Step::Granted { .. } => {
@@ -397,11 +380,8 @@ impl HandshakeHandler<'_> {
             }
             Step::Refused(refusal) => {
                 tracing::debug!(%refusal, "disconnecting client: re-authentication failed");
-                self.shared
-                    .metrics
-                    .unauthenticated
-                    .fetch_add(1, Ordering::Relaxed);
-                return self.disconnect(session, refusal.reason_code());
+                let reason = report_refusal(self.shared, refusal);
+                return self.disconnect(session, reason);
             }
         };
         let negotiated = *entry.session.negotiated();
@@ -417,12 +397,35 @@ impl HandshakeHandler<'_> {
     }
 }
 
-fn principal(user: Arc<str>) -> Option<Box<Principal>> {
-    let name = UserName::new(user).ok()?;
-    Some(Box::new(Principal {
-        name,
-        method: Method::Certificate,
-    }))
+fn begin_exchange(shared: &Shared, listener: usize, method: &str, data: &[u8]) -> Step {
+    let policy = shared.policy.get();
+    if method != scram::METHOD || !shared.authenticator.offers_scram(listener, &policy) {
+        return Step::Refused(Refusal::UnknownMethod);
+    }
+    let mut cluster = None;
+    (shared.control).view(&mut |view| cluster = view.cluster().map(|formed| formed.id));
+    // There is no view while the node rejoins.
+    cluster.map_or(Step::Refused(Refusal::Busy), |cluster| {
+        scram::begin(data, &nonce(), cluster, &policy)
+    })
+}
+
+/// Counts the refusal, and returns the reason code for the client.
+fn report_refusal(shared: &Shared, refusal: Refusal) -> ReasonCode {
+    if refusal.is_clients_fault() {
+        let failures = &shared.metrics.unauthenticated;
+        failures.fetch_add(1, Ordering::Relaxed);
+    }
+    match refusal {
+        Refusal::WrongCredentials | Refusal::InvalidToken(_) => ReasonCode::BadUserNameOrPassword,
+        Refusal::Busy => ReasonCode::ServerBusy,
+        Refusal::Unavailable => ReasonCode::ServerUnavailable,
+        Refusal::UnknownMethod => ReasonCode::BadAuthenticationMethod,
+        Refusal::MissingCredentials
+        | Refusal::Malformed(_)
+        | Refusal::Unsupported(_)
+        | Refusal::WrongProof => ReasonCode::NotAuthorized,
+    }
 }
 
 fn auth_packet<'a>(reason: ReasonCode, method: Option<&'a str>, data: &'a [u8]) -> Packet<'a> {

@@ -40,6 +40,7 @@ pub(crate) use socket::Socket;
 pub(crate) use table::{Connections, Received, key_for_token};
 
 use crate::ids::{ConnectionKey, SessionKey};
+use crate::tls::ClientNames;
 
 /// The first byte of a DISCONNECT.
 const DISCONNECT_HEADER: u8 = 0xe0;
@@ -105,7 +106,7 @@ pub(crate) enum Phase {
         /// The deadline of `AwaitingConnect`, to which the connection returns on the new reactor.
         deadline: MonotonicTime,
     },
-    /// A password check or an enhanced authentication exchange is in progress.
+    /// A check of credentials or an enhanced authentication exchange is in progress.
     Authenticating(Box<Authenticating>),
     /// The node is asking the cluster to record it as the one node that serves this client ID.
     /// Reads are paused until the result arrives.
@@ -193,18 +194,23 @@ impl Connection {
         }
     }
 
-    /// Whether the client presented a certificate that this node or its proxy has verified.
+    /// Whether the client closed the connection during its login, and left no packet to handle.
+    fn has_abandoned_login(&self) -> bool {
+        matches!(self.phase, Phase::Authenticating(_))
+            && self.is_half_closed
+            && self.input.is_empty()
+            && self.socket.peek() == Peeked::Eof
+    }
+
     /// The identity of the client before it has authenticated.
     pub(crate) const fn anonymous_identity(&self) -> Identity {
         Identity::anonymous(self.peer.ip(), self.listener)
     }
 
-    pub(crate) fn has_verified_cert(&self) -> bool {
-        let layers = self.layers.as_ref();
-        // The socket records a certificate from a QUIC handshake. For a certificate from TLS or the
-        // PROXY header, the layers record its names, but only if it was verified.
-        self.socket.has_verified_cert()
-            || layers.is_some_and(|layers| layers.client_names().is_some())
+    /// The names in the client's certificate, if this node or its proxy has verified one.
+    pub(crate) fn client_names(&self) -> Option<&ClientNames> {
+        let from_layers = || self.layers.as_ref()?.client_names();
+        self.socket.client_names().or_else(from_layers)
     }
 
     /// Whether the output buffer can take more messages.
@@ -238,11 +244,11 @@ impl Phase {
         deadline: MonotonicTime::NEVER,
     };
 
-    /// Whether input must wait for a migration, a password check or a claim to finish.
+    /// Whether input must wait for a migration, a check of credentials or a claim to finish.
     fn blocks_input(&self) -> bool {
         match self {
             Self::Migrating { .. } | Self::Claiming(_) => true,
-            Self::Authenticating(authenticating) => authenticating.stage.is_password(),
+            Self::Authenticating(authenticating) => authenticating.stage.is_check(),
             Self::AwaitingConnect { .. } | Self::Connected(_) | Self::Closing { .. } => false,
         }
     }

@@ -4,19 +4,20 @@
 
 use std::fmt;
 
+use quorate_auth::Ticket;
+use quorate_auth::scram::Exchange;
 use quorate_model::ids::Epoch;
 use quorate_model::session::will::Will;
 use quorate_mqtt::session::ConnectParams;
 use quorate_mqtt::time::MonotonicTime;
 
 use super::Identity;
-use crate::authentication::Exchange;
 
 pub(crate) struct PendingConnect {
     pub(crate) params: ConnectParams,
     /// Increases with each CONNECT. For the same client ID, the higher number takes over.
     pub(crate) connect_seq: u64,
-    /// Authentication must finish by this time.
+    /// Authentication and the claim must finish by this time.
     pub(crate) deadline: MonotonicTime,
     /// Anonymous until authentication has finished.
     pub(crate) identity: Identity,
@@ -42,10 +43,10 @@ pub(crate) struct Authenticating {
 
 #[derive(Debug)]
 pub(crate) enum AuthStage {
-    /// The password worker thread is verifying the password. Reads are paused.
-    Password,
+    /// The authenticator is checking the credentials on another thread. Reads are paused.
+    Check { _ticket: Ticket },
     /// A challenge was sent; waiting for the client's AUTH packet.
-    Exchange(Box<dyn Exchange>),
+    Exchange(Box<Exchange>),
 }
 
 impl PendingConnect {
@@ -75,8 +76,8 @@ impl PendingConnect {
 }
 
 impl AuthStage {
-    pub(crate) const fn is_password(&self) -> bool {
-        matches!(self, Self::Password)
+    pub(crate) const fn is_check(&self) -> bool {
+        matches!(self, Self::Check { .. })
     }
 }
 

@@ -8,6 +8,8 @@ use mio::event::Source;
 use mio::net::{TcpStream, UnixStream};
 use tokio::sync::oneshot;
 
+use crate::tls::ClientNames;
+
 #[derive(Debug)]
 pub(crate) enum Socket {
     Tcp(TcpStream),
@@ -15,8 +17,8 @@ pub(crate) enum Socket {
     /// bridge task relays bytes to and from the streams of a QUIC connection.
     Bridge {
         stream: UnixStream,
-        /// Whether the client presented a verified certificate in the QUIC handshake.
-        has_verified_cert: bool,
+        /// The names in the certificate that the QUIC handshake verified.
+        client_names: Option<Box<ClientNames>>,
         /// Dropping this tells the bridge that the reactor has released the connection.
         _drop_guard: oneshot::Sender<()>,
     },
@@ -36,14 +38,11 @@ impl Socket {
         matches!(self, Self::Bridge { .. })
     }
 
-    pub(crate) const fn has_verified_cert(&self) -> bool {
-        matches!(
-            self,
-            Self::Bridge {
-                has_verified_cert: true,
-                ..
-            }
-        )
+    pub(crate) fn client_names(&self) -> Option<&ClientNames> {
+        match self {
+            Self::Tcp(_) => None,
+            Self::Bridge { client_names, .. } => client_names.as_deref(),
+        }
     }
 
     /// Disables Nagle's algorithm, so that small packets such as acknowledgements are sent

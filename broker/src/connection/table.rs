@@ -458,6 +458,9 @@ impl Connections {
         // never be sent, and its remaining input is bounded by the receive buffer.
         let waits_for_output = !connection.has_capacity() && !connection.has_failed;
         if connection.is_input_blocked() || waits_for_output {
+            if connection.has_abandoned_login() {
+                turn.emit(Effect::Abort(key));
+            }
             connection.may_have_unread = true;
             return None;
         }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_auth::Verdict;
 use quorate_model::message_log::{Assignment, MessageBatch};
 use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
@@ -32,10 +33,10 @@ pub(crate) enum ReactorEvent {
     /// The queue of commands to propose, or a reactor's mailbox, is no longer congested, so paused
     /// reads can resume.
     CapacityAvailable,
-    /// The result of a password check. `user` is `None` if the password was wrong.
-    PasswordChecked {
+    /// The result of a login that was checked on another thread.
+    LoginChecked {
         connection: ConnectionKey,
-        user: Option<Arc<str>>,
+        verdict: Verdict,
     },
     /// A newly accepted socket for this reactor to serve.
     NewSocket(AcceptedSocket),

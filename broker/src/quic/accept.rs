@@ -76,7 +76,7 @@ impl AcceptState {
         &self,
         reactor_socket: UnixStream,
         connection: &Connection,
-        has_verified_cert: bool,
+        names: Option<ClientNames>,
         deadline: MonotonicTime,
     ) -> oneshot::Receiver<()> {
         let (drop_guard, released) = oneshot::channel();
@@ -86,7 +86,7 @@ impl AcceptState {
             listener_index: self.listener,
             socket: Socket::Bridge {
                 stream: mio::net::UnixStream::from_std(reactor_socket),
-                has_verified_cert,
+                client_names: names.map(Box::new),
                 _drop_guard: drop_guard,
             },
             peer: connection.remote_address(),
@@ -132,8 +132,7 @@ pub(super) async fn serve(
             return tracing::warn!(%error, "failed to create socket pair for QUIC connection");
         }
     };
-    let reactor_released =
-        state.dispatch_to_reactor(reactor_socket, &connection, names.is_some(), deadline);
+    let reactor_released = state.dispatch_to_reactor(reactor_socket, &connection, names, deadline);
     let limits = BridgeLimits {
         max_packet_bytes: state.shared.limits.max_packet_bytes as usize,
         // Seeds the hash tables that decide on which stream each outgoing packet is sent.

@@ -618,9 +618,12 @@ impl Reactor {
                     self.resume_reads(key);
                 }
             }
-            ReactorEvent::PasswordChecked { connection, user } => self
+            ReactorEvent::LoginChecked {
+                connection,
+                verdict,
+            } => self
                 .handshake_handler()
-                .on_password_checked(connection, user),
+                .on_login_checked(connection, verdict),
             ReactorEvent::CapacityAvailable => {
                 self.delivery
                     .dispatches()

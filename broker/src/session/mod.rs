@@ -20,6 +20,7 @@ use hashbrown::HashTable;
 pub(crate) use persistent::{
     PendingPubcomp, PersistentSession, ReadState, awaiting_pubrel, received_qos2_positions,
 };
+use quorate_auth::scram::Exchange;
 use quorate_model::ids::Epoch;
 use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
@@ -34,7 +35,6 @@ use retained_cursor::RetainedCursors;
 pub(crate) use retained_cursor::{DeliveredLive, RetainedCursor};
 pub(crate) use target::Target;
 
-use crate::authentication::Exchange;
 use crate::connection::{Connections, Identity, NullOutbox, PauseReason};
 use crate::ids::{ConnectionKey, SessionHandle, SessionKey};
 use crate::proposals::Continuation;
@@ -66,7 +66,7 @@ pub(crate) struct SessionEntry {
     pub(crate) connect_seq: u64,
     pub(crate) access: SessionAccess,
     /// The re-authentication exchange in progress, if any.
-    pub(crate) reauthentication: Option<Box<dyn Exchange>>,
+    pub(crate) reauthentication: Option<Box<Exchange>>,
     /// The epoch of this node's claim of the client ID.
     pub(crate) epoch: Epoch,
     /// The client ID is being claimed again, so `epoch` is about to change.

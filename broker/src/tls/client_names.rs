@@ -1,8 +1,12 @@
-//! Extracts the common name and DNS names from a client's certificate.
+//! Extracts the names from a client's certificate.
 
+use quorate_auth::Certificate;
+use quorate_conf::CertificateName;
+use quorate_model::access::UserName;
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
 use x509_parser::asn1_rs::{FromDer, SetOf};
+use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::OID_X509_COMMON_NAME;
 use x509_parser::x509::AttributeTypeAndValue;
 
@@ -12,8 +16,12 @@ pub(crate) struct ClientNames {
     /// `None` if the common name is missing, is empty or contains control characters. Also `None`
     /// if it appears twice, because parsers disagree on which one counts.
     pub(crate) common_name: Option<String>,
-    /// The DNS names among the subject alternative names.
-    pub(crate) dns_names: Vec<String>,
+    /// The first subject alternative name of each type.
+    pub(crate) dns_name: Option<String>,
+    pub(crate) uri: Option<String>,
+    pub(crate) email: Option<String>,
+    /// Such as `O=Sensors, CN=device`.
+    pub(crate) subject: Option<String>,
 }
 
 impl ClientNames {
@@ -22,9 +30,39 @@ impl ClientNames {
         let Ok(parsed) = EndEntityCert::try_from(certificate) else {
             return Self::default();
         };
-        Self {
+        let mut names = Self {
             common_name: common_name(parsed.subject()).map(str::to_owned),
-            dns_names: parsed.valid_dns_names().map(str::to_owned).collect(),
+            dns_name: parsed.valid_dns_names().next().map(str::to_owned),
+            ..Self::default()
+        };
+        let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
+            return names;
+        };
+        names.subject = Some(parsed.subject().to_string());
+        if let Ok(Some(extension)) = parsed.subject_alternative_name() {
+            for name in extension.value.general_names.iter().rev() {
+                match *name {
+                    GeneralName::URI(uri) => names.uri = Some(uri.to_owned()),
+                    GeneralName::RFC822Name(email) => names.email = Some(email.to_owned()),
+                    _ => {}
+                }
+            }
+        }
+        names
+    }
+
+    /// The certificate as the authenticator sees it, named by the part `kind`.
+    pub(crate) fn to_certificate(&self, kind: CertificateName) -> Certificate {
+        let name = match kind {
+            CertificateName::CommonName => &self.common_name,
+            CertificateName::Dns => &self.dns_name,
+            CertificateName::Uri => &self.uri,
+            CertificateName::Email => &self.email,
+        };
+        Certificate {
+            name: name.as_deref().and_then(|name| UserName::new(name).ok()),
+            common_name: self.common_name.clone(),
+            subject: self.subject.clone(),
         }
     }
 }
@@ -51,7 +89,7 @@ fn common_name(mut subject: &[u8]) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use rcgen::{CertificateParams, DistinguishedName, DnType, DnValue, KeyPair};
+    use rcgen::{CertificateParams, DistinguishedName, DnType, DnValue, KeyPair, SanType};
 
     use super::*;
 
@@ -110,17 +148,41 @@ mod tests {
             &["a.example", "b.example"],
         );
         assert_eq!(client_names.common_name.as_deref(), Some("café 7"));
-        assert_eq!(client_names.dns_names, ["a.example", "b.example"]);
+        assert_eq!(client_names.dns_name.as_deref(), Some("a.example"));
         let printable = DnValue::PrintableString("device".try_into().unwrap());
         let client_names = names_from_certificate(&[(DnType::CommonName, printable)], &[]);
         assert_eq!(client_names.common_name.as_deref(), Some("device"));
-        assert_eq!(
-            names_from_certificate(&[(DnType::OrganizationName, utf8("x"))], &[]),
-            ClientNames::default()
-        );
+        let client_names = names_from_certificate(&[(DnType::OrganizationName, utf8("x"))], &[]);
+        let only_subject = ClientNames {
+            subject: Some("O=x".to_owned()),
+            ..ClientNames::default()
+        };
+        assert_eq!(client_names, only_subject);
         let long = "x".repeat(300);
         let client_names = names_from_certificate(&[(DnType::CommonName, utf8(&long))], &[]);
         assert_eq!(client_names.common_name, Some(long));
+    }
+
+    #[test]
+    fn listener_chooses_which_name_counts() {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, "device");
+        params.subject_alt_names = vec![
+            SanType::URI("spiffe://example/first".try_into().unwrap()),
+            SanType::URI("spiffe://example/second".try_into().unwrap()),
+            SanType::Rfc822Name("device@example.com".try_into().unwrap()),
+        ];
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let names = ClientNames::from_certificate(certificate.der());
+        for (kind, expected) in [
+            (CertificateName::CommonName, Some("device")),
+            (CertificateName::Uri, Some("spiffe://example/first")),
+            (CertificateName::Email, Some("device@example.com")),
+            (CertificateName::Dns, None),
+        ] {
+            let name = names.to_certificate(kind).name;
+            assert_eq!(name.as_ref().map(UserName::as_str), expected);
+        }
     }
 
     #[test]

@@ -84,15 +84,17 @@ pub enum HandshakeError {
     Key,
     #[error("Sec-WebSocket-Protocol must offer `mqtt`; other subprotocols are not supported")]
     Subprotocol,
+    #[error("pages from this origin may not connect; see the listener's allowed_origins")]
+    Origin,
 }
 
 /// Validates an upgrade request, given all bytes received so far. `path` is the listener's
-/// configured path, without percent-encoding.
-pub fn accept(input: &[u8], path: &str) -> Handshake {
-    try_accept(input, path).unwrap_or_else(refuse)
+/// configured path, without percent-encoding. If `origins` is empty, any origin is allowed.
+pub fn accept(input: &[u8], path: &str, origins: &[String]) -> Handshake {
+    try_accept(input, path, origins).unwrap_or_else(refuse)
 }
 
-fn try_accept(input: &[u8], path: &str) -> Result<Handshake, HandshakeError> {
+fn try_accept(input: &[u8], path: &str, origins: &[String]) -> Result<Handshake, HandshakeError> {
     let mut fields = [EMPTY_HEADER; MAX_FIELDS];
     let mut request = Request::new(&mut fields);
     let Some(consumed) = parse_head(&mut request, input)? else {
@@ -100,6 +102,7 @@ fn try_accept(input: &[u8], path: &str) -> Result<Handshake, HandshakeError> {
     };
     check_request_line(&request, path)?;
     let (key, protocol) = check_fields(Fields(request.headers))?;
+    check_origin(Fields(request.headers), origins)?;
     Ok(Handshake::Accepted {
         consumed,
         response: upgrade_response(key, protocol),
@@ -111,6 +114,7 @@ impl HandshakeError {
     /// The HTTP status code and reason phrase.
     fn status(self) -> &'static str {
         match self {
+            Self::Origin => "403 Forbidden",
             Self::Path => "404 Not Found",
             Self::Method => "405 Method Not Allowed",
             Self::NoUpgrade | Self::WebSocketVersion => "426 Upgrade Required",
@@ -202,6 +206,18 @@ fn check_fields(fields: Fields<'_>) -> Result<(&[u8], &'static str), HandshakeEr
     }
     let protocol = choose_protocol(fields).ok_or(HandshakeError::Subprotocol)?;
     Ok((key, protocol))
+}
+
+/// A browser always sends `Origin`. Any other client could forge the field, and so may omit it.
+fn check_origin(fields: Fields<'_>, allowed: &[String]) -> Result<(), HandshakeError> {
+    let is_listed = |origin: &[u8]| {
+        let mut allowed = allowed.iter();
+        allowed.any(|entry| origin.eq_ignore_ascii_case(entry.as_bytes()))
+    };
+    match allowed.is_empty() || fields.values("Origin").all(is_listed) {
+        true => Ok(()),
+        false => Err(HandshakeError::Origin),
+    }
 }
 
 /// Rejects a request with a body. The broker would parse the body as WebSocket frames while a proxy

@@ -37,7 +37,7 @@ fn request_adding(lines: &[&str]) -> Vec<u8> {
 
 /// Returns the subprotocol and the response.
 fn expect_accepted(input: &[u8]) -> (&'static str, String) {
-    match accept(input, "/mqtt") {
+    match accept(input, "/mqtt", &[]) {
         Handshake::Accepted {
             protocol, response, ..
         } => (protocol, String::from_utf8(response).unwrap()),
@@ -46,9 +46,33 @@ fn expect_accepted(input: &[u8]) -> (&'static str, String) {
 }
 
 fn expect_refused(input: &[u8]) -> (HandshakeError, String) {
-    match accept(input, "/mqtt") {
+    match accept(input, "/mqtt", &[]) {
         Handshake::Refused { response, error } => (error, String::from_utf8(response).unwrap()),
         other => panic!("{other:?}: {}", String::from_utf8_lossy(input)),
+    }
+}
+
+#[test]
+fn only_listed_origins_are_accepted() {
+    let allowed = ["https://app.example".to_owned()];
+    let cases: [(&[&str], bool); 6] = [
+        (&[], true),
+        (&["Origin: https://APP.example"], true),
+        (&["Origin: https://app.example.evil"], false),
+        (&["Origin: http://app.example"], false),
+        (&["Origin: null"], false),
+        (&["Origin: https://app.example", "Origin: null"], false),
+    ];
+    for (lines, is_allowed) in cases {
+        let input = request_adding(lines);
+        expect_accepted(&input);
+        match accept(&input, "/mqtt", &allowed) {
+            Handshake::Refused { response, .. } if !is_allowed => {
+                assert!(response.starts_with(b"HTTP/1.1 403 Forbidden\r\n"));
+            }
+            Handshake::Accepted { .. } if is_allowed => {}
+            other => panic!("{lines:?}: {other:?}"),
+        }
     }
 }
 
@@ -67,9 +91,9 @@ fn accepts_rfc_6455_example() {
         response: response.as_bytes().to_vec(),
         protocol: "mqtt",
     };
-    assert_eq!(accept(&input, "/mqtt"), expected);
+    assert_eq!(accept(&input, "/mqtt", &[]), expected);
     for end in 0..head.len() {
-        assert_eq!(accept(&input[..end], "/mqtt"), Handshake::NeedMore);
+        assert_eq!(accept(&input[..end], "/mqtt", &[]), Handshake::NeedMore);
     }
 }
 
@@ -255,7 +279,7 @@ fn size_limits_are_exact() {
     expect_accepted(&[padded(padding).as_slice(), b"frames\n"].concat());
     let too_long = padded(padding + 1);
     let almost_too_long = &too_long[..MAX_HEAD_BYTES - 1];
-    assert_eq!(accept(almost_too_long, "/mqtt"), Handshake::NeedMore);
+    assert_eq!(accept(almost_too_long, "/mqtt", &[]), Handshake::NeedMore);
     for input in [&too_long[..MAX_HEAD_BYTES], too_long.as_slice()] {
         assert_eq!(expect_refused(input).0, HandshakeError::TooLong);
     }
@@ -302,19 +326,19 @@ proptest! {
         }
         fields.push(&extra_field);
         let head = request(REQUEST_LINE, &fields);
-        let result = accept(&head, "/mqtt");
-        prop_assert_eq!(&accept(&[head.as_slice(), &suffix].concat(), "/mqtt"), &result);
+        let result = accept(&head, "/mqtt", &[]);
+        prop_assert_eq!(&accept(&[head.as_slice(), &suffix].concat(), "/mqtt", &[]), &result);
         for end in 0..head.len() {
-            let prefix_result = accept(&head[..end], "/mqtt");
+            let prefix_result = accept(&head[..end], "/mqtt", &[]);
             prop_assert!(prefix_result == Handshake::NeedMore || prefix_result == result);
         }
     }
 
     #[test]
     fn arbitrary_input_does_not_panic(input in proptest::collection::vec(any::<u8>(), 0..100)) {
-        let _ = accept(&input, "/mqtt");
+        let _ = accept(&input, "/mqtt", &[]);
         // Also try a nearly valid request: it lacks its last field and its first two bytes.
         let mangled_request = [request(REQUEST_LINE, &FIELDS[..5]).as_slice(), &input].concat();
-        let _ = accept(&mangled_request[2..], "/mqtt");
+        let _ = accept(&mangled_request[2..], "/mqtt", &[]);
     }
 }

@@ -16,7 +16,7 @@ use crate::support::scram_client::{
     METHOD, NONCE, ScramClient, alice, auth_connect, auth_packet, authenticate, expect_challenge,
     reauthenticate, send_proof, start_auth, start_reauth,
 };
-use crate::support::users::{UserFile, broker_with_users};
+use crate::support::users::{Users, broker_with_users};
 use crate::support::{SHORT_TIMEOUT, TestBroker, encode_all, message};
 
 #[test]
@@ -121,11 +121,9 @@ fn unexpected_packet_during_authentication_is_refused() {
 
 #[test]
 fn unanswered_challenge_times_out() {
-    let users = UserFile::new();
-    let broker = TestBroker::with_config(|config| {
-        config.auth = users.auth_config(false);
-        config.listeners[0].common.first_packet_timeout = HumanDuration::new(SHORT_TIMEOUT);
-    });
+    let timeout = HumanDuration::new(SHORT_TIMEOUT);
+    let broker = TestBroker::with_config(|config| config.auth.timeout = timeout);
+    Users::add_to(&broker);
     let (mut client, _) = start_auth(&broker, "id", &alice());
     client.expect_closed();
 }
@@ -213,13 +211,22 @@ fn failed_reauthentication_disconnects_client() {
         reauthenticate(&mut client, ScramClient::new(user, password, NONCE));
         client.expect_disconnect(ReasonCode::NotAuthorized);
     }
-    // A removed user stays connected until it re-authenticates.
+    // A user that is removed during the exchange does not get to finish it.
     let mut client = authenticate(&broker, "alice", alice());
-    users.write(&quorate_broker::user_line("bob", "rubber", 4096).unwrap());
-    assert_eq!(broker.broker().reload_users().unwrap(), 1);
-    client.expect_nothing_pending();
-    reauthenticate(&mut client, alice());
+    start_reauth(&mut client, &alice());
+    expect_challenge(&mut client);
+    users.remove("alice");
     client.expect_disconnect(ReasonCode::NotAuthorized);
+}
+
+#[test]
+fn password_change_during_authentication_is_refused() {
+    let (broker, users) = broker_with_users(false);
+    let mut scram = alice();
+    let (mut client, challenge) = start_auth(&broker, "id", &scram);
+    users.set("alice", quorate_auth::password::hash(b"pen").unwrap());
+    send_proof(&mut client, &mut scram, &challenge);
+    assert_ne!(client.receive().as_connack().reason, ReasonCode::Success);
 }
 
 /// A new connection to the same session cannot finish a re-authentication that the previous

@@ -8,6 +8,7 @@
 //! - `bridges`: clients that are themselves brokers (a Mosquitto extension).
 //! - `broken_invariant`: a violated internal invariant stops the broker.
 //! - `catch_up`: persistent sessions that resume with a large backlog.
+//! - `external_auth`: authentication by JWT and by an HTTP backend.
 //! - `operator`: broker-wide settings such as bans.
 //! - `peers`: messages forwarded by other nodes, and losing contact with the cluster.
 //! - `reactors`: a broker with several event-loop threads.
@@ -21,6 +22,7 @@ mod bridges;
 mod broken_invariant;
 mod catch_up;
 mod conformance;
+mod external_auth;
 mod operator;
 mod packet_order;
 mod passwords;

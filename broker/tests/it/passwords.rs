@@ -1,25 +1,33 @@
 //! Tests of user name and password authentication over real sockets, and of the rule that a session
 //! belongs to the user that created it.
 
-use std::num::NonZeroU16;
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::thread;
 use std::time::Duration;
 
-use quorate_broker::{Broker, BrokerConfig, StartError, UserFileError, user_line};
-use quorate_conf::HumanDuration;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
+use socket2::{Domain, Socket, Type};
 
-use crate::support::users::{ITERATIONS, UserFile, broker_with_users, connect_as};
+use crate::support::users::{Users, broker_with_users, connect_as, mosquitto_hash};
 use crate::support::{
-    self, Client, SHORT_TIMEOUT, TEST_TIMEOUT, TestBroker, VERSIONS, encode_packet,
-    encode_subscribe, message, wait_until,
+    Client, TestBroker, VERSIONS, encode_packet, encode_subscribe, message, wait_until,
 };
 
-/// Enough PBKDF2 iterations for a password check to take most of a second.
-const SLOW_ITERATIONS: u32 = 2_000_000;
+/// Starts a broker on which checking the password of `alice` takes about a tenth of a second.
+fn broker_with_slow_hash() -> TestBroker {
+    let (broker, users) = broker_with_users(false);
+    users.set("alice", mosquitto_hash("pencil", 100_000));
+    broker
+}
+
+fn pending_logins(broker: &TestBroker) -> usize {
+    let stats = &broker.broker().metrics().logins;
+    stats.pending.load(Ordering::Relaxed)
+}
 
 fn persistent_connect_as<'a>(id: &'a str, user: &'a str, password: &'a str) -> Connect<'a> {
     Connect {
@@ -58,9 +66,9 @@ fn only_the_correct_password_is_accepted() {
 }
 
 #[test]
-fn without_a_user_file_only_allow_anonymous_matters() {
+fn without_users_only_allow_anonymous_matters() {
     let permissive = TestBroker::start();
-    let strict = TestBroker::with_config(|config| config.auth.allow_anonymous = false);
+    let strict = TestBroker::with_config(|config| config.auth.allow_anonymous = Some(false));
     for version in VERSIONS {
         let alice = connect_as(version, "id", "alice", "anything");
         permissive.connect(&alice).expect_nothing_pending();
@@ -86,12 +94,11 @@ fn send_pipelined(broker: &TestBroker, version: Version, password: &str) -> Clie
 
 #[test]
 fn pipelined_packets_wait_for_the_password_check() {
-    let users = UserFile::with_iterations(100_000);
-    let broker = TestBroker::with_authentication(users.auth_config(false));
+    let broker = broker_with_slow_hash();
     for version in VERSIONS {
         let mut client = send_pipelined(&broker, version, "pencil");
         // While the password is being checked, send more than the broker takes in one read.
-        std::thread::sleep(Duration::from_millis(5));
+        thread::sleep(Duration::from_millis(5));
         let large = vec![7; 200_000];
         client.send_publish(&message("a", QoS::AtMostOnce, &large));
         assert!(matches!(client.receive().packet(), Packet::ConnAck(_)));
@@ -148,80 +155,63 @@ fn session_cannot_be_taken_over_by_another_user() {
 }
 
 #[test]
-fn password_checks_do_not_block_clients_and_overflow_is_refused() {
-    let users = UserFile::with_iterations(SLOW_ITERATIONS);
-    let broker = TestBroker::with_config(|config| {
-        config.auth = users.auth_config(true);
-        // With one event-loop thread, password checks are queued in arrival order.
-        config.broker.threads = NonZeroU16::new(1);
-        config.listeners[0].common.first_packet_timeout =
-            HumanDuration::new(Duration::from_secs(60));
-    });
-    let mut bystander = broker.client(Version::V5, "bystander");
-    let late_connect = |version| connect_as(version, "late", "alice", "pencil");
-    // The queue holds 256 checks, and the worker thread takes one or two more.
-    let mut waiting = Vec::new();
-    for number in 0..270 {
-        let id = format!("waits-{number}");
-        waiting.push(broker.send_connect(&connect_as(Version::V5, &id, "alice", "pencil")));
+fn simultaneous_valid_logins_all_succeed() {
+    let broker = TestBroker::with_config(|config| config.mqtt.max_sessions = 10_000);
+    Users::add_to(&broker).set("fleet", mosquitto_hash("pencil", 1_000));
+    let open = |_| broker.open_socket(Version::V5);
+    let mut clients: Vec<Client> = (0..2_000).map(open).collect();
+    for (number, client) in clients.iter_mut().enumerate() {
+        let id = format!("device-{number}");
+        client.send(&Packet::Connect(connect_as(
+            Version::V5,
+            &id,
+            "fleet",
+            "pencil",
+        )));
     }
-    bystander.expect_nothing_pending();
-    for version in VERSIONS {
-        // Each finished check frees a slot in the queue, so a client may be queued instead of
-        // refused. Keep connecting until one gets a prompt answer.
-        wait_until(|| {
-            let mut client = broker.send_connect(&late_connect(version));
-            let socket = client.socket.as_ref().unwrap();
-            socket
-                .set_read_timeout(Some(Duration::from_millis(50)))
-                .unwrap();
-            let is_answered = socket.peek(&mut [0]).is_ok();
-            socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
-            if is_answered {
-                client.expect_refusal(ReasonCode::ServerBusy);
-            }
-            waiting.push(client);
-            is_answered
-        });
+    for client in &mut clients {
+        client.expect_accepted();
     }
-    bystander.expect_nothing_pending();
-    // A client that got into the queue is accepted eventually: its CONNACK has reason code 0.
-    assert_eq!(waiting[0].receive().body[1], 0);
 }
 
 #[test]
-fn queued_password_check_times_out() {
-    let users = UserFile::with_iterations(SLOW_ITERATIONS);
-    let broker = TestBroker::with_config(|config| {
-        config.auth = users.auth_config(true);
-        config.listeners[0].common.first_packet_timeout = HumanDuration::new(SHORT_TIMEOUT);
-        config.broker.threads = NonZeroU16::new(1);
-    });
-    // The `late` sockets are opened first, so they time out first. Their checks queue behind a
-    // backlog that fits into the queue but takes longer than the timeout.
-    let mut late = VERSIONS.map(|version| broker.open_socket(version));
-    let mut backlog: Vec<_> = (0..100).map(|_| broker.open_socket(Version::V5)).collect();
-    for client in &mut backlog {
-        let request = connect_as(Version::V5, "early", "alice", "wrong");
-        client.send(&Packet::Connect(request));
+fn flood_of_wrong_passwords_does_not_delay_other_addresses() {
+    let broker = broker_with_slow_hash();
+    let send_wrong_password = |_| {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        let source = SocketAddr::from(([127, 0, 0, 2], 0));
+        socket.bind(&source.into()).unwrap();
+        socket.connect(&broker.address.into()).unwrap();
+        let mut client = Client::from_socket(socket.into(), Version::V5);
+        client.send(&Packet::Connect(connect_as(
+            Version::V5,
+            "",
+            "alice",
+            "wrong",
+        )));
+        client
+    };
+    // Many seconds of work for every thread of the pool.
+    let count = 200 * thread::available_parallelism().unwrap().get();
+    let flood: Vec<Client> = (0..count.min(5_000)).map(send_wrong_password).collect();
+    let backlog = flood.len() / 2;
+    wait_until(|| pending_logins(&broker) > backlog);
+    // Even the user under attack gets in, long before the flood has been served.
+    for (user, password) in [("alice", "pencil"), ("bob", "rubber")] {
+        let mut client = broker.connect(&connect_as(Version::V5, user, user, password));
+        client.expect_nothing_pending();
     }
-    // This round trip lets the broker queue the backlog before the `late` clients connect.
-    broker
-        .client(Version::V5, "barrier")
-        .expect_nothing_pending();
-    for client in &mut late {
-        let request = connect_as(client.version, "late", "alice", "pencil");
-        client.send(&Packet::Connect(request));
-    }
-    for client in &mut late {
-        client.expect_refusal(ReasonCode::ServerBusy);
-    }
+    assert!(pending_logins(&broker) > backlog / 2);
+    // The passwords of closed connections are not checked.
+    let failures = &broker.broker().metrics().unauthenticated;
+    drop(flood);
+    wait_until(|| pending_logins(&broker) == 0);
+    assert!(failures.load(Ordering::Relaxed) < 2 * backlog as u64 - 10);
 }
 
 #[test]
 fn disconnect_during_password_check_is_harmless() {
-    let users = UserFile::with_iterations(100_000);
-    let broker = TestBroker::with_authentication(users.auth_config(false));
+    let broker = broker_with_slow_hash();
     // Each socket is dropped, and so closed, straight after its CONNECT.
     for _ in 0..3 {
         broker.send_connect(&persistent_connect_as("id", "alice", "pencil"));
@@ -233,50 +223,15 @@ fn disconnect_during_password_check_is_harmless() {
 }
 
 #[test]
-fn reload_applies_valid_user_file_and_rejects_invalid_one() {
-    let (broker, users) = broker_with_users(false);
-    let reload = || broker.broker().reload_users();
-    let alice = connect_as(Version::V3_1_1, "alice", "alice", "pencil");
-    let carol = connect_as(Version::V5, "carol", "carol", "brush");
-    let mut client = broker.connect(&alice);
-    broker.expect_refusal(&carol, ReasonCode::BadUserNameOrPassword);
-    users.write(&user_line("carol", "brush", ITERATIONS).unwrap());
-    broker.expect_refusal(&carol, ReasonCode::BadUserNameOrPassword);
-    // A reload returns the number of users in the file.
-    assert_eq!(reload().unwrap(), 1);
-    broker.connect(&carol).expect_nothing_pending();
+fn first_user_ends_anonymous_access_for_good() {
+    let broker = TestBroker::start();
+    let anonymous = Connect::new(Version::V5, "id");
+    broker.connect(&anonymous).disconnect();
+    let users = Users::add_to(&broker);
+    broker.expect_refusal(&anonymous, ReasonCode::NotAuthorized);
+    users.remove("alice");
+    users.remove("bob");
+    broker.expect_refusal(&anonymous, ReasonCode::NotAuthorized);
+    let alice = connect_as(Version::V5, "id", "alice", "pencil");
     broker.expect_refusal(&alice, ReasonCode::BadUserNameOrPassword);
-    client.expect_nothing_pending();
-    for invalid_contents in ["", "carol:brush\n"] {
-        users.write(invalid_contents);
-        reload().unwrap_err();
-        broker.connect(&carol).expect_nothing_pending();
-        broker.expect_refusal(&alice, ReasonCode::BadUserNameOrPassword);
-    }
-    // A broker without a user file has nothing to reload.
-    assert_eq!(TestBroker::start().broker().reload_users().unwrap(), 0);
-}
-
-#[test]
-fn invalid_user_file_prevents_startup() {
-    let users = UserFile::new();
-    users.write("# nothing\nalice:pencil\n");
-    let config = BrokerConfig {
-        auth: users.auth_config(true),
-        ..TestBroker::default_config()
-    };
-    let result = Broker::start(config, Arc::new(support::LocalControlPlane::new()));
-    let error = result.err().unwrap();
-    let points_to_line_2 = matches!(
-        &error,
-        StartError::Users(UserFileError::Line { line: 2, .. })
-    );
-    assert!(points_to_line_2, "{error:?}");
-    let error_text = error.to_string();
-    assert!(
-        error_text.contains("line 2: expected 5 fields")
-            && error_text.contains("found 2")
-            && !error_text.contains("pencil"),
-        "{error_text}"
-    );
 }

@@ -138,6 +138,8 @@ pub(super) fn extract(layers: &mut Layers) -> Result<Config, Problem> {
         subscribe: layers.extract("subscribe")?,
         sessions: layers.extract("sessions")?,
         auth: layers.extract("auth")?,
+        auth_jwt: layers.extract("auth.jwt")?,
+        auth_http: layers.extract("auth.http")?,
         admin: layers.extract("admin")?,
         log: layers.extract("log")?,
     })

@@ -11,12 +11,19 @@ use crate::value::listener_id::{ListenerName, ListenerNameError};
 /// Variables that belong to the CLI and are not configuration keys.
 pub(super) const CLI_VARIABLES: [&str; 2] = ["QUORATE_ADMIN", "QUORATE_TOKEN"];
 
+/// The hint for a key that no longer exists.
+fn replacement(path: &[&str]) -> Option<String> {
+    let hint = "this key was removed, because the cluster now stores the users: add them with \
+                `quorate user add`, or declare them in auth.file";
+    (path == ["auth", "scram_users"]).then(|| hint.to_owned())
+}
+
 /// The error for a `path` that matches no key or section.
 pub(super) fn unknown_path(path: &[&str], origin: &Origin) -> Problem {
     let noun = if path.len() == 1 { "section" } else { "key" };
     Problem::new(format!("unknown {noun} `{}`", path.join(".")))
         .with_origin(origin)
-        .with_hint(hint_for_path(path))
+        .with_hint(replacement(path).unwrap_or_else(|| hint_for_path(path)))
 }
 
 /// The error for assigning a value to a section.
@@ -127,7 +134,9 @@ pub(super) fn unknown_variable(variable: &str) -> Problem {
         .collect();
     let path = unprefixed.to_lowercase().replace("__", ".");
     let path: Vec<&str> = path.split('.').collect();
-    let hint = if let Some(intended) = with_listener_name(&path) {
+    let hint = if let Some(hint) = replacement(&path) {
+        hint
+    } else if let Some(intended) = with_listener_name(&path) {
         let intended = schema::variable_name(&intended);
         format!("the listener name is missing: did you mean {intended}?")
     } else if let Some(suggestion) = suggestion {

@@ -1,24 +1,40 @@
-//! The `[auth]` section.
+//! The `[auth]`, `[auth.jwt]` and `[auth.http]` sections.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use toml::{Table, Value};
+
 use super::declare::section;
-use crate::value::syntax::{boolean, keywords, one_of, path};
+use crate::diagnostics::{ConfigError, Problem};
+use crate::value::human_duration::HumanDuration;
+use crate::value::secret::{REDACTED, Secret};
+use crate::value::server_url::ServerUrl;
+use crate::value::syntax::{
+    Syntax, ValueType, boolean, boolean_or_auto, duration, integer, keywords, one_of, path, secret,
+    string, text_of, to_problem,
+};
 
 section! {
-    /// Authentication of MQTT clients.
+    /// Authentication and authorisation of MQTT clients. Users and ACL rules are stored in the
+    /// cluster; manage them with `quorate user` and `quorate acl`.
     pub struct AuthConfig {
-        /// Whether clients may connect without a user name or client certificate. If this is true
-        /// and auth.scram_users is unset, any user name and password are accepted too.
-        #[key(boolean(), default = true)]
-        pub allow_anonymous: bool,
+        /// Whether clients may connect without credentials: true, false or "auto". With "auto",
+        /// they may until the cluster's first user is added, and not at all if auth.file, auth.jwt
+        /// or auth.http is configured, or on a listener that verifies client certificates or names
+        /// its authenticators.
+        #[key(boolean_or_auto(), default = "auto")]
+        pub allow_anonymous: Option<bool>,
 
-        /// File of users for password and SCRAM-SHA-256 authentication. Each line is
-        /// user:salt:iterations:stored-key:server-key, with the salt and keys in base64; `quorate
-        /// config user NAME` prints such a line. The file is reloaded when it changes. By default,
-        /// there are no users.
-        #[key(path().optional(), example = "/etc/quorate/users")]
-        pub scram_users: Option<PathBuf>,
+        /// TOML file that declares users and ACL rules. The node opens its listeners only once the
+        /// cluster has applied such a file. Unset by default.
+        #[key(path().optional(), example = "/etc/quorate/access.toml")]
+        pub file: Option<PathBuf>,
+
+        /// Time allowed from CONNECT to CONNACK for a client whose credentials must be checked,
+        /// including its wait behind other logins.
+        #[key(duration(), default = "60s")]
+        pub timeout: HumanDuration,
 
         /// What happens to a client whose PUBLISH is not authorised. With "ignore", the message is
         /// dropped and the client stays connected; an MQTT 5 client gets the reason code 0x87 at
@@ -29,9 +45,178 @@ section! {
     }
 }
 
+section! {
+    /// Authentication by JSON Web Token (JWT). Setting secret, public_key or jwks_url enables it.
+    /// A client is disconnected when its token expires.
+    pub struct JwtConfig {
+        /// Shared secret that verifies HS256, HS384 and HS512 tokens, or file:///path to read it
+        /// from a file. Unset by default.
+        #[key(secret().optional(), example = "file:///etc/quorate/jwt.secret")]
+        pub secret: Option<Secret>,
+
+        /// Whether the secret is written in base64.
+        #[key(boolean(), default = false)]
+        pub secret_base64: bool,
+
+        /// PEM file with the public keys or certificates that verify tokens: RSA, P-256, P-384 or
+        /// Ed25519. Unset by default.
+        #[key(path().optional(), example = "/etc/quorate/jwt.pem")]
+        pub public_key: Option<PathBuf>,
+
+        /// URL of a JSON Web Key Set (JWKS) with the keys that verify tokens. Unset by default.
+        #[key(string(http_url).optional(), example = "https://id.example.com/jwks")]
+        pub jwks_url: Option<String>,
+
+        /// Interval at which the key set is fetched. A token with an unknown key ID also causes a
+        /// fetch.
+        #[key(duration(), default = "5m")]
+        pub jwks_refresh: HumanDuration,
+
+        /// PEM file with the CA certificates that verify the server of jwks_url. By default, the
+        /// system's root certificates are used.
+        #[key(path().optional(), example = "/etc/quorate/id-ca.pem")]
+        pub ca: Option<PathBuf>,
+
+        /// Required value of the iss claim. By default, it is not checked.
+        #[key(string(non_empty).optional(), example = "https://id.example.com")]
+        pub issuer: Option<String>,
+
+        /// Value that the aud claim must be or contain. By default, it is not checked.
+        #[key(string(non_empty).optional(), example = "quorate")]
+        pub audience: Option<String>,
+
+        /// The claim that holds the client's user name, which ACL rules match. A token without it
+        /// is refused.
+        #[key(string(non_empty), default = "sub")]
+        pub username_claim: String,
+
+        /// The field of the CONNECT packet that carries the token: "password" or "username".
+        #[key(one_of(TokenField::ALL, TokenField::as_str), default = "password")]
+        pub from: TokenField,
+
+        /// Further claims and the values that they must be or contain. A value may use the
+        /// placeholders `${clientid}` and `${username}`. Empty by default.
+        #[key(Syntax::new(ValueType::Table, strings), example = { "device" = "${clientid}" })]
+        pub claims: BTreeMap<String, String>,
+    }
+}
+
+section! {
+    /// Authentication by an HTTP backend, compatible with EMQX. Setting url enables it. The URL,
+    /// headers and body may use the placeholders `${username}`, `${password}`, `${clientid}`,
+    /// `${peerhost}`, `${peerport}`, `${peername}`, `${cert_common_name}` and `${cert_subject}`.
+    pub struct HttpAuthConfig {
+        /// URL that is requested for each login. Unset by default.
+        #[key(string(http_url).optional(), example = "https://auth.example.com/mqtt")]
+        pub url: Option<String>,
+
+        /// "post" sends the body as JSON, or as a form if the content-type header says so. "get"
+        /// appends it to the query.
+        #[key(one_of(HttpMethod::ALL, HttpMethod::as_str), default = "post")]
+        pub method: HttpMethod,
+
+        /// Additional request headers. Their values are treated as secrets. Empty by default.
+        #[key(Syntax::new(ValueType::Table, secrets), example = { "x-api-key" = "KEY" })]
+        pub headers: BTreeMap<String, Secret>,
+
+        /// Fields of the request. By default, they are username, password and clientid.
+        #[key(
+            Syntax::new(ValueType::Table, strings),
+            example = { "user" = "${username}", "pass" = "${password}" }
+        )]
+        pub body: BTreeMap<String, String>,
+
+        /// Time allowed for one request, including connecting. After it, the client is refused.
+        #[key(duration(), default = "5s")]
+        pub timeout: HumanDuration,
+
+        /// Maximum number of concurrent requests from this node. Further logins wait.
+        #[key(integer(1..=4096), default = 128)]
+        pub max_requests: u16,
+
+        /// PEM file with the CA certificates that verify the backend. By default, the system's
+        /// root certificates are used.
+        #[key(path().optional(), example = "/etc/quorate/backend-ca.pem")]
+        pub ca: Option<PathBuf>,
+    }
+}
+
 keywords! {
     pub enum DenyAction {
         Ignore = "ignore",
         Disconnect = "disconnect",
     }
+}
+
+keywords! {
+    /// One step of a listener's authentication chain.
+    pub enum AuthMethod {
+        Certificate = "certificate",
+        Password = "password",
+        Jwt = "jwt",
+        Http = "http",
+    }
+}
+
+keywords! {
+    pub enum TokenField {
+        Password = "password",
+        Username = "username",
+    }
+}
+
+keywords! {
+    pub enum HttpMethod {
+        Get = "get",
+        Post = "post",
+    }
+}
+
+impl JwtConfig {
+    pub const fn is_enabled(&self) -> bool {
+        self.secret.is_some() || self.public_key.is_some() || self.jwks_url.is_some()
+    }
+}
+
+fn non_empty(text: &str) -> Result<String, Problem> {
+    match text {
+        "" => Err(Problem::new("must not be empty")),
+        _ => Ok(text.to_owned()),
+    }
+}
+
+/// The server must be fixed: a placeholder in it would let a client choose where to be checked.
+/// Errors do not quote the URL, which may hold a secret.
+fn http_url(text: &str) -> Result<String, Problem> {
+    let host_start = text.find("://").map_or(0, |index| index + "://".len());
+    let path_start = text[host_start..].find(['/', '?']);
+    let server = &text[..path_start.map_or(text.len(), |index| host_start + index)];
+    if server.contains(['@', '$']) {
+        let problem = Problem::new("the host must not contain credentials or placeholders");
+        return Err(problem.with_hint("use a URL such as https://auth.example.com/path"));
+    }
+    server.parse::<ServerUrl>().map_err(to_problem)?;
+    Ok(text.to_owned())
+}
+
+fn strings(value: &Value) -> Result<(BTreeMap<String, String>, Value), ConfigError> {
+    let entries = value.as_table();
+    let entries = entries.ok_or_else(|| to_problem("expected a table"))?;
+    let entries = entries.iter();
+    let entries = entries.map(|(name, value)| (name.clone(), text_of(value).into_owned()));
+    Ok((entries.collect(), value.clone()))
+}
+
+fn secrets(value: &Value) -> Result<(BTreeMap<String, Secret>, Value), ConfigError> {
+    let (mut entries, mut canonical) = (BTreeMap::new(), Table::new());
+    for (name, text) in strings(value)?.0 {
+        if text == REDACTED {
+            let message = format!("`{REDACTED}` is the placeholder that `config show` prints");
+            let problem = Problem::new(message).with_hint("replace it with the actual value");
+            return Err(problem.into());
+        }
+        canonical.insert(name.clone(), Value::from(REDACTED));
+        entries.insert(name, Secret::new(text));
+    }
+    Ok((entries, Value::Table(canonical)))
 }

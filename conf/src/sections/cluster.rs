@@ -55,7 +55,7 @@ section! {
         pub isolation_grace: HumanDuration,
 
         /// Timing profile: "default", or "fast" for tests and local development. With "fast",
-        /// discovered cores form a cluster after 1 s instead of 5 s, and certificate and user files
+        /// discovered cores form a cluster after 1 s instead of 5 s, and certificates and auth.file
         /// are checked every 250 ms instead of every 5 s. Leases are the same in both profiles, so
         /// the nodes of a cluster may use different ones.
         #[key(one_of(&TimingProfile::ALL, TimingProfile::as_str), default = "default")]

@@ -4,13 +4,15 @@ use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
+use super::auth::AuthMethod;
 use super::declare::{Declared, Key, section};
 use crate::diagnostics::Problem;
 use crate::value::byte_size::ByteSize;
 use crate::value::human_duration::HumanDuration;
 use crate::value::listener_id::{ListenerId, ListenerKind};
 use crate::value::syntax::{
-    boolean, duration, integer, keywords, one_of, path, size, socket_address, string,
+    boolean, boolean_or_auto, duration, integer, keywords, list, one_of, path, size,
+    socket_address, string,
 };
 
 /// A node's listeners. Both lists are sorted by kind, then by name.
@@ -77,6 +79,20 @@ section! {
         /// any client address. Not available on quic listeners.
         #[key(boolean(), default = false)]
         pub proxy_protocol: bool,
+
+        /// The authenticators that a client's credentials pass through, in order: any of
+        /// "certificate", "password", "jwt" and "http". By default, these are certificate if the
+        /// listener verifies client certificates, password, and jwt and http if configured.
+        #[key(
+            list("authenticator", one_of(AuthMethod::ALL, AuthMethod::as_str)),
+            example = ["jwt", "password"]
+        )]
+        pub authenticators: Vec<AuthMethod>,
+
+        /// Whether clients may connect to this listener without credentials: true, false, or
+        /// "auto" to follow auth.allow_anonymous.
+        #[key(boolean_or_auto(), default = "auto")]
+        pub allow_anonymous: Option<bool>,
     }
 }
 
@@ -106,6 +122,12 @@ section! {
         #[key(one_of(Verify::ALL, Verify::as_str), default = "none", example = "required")]
         pub verify: Verify,
 
+        /// The part of a client certificate that becomes the client's user name: "cn" for the
+        /// Common Name, or "dns", "uri" or "email" for the first subject alternative name of that
+        /// type.
+        #[key(one_of(CertificateName::ALL, CertificateName::as_str), default = "cn")]
+        pub certificate_name: CertificateName,
+
         /// Lowest TLS version that the listener accepts: "1.2" or "1.3". Not available on quic
         /// listeners, which always use TLS 1.3.
         #[key(
@@ -129,6 +151,12 @@ section! {
         /// plus 64KB.
         #[key(size(1..=1 << 30), default = "1088KB", example = "1088KB")]
         pub max_message_size: ByteSize,
+
+        /// The web origins whose pages may connect. A request from another origin is refused with
+        /// status 403; one without an Origin header, as from a client that is not a browser, is
+        /// accepted. By default, any origin may connect.
+        #[key(list("origin", string(web_origin)), example = ["https://app.example.com"])]
+        pub allowed_origins: Vec<String>,
     }
 }
 
@@ -139,6 +167,16 @@ keywords! {
         /// A client may omit its certificate, but one that it presents must be valid.
         Optional = "optional",
         Required = "required",
+    }
+}
+
+keywords! {
+    /// The part of a client certificate that names the client.
+    pub enum CertificateName {
+        CommonName = "cn",
+        Dns = "dns",
+        Uri = "uri",
+        Email = "email",
     }
 }
 
@@ -170,7 +208,7 @@ pub(super) fn declaration(kind: ListenerKind) -> (&'static str, Vec<Key>) {
         ),
         ListenerKind::Quic => (
             " MQTT over QUIC (ALPN \"mqtt\", TLS 1.3), on one or several streams. Also accepts\n \
-             client_ca and verify, like a tls listener.",
+             client_ca, verify and certificate_name, like a tls listener.",
             r#""0.0.0.0:14567""#,
         ),
     };
@@ -197,4 +235,23 @@ fn url_path(text: &str) -> Result<String, Problem> {
     }
     Err(Problem::new(format!("`{text}` is not a valid URL path"))
         .with_hint("use a path such as /mqtt, without `?` or `#`"))
+}
+
+/// Returns the origin as a browser sends it: in lower case, and without a default port.
+fn web_origin(text: &str) -> Result<String, Problem> {
+    let origin = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"/*?#@".contains(&byte);
+    let default_port = match origin.split_once("://") {
+        Some((scheme, host)) if !host.is_empty() && host.bytes().all(is_allowed) => match scheme {
+            "http" => ":80",
+            "https" => ":443",
+            _ => "",
+        },
+        _ => {
+            let message = "expected SCHEME://HOST[:PORT], without a path or wildcards";
+            return Err(Problem::new(message));
+        }
+    };
+    let shortened = origin.strip_suffix(default_port);
+    Ok(shortened.unwrap_or(&origin).to_owned())
 }

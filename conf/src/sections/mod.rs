@@ -30,6 +30,8 @@ pub struct Config {
     pub subscribe: broker::SubscribeConfig,
     pub sessions: sessions::SessionsConfig,
     pub auth: auth::AuthConfig,
+    pub auth_jwt: auth::JwtConfig,
+    pub auth_http: auth::HttpAuthConfig,
     pub admin: admin::AdminConfig,
     pub log: log::LogConfig,
 }

@@ -31,6 +31,8 @@ pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
         Section::of::<broker::SubscribeConfig>("subscribe", Roles::Replicant),
         Section::of::<sessions::SessionsConfig>("sessions", Roles::Core),
         Section::of::<auth::AuthConfig>("auth", Roles::Replicant),
+        Section::of::<auth::JwtConfig>("auth.jwt", Roles::Replicant),
+        Section::of::<auth::HttpAuthConfig>("auth.http", Roles::Replicant),
         Section::of::<admin::AdminConfig>("admin", Roles::Both),
         Section::of::<log::LogConfig>("log", Roles::Both),
     ]

@@ -57,11 +57,11 @@ fn unreadable_files_are_rejected() {
     let fixture = with_tls("listeners.tls.a")
         .set("listeners.tls.a.cert=DIR/none")
         .set("listeners.tls.a.client_ca=DIR/none")
-        .set("auth.scram_users=DIR/none");
+        .set("auth.file=DIR/none");
     let expected = [
         "listeners.tls.a.cert",
         "listeners.tls.a.client_ca",
-        "auth.scram_users",
+        "auth.file",
     ]
     .map(|key| {
         format!("{key}: cannot read DIR/none: No such file or directory (os error 2) (--set {key})")
@@ -89,7 +89,7 @@ fn world_readable_secret_files_cause_warnings() {
     let fixture = with_tls("listeners.tls.a")
         .touch("users")
         .set(DISABLE_DEFAULT_LISTENER)
-        .set("auth.scram_users=DIR/users");
+        .set("auth.file=DIR/users");
     assert_eq!(fixture.warnings(), [""; 0]);
     for name in ["cert", "key", "users"] {
         fixture.set_mode(name, 0o644);
@@ -156,27 +156,6 @@ fn v3_session_expiry_cannot_exceed_maximum() {
              mqtt.session_expiry_v3"
         ]
     );
-}
-
-#[test]
-fn disabling_anonymous_access_requires_auth_method() {
-    let no_auth_method = fixture().set("auth.allow_anonymous=false");
-    assert_eq!(
-        no_auth_method.problems(),
-        [
-            "auth.allow_anonymous: no client could connect: no authentication method is \
-             configured (--set auth.allow_anonymous); set auth.scram_users, or `verify = \
-             \"required\"` on a TLS listener"
-        ]
-    );
-    // Valid: SCRAM users, a node that serves no clients, and client certificates.
-    for valid in [
-        fixture().touch("users").set("auth.scram_users=DIR/users"),
-        fixture().set("node.roles=core"),
-        with_tls("listeners.tls.a").set("listeners.tls.a.client_ca=DIR/cert"),
-    ] {
-        assert!(valid.set("auth.allow_anonymous=false").load().is_ok());
-    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Tests of what an operator gets from the configuration: values, origins, errors and examples.
 
+mod auth;
 mod checks;
 mod client_checks;
 mod example;

@@ -102,7 +102,7 @@ max_log_bytes = "4GB"  # default
 max_backlog_messages = "off"  # default
 
 [auth]
-allow_anonymous = true  # default
+allow_anonymous = "auto"  # default
 
 [admin]
 bind = "127.0.0.1:18083"  # default
@@ -133,7 +133,10 @@ fn output_loads_as_the_same_configuration() {
         .set("mqtt.server_reference=a \"b\"")
         .set("broker.threads=3")
         .set("auth.allow_anonymous=false")
-        .set("auth.scram_users=DIR/users");
+        .set("auth.http.url=http://backend/${clientid}")
+        .set("auth.http.body.user=${username}")
+        .set("listeners.tls.a.authenticators=certificate,http")
+        .set("auth.file=DIR/users");
     for file in ["ca", "cert", "key"] {
         original = original.set(&format!("transport.{file}=DIR/{file}"));
     }

@@ -176,6 +176,19 @@ pub(crate) fn boolean() -> Syntax<bool> {
     Syntax::scalar(ValueType::Bool, parse, |flag: &bool| Value::from(*flag))
 }
 
+/// Also accepts `auto`, which gives `None`. Case is ignored.
+pub(crate) fn boolean_or_auto() -> Syntax<Option<bool>> {
+    let parse = |text: &str| match text.to_ascii_lowercase().as_str() {
+        "auto" => Ok(None),
+        "true" => Ok(Some(true)),
+        "false" => Ok(Some(false)),
+        _ => Err(unknown_value(text, &["auto", "true", "false"])),
+    };
+    Syntax::scalar(ValueType::Bool, parse, |flag: &Option<bool>| {
+        flag.map_or_else(|| Value::from("auto"), Value::from)
+    })
+}
+
 /// An integer of any type that can represent all of `range`.
 pub(crate) fn integer<T: FromStr + 'static>(range: RangeInclusive<u32>) -> Syntax<T> {
     Syntax::new(ValueType::Number, move |value| {

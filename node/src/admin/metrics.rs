@@ -300,6 +300,20 @@ fn broker_metrics(scrape: &mut Scrape<'_>, broker: &BrokerMetrics) {
         "Total client connection attempts that failed authentication.",
         broker.unauthenticated.load(Relaxed),
     );
+    scrape.gauge(
+        "quorate_authentication_pending",
+        "Logins that are waiting for a password check, a token check or the HTTP backend.",
+        broker.logins.pending.load(Relaxed),
+    );
+    scrape.family(
+        "quorate_authentication_backend_errors_total",
+        "Total failed requests to the HTTP backend and to the JWKS server, by backend.",
+        [
+            ("http", broker.logins.http_errors.load(Relaxed)),
+            ("jwks", broker.logins.jwks_errors.load(Relaxed)),
+        ]
+        .map(|(backend, count)| ([("backend", backend)], ConstCounter::new(count))),
+    );
     scrape.family(
         "quorate_authorization_denials_total",
         "Total publishes, wills and subscriptions that were not authorised, by action.",

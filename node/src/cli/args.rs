@@ -84,14 +84,8 @@ pub(super) enum ConfigCommand {
         #[command(flatten)]
         sources: SourceArgs,
     },
-    /// Print an entry for the auth.scram_users file; reads the password from stdin
-    User {
-        /// MQTT user name
-        name: String,
-        /// SCRAM iteration count; must be the same for all users in the file
-        #[arg(long, value_name = "N", default_value_t = 4096)]
-        iterations: u32,
-    },
+    /// Print a password_hash for the access file (auth.file); reads the password from stdin
+    HashPassword,
     /// Print a commented example configuration
     Example {
         /// Kind of node to configure

@@ -1,11 +1,10 @@
-//! `quorate config`: validates and shows the configuration, and generates examples and user
-//! entries (the lines of the MQTT password file). Needs no running node.
+//! `quorate config`: validates and shows the configuration, and generates examples and
+//! password hashes. Needs no running node.
 
 use std::io::{BufRead, Read};
 use std::path::Path;
 
 use quorate_admin::api::Problem;
-use quorate_broker::user_line;
 use quorate_conf::example;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
@@ -31,10 +30,9 @@ pub(super) fn run(
             output.configuration_warnings(&loaded.warnings);
             output.text(&loaded.show(*origin))
         }
-        ConfigCommand::User { name, iterations } => {
-            let password = read_password(output)?;
-            let line = user_line(name, &password, *iterations);
-            output.line(&line.map_err(Problem::usage)?)
+        ConfigCommand::HashPassword => {
+            let hash = quorate_auth::password::hash(read_password(output)?.as_bytes());
+            output.line(hash.map_err(Problem::usage)?.reveal())
         }
         ConfigCommand::Example { kind } => output.text(&example(to_config_kind(*kind))),
     }

@@ -1,4 +1,4 @@
-//! Reloads the MQTT listeners' certificates and the SCRAM user file when they change on disk.
+//! Reloads the MQTT listeners' certificates when they change on disk.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -11,25 +11,15 @@ use quorate_conf::Config;
 /// affected. Never returns.
 pub(super) async fn watch(config: &Config, broker: &Broker) -> Infallible {
     let certificates: Vec<PathBuf> = certificate_files(config).map(Path::to_owned).collect();
-    let users: Vec<PathBuf> = config.auth.scram_users.iter().cloned().collect();
-    if certificates.is_empty() && users.is_empty() {
+    if certificates.is_empty() {
         return std::future::pending().await;
     }
-    let read_mtimes = || {
-        (
-            modification_times(&certificates),
-            modification_times(&users),
-        )
-    };
-    let mut previous_mtimes = read_mtimes();
+    let mut previous_mtimes = modification_times(&certificates);
     loop {
         tokio::time::sleep(config.cluster.timing.values().file_reload).await;
-        let mtimes = read_mtimes();
-        if mtimes.0 != previous_mtimes.0 {
+        let mtimes = modification_times(&certificates);
+        if mtimes != previous_mtimes {
             reload_certificates(broker);
-        }
-        if mtimes.1 != previous_mtimes.1 {
-            reload_users(broker);
         }
         previous_mtimes = mtimes;
     }
@@ -41,13 +31,6 @@ fn reload_certificates(broker: &Broker) {
         // A reload can fail while the files are being replaced one by one, for example if the key
         // does not yet match the certificate. The next file to change triggers another attempt.
         Err(error) => tracing::warn!(%error, "certificate reload failed; keeping the old ones"),
-    }
-}
-
-fn reload_users(broker: &Broker) {
-    match broker.reload_users() {
-        Ok(users) => tracing::info!(users, "reloaded SCRAM users"),
-        Err(error) => tracing::warn!(%error, "SCRAM user reload failed; keeping the old ones"),
     }
 }
 

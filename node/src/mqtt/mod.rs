@@ -1,7 +1,7 @@
 //! Runs the node's MQTT broker: starts it once the node holds a lease, and drains it on shutdown.
 //!
-//! `file_reload` reloads certificates and users, and `broker_metrics` exposes the broker's counters
-//! to the admin API.
+//! `file_reload` reloads certificates, and `broker_metrics` exposes the broker's counters to the
+//! admin API.
 
 mod broker_metrics;
 mod file_reload;
@@ -37,7 +37,13 @@ pub(crate) async fn serve(
         return Ok(());
     }
     let mut stop = std::pin::pin!(stop);
-    while peers.is_fenced() {
+    // Until the declared rules are in force, a client with a token or a certificate would be
+    // unrestricted.
+    let awaits_file = || config.auth.file.is_some() && !has_access_file(&cluster);
+    while peers.is_fenced() || awaits_file() {
+        if !peers.is_fenced() && metrics.start_awaiting_file() {
+            tracing::info!("waiting for a core to apply auth.file before opening the listeners");
+        }
         tokio::select! {
             () = &mut stop => return Ok(()),
             () = tokio::time::sleep(FENCE_POLL_INTERVAL) => {}
@@ -74,6 +80,12 @@ pub(crate) async fn serve(
     }
 }
 
+fn has_access_file(cluster: &ClusterHandle) -> bool {
+    let mut is_applied = false;
+    cluster.view(|view| is_applied = view.policy().settings().file_digest.is_some());
+    is_applied
+}
+
 /// Waits until the broker stops on its own, which happens only on a fatal error.
 async fn wait_for_broker_exit(broker: &Broker) {
     while broker.is_serving() {
@@ -93,14 +105,14 @@ fn start_problem(error: &StartError) -> Problem {
                 "set listeners.{name}.cert, .key and .client_ca to matching PEM files"
             ))
         }
-        StartError::Users(_) => problem(Code::Configuration).with_hint(
-            "check the auth.scram_users file; `quorate config user NAME` prints an entry for it",
-        ),
+        StartError::Authentication(error) => {
+            problem(Code::Configuration).with_hint(format!("correct {}", error.key))
+        }
         StartError::System(_) => problem(Code::Unavailable),
     }
 }
 
-/// Validates the certificate and user files that the configuration refers to.
+/// Validates the certificates and keys that the configuration refers to.
 pub(crate) fn check_files(config: &Config) -> Result<(), Problem> {
     // No broker is started, so the hash seed does not matter.
     let broker_config = BrokerConfig::new(config, 0);

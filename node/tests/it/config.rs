@@ -1,4 +1,4 @@
-//! Tests the `quorate config` subcommands: `check`, `show`, `example` and `user`.
+//! Tests the `quorate config` subcommands: `check`, `show`, `example` and `hash-password`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -24,15 +24,19 @@ fn check_accepts_default_config() {
 /// If these files were not validated with the configuration, a node would fail on them only after
 /// it had formed a cluster.
 #[test]
-fn check_rejects_invalid_users_and_certificate_files() {
+fn check_rejects_invalid_key_and_certificate_files() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let users = write_file(&temp_dir, "users", "alice\n");
     let pem = write_file(&temp_dir, "pem", "no PEM\n");
-    let users = format!("auth.scram_users={users}");
+    let jwt_key = format!("auth.jwt.public_key={pem}");
     let cert = format!("listeners.tls.a.cert={pem}");
     let key = format!("listeners.tls.a.key={pem}");
     for (settings, hint) in [
-        (vec![users.as_str()], "quorate config user"),
+        (vec![jwt_key.as_str()], "auth.jwt.public_key"),
+        (
+            vec!["auth.http.url=http://a/${user}"],
+            "unknown placeholder",
+        ),
+        (vec!["auth.scram_users=users"], "quorate user add"),
         (vec![&cert, &key], "listeners.tls.a.cert"),
     ] {
         let set_flags = settings.into_iter().flat_map(|setting| ["--set", setting]);
@@ -42,20 +46,12 @@ fn check_rejects_invalid_users_and_certificate_files() {
 }
 
 #[test]
-fn user_prints_a_valid_users_file_entry() {
-    let temp_dir = tempfile::tempdir().unwrap();
-    let command = quorate(&["config", "user", "alice"]);
-    // The password is the first line of stdin.
-    let output = run_to_exit(command, "wonderland\nnot this\n");
-    let entry = output.expect_success();
-    assert!(
-        entry.starts_with("alice:") && entry.ends_with('\n'),
-        "{entry}"
-    );
-    let users = format!("auth.scram_users={}", write_file(&temp_dir, "users", entry));
-    assert_eq!(run(&["config", "check", "--set", &users]).code, 0);
-    // A colon ends the user name in the file, so a name must not contain one.
-    let output = run(&["config", "user", "a:b"]);
+fn hash_password_prints_a_hash_of_the_first_line() {
+    let hash_password = |input| run_to_exit(quorate(&["config", "hash-password"]), input);
+    let output = hash_password("wonderland\nnot this\n");
+    let hash = quorate_auth::password::parse(output.expect_success().trim_end()).unwrap();
+    assert!(quorate_auth::password::verify(&hash, b"wonderland"));
+    let output = hash_password("\n");
     assert_eq!(output.code, EXIT_USAGE, "{output:?}");
 }
 

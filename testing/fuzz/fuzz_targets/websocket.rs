@@ -52,12 +52,12 @@ fuzz_target!(|chunked: ChunkedInput| {
 });
 
 fn check_upgrade(input: &[u8], chunk_sizes: &[u8]) {
-    let full_result = handshake::accept(input, PATH);
+    let full_result = handshake::accept(input, PATH, &[]);
     if let Handshake::Accepted { consumed, .. } = full_result {
         assert!(consumed <= input.len());
     }
     for end in chunk_ends(input.len(), chunk_sizes) {
-        let partial_result = handshake::accept(&input[..end], PATH);
+        let partial_result = handshake::accept(&input[..end], PATH, &[]);
         assert!(partial_result == Handshake::NeedMore || partial_result == full_result);
     }
 }

@@ -154,7 +154,7 @@ impl Layers {
         self.client_names = tls.map(|tls| {
             Box::new(ClientNames {
                 common_name: tls.common_name,
-                dns_names: Vec::new(),
+                ..ClientNames::default()
             })
         });
         Ok(length)

@@ -30,6 +30,7 @@ fn websocket_config() -> Option<Arc<WebSocketConfig>> {
     Some(Arc::new(WebSocketConfig {
         path: "/mqtt".to_owned(),
         max_message_size: ByteSize::new(1000),
+        allowed_origins: Vec::new(),
     }))
 }
 
@@ -230,7 +231,7 @@ fn client_names_come_from_tls_certificate() {
     pump(&mut layers, &mut client, 1000);
     let names = layers.client_names().unwrap();
     assert_eq!(names.common_name.as_deref(), Some("sensor 7"));
-    assert_eq!(names.dns_names, ["broker"]);
+    assert_eq!(names.dns_name.as_deref(), Some("broker"));
 }
 
 #[test]

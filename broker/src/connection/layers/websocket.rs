@@ -85,7 +85,7 @@ impl WebSocketLayer {
             return Ok(0);
         };
         let parsed = preamble.feed(bytes, |buffered| {
-            match handshake::accept(buffered, &config.path) {
+            match handshake::accept(buffered, &config.path, &config.allowed_origins) {
                 Handshake::NeedMore => Ok(None),
                 Handshake::Accepted {
                     consumed, response, ..

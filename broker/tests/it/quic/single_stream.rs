@@ -126,7 +126,7 @@ fn required_client_certificate_is_enforced() {
     let broker = TestBroker::with_config(|config| {
         config.listeners = vec![quic_listener(tls)];
         // The certificate alone authenticates a client; no user name is needed.
-        config.auth.allow_anonymous = false;
+        config.auth.allow_anonymous = Some(false);
     });
     let fixture = QuicFixture { ca, broker };
     let identity = fixture.ca.issue_client_identity("sensor");

@@ -89,6 +89,7 @@ pub(crate) fn websocket_config() -> WebSocketConfig {
     WebSocketConfig {
         path: WEBSOCKET_PATH.to_owned(),
         max_message_size: ByteSize::new(1_100_000),
+        allowed_origins: Vec::new(),
     }
 }
 

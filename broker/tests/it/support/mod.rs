@@ -7,7 +7,7 @@
 //! - `local_control_plane`: an in-memory stand-in for the replicated cluster state.
 //! - `local_log`: an in-memory stand-in for the log of messages for persistent sessions.
 //! - `packets`: builders for common packets.
-//! - `users`, `scram_client`: user files and SCRAM authentication.
+//! - `users`, `scram_client`: stored users and SCRAM authentication.
 
 #![allow(dead_code, unused_imports)]
 
@@ -36,7 +36,7 @@ pub(crate) use packets::{
     retained_message,
 };
 use quorate_broker::{Broker, BrokerConfig};
-use quorate_conf::{AuthConfig, ByteSize, HumanDuration, Listener, MqttConfig};
+use quorate_conf::{ByteSize, HumanDuration, Listener, MqttConfig};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::reason::ReasonCode;
@@ -94,10 +94,6 @@ impl TestBroker {
 
     pub(crate) fn with_listeners(listeners: Vec<Listener>) -> Self {
         Self::with_config(|config| config.listeners = listeners)
-    }
-
-    pub(crate) fn with_authentication(auth: AuthConfig) -> Self {
-        Self::with_config(|config| config.auth = auth)
     }
 
     /// Starts a broker with the default test configuration, as modified by `configure`.

@@ -1,17 +1,20 @@
-//! A temporary SCRAM user file for authentication tests, deleted on drop.
+//! Users for authentication tests, stored in the test broker's cluster state.
 
-use quorate_broker::user_line;
-use quorate_conf::AuthConfig;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use data_encoding::BASE64;
+use quorate_model::access::command::{AccessCommand, Edit};
+use quorate_model::access::{PasswordHash, UserName};
+use quorate_model::state::command::Command;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
-use tempfile::{NamedTempFile, TempPath};
+use ring::pbkdf2;
 
-use super::TestBroker;
+use super::{LocalControlPlane, TestBroker};
 
 /// User names and passwords.
 pub(crate) const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
-/// The PBKDF2 iteration count that most SCRAM clients expect.
-pub(crate) const ITERATIONS: u32 = 4096;
 
 pub(crate) fn connect_as<'a>(
     version: Version,
@@ -26,44 +29,60 @@ pub(crate) fn connect_as<'a>(
     }
 }
 
-/// Starts a broker that knows `USERS`. Keep the file for as long as the broker runs.
-pub(crate) fn broker_with_users(allow_anonymous: bool) -> (TestBroker, UserFile) {
-    let users = UserFile::new();
-    let broker = TestBroker::with_authentication(users.auth_config(allow_anonymous));
+/// Starts a broker that knows `USERS`.
+pub(crate) fn broker_with_users(allow_anonymous: bool) -> (TestBroker, Users) {
+    let allow_anonymous = Some(allow_anonymous);
+    let broker = TestBroker::with_config(|config| config.auth.allow_anonymous = allow_anonymous);
+    let users = Users::add_to(&broker);
     (broker, users)
 }
 
-pub(crate) struct UserFile {
-    path: TempPath,
+/// A hash in mosquitto's format. The time to check it is proportional to `iterations`.
+pub(crate) fn mosquitto_hash(password: &str, iterations: u32) -> PasswordHash {
+    let (salt, mut key) = (b"twelve bytes", [0; 64]);
+    let (algorithm, count) = (pbkdf2::PBKDF2_HMAC_SHA512, NonZeroU32::new(iterations));
+    pbkdf2::derive(
+        algorithm,
+        count.unwrap(),
+        salt,
+        password.as_bytes(),
+        &mut key,
+    );
+    let (salt, key) = (BASE64.encode(salt), BASE64.encode(&key));
+    PasswordHash::new(format!("$7${iterations}${salt}${key}"))
 }
 
-impl UserFile {
-    /// Creates a file of `USERS`.
-    pub(crate) fn new() -> Self {
-        Self::with_iterations(ITERATIONS)
-    }
+/// Changes the users of one broker.
+pub(crate) struct Users(Arc<LocalControlPlane>);
 
-    /// Like `new`. More PBKDF2 iterations make each password check slower.
-    pub(crate) fn with_iterations(iterations: u32) -> Self {
-        let path = NamedTempFile::new().unwrap().into_temp_path();
-        let lines = USERS
-            .iter()
-            .map(|(name, password)| user_line(name, password, iterations).unwrap() + "\n");
-        let file = Self { path };
-        file.write(&lines.collect::<String>());
-        file
-    }
-
-    /// Replaces the file's contents.
-    pub(crate) fn write(&self, contents: &str) {
-        std::fs::write(&self.path, contents).unwrap();
-    }
-
-    pub(crate) fn auth_config(&self, allow_anonymous: bool) -> AuthConfig {
-        AuthConfig {
-            deny_action: quorate_conf::DenyAction::Ignore,
-            allow_anonymous,
-            scram_users: Some(self.path.to_path_buf()),
+impl Users {
+    /// Adds `USERS`.
+    pub(crate) fn add_to(broker: &TestBroker) -> Self {
+        let users = Self(Arc::clone(&broker.control_plane));
+        for (name, password) in USERS {
+            let hash = quorate_auth::password::hash(password.as_bytes());
+            users.set(name, hash.unwrap());
         }
+        users
+    }
+
+    /// Adds or replaces a user.
+    pub(crate) fn set(&self, name: &str, password: PasswordHash) {
+        self.edit(Edit::AddUser {
+            name: UserName::new(name).unwrap(),
+            password,
+            is_superuser: false,
+            replace: true,
+        });
+    }
+
+    pub(crate) fn remove(&self, name: &str) {
+        let name = UserName::new(name).unwrap();
+        self.edit(Edit::RemoveUser { name });
+    }
+
+    fn edit(&self, edit: Edit) {
+        let command = Command::Access(Box::new(AccessCommand::Edit(edit)));
+        self.0.commit(command);
     }
 }

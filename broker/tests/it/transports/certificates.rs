@@ -2,28 +2,40 @@
 
 use std::fs;
 use std::io::{Read, Write};
+use std::net::SocketAddr;
 
-use quorate_conf::{ListenerTls, TlsVersion, Verify};
+use quinn::TransportConfig;
+use quorate_conf::{AuthMethod, CertificateName, ListenerTls, TlsVersion, Verify};
+use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use rustls::version::{TLS12, TLS13};
 
+use crate::support::users::{Users, connect_as};
 use crate::support::{
-    Client, Connector, TestBroker, TestCa, connect, server_config, stream_listener, wait_until,
-    wrap_tls,
+    Client, Connector, QuicClient, TestBroker, TestCa, connect, message, quic_listener,
+    server_config, stream_listener, wait_until, websocket_config, wrap_tls,
 };
 
 fn tls_broker(tls: ListenerTls) -> TestBroker {
     TestBroker::with_listeners(vec![stream_listener(Some(tls), None)])
 }
 
-/// Starts a TLS broker that refuses anonymous clients.
-fn tls_broker_without_anonymous(tls: ListenerTls) -> TestBroker {
+/// Starts a TLS broker that accepts anonymous clients although it verifies certificates.
+fn tls_broker_with_anonymous(tls: ListenerTls) -> TestBroker {
     TestBroker::with_config(|config| {
         config.listeners = vec![stream_listener(Some(tls), None)];
-        config.auth.allow_anonymous = false;
+        config.auth.allow_anonymous = Some(true);
     })
+}
+
+fn requiring_certificates(ca: &TestCa) -> ListenerTls {
+    ListenerTls {
+        verify: Verify::Required,
+        client_ca: Some(ca.file_path("ca.pem")),
+        ..server_config(ca)
+    }
 }
 
 fn tls_connector(tls: std::sync::Arc<rustls::ClientConfig>) -> Connector {
@@ -83,7 +95,7 @@ fn client_certificates_are_verified_as_configured() {
         tls.verify = Verify::Required;
         tls.client_ca = Some(ca_path.clone());
         // The certificate alone authenticates a client; no user name is needed.
-        let broker = tls_broker_without_anonymous(tls.clone());
+        let broker = tls_broker(tls.clone());
         let trusted =
             ca.client_config_with(&[version], Some(ca.issue_client_identity("sensor")), &[]);
         let trusted = tls_connector(trusted);
@@ -100,17 +112,107 @@ fn client_certificates_are_verified_as_configured() {
         // With optional certificates, a client that has none is anonymous. An untrusted certificate
         // still fails the handshake.
         tls.verify = Verify::Optional;
-        let broker = tls_broker(tls.clone());
-        for connector in [&trusted, &connector_with(None)] {
-            expect_served(&broker, connector);
-        }
-        let strict_broker = tls_broker_without_anonymous(tls);
+        let broker = tls_broker_with_anonymous(tls.clone());
+        expect_served(&broker, &trusted);
+        let mut anonymous = connector_with(None).client(broker.address, "two");
+        anonymous.expect_nothing_pending();
+        let strict_broker = tls_broker(tls);
         expect_served(&strict_broker, &trusted);
         let stream = connector_with(None).open(strict_broker.address);
         let mut anonymous = Client::from_stream(stream, Version::V5);
         anonymous.send(&Packet::Connect(Connect::new(Version::V5, "two")));
         anonymous.expect_refusal(ReasonCode::NotAuthorized);
         handshake_error(&broker, &untrusted());
+    }
+}
+
+/// Returns a connector with a certificate for `name`, and a TLS session cache of its own.
+fn certified(ca: &TestCa, name: &str) -> Connector {
+    let identity = Some(ca.issue_client_identity(name));
+    tls_connector(ca.client_config_with(rustls::DEFAULT_VERSIONS, identity, &[]))
+}
+
+/// Returns the reason code of the CONNACK.
+fn try_connect(connector: &Connector, address: SocketAddr, connect: &Connect<'_>) -> u8 {
+    Client::from_stream(connector.open(address), connect.version).try_connect(connect)
+}
+
+#[test]
+fn certificate_cannot_resume_the_session_of_another_name() {
+    let ca = TestCa::generate();
+    let broker = TestBroker::with_listeners(vec![
+        stream_listener(Some(requiring_certificates(&ca)), None),
+        stream_listener(Some(requiring_certificates(&ca)), Some(websocket_config())),
+        quic_listener(requiring_certificates(&ca)),
+    ]);
+    let [tls, wss, quic] = [0, 1, 2].map(|index: usize| broker.broker().addresses()[index]);
+    let persistent = Connect {
+        clean_start: false,
+        session_expiry_s: Some(60),
+        // Unverified, and so without effect.
+        user_name: Some("alice"),
+        ..Connect::new(Version::V5, "id")
+    };
+    let over_websocket = |name: &str| Connector {
+        has_websocket: true,
+        ..certified(&ca, name)
+    };
+    let over_quic = |name: &str| {
+        let identity = Some(ca.issue_client_identity(name));
+        let config = ca.client_config_with(&[&TLS13], identity, &["mqtt"]);
+        let client = QuicClient::open(quic, &config, TransportConfig::default()).unwrap();
+        let mut control = client.client_on_new_stream(Version::V5);
+        control.try_connect(&persistent)
+    };
+    let (alice, mallory) = (certified(&ca, "alice"), certified(&ca, "mallory"));
+    let mut client = alice.connect(tls, &persistent);
+    client.subscribe_to("a", QoS::AtLeastOnce);
+    client.disconnect();
+    let mut publisher = mallory.client(tls, "publisher");
+    publisher.publish(&message("a", QoS::AtLeastOnce, b"private"));
+
+    // Both connectors have connected before, and so resume their TLS sessions if they can.
+    let refused = ReasonCode::NotAuthorized.byte();
+    assert_eq!(try_connect(&mallory, tls, &persistent), refused);
+    assert_eq!(
+        try_connect(&over_websocket("mallory"), wss, &persistent),
+        refused
+    );
+    assert_eq!(over_quic("mallory"), refused);
+    let mut client = alice.connect(tls, &persistent);
+    client.expect_and_ack("a", b"private");
+    client.disconnect();
+    assert_eq!(try_connect(&over_websocket("alice"), wss, &persistent), 0);
+    assert_eq!(over_quic("alice"), 0);
+}
+
+#[test]
+fn certificate_without_the_chosen_name_is_not_anonymous() {
+    let ca = TestCa::generate();
+    let broker = tls_broker_with_anonymous(ListenerTls {
+        certificate_name: CertificateName::Email,
+        ..requiring_certificates(&ca)
+    });
+    let connect = Connect::new(Version::V5, "id");
+    let code = try_connect(&certified(&ca, "sensor"), broker.address, &connect);
+    assert_eq!(code, ReasonCode::NotAuthorized.byte());
+}
+
+#[test]
+fn listener_can_demand_both_certificate_and_password() {
+    let ca = TestCa::generate();
+    let mut listener = stream_listener(Some(requiring_certificates(&ca)), None);
+    listener.common.authenticators = vec![AuthMethod::Password];
+    let broker = TestBroker::with_listeners(vec![listener]);
+    Users::add_to(&broker);
+    let alice = |password| connect_as(Version::V5, "id", "alice", password);
+    for (connect, reason) in [
+        (Connect::new(Version::V5, "id"), ReasonCode::NotAuthorized),
+        (alice("wrong"), ReasonCode::BadUserNameOrPassword),
+        (alice("pencil"), ReasonCode::Success),
+    ] {
+        let code = try_connect(&certified(&ca, "alice"), broker.address, &connect);
+        assert_eq!(code, reason.byte());
     }
 }
 

@@ -5,13 +5,20 @@ use quorate_model::cluster::member::Roles;
 use super::Findings;
 use crate::diagnostics::Problem;
 use crate::sections::Config;
+use crate::sections::auth::AuthMethod;
 use crate::sections::listeners::{Listener, Verify};
 use crate::sections::mqtt::MqttConfig;
+
+/// The minimum of RFC 7518 for HS256.
+const MIN_JWT_SECRET_BYTES: usize = 32;
+const JWT_KEY_HINT: &str = "set auth.jwt.secret, auth.jwt.public_key or auth.jwt.jwks_url";
+const HTTP_URL_HINT: &str = "set auth.http.url";
 
 pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     check_mqtt(&config.mqtt, findings);
     for listener in &config.listeners.enabled {
         check_listener(config, listener, findings);
+        check_authenticators(config, listener, findings);
     }
     check_authentication(config, findings);
     check_implicit_plaintext(&config.listeners.enabled, findings);
@@ -78,20 +85,58 @@ fn check_listener(config: &Config, listener: &Listener, findings: &mut Findings<
     }
 }
 
-fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
-    let listeners = &config.listeners.enabled;
+fn check_authenticators(config: &Config, listener: &Listener, findings: &mut Findings<'_>) {
+    let section = listener.id.section();
     // A proxy can pass on the certificate that a client presented to it.
-    let accepts_certificates = listeners.iter().any(|listener| {
-        let tls = listener.tls.as_ref();
-        listener.common.proxy_protocol || tls.is_some_and(|tls| tls.verify != Verify::None)
-    });
-    if let Some(users) = &config.auth.scram_users {
-        findings.require_readable("auth.scram_users", users);
-    } else if !config.auth.allow_anonymous && !accepts_certificates && !listeners.is_empty() {
-        findings.reject(
-            "auth.allow_anonymous",
-            "no client could connect: no authentication method is configured",
-            "set auth.scram_users, or `verify = \"required\"` on a TLS listener",
+    let gets_certificates = listener.common.proxy_protocol
+        || (listener.tls.as_ref()).is_some_and(|tls| tls.verify != Verify::None);
+    for method in &listener.common.authenticators {
+        let hint = match method {
+            AuthMethod::Certificate if !gets_certificates => "set client_ca on a TLS listener",
+            AuthMethod::Jwt if !config.auth_jwt.is_enabled() => JWT_KEY_HINT,
+            AuthMethod::Http if config.auth_http.url.is_none() => HTTP_URL_HINT,
+            _ => continue,
+        };
+        let message = format!("the authenticator `{}` is not configured", method.as_str());
+        findings.reject(&format!("{section}.authenticators"), &message, hint);
+    }
+}
+
+fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
+    let (jwt, http) = (&config.auth_jwt, &config.auth_http);
+    for (key, file) in [
+        ("auth.file", &config.auth.file),
+        ("auth.jwt.public_key", &jwt.public_key),
+        ("auth.jwt.ca", &jwt.ca),
+        ("auth.http.ca", &http.ca),
+    ] {
+        if let Some(file) = file {
+            findings.require_readable(key, file);
+        }
+    }
+    // A section that is only partly configured would leave the listeners open.
+    let has_jwt_settings = jwt.issuer.is_some() || jwt.audience.is_some() || !jwt.claims.is_empty();
+    if !jwt.is_enabled() && (has_jwt_settings || jwt.ca.is_some()) {
+        let problem = Problem::new("there is no key to verify tokens with").for_key("auth.jwt");
+        findings.errors.push(problem.with_hint(JWT_KEY_HINT));
+    }
+    let has_http_settings = !http.headers.is_empty() || !http.body.is_empty();
+    if http.url.is_none() && (has_http_settings || http.ca.is_some()) {
+        let problem = Problem::new("there is no backend to ask").for_key("auth.http");
+        findings.errors.push(problem.with_hint(HTTP_URL_HINT));
+    }
+    if (jwt.secret.as_ref()).is_some_and(|secret| secret.reveal().len() < MIN_JWT_SECRET_BYTES) {
+        findings.warn(
+            "auth.jwt.secret",
+            "a short secret can be guessed offline from any token",
+            &format!("use at least {MIN_JWT_SECRET_BYTES} random bytes"),
+        );
+    }
+    if jwt.jwks_url.is_some() && jwt.audience.is_none() && jwt.claims.is_empty() {
+        findings.warn(
+            "auth.jwt.jwks_url",
+            "tokens that the provider issued for other applications are accepted too",
+            "set auth.jwt.audience",
         );
     }
 }

@@ -173,7 +173,7 @@ fn check_transport(transport: &TransportConfig, findings: &mut Findings<'_>) {
     }
 }
 
-/// Warns about private keys and the SCRAM user file if other users can read them.
+/// Warns about private keys and the access file if other users can read them.
 fn check_secret_files(config: &Config, findings: &mut Findings<'_>) {
     let tls = config
         .listeners
@@ -181,7 +181,7 @@ fn check_secret_files(config: &Config, findings: &mut Findings<'_>) {
         .iter()
         .flat_map(|listener| &listener.tls);
     let mut files: BTreeSet<_> = tls.map(|tls| &tls.key).collect();
-    files.extend(config.transport.key.iter().chain(&config.auth.scram_users));
+    files.extend(config.transport.key.iter().chain(&config.auth.file));
     if let Discovery::Etcd(etcd) = &config.discovery {
         files.extend(etcd.key.iter());
     }

@@ -1,34 +1,42 @@
 //! Tests of the SCRAM-SHA-256 server: the RFC 7677 example, malformed messages, replay and user
 //! enumeration.
 
-use std::path::Path;
 use std::sync::LazyLock;
 
 use proptest::prelude::*;
+use quorate_model::access::PasswordHash;
 use quorate_test_support::scram::ScramClient;
 
 use super::*;
-use crate::authentication::user_file::{UserFile, line_with_salt};
+use crate::fixture::{CLUSTER, policy_with};
 
 const SALT: &str = "W22ZaJ0SNY7soEsUEjb6gQ==";
 const CLIENT_NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
 const SERVER_NONCE: &str = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
 
-/// A server with the user, password and salt of RFC 7677, section 3, plus a user whose name needs
-/// escaping.
-static SCRAM: LazyLock<Scram> = LazyLock::new(|| {
+/// The user, password and salt of RFC 7677, section 3, a user whose name needs escaping, and one
+/// with the MD5 hash of `pencil`.
+static POLICY: LazyLock<Policy> = LazyLock::new(|| {
     let salt = BASE64.decode(SALT.as_bytes()).unwrap();
-    let users = [("user", "pencil"), ("a,b=c", "rubber")];
-    let lines = users.map(|(name, password)| line_with_salt(name, password, 4096, &salt).unwrap());
-    let file = UserFile::parse(Path::new("users"), &lines.join("\n")).unwrap();
-    Scram::new(Arc::new(Users::from_file(file)))
+    let iterations = 4096_u32.try_into().unwrap();
+    let hash = |password: &[u8]| ScramKeys::derive(password, &salt, iterations).encode();
+    let imported = PasswordHash::new("$digest$md5$prefix$$qPaDC855Copn/C6E4SCTug==");
+    policy_with(&[
+        ("user", hash(b"pencil")),
+        ("a,b=c", hash(b"rubber")),
+        ("imported", imported),
+    ])
 });
 
+fn start(client_first: &[u8], nonce: &str) -> Step {
+    begin(client_first, nonce, CLUSTER, &POLICY)
+}
+
 /// Returns the server's challenge, and the exchange that waits for the client's answer.
-fn expect_challenge(step: Step) -> (Vec<u8>, Box<dyn Exchange>) {
+fn expect_challenge(step: Step) -> (Vec<u8>, Box<Exchange>) {
     match step {
         Step::Challenge { data, next } => (data, next),
-        Step::Granted { user, .. } => panic!("expected a challenge, but {user} was authenticated"),
+        Step::Granted { user, .. } => panic!("expected a challenge, got {user:?}"),
         Step::Refused(refusal) => panic!("{refusal}"),
     }
 }
@@ -37,17 +45,17 @@ fn expect_refusal(step: Step) -> Refusal {
     match step {
         Step::Refused(refusal) => refusal,
         Step::Challenge { .. } => panic!("expected a refusal, got a challenge"),
-        Step::Granted { user, .. } => panic!("expected a refusal, but {user} was authenticated"),
+        Step::Granted { user, .. } => panic!("expected a refusal, got {user:?}"),
     }
 }
 
 /// Runs a complete exchange and returns the authenticated user.
-fn authenticate(mut client: ScramClient<'_>) -> Result<Arc<str>, Refusal> {
-    let (data, next) = expect_challenge(SCRAM.begin(&client.client_first(), SERVER_NONCE));
+fn authenticate(mut client: ScramClient<'_>) -> Result<String, Refusal> {
+    let (data, next) = expect_challenge(start(&client.client_first(), SERVER_NONCE));
     match next.advance(&client.client_final(&data)) {
         Step::Granted { data, user } => {
             assert!(client.verify_server_final(&data));
-            Ok(user)
+            Ok(user.name.to_string())
         }
         other => Err(expect_refusal(other)),
     }
@@ -56,7 +64,7 @@ fn authenticate(mut client: ScramClient<'_>) -> Result<Arc<str>, Refusal> {
 #[test]
 fn matches_rfc_7677_example() {
     let client_first = b"n,,n=user,r=rOprNGfwEbeRWgbNEkqO";
-    let (data, next) = expect_challenge(SCRAM.begin(client_first, SERVER_NONCE));
+    let (data, next) = expect_challenge(start(client_first, SERVER_NONCE));
     let server_first = "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,\
                         s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096";
     assert_eq!(str::from_utf8(&data), Ok(server_first));
@@ -65,7 +73,7 @@ fn matches_rfc_7677_example() {
     let Step::Granted { data, user } = next.advance(client_final) else {
         panic!("valid proof was not accepted");
     };
-    assert_eq!(&*user, "user");
+    assert_eq!(user.name.as_str(), "user");
     let server_final = "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=";
     assert_eq!(str::from_utf8(&data), Ok(server_final));
 }
@@ -86,6 +94,7 @@ fn only_correct_password_authenticates() {
         ("user", "rubber"),
         ("User", "pencil"),
         ("nobody", "pencil"),
+        ("imported", "pencil"),
     ] {
         let client = ScramClient::new(user, password, CLIENT_NONCE);
         let result = authenticate(client);
@@ -98,12 +107,13 @@ fn only_correct_password_authenticates() {
 fn unknown_users_are_indistinguishable_from_known_ones() {
     let server_first_for = |user: &str| {
         let client_first = ScramClient::new(user, "", CLIENT_NONCE).client_first();
-        let (data, _) = expect_challenge(SCRAM.begin(&client_first, SERVER_NONCE));
+        let (data, _) = expect_challenge(start(&client_first, SERVER_NONCE));
         String::from_utf8(data).unwrap()
     };
     let [known, unknown, other_unknown, unknown_again] =
         ["user", "nobody", "nobody else", "nobody"].map(server_first_for);
     assert_eq!(known.len(), unknown.len());
+    assert_eq!(known.len(), server_first_for("imported").len());
     assert_ne!(unknown, other_unknown);
     assert_eq!(unknown, unknown_again, "decoy salt must be stable");
     let iterations = |data: &str| data.rsplit_once(",i=").unwrap().1.to_owned();
@@ -142,8 +152,7 @@ fn refuses_invalid_client_first() {
         (b"n,,n=user,r=nonce,m=x", Unsupported("mandatory extension")),
         (b"n,,n=,r=nonce", name),
         (b"n,,n=us\0er,r=nonce", name),
-        (b"n,,n=us:er,r=nonce", name),
-        (b"n,,n=us\xc3\xa9r,r=nonce", name),
+        (&[b'n'; 20_000], Malformed("message is too long")),
         (b"n,,n=us=er,r=nonce", escape),
         (b"n,,n=us=2cer,r=nonce", escape),
         (b"n,,n=user=,r=nonce", escape),
@@ -157,11 +166,11 @@ fn refuses_invalid_client_first() {
         (b"n,,n=user,r=\xff", Malformed("invalid UTF-8")),
     ];
     for (client_first, expected) in cases {
-        let actual = expect_refusal(SCRAM.begin(client_first, SERVER_NONCE));
+        let actual = expect_refusal(start(client_first, SERVER_NONCE));
         assert_eq!(actual, *expected, "{}", client_first.escape_ascii());
     }
     // Unknown optional extensions are ignored.
-    expect_challenge(SCRAM.begin(b"n,,n=user,r=nonce,x=y,Z=0", SERVER_NONCE));
+    expect_challenge(start(b"n,,n=user,r=nonce,x=y,Z=0", SERVER_NONCE));
 }
 
 #[test]
@@ -202,7 +211,7 @@ fn refuses_invalid_client_final() {
     ];
     let client_first = ScramClient::new("user", "pencil", CLIENT_NONCE).client_first();
     for (client_final, expected) in cases {
-        let (_, next) = expect_challenge(SCRAM.begin(&client_first, SERVER_NONCE));
+        let (_, next) = expect_challenge(start(&client_first, SERVER_NONCE));
         let refusal = expect_refusal(next.advance(client_final.as_bytes()));
         assert_eq!(refusal, expected, "{client_final}");
     }
@@ -212,15 +221,15 @@ fn refuses_invalid_client_final() {
 #[test]
 fn replayed_proof_is_refused() {
     let mut client = ScramClient::new("user", "pencil", CLIENT_NONCE);
-    let (data, next) = expect_challenge(SCRAM.begin(&client.client_first(), SERVER_NONCE));
+    let (data, next) = expect_challenge(start(&client.client_first(), SERVER_NONCE));
     let captured = client.client_final(&data);
     assert!(matches!(next.advance(&captured), Step::Granted { .. }));
-    let (_, next) = expect_challenge(SCRAM.begin(&client.client_first(), "fresh"));
+    let (_, next) = expect_challenge(start(&client.client_first(), "fresh"));
     let replayed = String::from_utf8(captured).unwrap();
     let nonce_mismatch = Refusal::Malformed("nonce differs from server-first");
     let refusal = expect_refusal(next.advance(replayed.as_bytes()));
     assert_eq!(refusal, nonce_mismatch);
-    let (_, next) = expect_challenge(SCRAM.begin(&client.client_first(), "fresh"));
+    let (_, next) = expect_challenge(start(&client.client_first(), "fresh"));
     let with_new_nonce = replayed.replace(SERVER_NONCE, "fresh");
     let refusal = expect_refusal(next.advance(with_new_nonce.as_bytes()));
     assert_eq!(refusal, Refusal::WrongProof);
@@ -229,8 +238,8 @@ fn replayed_proof_is_refused() {
 #[test]
 fn debug_output_hides_secrets() {
     let client_first = ScramClient::new("user", "pencil", CLIENT_NONCE).client_first();
-    let (_, next) = expect_challenge(SCRAM.begin(&client_first, SERVER_NONCE));
-    assert_eq!(format!("{next:?}"), "scram::AwaitingProof { .. }");
+    let (_, next) = expect_challenge(start(&client_first, SERVER_NONCE));
+    assert_eq!(format!("{next:?}"), "scram::Exchange { .. }");
 }
 
 /// Random bytes mixed with fragments of valid SCRAM messages.
@@ -249,12 +258,12 @@ fn arbitrary_message() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn arbitrary_input_never_authenticates_or_panics(client_first in arbitrary_message(), client_final in arbitrary_message()) {
-        if let Step::Challenge { data, next } = SCRAM.begin(&client_first, SERVER_NONCE) {
+        if let Step::Challenge { data, next } = start(&client_first, SERVER_NONCE) {
             prop_assert!(data.starts_with(b"r="));
             prop_assert!(matches!(next.advance(&client_final), Step::Refused(_)));
         }
         let client_first = ScramClient::new("user", "pencil", CLIENT_NONCE).client_first();
-        let (_, next) = expect_challenge(SCRAM.begin(&client_first, SERVER_NONCE));
+        let (_, next) = expect_challenge(start(&client_first, SERVER_NONCE));
         prop_assert!(matches!(next.advance(&client_final), Step::Refused(_)));
     }
 }

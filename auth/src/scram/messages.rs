@@ -2,10 +2,13 @@
 //! `letter=value` attributes.
 
 use data_encoding::BASE64;
+use quorate_model::access::UserName;
 
-use crate::authentication::credentials::Digest;
-use crate::authentication::method::Refusal;
-use crate::authentication::password::check_name;
+use crate::error::Refusal;
+use crate::password::Digest;
+
+/// Far more than any exchange needs.
+const MAX_MESSAGE_BYTES: usize = 16 * 1024;
 
 /// A parsed client-first message, such as `n,,n=user,r=nonce`.
 #[derive(Debug)]
@@ -15,7 +18,7 @@ pub(super) struct ClientFirst<'a> {
     pub(super) gs2_header: &'a str,
     /// The message after the GS2 header (`client-first-message-bare`).
     pub(super) bare: &'a str,
-    pub(super) user: String,
+    pub(super) user: UserName,
     pub(super) nonce: &'a str,
 }
 
@@ -41,8 +44,8 @@ impl<'a> ClientFirst<'a> {
         let user = user.strip_prefix("n=").ok_or(MALFORMED_FIRST)?;
         let user = unescape(user)?;
         let nonce = parse_nonce_and_extensions(attributes, MALFORMED_FIRST)?;
-        check_name(&user).map_err(|_| Refusal::Unsupported("invalid user name"))?;
-        check_authzid(authzid, &user)?;
+        let user = UserName::new(user).map_err(|_| Refusal::Unsupported("invalid user name"))?;
+        check_authzid(authzid, user.as_str())?;
         Ok(Self {
             gs2_header: &text[..text.len() - bare.len()],
             bare,
@@ -121,6 +124,9 @@ fn decode_base64(text: &str) -> Result<Vec<u8>, Refusal> {
 }
 
 fn parse_utf8(bytes: &[u8]) -> Result<&str, Refusal> {
+    if bytes.len() > MAX_MESSAGE_BYTES {
+        return Err(Refusal::Malformed("message is too long"));
+    }
     str::from_utf8(bytes).map_err(|_| Refusal::Malformed("invalid UTF-8"))
 }
 

@@ -1,0 +1,279 @@
+//! A listener's ordered authenticators. Each allows a login, denies it or passes it on, and the
+//! end of the chain denies.
+
+use quorate_conf::{AuthConfig, AuthMethod, Listener, Verify};
+use quorate_model::access::{Method, PasswordHash, Policy, Principal, UserName};
+
+use crate::error::Refusal;
+use crate::login::{Login, Verdict};
+use crate::password;
+
+pub(crate) struct Chain {
+    steps: Vec<AuthMethod>,
+    /// `None` allows anonymous clients until the cluster's first user is added.
+    allow_anonymous: Option<bool>,
+}
+
+/// What the chain comes to for one login. Only the HTTP backend can pass on after a slow step:
+/// whether any other authenticator applies is evident from the login.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Plan {
+    /// The backend goes first, and `check` applies only if it passes on.
+    pub(crate) asks_backend: bool,
+    pub(crate) check: Check,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Check {
+    Done(Verdict),
+    Password(UserName, PasswordHash),
+    /// Computes another user's hash and then denies, so that an unknown user takes as long to
+    /// refuse as a known one.
+    Decoy(PasswordHash),
+    Token,
+}
+
+impl Chain {
+    /// `external` lists which of JWT and HTTP are configured.
+    pub(crate) fn new(listener: &Listener, auth: &AuthConfig, external: &[AuthMethod]) -> Self {
+        let tls = listener.tls.as_ref();
+        let verifies_clients = tls.is_some_and(|tls| tls.verify != Verify::None);
+        let mut steps = listener.common.authenticators.clone();
+        let is_protected =
+            verifies_clients || !steps.is_empty() || !external.is_empty() || auth.file.is_some();
+        if steps.is_empty() {
+            steps.extend(verifies_clients.then_some(AuthMethod::Certificate));
+            steps.push(AuthMethod::Password);
+            steps.extend_from_slice(external);
+        }
+        let explicit = listener.common.allow_anonymous.or(auth.allow_anonymous);
+        Self {
+            steps,
+            allow_anonymous: explicit.or(is_protected.then_some(false)),
+        }
+    }
+
+    pub(crate) fn allows_anonymous(&self, policy: &Policy) -> bool {
+        let has_had_users = policy.settings().has_had_users;
+        self.allow_anonymous.unwrap_or(!has_had_users)
+    }
+
+    pub(crate) fn offers_scram(&self, policy: &Policy) -> bool {
+        self.steps.contains(&AuthMethod::Password) && policy.settings().has_had_users
+    }
+
+    /// `has_token` says whether the login carries something in the form of a JWT.
+    pub(crate) fn plan(&self, login: &Login, has_token: bool, policy: &Policy) -> Plan {
+        let mut asks_backend = false;
+        if self.admits_as_anonymous(login, policy) {
+            let check = Check::Done(Ok(None));
+            return Plan {
+                asks_backend,
+                check,
+            };
+        }
+        let password = login.password.as_deref().unwrap_or_default();
+        let has_secret = has_token || !password.is_empty();
+        // Clients that share a certificate can be told apart by their passwords, and a wrong
+        // password is not accepted silently.
+        let defers_certificate = |rest: &[AuthMethod]| has_secret && can_check(rest, policy);
+        let name = login.user_name.as_deref();
+        let name = name.and_then(|name| UserName::new(name).ok());
+        let could_match = password::check(password).is_ok();
+        let mut decoy = None;
+        let decisive = self
+            .steps
+            .iter()
+            .enumerate()
+            .find_map(|(index, step)| match step {
+                AuthMethod::Certificate if defers_certificate(&self.steps[index + 1..]) => None,
+                AuthMethod::Certificate => {
+                    let name = login.certificate.as_ref()?.name.clone()?;
+                    let method = Method::Certificate;
+                    Some(Check::Done(Ok(Some(Box::new(Principal { name, method })))))
+                }
+                AuthMethod::Password => {
+                    let name = name.as_ref()?;
+                    match (policy.user(name), could_match) {
+                        (Some(user), true) => {
+                            Some(Check::Password(name.clone(), user.password.clone()))
+                        }
+                        (Some(_), false) => Some(Check::Done(Err(Refusal::WrongCredentials))),
+                        (None, _) => {
+                            decoy = could_match.then(|| neighbours_hash(name, policy)).flatten();
+                            None
+                        }
+                    }
+                }
+                AuthMethod::Jwt => has_token.then_some(Check::Token),
+                AuthMethod::Http => {
+                    asks_backend = true;
+                    None
+                }
+            });
+        let check = decisive.or_else(|| decoy.map(Check::Decoy));
+        Plan {
+            asks_backend,
+            check: check.unwrap_or_else(|| Check::Done(Err(login.denial()))),
+        }
+    }
+
+    /// Credentials are ignored only while nothing could check them. A client with a certificate is
+    /// never anonymous, even if the certificate has no usable name.
+    fn admits_as_anonymous(&self, login: &Login, policy: &Policy) -> bool {
+        let has_certificate =
+            login.certificate.is_some() && self.steps.contains(&AuthMethod::Certificate);
+        let must_be_checked =
+            has_certificate || (login.has_credentials() && can_check(&self.steps, policy));
+        self.allows_anonymous(policy) && !must_be_checked
+    }
+}
+
+/// Whether any of `steps` could check a user name and password.
+fn can_check(steps: &[AuthMethod], policy: &Policy) -> bool {
+    steps.iter().any(|step| match step {
+        AuthMethod::Certificate => false,
+        AuthMethod::Password => policy.settings().has_had_users,
+        AuthMethod::Jwt | AuthMethod::Http => true,
+    })
+}
+
+/// The hash of the next user in name order. Unlike a fixed decoy, it costs what the cluster's
+/// hashes cost, whichever scheme they were imported with.
+fn neighbours_hash(name: &UserName, policy: &Policy) -> Option<PasswordHash> {
+    let next = policy.users_from(Some(name)).next();
+    let (_, user) = next.or_else(|| policy.users_from(None).next())?;
+    Some(user.password.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use AuthMethod::{Certificate, Http, Jwt, Password};
+    use quorate_conf::ListenerTls;
+
+    use super::*;
+    use crate::fixture::policy_with;
+
+    fn hash() -> PasswordHash {
+        PasswordHash::new("opaque")
+    }
+
+    fn with_alice() -> Policy {
+        policy_with(&[("alice", hash())])
+    }
+
+    fn chain(steps: &[AuthMethod], allow_anonymous: bool) -> Chain {
+        Chain {
+            steps: steps.to_vec(),
+            allow_anonymous: Some(allow_anonymous),
+        }
+    }
+
+    fn name(text: &str) -> UserName {
+        UserName::new(text).unwrap()
+    }
+
+    fn certified(certificate_name: &str, user: Option<&str>, password: Option<&str>) -> Login {
+        Login {
+            certificate: Some(crate::login::Certificate {
+                name: UserName::new(certificate_name).ok(),
+                common_name: None,
+                subject: None,
+            }),
+            ..Login::sample(user, password)
+        }
+    }
+
+    #[test]
+    fn auto_allows_anonymous_clients_only_while_nothing_protects_the_listener() {
+        let allows = |listener: &Listener, auth: &AuthConfig, external: &[AuthMethod]| {
+            let chain = Chain::new(listener, auth, external);
+            [Policy::default(), with_alice()].map(|policy| chain.allows_anonymous(&policy))
+        };
+        let (plain, mut auth) = (Listener::default(), AuthConfig::default());
+        let mut named = Listener::default();
+        named.common.authenticators = vec![Password];
+        let verifying = Listener {
+            tls: Some(ListenerTls {
+                verify: Verify::Optional,
+                ..ListenerTls::default()
+            }),
+            ..Listener::default()
+        };
+        assert_eq!(allows(&plain, &auth, &[]), [true, false]);
+        assert_eq!(allows(&plain, &auth, &[Jwt]), [false; 2]);
+        assert_eq!(allows(&named, &auth, &[]), [false; 2]);
+        assert_eq!(allows(&verifying, &auth, &[]), [false; 2]);
+        auth.file = Some("access.toml".into());
+        assert_eq!(allows(&plain, &auth, &[]), [false; 2]);
+        auth.allow_anonymous = Some(true);
+        assert_eq!(allows(&named, &auth, &[Http]), [true; 2]);
+        named.common.allow_anonymous = Some(false);
+        assert_eq!(allows(&named, &auth, &[]), [false; 2]);
+        let default = Chain::new(&verifying, &auth, &[Jwt, Http]);
+        assert_eq!(default.steps, [Certificate, Password, Jwt, Http]);
+    }
+
+    #[test]
+    fn credentials_are_ignored_only_while_nothing_could_check_them() {
+        let (open, login) = (
+            chain(&[Password], true),
+            Login::sample(Some("a"), Some("b")),
+        );
+        let check = |login: &Login, policy: &Policy| open.plan(login, false, policy).check;
+        assert_eq!(check(&login, &Policy::default()), Check::Done(Ok(None)));
+        assert_eq!(check(&login, &with_alice()), Check::Decoy(hash()));
+        let anonymous = Login::sample(None, None);
+        assert_eq!(check(&anonymous, &with_alice()), Check::Done(Ok(None)));
+        // Known and unknown users are refused alike.
+        for user in ["alice", "zoe"] {
+            let refused = Check::Done(Err(Refusal::WrongCredentials));
+            assert_eq!(
+                check(&Login::sample(Some(user), None), &with_alice()),
+                refused
+            );
+        }
+    }
+
+    #[test]
+    fn unknown_user_passes_on_but_known_user_does_not() {
+        let plan = |steps: &[AuthMethod], user: &str, has_token: bool| {
+            let login = Login::sample(Some(user), Some("secret"));
+            let plan = chain(steps, false).plan(&login, has_token, &with_alice());
+            (plan.asks_backend, plan.check)
+        };
+        let (all, alice) = ([Password, Jwt, Http], || {
+            Check::Password(name("alice"), hash())
+        });
+        assert_eq!(plan(&all, "alice", true), (false, alice()));
+        assert_eq!(plan(&all, "zoe", true), (false, Check::Token));
+        assert_eq!(plan(&all, "zoe", false), (true, Check::Decoy(hash())));
+        assert_eq!(plan(&[Http, Password], "alice", false), (true, alice()));
+        let refused = Check::Done(Err(Refusal::WrongCredentials));
+        assert_eq!(plan(&[Jwt], "alice", false), (false, refused));
+    }
+
+    #[test]
+    fn certificate_names_the_client_unless_a_password_can_be_checked() {
+        let check = |steps: &[AuthMethod], login: &Login| {
+            chain(steps, true).plan(login, false, &with_alice()).check
+        };
+        let sensor = || {
+            let (name, method) = (name("sensor"), Method::Certificate);
+            Check::Done(Ok(Some(Box::new(Principal { name, method }))))
+        };
+        let both = [Certificate, Password];
+        assert_eq!(check(&both, &certified("sensor", None, None)), sensor());
+        let claims_alice = certified("sensor", Some("alice"), None);
+        assert_eq!(check(&both, &claims_alice), sensor());
+        let with_password = certified("sensor", Some("alice"), Some("pencil"));
+        let alice = Check::Password(name("alice"), hash());
+        assert_eq!(check(&both, &with_password), alice);
+        assert_eq!(check(&[Certificate], &with_password), sensor());
+
+        let refused = || Check::Done(Err(Refusal::MissingCredentials));
+        assert_eq!(check(&both, &certified("", None, None)), refused());
+        let (strict, login) = (chain(&[Password], false), certified("sensor", None, None));
+        assert_eq!(strict.plan(&login, false, &with_alice()).check, refused());
+    }
+}

@@ -1,0 +1,51 @@
+//! Why a client is refused, and why a configuration is unusable. No message holds a secret.
+
+use std::fmt::Display;
+
+use thiserror::Error;
+
+/// Why a login failed. The message is only logged: a client gets just a reason code, which does
+/// not distinguish a wrong password from an unknown user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum Refusal {
+    #[error("no credentials, and no certificate with a usable name")]
+    MissingCredentials,
+    #[error("unknown user or wrong password")]
+    WrongCredentials,
+    #[error("invalid token: {0}")]
+    InvalidToken(&'static str),
+    #[error("the node cannot take more logins at the moment")]
+    Busy,
+    #[error("the HTTP backend or the JWKS server failed")]
+    Unavailable,
+    #[error("unknown authentication method")]
+    UnknownMethod,
+    #[error("malformed authentication data: {0}")]
+    Malformed(&'static str),
+    #[error("unsupported in authentication data: {0}")]
+    Unsupported(&'static str),
+    #[error("unknown user or invalid proof")]
+    WrongProof,
+}
+
+impl Refusal {
+    /// False if the credentials could not be checked, and so may be valid.
+    pub const fn is_clients_fault(self) -> bool {
+        !matches!(self, Self::Busy | Self::Unavailable)
+    }
+}
+
+/// A configuration value that cannot be used.
+#[derive(Debug, Error)]
+#[error("{key}: {reason}")]
+pub struct SetupError {
+    pub key: &'static str,
+    reason: String,
+}
+
+impl SetupError {
+    pub(crate) fn new(key: &'static str, reason: impl Display) -> Self {
+        let reason = reason.to_string();
+        Self { key, reason }
+    }
+}

@@ -1,0 +1,248 @@
+//! Verifies JSON Web Tokens (RFC 7519) that are signed in the compact form.
+
+mod keys;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use data_encoding::{BASE64_NOPAD, BASE64URL_NOPAD};
+use hyper::{Request, StatusCode, Uri};
+use keys::Key;
+use parking_lot::Mutex;
+use quorate_conf::{JwtConfig, TokenField};
+use quorate_model::access::{Grant, Method, Principal, UserName};
+use quorate_model::ids::Timestamp;
+use serde_json::{Map, Value};
+
+use crate::acl;
+use crate::client::HttpClient;
+use crate::error::SetupError;
+use crate::login::{Login, timestamp};
+use crate::template::Template;
+
+/// How far the issuer's clock may be ahead. `exp` gets no leeway.
+const LEEWAY_MS: u64 = 10_000;
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+type Object = Map<String, Value>;
+
+pub(crate) struct Jwt {
+    config: JwtConfig,
+    claims: Vec<(String, Template)>,
+    configured_keys: Vec<Key>,
+    /// The last key set that was fetched successfully.
+    fetched_keys: Mutex<Arc<Vec<Key>>>,
+    key_server: Option<(HttpClient, Uri)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TokenError {
+    /// A newer key set might verify the token.
+    UnknownKey,
+    Invalid(&'static str),
+}
+
+/// A token of which only the header has been decoded.
+struct Token<'a> {
+    header: Object,
+    signed: &'a str,
+    payload: &'a str,
+    signature: &'a str,
+}
+
+impl Jwt {
+    /// Returns `None` if no key is configured.
+    pub(crate) fn new(config: &JwtConfig) -> Result<Option<Self>, SetupError> {
+        if !config.is_enabled() {
+            return Ok(None);
+        }
+        let mut configured_keys = Vec::new();
+        if let Some(secret) = &config.secret {
+            let key = secret_key(secret.reveal(), config.secret_base64);
+            configured_keys.push(key.map_err(|reason| SetupError::new("auth.jwt.secret", reason))?);
+        }
+        if let Some(file) = &config.public_key {
+            let invalid = |reason: String| SetupError::new("auth.jwt.public_key", reason);
+            configured_keys.extend(keys::read_pem(file).map_err(invalid)?);
+        }
+        let mut key_server = None;
+        if let Some(url) = &config.jwks_url {
+            let uri = url.parse::<Uri>();
+            let uri = uri.map_err(|error| SetupError::new("auth.jwt.jwks_url", error))?;
+            let ca = ("auth.jwt.ca", config.ca.as_deref());
+            key_server = Some((HttpClient::new(url, ca, FETCH_TIMEOUT, 0)?, uri));
+        }
+        let mut claims = Vec::new();
+        for (name, value) in &config.claims {
+            claims.push((name.clone(), Template::parse("auth.jwt.claims", value)?));
+        }
+        Ok(Some(Self {
+            config: config.clone(),
+            claims,
+            configured_keys,
+            fetched_keys: Mutex::default(),
+            key_server,
+        }))
+    }
+
+    /// `None` if there is no key set to fetch.
+    pub(crate) fn refresh_interval(&self) -> Option<Duration> {
+        let interval = self.config.jwks_refresh.get();
+        self.key_server.as_ref().map(|_| interval)
+    }
+
+    /// Replaces the fetched keys. On error, they stay in effect.
+    pub(crate) async fn fetch_keys(&self) -> Result<(), String> {
+        let Some((client, uri)) = &self.key_server else {
+            return Ok(());
+        };
+        let mut request = Request::new(Bytes::new());
+        *request.uri_mut() = uri.clone();
+        let response = client.send(request).await?;
+        if response.status() != StatusCode::OK {
+            return Err(format!("unexpected status {}", response.status()));
+        }
+        let keys = keys::parse_key_set(response.body()).ok_or("the response is not a key set")?;
+        *self.fetched_keys.lock() = Arc::new(keys);
+        Ok(())
+    }
+
+    /// Whether the login carries something in the form of a JWT.
+    pub(crate) fn has_token(&self, login: &Login) -> bool {
+        self.token(login).is_some()
+    }
+
+    fn token<'a>(&self, login: &'a Login) -> Option<Token<'a>> {
+        let text = match self.config.from {
+            TokenField::Password => str::from_utf8(login.password.as_deref()?).ok()?,
+            TokenField::Username => login.user_name.as_deref()?,
+        };
+        let (signed, signature) = text.rsplit_once('.')?;
+        let (header, payload) = signed.split_once('.')?;
+        Some(Token {
+            header: decode_object(header)?,
+            signed,
+            payload,
+            signature,
+        })
+    }
+
+    pub(crate) fn verify(&self, login: &Login, now: Timestamp) -> Result<Principal, TokenError> {
+        let token = self.token(login).ok_or(TokenError::Invalid("not a JWT"))?;
+        self.check_signature(&token)?;
+        let claims = decode_object(token.payload).ok_or("the payload is not a JSON object");
+        let principal = claims.and_then(|claims| self.check_claims(&claims, login, now));
+        principal.map_err(TokenError::Invalid)
+    }
+
+    /// Keys or key URLs in the token's header are never used.
+    fn check_signature(&self, token: &Token<'_>) -> Result<(), TokenError> {
+        if token.header.contains_key("crit") {
+            return Err(TokenError::Invalid("critical extensions are not supported"));
+        }
+        let algorithm = token.header.get("alg").and_then(Value::as_str);
+        let algorithm = algorithm.unwrap_or_default();
+        let key_id = token.header.get("kid").and_then(Value::as_str);
+        let signature = BASE64URL_NOPAD.decode(token.signature.as_bytes());
+        let signature = signature.map_err(|_| TokenError::Invalid("malformed signature"))?;
+        let fetched = Arc::clone(&self.fetched_keys.lock());
+        let mut is_key_known = false;
+        for key in self.configured_keys.iter().chain(fetched.iter()) {
+            match key.id.as_deref().zip(key_id) {
+                Some((id, wanted)) if id != wanted => continue,
+                Some(_) => is_key_known = true,
+                None => {}
+            }
+            if key.verifies(algorithm, token.signed.as_bytes(), &signature) {
+                return Ok(());
+            }
+        }
+        // The names of all public-key algorithms start with one of these letters.
+        let needs_public_key = algorithm.starts_with(['R', 'P', 'E']);
+        match self.key_server.is_some() && needs_public_key && !is_key_known {
+            true => Err(TokenError::UnknownKey),
+            false => Err(TokenError::Invalid("wrong signature or algorithm")),
+        }
+    }
+
+    fn check_claims(
+        &self,
+        claims: &Object,
+        login: &Login,
+        now: Timestamp,
+    ) -> Result<Principal, &'static str> {
+        let time = |name: &str| match claims.get(name).map(Value::as_f64) {
+            Some(None) => Err("exp, nbf or iat is not a number"),
+            seconds => Ok(seconds.flatten().map(timestamp)),
+        };
+        let expires = time("exp")?;
+        if expires.is_some_and(|expires| expires <= now) {
+            return Err("expired");
+        }
+        if time("nbf")?.max(time("iat")?) > Some(now.plus_millis(LEEWAY_MS)) {
+            return Err("not valid yet");
+        }
+        if let Some(issuer) = &self.config.issuer
+            && claims.get("iss").and_then(Value::as_str) != Some(issuer.as_str())
+        {
+            return Err("wrong issuer");
+        }
+        if let Some(audience) = &self.config.audience
+            && !has_value(claims.get("aud"), audience.as_bytes())
+        {
+            return Err("wrong audience");
+        }
+        for (name, template) in &self.claims {
+            // Otherwise a client could match an empty claim by omitting its user name.
+            let non_empty = |value: &[u8]| (!value.is_empty()).then(|| value.to_vec());
+            let expected = template.render_with(login, non_empty);
+            if !expected.is_some_and(|expected| has_value(claims.get(name), &expected)) {
+                return Err("a claim in auth.jwt.claims does not match");
+            }
+        }
+        let name = claims.get(&self.config.username_claim);
+        let name = name.and_then(|name| UserName::new(name.as_str()?).ok());
+        let grant = Grant {
+            is_superuser: false,
+            rules: acl::parse(claims.get("acl"))?,
+            expires,
+        };
+        Ok(Principal {
+            name: name.ok_or("the claim in auth.jwt.username_claim holds no valid user name")?,
+            method: Method::Jwt(Box::new(grant)),
+        })
+    }
+}
+
+/// Accepts both base64 alphabets, with or without padding.
+fn secret_key(text: &str, is_base64: bool) -> Result<Key, &'static str> {
+    let mut bytes = text.as_bytes().to_vec();
+    if is_base64 {
+        let unpadded = text.trim_end_matches('=').as_bytes();
+        let decoded = BASE64_NOPAD.decode(unpadded);
+        let decoded = decoded.or_else(|_| BASE64URL_NOPAD.decode(unpadded));
+        bytes = decoded.map_err(|_| "not valid base64, although secret_base64 is true")?;
+    }
+    match bytes.is_empty() {
+        true => Err("must not be empty"),
+        false => Ok(Key::secret(bytes)),
+    }
+}
+
+fn decode_object(text: &str) -> Option<Object> {
+    serde_json::from_slice(&BASE64URL_NOPAD.decode(text.as_bytes()).ok()?).ok()
+}
+
+/// Whether the claim is `expected`, or an array that contains it.
+fn has_value(claim: Option<&Value>, expected: &[u8]) -> bool {
+    match claim {
+        Some(Value::String(text)) => text.as_bytes() == expected,
+        Some(Value::Array(items)) => items.iter().any(|item| has_value(Some(item), expected)),
+        Some(Value::Bool(flag)) => flag.to_string().as_bytes() == expected,
+        Some(Value::Number(number)) => number.to_string().as_bytes() == expected,
+        Some(Value::Null | Value::Object(_)) | None => false,
+    }
+}

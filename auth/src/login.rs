@@ -1,0 +1,78 @@
+//! What a connecting client presents, and the result of checking it.
+
+use std::net::SocketAddr;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use quorate_model::access::{Principal, UserName};
+use quorate_model::ids::Timestamp;
+use quorate_model::session::client_id::ClientId;
+
+use crate::error::Refusal;
+
+/// `Ok(None)` admits the client as anonymous.
+pub type Verdict = Result<Option<Box<Principal>>, Refusal>;
+
+/// Only the address and the certificate have been verified. Has no `Debug`, because the user name
+/// can be a token too.
+pub struct Login {
+    pub client_id: ClientId,
+    pub address: SocketAddr,
+    pub user_name: Option<String>,
+    pub password: Option<Vec<u8>>,
+    pub certificate: Option<Certificate>,
+}
+
+/// A client certificate that the listener or its proxy has verified.
+#[derive(Clone, Debug, Default)]
+pub struct Certificate {
+    /// The name that the listener's `certificate_name` selects, if there is a usable one.
+    pub name: Option<UserName>,
+    pub common_name: Option<String>,
+    pub subject: Option<String>,
+}
+
+impl Login {
+    pub(crate) const fn has_credentials(&self) -> bool {
+        self.user_name.is_some() || self.password.is_some()
+    }
+
+    /// The same whichever authenticator denies the login, so that it reveals nothing.
+    pub(crate) const fn denial(&self) -> Refusal {
+        match self.has_credentials() {
+            true => Refusal::WrongCredentials,
+            false => Refusal::MissingCredentials,
+        }
+    }
+
+    /// Approximate memory use while the login waits.
+    pub(crate) fn bytes(&self) -> usize {
+        let certificate = self.certificate.as_ref();
+        let subject = certificate.and_then(|certificate| certificate.subject.as_ref());
+        512 + self.client_id.as_str().len()
+            + self.user_name.as_ref().map_or(0, String::len)
+            + self.password.as_ref().map_or(0, Vec::len)
+            + subject.map_or(0, String::len)
+    }
+
+    /// The client `device` at 192.0.2.7:4000.
+    #[cfg(test)]
+    pub(crate) fn sample(user_name: Option<&str>, password: Option<&str>) -> Self {
+        Self {
+            client_id: ClientId::new("device").unwrap(),
+            address: SocketAddr::from(([192, 0, 2, 7], 4000)),
+            user_name: user_name.map(str::to_owned),
+            password: password.map(|password| password.as_bytes().to_vec()),
+            certificate: None,
+        }
+    }
+}
+
+/// Converts Unix seconds, which may have a fraction. The conversion saturates.
+pub(crate) fn timestamp(seconds: f64) -> Timestamp {
+    Timestamp::new((seconds * 1000.0) as u64)
+}
+
+pub(crate) fn wall_clock() -> Timestamp {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    timestamp(elapsed.unwrap_or_default().as_secs_f64())
+}

@@ -1,0 +1,126 @@
+//! Server side of SCRAM-SHA-256 (RFC 5802 and RFC 7677), without channel binding.
+//!
+//! ```text
+//! client-first   n,,n=user,r=CLIENT
+//! server-first   r=CLIENTSERVER,s=salt,i=iterations
+//! client-final   c=biws,r=CLIENTSERVER,p=proof
+//! server-final   v=signature
+//! ```
+//!
+//! `CLIENT` and `SERVER` are each side's part of the nonce. `n,,` is the *GS2 header*, which
+//! client-final repeats in base64 (`biws`) as its channel binding.
+//!
+//! An unknown user, or one with an imported hash, gets a decoy salt and fails only at the proof, so
+//! clients cannot tell which users exist. Names and passwords are not normalised with SASLprep.
+
+mod messages;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use data_encoding::BASE64;
+use messages::{ClientFinal, ClientFirst};
+use quorate_model::access::{Method, Policy, Principal};
+use quorate_model::ids::ClusterId;
+
+use crate::error::Refusal;
+use crate::password::{self, ScramKeys};
+
+/// The name that clients send in the Authentication Method property.
+pub const METHOD: &str = "SCRAM-SHA-256";
+
+/// The outcome of one step. No step is slow, because the client derives the keys.
+pub enum Step {
+    /// Send `data` to the client and pass its response to `next`.
+    Challenge {
+        data: Vec<u8>,
+        next: Box<Exchange>,
+    },
+    /// `data` lets the client authenticate the server.
+    Granted {
+        data: Vec<u8>,
+        user: Principal,
+    },
+    Refused(Refusal),
+}
+
+/// An exchange that has sent server-first and waits for client-final.
+pub struct Exchange {
+    /// `None` if `keys` is a decoy.
+    user: Option<Principal>,
+    keys: ScramKeys,
+    gs2_header: Box<str>,
+    /// The combined nonce: the client's part, then the server's.
+    nonce: Box<str>,
+    /// The `AuthMessage` of RFC 5802 so far: client-first without its GS2 header, then
+    /// server-first.
+    auth_message: String,
+}
+
+/// Handles client-first. `nonce` must be fresh, unpredictable, printable and free of commas.
+pub fn begin(data: &[u8], nonce: &str, cluster: ClusterId, policy: &Policy) -> Step {
+    let client_first = match ClientFirst::parse(data) {
+        Ok(client_first) => client_first,
+        Err(refusal) => return Step::Refused(refusal),
+    };
+    let name = client_first.user;
+    // Always derived, so that known and unknown users take equally long.
+    let decoy = ScramKeys::decoy(cluster, &name);
+    let hash = policy.user(&name).map(|user| user.password.clone());
+    let (user, keys) = match (hash.as_ref().and_then(password::scram_keys), hash) {
+        (Some(keys), Some(hash)) => {
+            let method = Method::Password(hash);
+            (Some(Principal { name, method }), keys)
+        }
+        _ => (None, decoy),
+    };
+    let nonce = format!("{}{nonce}", client_first.nonce);
+    let salt = BASE64.encode(&keys.salt);
+    let server_first = format!("r={nonce},s={salt},i={}", keys.iterations);
+    Step::Challenge {
+        next: Box::new(Exchange {
+            user,
+            keys,
+            gs2_header: client_first.gs2_header.into(),
+            nonce: nonce.into(),
+            auth_message: format!("{},{server_first},", client_first.bare),
+        }),
+        data: server_first.into_bytes(),
+    }
+}
+
+impl Exchange {
+    /// Handles client-final.
+    pub fn advance(mut self, data: &[u8]) -> Step {
+        let client_final = match ClientFinal::parse(data) {
+            Ok(client_final) => client_final,
+            Err(refusal) => return Step::Refused(refusal),
+        };
+        if client_final.channel_binding != self.gs2_header.as_bytes() {
+            return Step::Refused(Refusal::Malformed(
+                "channel binding differs from client-first",
+            ));
+        }
+        if client_final.nonce != &*self.nonce {
+            return Step::Refused(Refusal::Malformed("nonce differs from server-first"));
+        }
+        self.auth_message.push_str(client_final.without_proof);
+        let message = self.auth_message.as_bytes();
+        let is_valid = self.keys.verify_proof(&client_final.proof, message);
+        let signature = self.keys.server_signature(message);
+        match self.user.filter(|_| is_valid) {
+            Some(user) => Step::Granted {
+                data: format!("v={}", BASE64.encode(&signature)).into_bytes(),
+                user,
+            },
+            None => Step::Refused(Refusal::WrongProof),
+        }
+    }
+}
+
+impl fmt::Debug for Exchange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("scram::Exchange").finish_non_exhaustive()
+    }
+}

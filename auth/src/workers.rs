@@ -1,0 +1,342 @@
+//! Runs the slow steps of logins: hashes and signatures on a pool with one thread per CPU, and
+//! HTTP requests on a thread of their own.
+
+use std::io;
+use std::num::NonZeroUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate_model::access::{Method, Principal};
+use quorate_model::stable_hash::stable_hash;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::backend::{Answer, Backend};
+use crate::chain::{Check, Plan};
+use crate::error::Refusal;
+use crate::jwt::{Jwt, TokenError};
+use crate::login::{Login, Verdict, wall_clock};
+use crate::password;
+use crate::queue::Queue;
+use crate::scheduler::{Entry, Outcome};
+
+/// The pause after each fetch of the key set, however many tokens name unknown keys.
+const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
+const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// Makes the pool yield to the threads that serve connected clients, without starving it.
+const POOL_NICENESS: i32 = 2;
+
+#[derive(Debug, Default)]
+pub struct Stats {
+    /// Logins that await their verdict.
+    pub pending: AtomicUsize,
+    /// Failed requests to the HTTP backend.
+    pub http_errors: AtomicU64,
+    /// Failed fetches of the key set.
+    pub jwks_errors: AtomicU64,
+}
+
+/// Represents a pending login. Dropping it cancels the checks that have not yet started.
+#[derive(Debug)]
+pub struct Ticket {
+    stats: Arc<Stats>,
+    _is_wanted: Arc<()>,
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.stats.pending.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+pub(crate) type Reply = Box<dyn FnOnce(Verdict) + Send>;
+
+struct Job {
+    login: Login,
+    check: Check,
+    /// Set once the job has waited for a fetch of the key set: the result if its key is still
+    /// unknown.
+    if_key_unknown: Option<Refusal>,
+    is_wanted: Weak<()>,
+    reply: Reply,
+}
+
+pub(crate) struct Workers {
+    pub(crate) jwt: Option<Jwt>,
+    backend: Option<Backend>,
+    pub(crate) stats: Arc<Stats>,
+    for_pool: Queue<Box<Job>>,
+    for_backend: Queue<Box<Job>>,
+    for_keys: Queue<Box<Job>>,
+    /// Set by the first job for the pool. False if no thread could be started.
+    has_pool: OnceLock<bool>,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+    stop: Notify,
+    last_warning: Mutex<Option<Instant>>,
+}
+
+impl Workers {
+    /// Starts no thread.
+    pub(crate) fn new(jwt: Option<Jwt>, backend: Option<Backend>) -> Self {
+        Self {
+            jwt,
+            backend,
+            stats: Arc::default(),
+            for_pool: Queue::new(),
+            for_backend: Queue::new(),
+            for_keys: Queue::new(),
+            has_pool: OnceLock::new(),
+            threads: Mutex::default(),
+            stop: Notify::new(),
+            last_warning: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn submit(self: &Arc<Self>, login: Login, plan: Plan, reply: Reply) -> Ticket {
+        let is_wanted = Arc::new(());
+        let job = Box::new(Job {
+            login,
+            check: plan.check,
+            if_key_unknown: None,
+            is_wanted: Arc::downgrade(&is_wanted),
+            reply,
+        });
+        self.stats.pending.fetch_add(1, Ordering::Relaxed);
+        match plan.asks_backend {
+            true => enqueue(&self.for_backend, job),
+            false => self.start_check(job),
+        }
+        Ticket {
+            stats: Arc::clone(&self.stats),
+            _is_wanted: is_wanted,
+        }
+    }
+
+    /// False if a thread has exited, which before `close` means that it panicked.
+    pub(crate) fn is_running(&self) -> bool {
+        !self.threads.lock().iter().any(JoinHandle::is_finished)
+    }
+
+    /// Drops the waiting jobs, and waits for the hashes in progress.
+    pub(crate) fn close(&self) {
+        for queue in [&self.for_pool, &self.for_backend, &self.for_keys] {
+            queue.close();
+        }
+        self.stop.notify_one();
+        let threads = std::mem::take(&mut *self.threads.lock());
+        for thread in threads {
+            // A panic has already been reported, by its hook and by `is_running`.
+            let _ = thread.join();
+        }
+    }
+
+    fn spawn(&self, name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(run)?;
+        self.threads.lock().push(thread);
+        Ok(())
+    }
+
+    // The pool.
+
+    fn start_check(self: &Arc<Self>, job: Box<Job>) {
+        if let Check::Done(verdict) = job.check {
+            return (job.reply)(verdict);
+        }
+        match *self.has_pool.get_or_init(|| self.start_pool()) {
+            true => enqueue(&self.for_pool, job),
+            false => (job.reply)(Err(Refusal::Busy)),
+        }
+    }
+
+    fn start_pool(self: &Arc<Self>) -> bool {
+        let cpus = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        for started in 0..cpus {
+            let workers = Arc::clone(self);
+            if let Err(error) = self.spawn("auth-pool", move || workers.run_checks()) {
+                tracing::error!(%error, started, "cannot start a thread to check passwords");
+                return started > 0;
+            }
+        }
+        true
+    }
+
+    fn run_checks(&self) {
+        // On other systems, this would affect the whole process.
+        if cfg!(target_os = "linux") {
+            let _ = rustix::process::nice(POOL_NICENESS);
+        }
+        while let Some((turn, job)) = self.for_pool.pop_blocking() {
+            if job.is_cancelled() {
+                continue;
+            }
+            let started = Instant::now();
+            let verdict = self.check(&job);
+            let outcome = match &verdict {
+                Some(Ok(_)) => Outcome::Success,
+                Some(Err(refusal)) if refusal.is_clients_fault() => Outcome::Failure,
+                Some(Err(_)) | None => Outcome::Undecided,
+            };
+            self.for_pool.finish(turn, outcome, started);
+            match verdict {
+                Some(verdict) => (job.reply)(verdict),
+                None => enqueue(&self.for_keys, job),
+            }
+        }
+    }
+
+    /// Returns `None` if the job must wait for a newer key set.
+    fn check(&self, job: &Job) -> Option<Verdict> {
+        let password = job.login.password.as_deref().unwrap_or_default();
+        let principal = match (&job.check, &self.jwt) {
+            (Check::Password(name, hash), _) if password::verify(hash, password) => Ok(Principal {
+                name: name.clone(),
+                method: Method::Password(hash.clone()),
+            }),
+            (Check::Decoy(hash), _) => {
+                std::hint::black_box(password::verify(hash, password));
+                Err(Refusal::WrongCredentials)
+            }
+            (Check::Token, Some(jwt)) => match jwt.verify(&job.login, wall_clock()) {
+                Ok(principal) => Ok(principal),
+                Err(TokenError::Invalid(reason)) => Err(Refusal::InvalidToken(reason)),
+                Err(TokenError::UnknownKey) => Err(job.if_key_unknown?),
+            },
+            _ => Err(Refusal::WrongCredentials),
+        };
+        Some(principal.map(|principal| Some(Box::new(principal))))
+    }
+
+    // The network thread.
+
+    /// Does nothing unless a backend or a key set is configured.
+    pub(crate) fn start_network(self: &Arc<Self>) -> io::Result<()> {
+        let requests = self.backend.as_ref().map(|backend| backend.max_requests);
+        let refresh = self.jwt.as_ref().and_then(Jwt::refresh_interval);
+        if requests.is_none() && refresh.is_none() {
+            return Ok(());
+        }
+        let workers = Arc::clone(self);
+        // The runtime is created on its thread, because an async caller must not drop one.
+        self.spawn("auth-http", move || {
+            let mut builder = tokio::runtime::Builder::new_current_thread();
+            let runtime = match builder.enable_all().build() {
+                Ok(runtime) => runtime,
+                Err(error) => return tracing::error!(%error, "cannot start the HTTP client"),
+            };
+            runtime.block_on(async {
+                let mut tasks = JoinSet::new();
+                for _ in 0..requests.unwrap_or(0) {
+                    tasks.spawn(Arc::clone(&workers).ask_backend());
+                }
+                if let Some(refresh) = refresh {
+                    tasks.spawn(Arc::clone(&workers).refresh_keys(refresh));
+                }
+                tokio::select! {
+                    () = workers.stop.notified() => {}
+                    // A task ends only by panicking.
+                    _ = tasks.join_next() => {}
+                }
+            });
+            // Do not wait for a name lookup, which cannot be cancelled.
+            runtime.shutdown_background();
+        })
+    }
+
+    async fn ask_backend(self: Arc<Self>) {
+        let Some(backend) = &self.backend else {
+            return;
+        };
+        loop {
+            let (turn, job) = self.for_backend.pop().await;
+            // A job may finish without waiting for anything, and must not starve the other tasks.
+            tokio::task::coop::consume_budget().await;
+            if job.is_cancelled() {
+                continue;
+            }
+            let started = Instant::now();
+            let answer = backend.ask(&job.login).await;
+            let is_next_to_deny = matches!(job.check, Check::Done(Err(_)) | Check::Decoy(_));
+            let outcome = match &answer {
+                Ok(Answer::Allow(_)) => Outcome::Success,
+                Ok(Answer::Deny) => Outcome::Failure,
+                Ok(Answer::Pass) if is_next_to_deny => Outcome::Failure,
+                Ok(Answer::Pass) | Err(_) => Outcome::Undecided,
+            };
+            self.for_backend.finish(turn, outcome, started);
+            match answer {
+                Ok(Answer::Allow(principal)) => (job.reply)(Ok(Some(Box::new(principal)))),
+                Ok(Answer::Deny) => (job.reply)(Err(job.login.denial())),
+                Ok(Answer::Pass) => self.start_check(job),
+                Err(error) => {
+                    self.report_backend_error(&error);
+                    (job.reply)(Err(Refusal::Unavailable));
+                }
+            }
+        }
+    }
+
+    fn report_backend_error(&self, error: &str) {
+        let total = self.stats.http_errors.fetch_add(1, Ordering::Relaxed) + 1;
+        let mut last_warning = self.last_warning.lock();
+        if last_warning.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL) {
+            *last_warning = Some(Instant::now());
+            tracing::warn!(
+                error,
+                total,
+                "auth.http backend failed; refusing the client"
+            );
+        }
+    }
+
+    /// The only task that fetches keys, so logins that need them share one request.
+    async fn refresh_keys(self: Arc<Self>, interval: Duration) {
+        let Some(jwt) = &self.jwt else {
+            return;
+        };
+        let mut waiting = Vec::new();
+        loop {
+            waiting.extend(self.for_keys.take_all());
+            let (refusal, pause) = match jwt.fetch_keys().await {
+                Ok(()) => (Refusal::InvalidToken("unknown key"), interval),
+                Err(error) => {
+                    self.stats.jwks_errors.fetch_add(1, Ordering::Relaxed);
+                    tracing::warn!(%error, "cannot fetch auth.jwt.jwks_url; keeping the old keys");
+                    (Refusal::Unavailable, interval.min(FETCH_RETRY_INTERVAL))
+                }
+            };
+            for mut job in waiting.drain(..) {
+                job.if_key_unknown = Some(refusal);
+                self.start_check(job);
+            }
+            // These arrived during the fetch, so their key may be newer than its result.
+            for job in self.for_keys.take_all() {
+                self.start_check(job);
+            }
+            sleep(MIN_FETCH_INTERVAL).await;
+            let pause = pause.saturating_sub(MIN_FETCH_INTERVAL);
+            if let Ok((_, job)) = timeout(pause, self.for_keys.pop()).await {
+                waiting.push(job);
+            }
+        }
+    }
+}
+
+impl Job {
+    fn is_cancelled(&self) -> bool {
+        self.is_wanted.strong_count() == 0
+    }
+}
+
+fn enqueue(queue: &Queue<Box<Job>>, job: Box<Job>) {
+    let name = job.login.user_name.as_deref().unwrap_or_default();
+    let (name, bytes) = (stable_hash(0, name.as_bytes()), job.login.bytes());
+    let source = job.login.address.ip().into();
+    for shed in queue.push(source, Entry { name, bytes, job }) {
+        (shed.reply)(Err(Refusal::Busy));
+    }
+}

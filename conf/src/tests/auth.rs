@@ -1,0 +1,84 @@
+//! Tests for `[auth]`, its subsections and the authentication keys of listeners.
+
+use super::fixture::{fixture, with_flags};
+
+#[test]
+fn allow_anonymous_takes_booleans_and_auto() {
+    for (text, expected) in [
+        ("true", Some(true)),
+        ("TRUE", Some(true)),
+        ("false", Some(false)),
+        ("auto", None),
+    ] {
+        let config = fixture()
+            .env("QUORATE_AUTH__ALLOW_ANONYMOUS", text)
+            .config();
+        assert_eq!(config.auth.allow_anonymous, expected, "{text}");
+    }
+    let config = fixture().file("auth.allow_anonymous = false").config();
+    assert_eq!(config.auth.allow_anonymous, Some(false));
+}
+
+#[test]
+fn removed_user_file_points_to_its_replacement() {
+    for fixture in [
+        fixture().set("auth.scram_users=users"),
+        fixture().env("QUORATE_AUTH__SCRAM_USERS", "users"),
+    ] {
+        assert!(fixture.problems()[0].contains("`quorate user add`"));
+    }
+}
+
+#[test]
+fn incomplete_or_unsafe_settings_are_rejected() {
+    for (setting, expected) in [
+        (
+            "listeners.tcp.default.authenticators=jwt",
+            "set auth.jwt.secret",
+        ),
+        (
+            "listeners.tcp.default.authenticators=http",
+            "set auth.http.url",
+        ),
+        (
+            "listeners.tcp.default.authenticators=certificate",
+            "set client_ca",
+        ),
+        ("listeners.tcp.default.authenticators=ldap", "unknown value"),
+        (
+            "listeners.ws.a.allowed_origins=example.com",
+            "SCHEME://HOST",
+        ),
+        ("auth.jwt.issuer=https://issuer", "set auth.jwt.secret"),
+        ("auth.http.body.user=${username}", "set auth.http.url"),
+        ("auth.http.url=http://${username}/a", "placeholders"),
+        ("auth.http.url=http://user:hunter2@host/a", "credentials"),
+        ("auth.jwt.jwks_url=issuer/jwks", "must start with http"),
+    ] {
+        let problems = fixture().set(setting).problems().join("\n");
+        assert!(problems.contains(expected), "{problems}");
+        assert!(!problems.contains("hunter2"), "{problems}");
+    }
+}
+
+#[test]
+fn secrets_are_redacted() {
+    let fixture = with_flags(&[
+        "auth.jwt.secret=hunter2",
+        "auth.http.url=http://backend",
+        "auth.http.headers.authorization=Bearer hunter2",
+    ]);
+    let loaded = fixture.load().unwrap();
+    let header = &loaded.config.auth_http.headers["authorization"];
+    assert_eq!(header.reveal(), "Bearer hunter2");
+    assert!(!format!("{}{loaded:?}", loaded.show(true)).contains("hunter2"));
+    assert!(fixture.warnings()[0].contains("a short secret"));
+}
+
+#[test]
+fn origins_are_normalised() {
+    let setting = "listeners.ws.a.allowed_origins=https://App.Example:443/,http://a:8080";
+    let listeners = fixture().set(setting).config().listeners.enabled;
+    let origins = &listeners[1].websocket.as_ref().unwrap().allowed_origins;
+    assert_eq!(*origins, ["https://app.example", "http://a:8080"]);
+}
