@@ -56,10 +56,11 @@ impl Authenticator {
     pub fn authenticate(
         &self,
         listener: usize,
-        login: Login,
+        mut login: Login,
         policy: &Policy,
         reply: impl FnOnce(Verdict) + Send + 'static,
     ) -> Progress {
+        self.chains[listener].drop_untrusted_name(&mut login);
         let jwt = self.workers.jwt.as_ref();
         let has_token = jwt.is_some_and(|jwt| jwt.has_token(&login));
         match self.chains[listener].plan(&login, has_token, policy) {

@@ -58,8 +58,23 @@ impl Chain {
         self.allow_anonymous.unwrap_or(!has_had_users)
     }
 
+    /// SCRAM skips the chain, so it would bypass a backend that can deny before `password`.
     pub(crate) fn offers_scram(&self, policy: &Policy) -> bool {
-        self.steps.contains(&AuthMethod::Password) && policy.settings().has_had_users
+        let mut steps = self
+            .steps
+            .iter()
+            .take_while(|step| **step != AuthMethod::Http);
+        steps.any(|step| *step == AuthMethod::Password) && policy.settings().has_had_users
+    }
+
+    /// Keeps a certificate from naming a client through the HTTP backend on a listener that does
+    /// not identify clients by certificate.
+    pub(crate) fn drop_untrusted_name(&self, login: &mut Login) {
+        if let Some(certificate) = &mut login.certificate
+            && !self.steps.contains(&AuthMethod::Certificate)
+        {
+            certificate.name = None;
+        }
     }
 
     /// `has_token` says whether the login carries something in the form of a JWT.
@@ -233,6 +248,25 @@ mod tests {
                 refused
             );
         }
+    }
+
+    #[test]
+    fn scram_does_not_bypass_an_earlier_backend() {
+        let offers = |steps: &[AuthMethod]| chain(steps, false).offers_scram(&with_alice());
+        assert!(offers(&[Certificate, Password, Http]));
+        assert!(!offers(&[Http, Password]));
+        assert!(!offers(&[Jwt]));
+    }
+
+    #[test]
+    fn certificate_has_a_name_only_where_the_chain_lists_it() {
+        let kept_name = |steps: &[AuthMethod]| {
+            let mut login = certified("sensor", None, None);
+            chain(steps, false).drop_untrusted_name(&mut login);
+            login.certificate.unwrap().name
+        };
+        assert_eq!(kept_name(&[Http, Certificate]), Some(name("sensor")));
+        assert_eq!(kept_name(&[Password, Http]), None);
     }
 
     #[test]

@@ -149,8 +149,11 @@ impl Layers {
         if let Some(source) = header.source {
             *peer = source;
         }
-        // A proxy that terminates TLS reports the client's certificate in the header.
-        let tls = header.tls.filter(|tls| tls.verified_client_certificate);
+        // A proxy that terminates TLS reports the client's certificate in the header. If this
+        // node terminates TLS, only a certificate that it has verified itself counts.
+        let tls = header
+            .tls
+            .filter(|tls| tls.verified_client_certificate && self.tls.is_none());
         self.client_names = tls.map(|tls| {
             Box::new(ClientNames {
                 common_name: tls.common_name,

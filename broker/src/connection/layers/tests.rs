@@ -249,6 +249,12 @@ fn client_name_from_proxy_is_used_only_if_verified() {
         let names = layers.client_names();
         let name = names.and_then(|names| names.common_name.as_deref());
         assert_eq!(name, expected);
+
+        // The header cannot stand in for a certificate on a listener that terminates TLS.
+        let (mut layers, _client) = tls_pair(None);
+        layers.proxy = Some(PreambleBuffer::default());
+        feed(&mut layers, &[&header]);
+        assert_eq!(layers.client_names(), None);
     }
 }
 
