@@ -126,11 +126,12 @@ impl<T> Scheduler<T> {
         let suspect = self.order.range((true, 0)..).next();
         let (&(is_suspect, _), &source) = match (trusted, suspect) {
             (Some(_), Some(suspect)) if self.suspect_debt.is_zero() => suspect,
-            (Some(trusted), Some(_)) => trusted,
-            // Time that the other class has no use for is free.
-            (trusted, suspect) => {
+            // The debt stands even if no suspect waits: one may retry as soon as it is refused.
+            (Some(trusted), _) => trusted,
+            // Time that the other sources have no use for is free.
+            (None, suspect) => {
                 self.suspect_debt = Duration::ZERO;
-                trusted.or(suspect)?
+                suspect?
             }
         };
         let position = self.next_sequence();
@@ -342,6 +343,26 @@ mod tests {
             }
             assert!(expected.contains(&wrong), "{wrong}");
         }
+    }
+
+    #[test]
+    fn suspect_cannot_clear_its_debt_by_sending_one_login_at_a_time() {
+        let mut scheduler = Jobs::new(1_000);
+        push_many(&mut scheduler, 1, 0, 1);
+        push_many(&mut scheduler, 2, 0, 700);
+        let mut wrong = 0;
+        for _ in 0..300 {
+            let (turn, (host, _)) = scheduler.pop().unwrap();
+            if host == 1 {
+                wrong += 1;
+                scheduler.finish(turn, Outcome::Failure, COST * 20);
+                assert_eq!(serve(&mut scheduler, Outcome::Success).0, 2);
+                push_many(&mut scheduler, 1, 0, 1);
+            } else {
+                scheduler.finish(turn, Outcome::Success, COST);
+            }
+        }
+        assert!((2..=5).contains(&wrong), "{wrong}");
     }
 
     #[test]
