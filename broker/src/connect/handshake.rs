@@ -22,7 +22,7 @@ use quorate_mqtt::version::Version;
 
 use super::bans;
 use crate::connection::{
-    AuthStage, Authenticating, Connection, Connections, PendingConnect, Phase,
+    AuthStage, Authenticating, Connection, Connections, LoginBudget, PendingConnect, Phase,
 };
 use crate::ids::{ConnectionKey, SessionKey};
 use crate::mailbox::ReactorEvent;
@@ -38,6 +38,7 @@ const MIN_CONNACK_BYTES: u32 = 5;
 pub(crate) struct Handshakes {
     /// CONNECT packets received so far; orders competing connections of one client.
     connect_count: u64,
+    budget: LoginBudget,
 }
 
 pub(crate) struct HandshakeHandler<'a> {
@@ -59,12 +60,12 @@ impl HandshakeHandler<'_> {
             return self.on_auth_exchange_frame(key, frame);
         }
         match decode_connect(frame) {
-            Ok(connect) => self.on_connect(key, &connect),
+            Ok(connect) => self.on_connect(key, &connect, frame.body.len()),
             Err(error) => self.on_decode_error(key, error),
         }
     }
 
-    fn on_connect(&mut self, key: ConnectionKey, connect: &Connect<'_>) {
+    fn on_connect(&mut self, key: ConnectionKey, connect: &Connect<'_>, bytes: usize) {
         let max_packet_bytes = connect.maximum_packet_size.map_or(u32::MAX, Into::into);
         if max_packet_bytes < MIN_CONNACK_BYTES {
             tracing::debug!(
@@ -106,7 +107,7 @@ impl HandshakeHandler<'_> {
                 tracing::debug!("connect refused: client is banned");
                 self.refuse(key, connect.version, ReasonCode::Banned);
             }
-            Ok(params) => self.authenticate(key, params, connect),
+            Ok(params) => self.authenticate(key, params, connect, bytes),
             Err(refusal) => {
                 tracing::debug!(%refusal, "connect refused: negotiation failed");
                 self.refuse(key, connect.version, refusal.reason());
@@ -114,7 +115,13 @@ impl HandshakeHandler<'_> {
         }
     }
 
-    fn authenticate(&mut self, key: ConnectionKey, params: ConnectParams, connect: &Connect<'_>) {
+    fn authenticate(
+        &mut self,
+        key: ConnectionKey,
+        params: ConnectParams,
+        connect: &Connect<'_>,
+        bytes: usize,
+    ) {
         let Some(connection) = self.connections.get(key) else {
             return;
         };
@@ -127,12 +134,18 @@ impl HandshakeHandler<'_> {
         self.handshakes.connect_count += 1;
         let connect_seq = self.handshakes.connect_count;
         let mut pending = Box::new(PendingConnect::new(params, identity, connect_seq, deadline));
+        // The authenticator's queues account for the user name and the password.
+        let credentials =
+            connect.user_name.map_or(0, str::len) + connect.password.map_or(0, <[u8]>::len);
+        let bytes = bytes.saturating_sub(credentials);
         // An authentication method takes precedence over a password and a certificate.
         if let Some(method) = connect.auth_method {
             let data = connect.auth_data.unwrap_or_default();
             let step = begin_exchange(shared, listener, method, data);
-            if matches!(step, Step::Challenge { .. }) {
-                self.start_auth_timeout(key, &mut pending);
+            if matches!(step, Step::Challenge { .. })
+                && !self.start_waiting(key, &mut pending, bytes)
+            {
+                return self.on_verdict(key, pending, Err(Refusal::Busy));
             }
             return self.on_auth_step(key, pending, step);
         }
@@ -158,17 +171,30 @@ impl HandshakeHandler<'_> {
         match (shared.authenticator).authenticate(listener, login, &policy, reply) {
             Progress::Done(verdict) => self.on_verdict(key, pending, verdict),
             Progress::Pending(ticket) => {
-                self.start_auth_timeout(key, &mut pending);
+                if !self.start_waiting(key, &mut pending, bytes) {
+                    return self.on_verdict(key, pending, Err(Refusal::Busy));
+                }
                 self.set_authenticating(key, pending, AuthStage::Check { _ticket: ticket });
             }
         }
     }
 
     /// Replaces the deadline for CONNECT, which is too short for a login that waits behind many.
-    fn start_auth_timeout(&mut self, key: ConnectionKey, pending: &mut PendingConnect) {
+    /// Returns false if there is no memory to hold the `bytes` of its CONNECT for that long.
+    fn start_waiting(
+        &mut self,
+        key: ConnectionKey,
+        pending: &mut PendingConnect,
+        bytes: usize,
+    ) -> bool {
+        pending.charge = self.handshakes.budget.charge(bytes);
+        if pending.charge.is_none() {
+            return false;
+        }
         let timeout_ms = self.shared.config.auth.timeout.get().as_millis() as u64;
         pending.deadline = self.turn.now().plus_millis(timeout_ms);
         self.turn.set_timer(pending.deadline, Timer::Connect(key));
+        true
     }
 
     pub(crate) fn on_login_checked(&mut self, key: ConnectionKey, verdict: Verdict) {
@@ -188,6 +214,7 @@ impl HandshakeHandler<'_> {
         match verdict {
             Ok(principal) => {
                 pending.identity.principal = principal;
+                pending.charge = None;
                 self.start_claim(key, pending);
             }
             Err(refusal) => {

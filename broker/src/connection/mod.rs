@@ -31,7 +31,7 @@ pub use listener::ListenerError;
 use output::Output;
 pub(crate) use output::{ConnectionOutbox, NullOutbox, OutputPool};
 pub(crate) use partial_packets::PartialPacketTotals;
-pub(crate) use pending_connect::{AuthStage, Authenticating, PendingConnect};
+pub(crate) use pending_connect::{AuthStage, Authenticating, LoginBudget, PendingConnect};
 use quorate_mqtt::time::MonotonicTime;
 use sequencer::Sequencer;
 pub(crate) use sequencer::{Barriers, QueuedPacket};

@@ -3,6 +3,8 @@
 //! place of any node that served the client before.
 
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_auth::Ticket;
 use quorate_auth::scram::Exchange;
@@ -13,6 +15,38 @@ use quorate_mqtt::time::MonotonicTime;
 
 use super::Identity;
 
+/// A CONNECT up to this size is never charged, so large ones cannot lock out ordinary clients.
+const FREE_CONNECT_BYTES: usize = 4 * 1024;
+const LOGIN_BUDGET_BYTES: usize = 64 << 20;
+
+/// Bounds the memory that one reactor holds for the wills and authentication data of clients that
+/// are not authenticated yet.
+#[derive(Debug, Default)]
+pub(crate) struct LoginBudget(Arc<AtomicUsize>);
+
+/// Returns its bytes to the budget when dropped.
+pub(crate) struct Charge {
+    used: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+impl LoginBudget {
+    /// Returns `None` if the budget is exhausted.
+    pub(crate) fn charge(&self, bytes: usize) -> Option<Charge> {
+        let bytes = bytes.saturating_sub(FREE_CONNECT_BYTES);
+        let total = self.0.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let used = Arc::clone(&self.0);
+        let charge = Charge { used, bytes };
+        (total <= LOGIN_BUDGET_BYTES).then_some(charge)
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.used.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
 pub(crate) struct PendingConnect {
     pub(crate) params: ConnectParams,
     /// Increases with each CONNECT. For the same client ID, the higher number takes over.
@@ -21,6 +55,8 @@ pub(crate) struct PendingConnect {
     pub(crate) deadline: MonotonicTime,
     /// Anonymous until authentication has finished.
     pub(crate) identity: Identity,
+    /// Held while the client waits to be authenticated.
+    pub(crate) charge: Option<Charge>,
     /// The final data of enhanced authentication, to be sent in the CONNACK.
     pub(crate) final_auth_data: Option<Vec<u8>>,
     /// The epoch of the owner that this claim expects to replace; `None` if there is no owner. An
@@ -61,6 +97,7 @@ impl PendingConnect {
             connect_seq,
             deadline,
             identity,
+            charge: None,
             final_auth_data: None,
             expected_epoch: None,
             is_forced: false,
@@ -89,5 +126,21 @@ impl fmt::Debug for PendingConnect {
             .field("deadline", &self.deadline)
             .field("identity", &self.identity)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exhausted_budget_refuses_only_large_connects() {
+        let budget = LoginBudget::default();
+        let all = budget.charge(FREE_CONNECT_BYTES + LOGIN_BUDGET_BYTES);
+        assert!(all.is_some());
+        assert!(budget.charge(FREE_CONNECT_BYTES + 1).is_none());
+        assert!(budget.charge(FREE_CONNECT_BYTES).is_some());
+        drop(all);
+        assert!(budget.charge(LOGIN_BUDGET_BYTES).is_some());
     }
 }
