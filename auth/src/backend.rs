@@ -19,7 +19,7 @@ use serde_json::{Map, Value};
 use crate::acl;
 use crate::client::HttpClient;
 use crate::error::SetupError;
-use crate::login::{Login, timestamp, wall_clock};
+use crate::login::{Login, external_name, timestamp, wall_clock};
 use crate::template::{Field, Template};
 
 const JSON: &str = "application/json";
@@ -30,8 +30,6 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
-/// Starts the name of a principal that has neither a user name nor a certificate.
-const CLIENT_ID_PREFIX: &str = "clientid:";
 
 pub(crate) struct Backend {
     client: HttpClient,
@@ -127,13 +125,9 @@ impl Backend {
         let user_name = user_name.filter(|name| self.sees_user_name && !name.is_empty());
         let certificate = login.certificate.as_ref();
         match (user_name, certificate.and_then(|names| names.name.clone())) {
-            (Some(name), _) if name.starts_with(CLIENT_ID_PREFIX) => None,
-            (Some(name), _) => UserName::new(name).ok(),
+            (Some(name), _) => external_name(name),
             (None, Some(name)) => Some(name),
-            (None, None) => {
-                let id = login.client_id.as_str();
-                UserName::new(format!("{CLIENT_ID_PREFIX}{id}")).ok()
-            }
+            (None, None) => login.name_from_client_id(),
         }
     }
 

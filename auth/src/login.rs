@@ -9,6 +9,9 @@ use quorate_model::session::client_id::ClientId;
 
 use crate::error::Refusal;
 
+/// Starts the name of a principal for which nothing has verified a user name.
+const CLIENT_ID_PREFIX: &str = "clientid:";
+
 /// `Ok(None)` admits the client as anonymous.
 pub type Verdict = Result<Option<Box<Principal>>, Refusal>;
 
@@ -44,6 +47,11 @@ impl Login {
         }
     }
 
+    pub(crate) fn name_from_client_id(&self) -> Option<UserName> {
+        let id = self.client_id.as_str();
+        UserName::new(format!("{CLIENT_ID_PREFIX}{id}")).ok()
+    }
+
     /// Approximate memory use while the login waits.
     pub(crate) fn bytes(&self) -> usize {
         let certificate = self.certificate.as_ref();
@@ -65,6 +73,13 @@ impl Login {
             certificate: None,
         }
     }
+}
+
+/// A name from a token or the HTTP backend, which must not pose as one made from a client ID.
+pub(crate) fn external_name(name: &str) -> Option<UserName> {
+    UserName::new(name)
+        .ok()
+        .filter(|_| !name.starts_with(CLIENT_ID_PREFIX))
 }
 
 /// Converts Unix seconds, which may have a fraction. The conversion saturates.

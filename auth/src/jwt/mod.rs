@@ -20,7 +20,7 @@ use serde_json::{Map, Value};
 use crate::acl;
 use crate::client::HttpClient;
 use crate::error::SetupError;
-use crate::login::{Login, timestamp};
+use crate::login::{Login, external_name, timestamp};
 use crate::template::Template;
 
 /// How far the issuer's clock may be ahead. `exp` gets no leeway.
@@ -203,8 +203,7 @@ impl Jwt {
                 return Err("a claim in auth.jwt.claims does not match");
             }
         }
-        let name = claims.get(&self.config.username_claim);
-        let name = name.and_then(|name| UserName::new(name.as_str()?).ok());
+        let name = self.principal_name(claims, login);
         let grant = Grant {
             is_superuser: false,
             rules: acl::parse(claims.get("acl"))?,
@@ -214,6 +213,23 @@ impl Jwt {
             name: name.ok_or("the claim in auth.jwt.username_claim holds no valid user name")?,
             method: Method::Jwt(Box::new(grant)),
         })
+    }
+
+    /// EMQX does not require `sub`, so tokens written for it often lack one. `claims` must have
+    /// been checked against the configured ones.
+    fn principal_name(&self, claims: &Object, login: &Login) -> Option<UserName> {
+        match claims.get(&self.config.username_claim) {
+            Some(Value::String(name)) => external_name(name),
+            Some(Value::Number(number)) => external_name(&number.to_string()),
+            None if self.config.username_claim == "sub" => {
+                let mut expected = self.config.claims.values();
+                match expected.any(|value| value == "${username}") {
+                    true => external_name(login.user_name.as_deref()?),
+                    false => login.name_from_client_id(),
+                }
+            }
+            _ => None,
+        }
     }
 }
 

@@ -204,9 +204,31 @@ fn claims_are_checked() {
         assert!(is_valid(name, Some(valid)), "{name}");
         assert!(!is_valid(name, Some(invalid)), "{name}");
     }
-    for name in ["sub", "iss", "aud", "device"] {
+    for name in ["iss", "aud", "device"] {
         assert!(!is_valid(name, None), "{name}");
     }
+}
+
+#[test]
+fn token_without_a_subject_gets_no_unverified_name() {
+    let name = |claim: &str, binds_user_name: bool, claims: Value| {
+        let jwt = verifier(|config| {
+            config.secret = Some(Secret::new(SECRET));
+            config.username_claim = claim.to_owned();
+            if binds_user_name {
+                config.claims = [("user".to_owned(), "${username}".to_owned())].into();
+            }
+        });
+        let token = hs256(SECRET, &json!({"alg": "HS256"}), &claims);
+        let principal = jwt.verify(&Login::sample(Some("bob"), Some(token.as_str())), NOW);
+        principal.ok().map(|principal| principal.name.to_string())
+    };
+    assert_eq!(name("sub", false, json!({})).unwrap(), "clientid:device");
+    assert_eq!(name("sub", true, json!({"user": "bob"})).unwrap(), "bob");
+    assert_eq!(name("sub", false, json!({"sub": 7})).unwrap(), "7");
+    assert_eq!(name("sub", true, json!({"user": "eve"})), None);
+    assert_eq!(name("sub", false, json!({"sub": "clientid:other"})), None);
+    assert_eq!(name("email", false, json!({"sub": "alice"})), None);
 }
 
 #[test]

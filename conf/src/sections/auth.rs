@@ -86,7 +86,8 @@ section! {
         pub audience: Option<String>,
 
         /// The claim that holds the client's user name, which ACL rules match. A token without it
-        /// is refused.
+        /// is refused, unless the claim is "sub". The name is then the client's user name if a
+        /// value in claims is `${username}`, and otherwise `clientid:` followed by the client ID.
         #[key(string(non_empty), default = "sub")]
         pub username_claim: String,
 
