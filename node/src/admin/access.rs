@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
-use quorate_admin::api::{AccessSource, Code, Problem};
+use quorate_admin::api::{AccessSource, Code, Problem, Secret};
+use quorate_auth::password;
 use quorate_model::access::command::{AccessCommand, Edit};
-use quorate_model::access::{Policy, Source};
+use quorate_model::access::{PasswordHash, Policy, Source};
 use quorate_model::ids::Revision;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
@@ -30,13 +31,7 @@ pub(super) fn local_policy(node: &LocalNode) -> Result<Policy, Problem> {
 
 /// Returns the policy with all committed changes. Needs a core and a quorum.
 pub(super) async fn current_policy(node: &LocalNode) -> Result<Policy, Problem> {
-    read_current(node, |view| view.policy().clone()).await
-}
-
-async fn read_current<T>(node: &LocalNode, query: fn(&ClusterView) -> T) -> Result<T, Problem> {
-    let core = node.core()?.core().ok_or_else(not_in_cluster)?;
-    let read = core.read(move |state| query(state.view())).await;
-    read.map(|read| read.value).map_err(try_again)
+    node.read(|state| state.view().policy().clone()).await
 }
 
 pub(super) fn try_again(error: impl ToString) -> Problem {
@@ -66,7 +61,7 @@ pub(super) async fn confirm(node: &LocalNode, revision: Revision) -> Result<Vec<
             tokio::time::sleep(RESTART_POLL_INTERVAL).await;
         }
         // The watermark can arrive before the entry that marked a node down, hence the quorum read.
-        read_current(node, down_members).await
+        node.read(|state| down_members(state.view())).await
     };
     // Allows for repeated elections, but ends before the client's timeout.
     let limit = node.config.cluster.timing.values().failover_timeout * 5 / 2;
@@ -95,6 +90,10 @@ pub(crate) async fn blocking<T: Send + 'static>(
 ) -> Result<T, Problem> {
     let result = tokio::task::spawn_blocking(work).await;
     result.map_err(|error| Problem::new(Code::Internal, error.to_string()))?
+}
+
+pub(super) async fn hash(secret: Secret) -> Result<PasswordHash, Problem> {
+    blocking(move || password::hash(secret.expose().as_bytes()).map_err(Problem::usage)).await
 }
 
 pub(super) const fn source_info(source: Source) -> AccessSource {

@@ -1,12 +1,11 @@
 //! The running node, as the admin API's handlers see it.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use quorate_admin::api::{Code, Problem};
+use quorate_admin::api::{AdminRole, Code, Problem};
 use quorate_conf::Config;
 use quorate_core::{CoreNode, QueryError};
 use quorate_model::admin::{AdminCommand, AuditRecord};
@@ -20,6 +19,7 @@ use quorate_wiring::ClusterHandle;
 use tokio::time::timeout;
 use utoipa_axum::router::OpenApiRouter;
 
+use super::access::{confirm, try_again};
 use super::caller::Caller;
 use super::problems;
 use crate::discovery::Discovery;
@@ -144,18 +144,16 @@ impl LocalNode {
         target: String,
         command: Command,
     ) -> Result<(Revision, Reply), Problem> {
-        let try_again = |error: &dyn Display| {
-            Problem::new(Code::TryAgain, error.to_string())
-                .with_hint("run `quorate cluster status` to check for a leader")
-        };
         let record = self.audit_record(caller, action, target);
         // The state machine itself audits the few changes that a replicant may propose.
         let is_core = matches!(self.cluster, ClusterHandle::Core(_));
-        let commands = command.audited(is_core.then(|| record.clone()));
+        // A viewer's logins and logouts are only logged: repeating them would flush the audit log.
+        let is_audited = is_core && caller.identity.role == AdminRole::Admin;
+        let commands = command.audited(is_audited.then(|| record.clone()));
         let outcome = timeout(PROPOSE_TIMEOUT, self.cluster.propose(commands)).await;
         let outcome = outcome
-            .map_err(|_| try_again(&"request timed out; it may still take effect"))?
-            .map_err(|error| try_again(&error))?;
+            .map_err(|_| try_again("request timed out; it may still take effect"))?
+            .map_err(try_again)?;
         let reply = outcome.replies.into_iter().next().unwrap_or(Reply::Done);
         let reply = reply.into_result();
         let reply = reply.map_err(|rejection| problems::from_rejection(&rejection))?;
@@ -174,7 +172,7 @@ impl LocalNode {
     ) -> Result<(), Problem> {
         let command = Command::Admin(Box::new(command));
         let (revision, _) = self.commit(caller, action, target, command).await?;
-        super::access::confirm(self, revision).await.map(drop)
+        confirm(self, revision).await.map(drop)
     }
 
     /// Audits a change that is not a single command, after it has happened. It is only logged if

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::access::blocking;
 use super::api_keys::identity;
 use super::caller::Caller;
 use super::key_secret;
@@ -129,17 +130,16 @@ impl Logins {
         let permit = permit.map_err(|_| {
             HttpError::too_many_requests("too many concurrent logins", QUEUE_TIMEOUT)
         })?;
-        let check = tokio::task::spawn_blocking(move || {
+        let check = blocking(move || {
             // Held here, because the work continues if the client disconnects.
             let _permit = permit;
             let decoy = DECOY.as_ref();
             let hash = operator.as_ref().map(|found| &found.password).or(decoy);
             let is_valid =
                 hash.is_some_and(|hash| password::verify(hash, secret.expose().as_bytes()));
-            operator.filter(|_| is_valid)
+            Ok(operator.filter(|_| is_valid))
         });
-        let result = check.await;
-        result.map_err(|error| Problem::new(Code::Internal, error.to_string()).into())
+        Ok(check.await?)
     }
 }
 

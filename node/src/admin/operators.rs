@@ -3,15 +3,13 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use quorate_admin::api::{
-    AdminRole, Code, NewOperator, OperatorInfo, OperatorPassword, Problem, Secret,
-};
+use quorate_admin::api::{AdminRole, NewOperator, OperatorInfo, OperatorPassword, Problem};
 use quorate_admin::{JsonBody, PathParam};
-use quorate_auth::password;
-use quorate_model::access::{PasswordHash, UserName};
+use quorate_model::access::UserName;
 use quorate_model::admin::{AdminCommand, Operator};
 use utoipa_axum::routes;
 
+use super::access::hash;
 use super::api_keys::{api_role, stored_role};
 use super::caller::Caller;
 use super::local_node::{HandlerState, Router};
@@ -119,11 +117,4 @@ fn operator_info(name: &UserName, role: AdminRole) -> OperatorInfo {
 
 fn parse_name(name: String) -> Result<UserName, Problem> {
     UserName::new(name).map_err(|error| Problem::usage(format!("invalid operator name: {error}")))
-}
-
-async fn hash(secret: Secret) -> Result<PasswordHash, Problem> {
-    let work = tokio::task::spawn_blocking(move || password::hash(secret.expose().as_bytes()));
-    let result = work.await;
-    let result = result.map_err(|error| Problem::new(Code::Internal, error.to_string()))?;
-    result.map_err(Problem::usage)
 }

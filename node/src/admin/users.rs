@@ -4,18 +4,18 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    Applied, ImportFormat, NewUser, Problem, Secret, UserCreated, UserImport, UserInfo, UserPage,
+    Applied, ImportFormat, NewUser, Problem, UserCreated, UserImport, UserInfo, UserPage,
     UserUpdate, UsersImported,
 };
 use quorate_admin::{JsonBody, PageRequest, QueryParams};
 use quorate_auth::import::{EmqxHashing, emqx_users, mosquitto_users};
 use quorate_auth::password;
 use quorate_model::access::command::Edit;
-use quorate_model::access::{PasswordHash, Policy, Source, User, UserName};
+use quorate_model::access::{Policy, Source, User, UserName};
 use serde::Deserialize;
 use utoipa_axum::routes;
 
-use super::access::{apply, blocking, confirm, current_policy, local_policy, source_info};
+use super::access::{apply, blocking, confirm, current_policy, hash, local_policy, source_info};
 use super::caller::Caller;
 use super::import::{Draft, hash_users, invalid_file};
 use super::local_node::{HandlerState, Router};
@@ -218,8 +218,4 @@ fn emqx_hashing(options: &UserImport) -> Result<Option<EmqxHashing>, Problem> {
 
 fn parse_name(name: &str) -> Result<UserName, Problem> {
     UserName::new(name).map_err(Problem::usage)
-}
-
-async fn hash(secret: Secret) -> Result<PasswordHash, Problem> {
-    blocking(move || password::hash(secret.expose().as_bytes()).map_err(Problem::usage)).await
 }

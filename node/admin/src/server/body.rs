@@ -9,13 +9,13 @@ use http_body_util::BodyExt;
 use tokio::time::timeout;
 
 use super::http_error::{HttpError, MAX_BODY_BYTES};
-
-pub(super) const MAX_IMPORT_BYTES: usize = 256 * 1024 * 1024;
+use crate::api::{MAX_ACCESS_TEXT_BYTES, decode_access_text};
 
 /// Stops a slowly sent body from occupying one of the server's limited connections.
 pub(super) const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An import may take long, so only the pauses in it are limited.
+/// Limits on the upload of an import, and on each pause in it.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,12 +51,8 @@ pub async fn read_small_body(body: Body) -> Result<Vec<u8>, HttpError> {
 }
 
 pub(super) async fn read_import(body: Body) -> Result<String, HttpError> {
-    String::from_utf8(read_all(body, MAX_IMPORT_BYTES).await?).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = valid.split(|byte| *byte == b'\n').count();
-        let error = format!("line {line}: not valid UTF-8");
-        HttpError::invalid_request(StatusCode::BAD_REQUEST, error)
-    })
+    let read = timeout(UPLOAD_TIMEOUT, read_all(body, MAX_ACCESS_TEXT_BYTES)).await;
+    Ok(decode_access_text(read.map_err(|_| timed_out())??)?)
 }
 
 async fn read_all(mut body: Body, limit: usize) -> Result<Vec<u8>, HttpError> {

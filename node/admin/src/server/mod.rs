@@ -179,9 +179,11 @@ impl Connections {
 }
 
 /// Picks the connection to evict, given whether each is authenticated and its network, oldest
-/// first. Unauthenticated connections go first, and among them the oldest of the network that has
-/// the most. A flood therefore displaces only its own connections.
+/// first. The victim is of the kind that has more connections, and the oldest of the network that
+/// has the most. A flood therefore displaces only its own connections, even if it has a key.
 fn choose_victim(slots: &[(bool, Option<IpAddr>)]) -> Option<usize> {
+    let trusted = slots.iter().filter(|(is_trusted, _)| *is_trusted).count();
+    let evicts_trusted = trusted > slots.len() / 2;
     let mut groups = BTreeMap::new();
     for (index, group) in slots.iter().enumerate() {
         let (count, _oldest) = groups.entry(*group).or_insert((0_usize, index));
@@ -189,7 +191,9 @@ fn choose_victim(slots: &[(bool, Option<IpAddr>)]) -> Option<usize> {
     }
     let ranks = groups
         .into_iter()
-        .map(|((is_trusted, _), (count, oldest))| (is_trusted, Reverse(count), oldest));
+        .map(|((is_trusted, _), (count, oldest))| {
+            (is_trusted != evicts_trusted, Reverse(count), oldest)
+        });
     ranks.min().map(|(_, _, oldest)| oldest)
 }
 
@@ -212,5 +216,12 @@ mod tests {
         let slots = [operator, operator, operator, probe, flood, flood];
         assert_eq!(choose_victim(&slots), Some(4));
         assert_eq!(choose_victim(&slots[..3]), Some(0));
+    }
+
+    #[test]
+    fn flood_with_a_key_does_not_evict_a_probe() {
+        let slot = |is_trusted, host: u8| (is_trusted, Some(IpAddr::from([10, 0, 0, host])));
+        let (operator, probe, flood) = (slot(true, 1), slot(false, 2), slot(true, 3));
+        assert_eq!(choose_victim(&[operator, probe, flood, flood]), Some(2));
     }
 }

@@ -22,13 +22,16 @@ use hyper_util::service::TowerToHyperService;
 use tokio::sync::Semaphore;
 use utoipa_axum::router::OpenApiRouter;
 
-use super::body::{MAX_IMPORT_BYTES, discard_body, is_import, read_import};
+use super::body::{discard_body, is_import, read_import};
 use super::http_error::{HttpError, MAX_BODY_BYTES};
 use super::router::{LOGIN_PATH, PROBE_PATHS, router};
-use crate::api::{AdminRole, Code, Identity, Problem, Secret};
+use crate::api::{AdminRole, Code, Identity, MAX_ACCESS_TEXT_BYTES, Problem, Secret};
 
 /// Each import is held in memory while its handler runs.
 const MAX_CONCURRENT_IMPORTS: usize = 2;
+
+/// Other changes outlast their connections, so they need a limit of their own. Further ones wait.
+const MAX_CONCURRENT_CHANGES: usize = 256;
 
 /// How a request reached this node. Handlers find it in the request's extensions, together with the
 /// [`Identity`] if a key was checked.
@@ -103,6 +106,7 @@ pub struct AdminService {
     router: Router,
     backend: Arc<dyn Backend>,
     imports: Arc<Semaphore>,
+    changes: Arc<Semaphore>,
 }
 
 impl AdminService {
@@ -111,6 +115,7 @@ impl AdminService {
             router: router(handlers),
             backend,
             imports: Arc::new(Semaphore::new(MAX_CONCURRENT_IMPORTS)),
+            changes: Arc::new(Semaphore::new(MAX_CONCURRENT_CHANGES)),
         }
     }
 
@@ -148,13 +153,30 @@ impl AdminService {
             };
             import_permit = Some(permit);
             body = Body::from(read_import(body).await?);
+            // The key may have been revoked during the upload, whose pace the caller controls.
+            self.admit(&peer, &mut head).await?;
         }
+        let is_known = peer == Peer::Socket || head.extensions.get::<Identity>().is_some();
+        let must_finish = is_known && needs_admin(&head) && !is_import(&head);
         let limit = DefaultBodyLimit::max(body_limit(&head));
         head.extensions.insert(peer);
         let mut request = Request::from_parts(head, body);
         limit.apply(&mut request);
         let response = TowerToHyperService::new(self.router.clone()).call(request);
-        let Ok(response) = response.await;
+        let result = if must_finish {
+            // Detached, so that a caller cannot skip the audit of a change by disconnecting. The
+            // handler's own timeout ends the task.
+            let permit = Arc::clone(&self.changes).acquire_owned().await;
+            let task = tokio::spawn(async move {
+                let _permit = permit;
+                response.await
+            });
+            let result = task.await;
+            result.map_err(|_| Problem::new(Code::Internal, "the request's handler failed"))?
+        } else {
+            response.await
+        };
+        let Ok(response) = result;
         drop(import_permit);
         Ok(response)
     }
@@ -222,7 +244,7 @@ fn missing_key() -> Problem {
 
 fn body_limit(head: &Parts) -> usize {
     match is_import(head) {
-        true => MAX_IMPORT_BYTES,
+        true => MAX_ACCESS_TEXT_BYTES,
         false => MAX_BODY_BYTES,
     }
 }

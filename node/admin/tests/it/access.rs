@@ -1,8 +1,17 @@
 //! Tests which requests reach a handler, depending on their key and on how they arrived.
 
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::http::Request;
+use futures::{FutureExt, stream};
 use quorate_admin::Peer;
+use tokio::sync::oneshot;
+use tokio::task::yield_now;
+use tokio::time::timeout;
 
 use crate::common::{TestServer, http};
 
@@ -101,5 +110,43 @@ async fn import_is_read_only_after_authentication() {
         assert_eq!(response.status, status, "{response:?}");
     }
     assert_eq!(server.node.calls(), [format!("import {BYTES}")]);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn key_revoked_during_an_upload_imports_nothing() {
+    let mut server = TestServer::start().await;
+    let node = Arc::clone(&server.node);
+    let body = Body::from_stream(stream::once(async move {
+        node.is_revoked.store(true, Ordering::Relaxed);
+        io::Result::Ok("x")
+    }));
+    let request = Request::post("/api/v1/users/import")
+        .header("Authorization", "Bearer admin")
+        .header("Content-Type", "text/plain")
+        .body(body);
+    let peer = Peer::Tcp(server.address.ip());
+    let response = server.service.respond(peer, request.unwrap()).await;
+    assert_eq!(response.status().as_u16(), 401);
+    assert!(server.node.calls().is_empty());
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn change_finishes_after_its_caller_has_gone() {
+    let mut server = TestServer::start().await;
+    let (sender, receiver) = oneshot::channel::<&'static str>();
+    let request = Request::post("/api/v1/node/join")
+        .header("Content-Type", "application/json")
+        .body(Body::from_stream(stream::once(receiver)));
+    let response = server.service.respond(Peer::Socket, request.unwrap());
+    assert!(response.now_or_never().is_none());
+    sender.send(r#"{"core":"a@b","wipe":false}"#).unwrap();
+    let finished = timeout(Duration::from_secs(30), async {
+        while server.node.calls().is_empty() {
+            yield_now().await;
+        }
+    });
+    finished.await.unwrap();
     server.stop().await;
 }

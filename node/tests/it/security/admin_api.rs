@@ -176,7 +176,7 @@ fn replicant_forwards_changes_only_with_a_key() {
     );
     // The declared length ends within the two bytes of the last character.
     let response = replicant.http_exchange(&format!("{head}{lines}é")).unwrap();
-    assert_contains(&response, "line 400001: not valid UTF-8");
+    assert_contains(&response, "line 400001: invalid UTF-8");
 
     let nodes = [core, &cluster.cores[1], replicant];
     let key = viewer.key.expose();
@@ -190,6 +190,30 @@ fn replicant_forwards_changes_only_with_a_key() {
         nodes.map(|node| status_of(node, key, "GET /bans")),
         [401; 3]
     );
+}
+
+#[test]
+fn users_and_rules_change_through_a_replicant_only_with_an_admin_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), 1, 1);
+    let (core, replicant) = (&cluster.cores[0], &cluster.replicants[0]);
+    let (viewer, admin) = (create_key(core, "viewer"), create_key(core, "admin"));
+    let file = dir.path().join("acl");
+    fs::write(&file, "user bob\ntopic read a/b\n").unwrap();
+    let import = format!("acl import --format mosquitto {}", file.display());
+    for (line, action, list) in [
+        ("user add bob --password-stdin", "user.add", "user list"),
+        (import.as_str(), "acl.import", "acl list"),
+    ] {
+        let run = |key| cli_with(replicant, key, line, PASSWORD);
+        run("").expect_failure(EXIT_NOT_ALLOWED);
+        run(viewer.key.expose()).expect_failure(EXIT_NOT_ALLOWED);
+        run(admin.key.expose()).expect_success();
+        assert_contains(replicant.cli(list).expect_success(), "bob");
+        let log = audit_log(core).entries;
+        assert_eq!(log[0].action, action);
+        assert_eq!(log[0].node, replicant.name);
+    }
 }
 
 #[test]
@@ -234,6 +258,10 @@ fn login_ends_with_logout_new_password_or_removal() {
     core.cli("operator remove alice").expect_success();
     assert_ended(&key);
     core.cli("operator remove alice").expect_failure(EXIT_USAGE);
+
+    // A viewer cannot push entries out of the audit log.
+    let log = audit_log(core).entries;
+    assert!(log.iter().all(|entry| entry.actor != "operator:alice"));
 }
 
 #[test]

@@ -4,6 +4,7 @@ pub(crate) mod http;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ use utoipa_axum::router::OpenApiRouter;
 pub(crate) struct FakeNode {
     /// If set, every handler fails with this error.
     pub(crate) problem: Mutex<Option<Problem>>,
+    /// If set, every key is invalid.
+    pub(crate) is_revoked: AtomicBool,
     calls: Mutex<Vec<String>>,
 }
 
@@ -51,9 +54,9 @@ impl Backend for FakeNode {
         _: &'a Parts,
     ) -> BoxFuture<'a, Result<Identity, Problem>> {
         Box::pin(async move {
-            let role = match key.expose() {
-                "admin" => AdminRole::Admin,
-                "viewer" => AdminRole::Viewer,
+            let role = match (key.expose(), self.is_revoked.load(Ordering::Relaxed)) {
+                ("admin", false) => AdminRole::Admin,
+                ("viewer", false) => AdminRole::Viewer,
                 _ => return Err(Problem::new(Code::Unauthenticated, "invalid key")),
             };
             Ok(Identity {
