@@ -45,14 +45,15 @@ impl Authenticator {
         })
     }
 
-    /// Starts the thread that the HTTP backend and the key set need, if either is configured. The
-    /// pool starts with the first login that needs it.
+    /// Starts the thread that makes HTTP requests, if the HTTP backend or a JWKS URL is configured.
+    /// The thread pool for hashes and signatures starts with the first login that needs it.
     pub fn start(&self) -> io::Result<()> {
         self.workers.start_network()
     }
 
-    /// Runs the listener's chain without blocking. `reply` may be called on any thread, even
-    /// before this returns, and must not block.
+    /// Runs the listener's authenticators in order, without blocking. If the result is `Pending`,
+    /// `reply` receives the verdict. It may be called on any thread, even before this returns, and
+    /// must not block.
     pub fn authenticate(
         &self,
         listener: usize,

@@ -28,7 +28,8 @@ pub(crate) struct HttpClient {
 }
 
 impl HttpClient {
-    /// A client for the server of `url`. `ca_key` names the configuration key of `ca`.
+    /// Creates a client for the server of `url`. `ca` is a PEM file that replaces the system's root
+    /// certificates, and `ca_key` is its configuration key, for error messages.
     pub(crate) fn new(
         url: &str,
         (ca_key, ca): (&'static str, Option<&Path>),
@@ -48,7 +49,8 @@ impl HttpClient {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        // Also ends an attempt that the pool continues after its request has finished.
+        // The pool may keep connecting in the background after the request has finished, where the
+        // timeout in `send` no longer applies.
         tcp.set_connect_timeout(Some(timeout));
         let connector = HttpsConnectorBuilder::new()
             .with_tls_config(tls)

@@ -9,14 +9,16 @@ use quorate_model::session::client_id::ClientId;
 
 use crate::error::Refusal;
 
-/// Starts the name of a principal for which nothing has verified a user name.
+/// A client that authenticates without a verified user name is named by this prefix and its client
+/// ID.
 const CLIENT_ID_PREFIX: &str = "clientid:";
 
 /// `Ok(None)` admits the client as anonymous.
 pub type Verdict = Result<Option<Box<Principal>>, Refusal>;
 
-/// Only the address and the certificate have been verified. Has no `Debug`, because the user name
-/// can be a token too.
+/// What a client presents when it connects. Only the address and the certificate have been
+/// verified. Does not implement `Debug`, because the user name, like the password, may hold a
+/// token.
 pub struct Login {
     pub client_id: ClientId,
     pub address: SocketAddr,
@@ -39,7 +41,7 @@ impl Login {
         self.user_name.is_some() || self.password.is_some()
     }
 
-    /// The same whichever authenticator denies the login, so that it reveals nothing.
+    /// The refusal for a denied login. It does not reveal which authenticator denied it.
     pub(crate) const fn denial(&self) -> Refusal {
         match self.has_credentials() {
             true => Refusal::WrongCredentials,
@@ -75,7 +77,8 @@ impl Login {
     }
 }
 
-/// A name from a token or the HTTP backend, which must not pose as one made from a client ID.
+/// Validates a user name from a token or the HTTP backend. Rejects names that start with
+/// `CLIENT_ID_PREFIX`, which could impersonate a client that is named after its client ID.
 pub(crate) fn external_name(name: &str) -> Option<UserName> {
     UserName::new(name)
         .ok()

@@ -6,7 +6,8 @@
 //! - A source with recent failures is *suspect*. While other sources wait, all suspects together
 //!   get one part in [`SUSPECT_SHARE`] of the workers' time. They are slowed but never locked out,
 //!   because many clients can share an address.
-//! - When memory runs out, the source that holds the most loses its last login.
+//! - When the queue is full, the source with the most queued bytes loses the login at the back of
+//!   its queue. A suspect's bytes count [`SUSPECT_SHARE`] times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -14,7 +15,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
 const SUSPECT_SHARE: u32 = 8;
-/// A failure adds this many strikes to its source, and a success removes one.
+/// A failure adds this many strikes to its source, and a success removes one. A source is suspect
+/// while it has any.
 const STRIKES_PER_FAILURE: u8 = 4;
 /// Strikes are forgotten after one to two of these periods without a login from the source.
 const STRIKE_PERIOD: Duration = Duration::from_secs(60);
@@ -58,13 +60,13 @@ pub(crate) enum Outcome {
 pub(crate) struct Scheduler<T> {
     capacity_bytes: usize,
     bytes: usize,
-    /// None of these is empty.
+    /// The waiting jobs of each source. A source without jobs has no entry.
     backlogs: BTreeMap<Source, Backlog<T>>,
     /// The sources in serving order, by whether they are suspect and by position.
     order: BTreeMap<(bool, u64), Source>,
     /// The sources by [`Backlog::weight`].
     weights: BTreeSet<(usize, Source)>,
-    /// Numbers both jobs and positions.
+    /// The counter for both the arrival numbers of jobs and the positions in `order`.
     sequence: u64,
     /// How much time the other sources get before a suspect is served again.
     suspect_debt: Duration,
@@ -126,9 +128,10 @@ impl<T> Scheduler<T> {
         let suspect = self.order.range((true, 0)..).next();
         let (&(is_suspect, _), &source) = match (trusted, suspect) {
             (Some(_), Some(suspect)) if self.suspect_debt.is_zero() => suspect,
-            // The debt stands even if no suspect waits: one may retry as soon as it is refused.
+            // Keep the debt even if no suspect is waiting. Otherwise a suspect could clear it by
+            // sending one login at a time.
             (Some(trusted), _) => trusted,
-            // Time that the other sources have no use for is free.
+            // No other source is waiting, so a suspect may run at once and its debt is cancelled.
             (None, suspect) => {
                 self.suspect_debt = Duration::ZERO;
                 suspect?
@@ -390,7 +393,8 @@ mod tests {
         serve(&mut scheduler, Outcome::Failure);
         push_many(&mut scheduler, 1, 8, 1);
         push_many(&mut scheduler, 2, 0, 6);
-        // The suspect holds less, but weighs more. Its busiest name loses.
+        // The suspect has fewer bytes queued but a higher weight, so a job of its busiest user name
+        // is shed.
         assert_eq!(push(&mut scheduler, 2, 0), [(1, 7)]);
         assert_eq!(push(&mut scheduler, 1, 9), [(1, 7)]);
     }

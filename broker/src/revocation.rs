@@ -4,10 +4,11 @@
 //! clients that may no longer be connected. A session whose permissions have changed is *reviewed*:
 //! the messages that it may no longer receive leave its queue.
 //!
-//! A subscription that has lost its rights stays, and resumes if they return. Usually its messages
-//! are just not delivered. It is *suspended*, that is, taken out of the router, if that is not
-//! enough: a shared subscription would take messages from its group, and a rule on the QoS or the
-//! literal filter of a SUBSCRIBE cannot be applied to a single message.
+//! A subscription that is no longer authorised is kept, and resumes if it is authorised again.
+//! Usually it stays in the router and its messages are just not delivered. In two cases it is
+//! *suspended*, that is, taken out of the router: if it is shared, because it would take messages
+//! from the rest of its group, and if it is denied by a rule on the QoS or the literal filter of a
+//! SUBSCRIBE, because such a rule cannot be checked per message.
 
 use quorate_model::access::Coverage;
 use quorate_model::topic::filter::TopicFilter;
@@ -24,7 +25,8 @@ use crate::{authorization, connect, delivery, subscribe};
 /// Session slots that a sweep visits in one turn.
 const SWEEP_SLOTS_PER_TURN: u32 = 1_024;
 
-/// Walks the session table in a circle, so that frequent changes cannot starve its end.
+/// Walks the session table in a circle. A restart continues from the current slot, so that frequent
+/// changes cannot keep the last slots from being visited.
 #[derive(Debug, Default)]
 pub(crate) struct Sweep {
     /// The size of the table at the last restart. Sessions added later are up to date.
@@ -120,7 +122,8 @@ impl RevocationHandler<'_> {
             }
         }
         if has_resumed {
-            // The router takes a new group member to be connected.
+            // The router assumes that a new member of a shared subscription is connected, but this
+            // session may be offline.
             delivery::set_connection(self.shared, addr, entry, entry.connection);
         }
         let mut may_receive_all = true;

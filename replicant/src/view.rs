@@ -39,11 +39,12 @@ pub(crate) struct View {
     invalid_view: Mutex<Option<InvalidView>>,
     /// The revision of the view.
     applied: watch::Sender<Revision>,
-    /// The highest revision whose changes and notices this node has acted on; it may trail
-    /// `applied`.
+    /// The highest revision whose changes and notices (events for this node, such as a client
+    /// takeover) this node has acted on; it may trail `applied`.
     processed: AtomicU64,
     /// The latest revision that the upstream core has reported.
     upstream_revision: AtomicU64,
+    /// The visibility watermark: every node that serves clients has applied this revision.
     watermark: watch::Sender<Revision>,
     snapshots: AtomicU64,
     divergences: AtomicU64,

@@ -1,5 +1,5 @@
-//! EMQX's `acl.conf`. Its first matching rule decides, as here, so rules keep their order. A list
-//! of topics or an `'or'` becomes one rule per alternative.
+//! Imports EMQX's `acl.conf`. In both EMQX and Quorate the first matching rule decides, so rules
+//! keep their order. A list of topics or an `'or'` becomes one rule per alternative.
 
 use quorate_model::access::{Action, Cidr, NameMatcher, Permission, QosSet, Rule, RuleTopic};
 
@@ -18,7 +18,7 @@ const SECURITY_PROFILE: &str = "`security_profile` has no equivalent; if the rul
 const REPEATED_CONDITION: &str =
     "an `'and'` can have only one condition each on the user name, the client ID and the address";
 
-/// Translates `acl.conf`. An error other than in the syntax has the line on which its rule starts.
+/// Translates `acl.conf`. Except for syntax errors, an error reports the first line of its rule.
 pub fn emqx_rules(text: &str) -> Result<Vec<Rule>, ImportError> {
     let text = without_bom(text);
     let (mut parser, mut budget) = (Parser::new(text), Budget::for_input(text));
@@ -94,7 +94,8 @@ fn set_action(rule: &mut Rule, term: &Term) -> Result<(), &'static str> {
 fn topic(term: &Term, permission: Permission) -> Result<RuleTopic, String> {
     match (term, term.as_tagged()) {
         (Term::Atom(name), _) if name == "all" => Ok(RuleTopic::Any),
-        // A denial of everything must not let `$` topics through to a later `{allow, all}`.
+        // `#` does not match topics that start with `$`. Widen a denial of `#` to all topics, or a
+        // later `{allow, all}` would allow those.
         (Term::Text(text), _) if text == "#" && permission == Permission::Deny => {
             Ok(RuleTopic::Any)
         }

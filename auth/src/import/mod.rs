@@ -6,8 +6,9 @@
 //! - `access_file`: Quorate's own TOML format.
 //! - `budget`: bounds the rules that a file expands to.
 //!
-//! A parser returns all of a file or its first error. What cannot be represented is an error,
-//! because leaving it out could widen access. Errors never quote a password or a hash.
+//! A parser returns either the whole file or its first error. An entry that Quorate cannot
+//! represent is an error, because skipping it could widen access. Errors never quote a password or
+//! a hash.
 
 mod access_file;
 mod budget;

@@ -1,5 +1,5 @@
-//! The keys that verify tokens. A key's type decides which algorithms it accepts, so that a token
-//! cannot have a public key used as an HMAC secret.
+//! The keys that verify tokens. A key's type decides which algorithms it accepts. This prevents
+//! algorithm confusion, where an attacker signs a token with a public key as the HMAC secret.
 
 use std::path::Path;
 
@@ -14,7 +14,8 @@ use x509_parser::oid_registry::OID_SIG_ED25519;
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::SubjectPublicKeyInfo;
 
-/// A token without a key ID is tried against every key of a set.
+/// The most keys taken from a key set. Bounds the cost of a token without a key ID, which is tried
+/// against every key.
 const MAX_KEYS: usize = 100;
 
 pub(super) struct Key {

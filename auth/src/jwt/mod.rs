@@ -94,7 +94,7 @@ impl Jwt {
         self.key_server.as_ref().map(|_| interval)
     }
 
-    /// Replaces the fetched keys. On error, they stay in effect.
+    /// Fetches the key set from `auth.jwt.jwks_url`. On error, the previous keys stay in effect.
     pub(crate) async fn fetch_keys(&self) -> Result<(), String> {
         let Some((client, uri)) = &self.key_server else {
             return Ok(());
@@ -196,7 +196,8 @@ impl Jwt {
             return Err("wrong audience");
         }
         for (name, template) in &self.claims {
-            // Otherwise a client could match an empty claim by omitting its user name.
+            // Reject empty placeholder values, or a client could match an empty claim by omitting
+            // its user name.
             let non_empty = |value: &[u8]| (!value.is_empty()).then(|| value.to_vec());
             let expected = template.render_with(login, non_empty);
             if !expected.is_some_and(|expected| has_value(claims.get(name), &expected)) {
@@ -215,8 +216,10 @@ impl Jwt {
         })
     }
 
-    /// EMQX does not require `sub`, so tokens written for it often lack one. `claims` must have
-    /// been checked against the configured ones.
+    /// Takes the name from the claim that `auth.jwt.username_claim` selects. Tokens issued for EMQX
+    /// often lack `sub`, the default. The name is then the CONNECT's user name if `auth.jwt.claims`
+    /// requires a claim to equal it, and otherwise `clientid:ID`. The caller must already have
+    /// checked `claims` against `auth.jwt.claims`.
     fn principal_name(&self, claims: &Object, login: &Login) -> Option<UserName> {
         match claims.get(&self.config.username_claim) {
             Some(Value::String(name)) => external_name(name),

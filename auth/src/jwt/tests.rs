@@ -164,7 +164,7 @@ fn key_set_restricts_its_keys() {
     assert!(verify(&jwt, PS512).is_err());
     let forged = |header: Value| verify(&jwt, &hs256(SECRET, &header, &json!({"sub": "alice"})));
     assert_eq!(forged(json!({"alg": "HS256"})), Err(WRONG_SIGNATURE));
-    // Only an unknown key is worth another fetch.
+    // Only an unknown key ID gives `UnknownKey`, the error that a newer key set might resolve.
     let (known, unknown) = (
         json!({"alg": "RS256", "kid": "1"}),
         json!({"alg": "RS256", "kid": "2"}),

@@ -1,7 +1,8 @@
 //! The users and ACL rules that the reactors enforce.
 //!
-//! A change is published here while the view is still locked, and every check compares versions
-//! first. A change therefore holds on this node before the node reports it as applied.
+//! A new policy is stored here while the cluster view is still locked, and every authorisation
+//! check first compares the session's cached version with the current one. A change is therefore
+//! enforced on this node before the node reports it as applied.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,9 +16,10 @@ pub(crate) struct LivePolicy {
     current: Mutex<Arc<Policy>>,
     /// Starts at 1, and changes only while `current` is locked.
     version: AtomicU64,
-    /// Whether there are users or rules, and so rights that can be revoked.
+    /// Whether the cluster has ever had users or rules, and so rights that can be revoked.
     is_in_use: AtomicBool,
-    /// Until this monotonic time, no other node is believed to be serving clients.
+    /// Until this monotonic time, no other node is believed to be serving clients, so this node
+    /// accepts publishes even though its lease has expired and its policy may be outdated.
     outage_until_ms: AtomicU64,
 }
 
@@ -36,7 +38,7 @@ impl LivePolicy {
         let is_in_use = settings.has_had_users || settings.denies_by_default;
         self.is_in_use.store(is_in_use, Ordering::Release);
         let mut current = self.current.lock();
-        // Dropped after the lock is released, because freeing a replaced import takes a while.
+        // Dropped after the lock is released, because freeing a large policy is slow.
         let _previous = std::mem::replace(&mut *current, Arc::new(policy.clone()));
         self.version.fetch_add(1, Ordering::Release);
         drop(current);

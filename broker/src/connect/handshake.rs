@@ -1,5 +1,6 @@
-//! Negotiates a CONNECT and has the client authenticated, by its listener's authenticators or by
-//! SCRAM (an exchange of MQTT 5 AUTH packets). An authenticated client is passed on to `claim`.
+//! Negotiates a CONNECT and authenticates the client, with its listener's authenticators or with
+//! SCRAM (an exchange of MQTT 5 AUTH packets). The `claim` module then *claims* the client ID, that
+//! is, records in the cluster state that this node owns it.
 //!
 //! Also handles re-authentication: an AUTH exchange on an established connection, during which
 //! other packets continue to flow.
@@ -134,7 +135,8 @@ impl HandshakeHandler<'_> {
         self.handshakes.connect_count += 1;
         let connect_seq = self.handshakes.connect_count;
         let mut pending = Box::new(PendingConnect::new(params, identity, connect_seq, deadline));
-        // The authenticator's queues account for the user name and the password.
+        // Exclude the user name and the password from the login budget: the authenticator's queues
+        // already count them against their own memory limit.
         let credentials =
             connect.user_name.map_or(0, str::len) + connect.password.map_or(0, <[u8]>::len);
         let bytes = bytes.saturating_sub(credentials);
@@ -179,8 +181,9 @@ impl HandshakeHandler<'_> {
         }
     }
 
-    /// Replaces the deadline for CONNECT, which is too short for a login that waits behind many.
-    /// Returns false if there is no memory to hold the `bytes` of its CONNECT for that long.
+    /// Replaces the deadline for CONNECT with `auth.timeout`, because the login may be queued
+    /// behind many others. Returns false if the login budget has no room for the `bytes` of the
+    /// CONNECT that stay in memory meanwhile.
     fn start_waiting(
         &mut self,
         key: ConnectionKey,
@@ -204,7 +207,8 @@ impl HandshakeHandler<'_> {
         }
     }
 
-    /// The claim checks that the principal is still valid, since users may have changed meanwhile.
+    /// Starts the claim or refuses the client. The claim checks the principal again, because the
+    /// user may have changed during authentication.
     fn on_verdict(
         &mut self,
         key: ConnectionKey,

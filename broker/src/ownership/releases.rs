@@ -17,8 +17,8 @@ use crate::proposals::{ClientWill, Continuation, DueWill};
 use crate::session::SessionEntry;
 use crate::turn::{Effect, Turn};
 
-/// The releases that are held back while a reclaim is in flight, because they must carry the new
-/// claim's epoch.
+/// The releases that are held back during a reclaim (a repeated claim of a session's client ID),
+/// because they must carry the new claim's epoch.
 #[derive(Debug, Default)]
 pub(crate) struct Releases {
     deferred: Vec<Release>,

@@ -3,8 +3,8 @@
 //! the retained store. Retransmissions and wills take the same steps.
 //!
 //! A QoS 1 or 2 publish is acknowledged only after the destination peers and the log have
-//! acknowledged it and its retain command, if any, has committed. It is not acknowledged while the
-//! node is fenced.
+//! acknowledged it and, if it is retained, the Raft command that stores it has committed. It is not
+//! acknowledged while the node is *fenced*, that is, has no valid lease.
 
 mod pending_acks;
 mod plan;
@@ -64,7 +64,7 @@ impl Publishes {
     }
 }
 
-/// The one place that admits a PUBLISH or a will. `is_authorized` is the decision of the rules.
+/// Decides whether a PUBLISH or a will is accepted. `is_authorized` is the result of the ACL check.
 #[inline]
 pub(crate) fn admit(
     shared: &Shared,
@@ -163,7 +163,8 @@ impl PublishHandler<'_> {
         self.publishes.properties = properties;
     }
 
-    /// Publishes a will, unless its author has lost the right since the CONNECT.
+    /// Publishes a will, unless the client that registered it is no longer authorised to publish
+    /// it.
     pub(crate) fn publish_will(&mut self, will: &ClientWill) {
         let (shared, client) = (self.shared, &will.client);
         let message = MessageRef::from_shared(&will.message);
@@ -177,8 +178,9 @@ impl PublishHandler<'_> {
         self.publish(&message, &Origin::default());
     }
 
-    /// Sends an error ack. QoS 0 has no ack, so the client is disconnected instead, unless the
-    /// message was merely not authorised: for that, `auth.deny_action` decides at every QoS.
+    /// Rejects a publish, with an error ack at QoS 1 and 2. For `NotAuthorized`, `auth.deny_action`
+    /// decides whether the client is also disconnected. For other reasons, it is disconnected only
+    /// at QoS 0, which has no ack.
     fn reject(&mut self, session: SessionKey, inbound: &InboundPublish<'_>, reason: ReasonCode) {
         let must_disconnect = match reason {
             ReasonCode::NotAuthorized => {
@@ -248,7 +250,7 @@ impl PublishHandler<'_> {
             let plan = Plan::for_retransmission(message, retain_action, log_revision, source);
             return Ok(plan);
         }
-        // Without either, only local subscribers can need the message.
+        // Without peers or a message log, only local subscribers can need the message.
         let has_peers_or_log = shared.peers.has_peers() || shared.log.is_used();
         let destinations = match has_peers_or_log {
             true => self.forwarder.find_destinations(shared, router, message),
@@ -406,7 +408,7 @@ impl PublishHandler<'_> {
         self.answer(publisher, input);
     }
 
-    /// Lets an append proceed whose retain command has finished.
+    /// Unblocks a log append that was waiting for its retain command to finish.
     pub(crate) fn unblock_append(&mut self, slot: AppendSlot) {
         handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
             .unblock(slot, self.forwarder);
@@ -453,7 +455,8 @@ impl PublishHandler<'_> {
         }
     }
 
-    /// Tells the publisher that its message was delivered but not retained.
+    /// Tells the publisher that its message was delivered, but was not or may not have been
+    /// retained.
     fn on_retain_failed(&mut self, publisher: Option<Publisher>, reason: ReasonCode) {
         if let Some(publisher) = publisher {
             let ack_id = publisher.pending_ack;

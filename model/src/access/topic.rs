@@ -16,7 +16,8 @@ pub enum RuleTopic {
     Any,
     /// The topics that match a filter.
     Filter(TopicTemplate),
-    /// Exactly this filter in a SUBSCRIBE, as with EMQX's `eq`. It always contains a wildcard.
+    /// Exactly this filter in a SUBSCRIBE, as with EMQX's `eq`. It always contains a wildcard,
+    /// because [`RuleTopic::literal`] turns other text into an equivalent `Filter`.
     Literal(TopicTemplate),
 }
 
@@ -110,9 +111,10 @@ impl TopicTemplate {
         &self.text
     }
 
-    /// Relates the template to a topic or a filter. If `is_grant` is set, a value that would reach
-    /// beyond its place in the template makes it match nothing. In a denial, such a value is
-    /// substituted as it is, so that it cannot be used to evade the rule.
+    /// Substitutes the placeholders, and relates the result to `request`, a topic or a filter.
+    /// `is_grant` is set for an allow rule, which matches nothing if a substituted value contains
+    /// `+`, `#` or `/`, or puts `$` at the start of the filter. A deny rule substitutes such a
+    /// value unchanged, so that a client cannot evade the rule by its choice of name.
     #[inline]
     pub(super) fn relation(
         &self,

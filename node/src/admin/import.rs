@@ -1,7 +1,10 @@
-//! Applies many edits in one step: those of an imported file, or of the access file.
+//! Applies many edits of users and ACL rules atomically: those of an imported file, or of the
+//! *access file* (`auth.file`). The edits are staged in a *draft*, a copy of the policy in the
+//! cluster state, and take effect when the draft is committed.
 //!
-//! The input is parsed and hashed first, because an idle draft expires. The edits are then staged
-//! one batch at a time, so that the entries of MQTT clients are committed in between.
+//! The input is parsed and its passwords are hashed first, because an idle draft expires. The edits
+//! are then staged one batch at a time, so that Raft entries for MQTT clients can commit in
+//! between.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
@@ -31,7 +34,8 @@ use super::rule_info::rule_info;
 use crate::platform::random_seed;
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an import waits for another. Outlasts the draft of a core that crashed.
+/// How long an import waits for another to finish. Long enough for a draft left by a crashed core
+/// to expire.
 const BEGIN_TIMEOUT: Duration = Duration::from_millis(IMPORT_IDLE_TIMEOUT_MS + 5_000);
 const BEGIN_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
@@ -43,8 +47,9 @@ pub(super) fn invalid_file(error: impl ToString) -> Problem {
     Problem::usage(error).with_hint("nothing was imported; correct the file and try again")
 }
 
-/// Hashes the cleartext passwords on up to half of the CPUs, leaving the rest to MQTT clients. For
-/// the access file of a cluster, the same password always gives the same hash.
+/// Hashes the cleartext passwords on up to half of the CPUs, leaving the rest to MQTT clients.
+/// `access_file_of` is the cluster's ID if the users come from the access file. Salts are then
+/// deterministic, so an unchanged password keeps its hash and its clients stay connected.
 pub(super) async fn hash_users(
     users: Vec<ImportedUser>,
     access_file_of: Option<ClusterId>,
@@ -187,7 +192,8 @@ fn next_batch(edits: &mut impl Iterator<Item = Edit>) -> Vec<Edit> {
     batch
 }
 
-/// Makes `file` the access file's part of the policy. Returns false if it is that already.
+/// Updates the users and rules that the access file manages to match `file`. Returns false if this
+/// content has already been applied.
 pub(crate) async fn apply_access_file(
     node: &LocalNode,
     cluster: ClusterId,
@@ -217,8 +223,9 @@ pub(crate) async fn apply_access_file(
     Ok(true)
 }
 
-/// Identifies the content of an access file. Replicants receive the digest, so it covers the hashes
-/// and not the text, against which cleartext passwords could be guessed quickly.
+/// Identifies the content of an access file. The digest covers the password hashes instead of the
+/// file's text: replicants receive it, and a fast hash of the text would let an attacker guess
+/// cleartext passwords cheaply.
 fn digest(users: &BTreeMap<UserName, User>, rules: &[(i32, Rule)]) -> Result<[u8; 32], Problem> {
     let mut context = Context::new(&SHA256);
     let mut add = |field: &[u8]| {

@@ -47,8 +47,8 @@ use super::problems::not_in_cluster;
 const CHUNK_BYTES: usize = 256 * 1024;
 const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 
-/// Logins need no key, so only this many may occupy the connection to a core. Others wait for up to
-/// `LOGIN_QUEUE_TIMEOUT`.
+/// Anyone can send a login request without an API key, so only this many are forwarded at once.
+/// Others wait for up to `LOGIN_QUEUE_TIMEOUT`.
 const MAX_CONCURRENT_LOGINS: usize = 8;
 const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -64,6 +64,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The response to a ping or chunk that was accepted. Any failure is an empty response.
 const ACK: &[u8] = b"ok";
 
+/// The only headers that are forwarded, in either direction.
 const HEADERS: [HeaderName; 5] = [
     ALLOW,
     AUTHORIZATION,
@@ -223,7 +224,8 @@ impl Link {
             let chunk = read_at_least(body, CHUNK_BYTES).await?;
             let is_last = chunk.len() < CHUNK_BYTES;
             let message = encode(&Message::Chunk { upload, is_last }, &chunk);
-            // A chunk travels on a stream of its own, so the first can overtake its request.
+            // A chunk travels on a stream of its own, so the first can overtake its request. The
+            // core then refuses it, so retry.
             while self.call(message.clone(), IMPORT_TIMEOUT).await? != ACK {
                 sleep(POLL_INTERVAL).await;
             }

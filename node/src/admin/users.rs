@@ -186,7 +186,7 @@ async fn import_users(
     }))
 }
 
-/// Also returns how many of the users exist already.
+/// Returns the edits that add or replace `users`, and how many of those users already exist.
 fn edits_to_add(users: Vec<(UserName, User)>, policy: &Policy) -> (Vec<Edit>, u64) {
     let existing = users.iter().filter(|(name, _)| policy.user(name).is_some());
     let replaced = existing.count() as u64;

@@ -23,7 +23,7 @@ const MAX_PROBED_PEERS: usize = 9;
 pub(crate) enum PeerStatus {
     /// One of them is ready, or the responding nodes, counting this one, are not a majority.
     Isolated,
-    /// All of them respond, and none is serving.
+    /// All of them respond, none is ready, and none is a core that knows of a leader.
     AllFenced,
     Unknown,
 }

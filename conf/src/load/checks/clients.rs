@@ -114,7 +114,8 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
             findings.require_readable(key, file);
         }
     }
-    // A section that is only partly configured would leave the listeners open.
+    // A partly configured section enables no authenticator, so clients might connect
+    // unauthenticated although the operator expects them to be checked.
     let has_jwt_settings = jwt.issuer.is_some() || jwt.audience.is_some() || !jwt.claims.is_empty();
     if !jwt.is_enabled() && (has_jwt_settings || jwt.ca.is_some()) {
         let problem = Problem::new("there is no key to verify tokens with").for_key("auth.jwt");
@@ -142,7 +143,8 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
 }
 
 /// An operator who adds a TLS listener may not realise that the built-in plaintext listener is
-/// still open. Setting any key of that listener gives it an origin, which silences the warning.
+/// still open. Setting any key of that listener silences the warning, because `origins`, which
+/// records where each setting came from, then contains its section.
 fn check_implicit_plaintext(listeners: &[Listener], findings: &mut Findings<'_>) {
     let has_tls = listeners.iter().any(|listener| listener.tls.is_some());
     for listener in listeners {

@@ -69,6 +69,8 @@ fn keep_alive(tx: &mut Transaction<'_>, id: ImportId, source: Source) {
     emit(tx, AccessChange::ImportSet(import));
 }
 
+/// Returns the source of the import `id` and its *draft*: a copy of the policy that collects the
+/// staged edits, which take effect only when the import is committed.
 fn draft<'a>(
     tx: &'a Transaction<'_>,
     id: ImportId,

@@ -30,7 +30,8 @@ use crate::api::{AdminRole, Code, Identity, MAX_ACCESS_TEXT_BYTES, Problem, Secr
 /// Each import is held in memory while its handler runs.
 const MAX_CONCURRENT_IMPORTS: usize = 2;
 
-/// Other changes outlast their connections, so they need a limit of their own. Further ones wait.
+/// Limits the requests that change state, other than imports. Their handlers keep running after the
+/// caller disconnects, so the connection limit does not bound them. Further requests wait.
 const MAX_CONCURRENT_CHANGES: usize = 256;
 
 /// How a request reached this node. Handlers find it in the request's extensions, together with the
@@ -80,13 +81,14 @@ pub trait Backend: Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Has another node serve the request.
+    /// Forwards the request to another node, and returns its response.
     fn forward(&self, _peer: Peer, _request: Request) -> BoxFuture<'_, Response> {
         Box::pin(async { HttpError::unknown_path().into_response() })
     }
 }
 
-/// A request extension that tells the connection's owner whether a request on it was authenticated.
+/// A request extension that records whether any request on the connection was authenticated. The
+/// server uses it to choose which connection to close when it has too many.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Trust(Arc<AtomicBool>);
 
@@ -255,7 +257,8 @@ fn check_body_headers(head: &Parts) -> Result<(), HttpError> {
     if length.is_some_and(|length| length > body_limit(head) as u64) {
         return Err(HttpError::body_too_large(body_limit(head)));
     }
-    // A browser does not send JSON across origins, so a web page cannot attempt logins.
+    // A browser sends JSON across origins only after a CORS preflight, so requiring it keeps a
+    // hostile web page from attempting logins.
     let expected = match is_import(head) {
         true => "text/plain",
         false => "application/json",

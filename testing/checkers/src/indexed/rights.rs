@@ -1,7 +1,9 @@
-//! When each right of a user was granted and revoked.
+//! Records when each *right* (a user's permission to log in, publish or subscribe) was granted and
+//! revoked.
 //!
-//! A right is certainly held from the return of its grant until the first attempt to revoke it. It
-//! is certainly not held once any such attempt has returned. In between, both are possible.
+//! A right is certainly held from when the command that grants it returns until the first attempt
+//! to revoke it starts. It is certainly not held once any such attempt has succeeded. In between,
+//! it may or may not be held.
 
 use std::ops::Range;
 

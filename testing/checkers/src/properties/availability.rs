@@ -111,8 +111,9 @@ fn check_response_time(
     let (user, (access, topic)) = (connection.user.as_deref(), request.needs);
     let held = history.rights.held(user, access, topic);
     let may_be_denied = request.sent_at < held.start || held.end < deadline;
-    // No answer is owed if the connection or the run ended before the deadline, or if the node was
-    // disrupted. A denial is not recorded as an answer.
+    // No answer is required if the connection or the run ended before the deadline, or if the node
+    // was disrupted. Nor is one required if the user may have lacked the right, because the history
+    // does not record a denial as an answer.
     if !outlives_deadline
         || may_be_denied
         || history.is_disrupted(

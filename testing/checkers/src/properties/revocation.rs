@@ -1,5 +1,6 @@
-//! Checks that no message published after a revocation returned is delivered against it: neither
-//! from a publisher nor to a subscriber that has lost its right. No fault excuses such a delivery.
+//! Checks that revocations are enforced. A message published after the revoking command returned
+//! must not be delivered if its publisher or the subscriber needs the revoked right. No fault
+//! excuses such a delivery.
 //!
 //! A message counts as checked only if the right was in use before, that is, some earlier message
 //! was delivered under it. Otherwise a broker that delivers nothing would pass.
