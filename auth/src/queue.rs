@@ -61,7 +61,7 @@ impl<T> Queue<T> {
         }
     }
 
-    fn try_pop(&self) -> Option<(Turn, T)> {
+    pub(crate) fn try_pop(&self) -> Option<(Turn, T)> {
         self.scheduler.lock().as_mut()?.pop()
     }
 

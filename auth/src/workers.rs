@@ -30,6 +30,9 @@ const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// Makes the pool yield to the threads that serve connected clients, without starving it.
 const POOL_NICENESS: i32 = 2;
+/// While more logins wait, a thread collects verdicts for this long before it reports them. Their
+/// claims then share one Raft entry, which costs more than a cheap hash.
+const BATCH_TIME: Duration = Duration::from_millis(2);
 
 #[derive(Debug, Default)]
 pub struct Stats {
@@ -170,7 +173,19 @@ impl Workers {
         if cfg!(target_os = "linux") {
             let _ = rustix::process::nice(POOL_NICENESS);
         }
-        while let Some((turn, job)) = self.for_pool.pop_blocking() {
+        let (mut verdicts, mut batch_time) = (Vec::<(Reply, Verdict)>::new(), Duration::ZERO);
+        loop {
+            let next = (batch_time < BATCH_TIME).then(|| self.for_pool.try_pop());
+            let next = next.flatten().or_else(|| {
+                batch_time = Duration::ZERO;
+                verdicts
+                    .drain(..)
+                    .for_each(|(reply, verdict)| reply(verdict));
+                self.for_pool.pop_blocking()
+            });
+            let Some((turn, job)) = next else {
+                return;
+            };
             if job.is_cancelled() {
                 continue;
             }
@@ -182,8 +197,9 @@ impl Workers {
                 Some(Err(_)) | None => Outcome::Undecided,
             };
             self.for_pool.finish(turn, outcome, started);
+            batch_time += started.elapsed();
             match verdict {
-                Some(verdict) => (job.reply)(verdict),
+                Some(verdict) => verdicts.push((job.reply, verdict)),
                 None => enqueue(&self.for_keys, job),
             }
         }

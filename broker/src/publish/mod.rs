@@ -131,7 +131,11 @@ impl PublishHandler<'_> {
             return self.reject(session, inbound, ReasonCode::NotAuthorized);
         }
         // `inbound.topic()` has any topic alias resolved.
-        let (entry, publish, topic) = (&self.sessions[session], &inbound.publish, inbound.topic());
+        let (entry, publish, topic) = (
+            &mut self.sessions[session],
+            &inbound.publish,
+            inbound.topic(),
+        );
         let client = entry.session.client_id();
         let is_authorized = entry
             .access

@@ -11,6 +11,8 @@ use quorate_mqtt::time::MonotonicTime;
 
 use crate::connection::Identity;
 
+const MAX_CACHED_TOPIC_BYTES: usize = 128;
+
 /// The checks take the session's client ID, which is stored elsewhere.
 #[derive(Debug)]
 pub(crate) struct SessionAccess {
@@ -33,6 +35,9 @@ struct Restrictions {
     is_outdated: bool,
     /// Subscriptions that are kept out of the router until they are allowed again.
     suspended: Vec<Subscription>,
+    /// The topic, QoS and RETAIN flag of the last allowed publish. Most clients repeat them. The
+    /// topic is empty if there is none.
+    last_allowed: (String, QoS, bool),
 }
 
 impl SessionAccess {
@@ -86,6 +91,7 @@ impl SessionAccess {
                     permissions,
                     is_outdated: false,
                     suspended: Vec::new(),
+                    last_allowed: (String::new(), QoS::AtMostOnce, false),
                 }));
             }
             Some(current) => {
@@ -94,6 +100,7 @@ impl SessionAccess {
                     return false;
                 }
                 current.permissions = permissions;
+                current.last_allowed.0.clear();
             }
         }
         self.checks_deliveries = true;
@@ -106,12 +113,27 @@ impl SessionAccess {
     }
 
     #[inline]
-    pub(crate) fn may_publish(&self, id: &ClientId, topic: &str, qos: QoS, retain: bool) -> bool {
-        let Some(restrictions) = &self.restrictions else {
+    pub(crate) fn may_publish(
+        &mut self,
+        id: &ClientId,
+        topic: &str,
+        qos: QoS,
+        retain: bool,
+    ) -> bool {
+        let Some(restrictions) = &mut self.restrictions else {
             return !is_reserved(topic, id.as_str());
         };
+        let last = &mut restrictions.last_allowed;
+        if (last.0.as_str(), last.1, last.2) == (topic, qos, retain) {
+            return true;
+        }
         let (permissions, client) = (&restrictions.permissions, self.identity.client(id));
-        permissions.publish(client, topic, qos, retain).is_allowed()
+        let is_allowed = permissions.publish(client, topic, qos, retain).is_allowed();
+        if is_allowed && topic.len() <= MAX_CACHED_TOPIC_BYTES {
+            topic.clone_into(&mut last.0);
+            (last.1, last.2) = (qos, retain);
+        }
+        is_allowed
     }
 
     pub(crate) fn may_subscribe(&self, id: &ClientId, filter: &TopicFilter, qos: QoS) -> bool {

@@ -246,8 +246,8 @@ fn admin_api_on_network_warns_without_tls() {
         warnings.retain(|warning| warning.starts_with("admin."));
         warnings
     };
-    let expected =
-        "admin.bind: API keys and passwords cross the network unencrypted (--set admin.bind)";
+    let expected = "admin.bind: API keys and passwords cross the network unencrypted \
+                    (--set admin.bind); set both admin.cert and admin.key to serve HTTPS";
     let open = "admin.bind=0.0.0.0:18083";
     assert_eq!(warnings(with_flags(&[open])), [expected]);
     let tls = with_flags(&[open, "admin.cert=DIR/cert", "admin.key=DIR/key"]);

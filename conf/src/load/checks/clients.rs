@@ -126,7 +126,11 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
         let problem = Problem::new("there is no backend to ask").for_key("auth.http");
         findings.errors.push(problem.with_hint(HTTP_URL_HINT));
     }
-    if (jwt.secret.as_ref()).is_some_and(|secret| secret.reveal().len() < MIN_JWT_SECRET_BYTES) {
+    let min_length = match jwt.secret_base64 {
+        true => (MIN_JWT_SECRET_BYTES * 4).div_ceil(3),
+        false => MIN_JWT_SECRET_BYTES,
+    };
+    if (jwt.secret.as_ref()).is_some_and(|secret| secret.reveal().len() < min_length) {
         findings.warn(
             "auth.jwt.secret",
             "a short secret can be guessed offline from any token",

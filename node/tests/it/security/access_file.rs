@@ -99,7 +99,13 @@ fn invalid_file_fails_the_start_of_a_core_only() {
         assert_refused(&output, EXIT_CONFIG, &["access.toml", "line 4"], "");
     }
 
+    // A replicant does not read its file, but waits until the cores have applied theirs.
+    let valid = dir.path().join("valid.toml");
+    publish(&valid, &[user("alice", "secret")]);
     let mut cluster = Cluster::form(dir.path(), 1);
+    cluster.cores[0].kill();
+    cluster.cores[0].settings.extend(settings(&valid));
+    cluster.cores[0].start();
     let replicant = cluster.new_replicant(dir.path(), "rep1");
     cluster.add_replicant(replicant.with(settings(&path)));
 }
