@@ -9,10 +9,6 @@ use quorate_model::session::client_id::ClientId;
 
 use crate::error::Refusal;
 
-/// A client that authenticates without a verified user name is named by this prefix and its client
-/// ID.
-const CLIENT_ID_PREFIX: &str = "clientid:";
-
 /// `Ok(None)` admits the client as anonymous.
 pub type Verdict = Result<Option<Box<Principal>>, Refusal>;
 
@@ -51,7 +47,7 @@ impl Login {
 
     pub(crate) fn name_from_client_id(&self) -> Option<UserName> {
         let id = self.client_id.as_str();
-        UserName::new(format!("{CLIENT_ID_PREFIX}{id}")).ok()
+        UserName::new(format!("{}{id}", UserName::CLIENT_ID_PREFIX)).ok()
     }
 
     /// Approximate memory use while the login waits.
@@ -82,7 +78,7 @@ impl Login {
 pub(crate) fn external_name(name: &str) -> Option<UserName> {
     UserName::new(name)
         .ok()
-        .filter(|_| !name.starts_with(CLIENT_ID_PREFIX))
+        .filter(|_| !name.starts_with(UserName::CLIENT_ID_PREFIX))
 }
 
 /// Converts Unix seconds, which may have a fraction. The conversion saturates.

@@ -4,9 +4,11 @@
 //! one version number, so a change applies from the next message on however many sessions there
 //! are. `revocation` visits the sessions that are idle.
 
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
-use quorate_model::access::Policy;
+use quorate_model::access::{Policy, UserName};
+use quorate_model::cluster::ban::BanSubject;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::reason::ReasonCode;
 
@@ -22,6 +24,33 @@ pub(crate) fn is_authenticated(shared: &Shared, policy: &Policy, identity: &Iden
         Some(principal) => policy.accepts(principal),
         None => (shared.authenticator).allows_anonymous(usize::from(identity.listener), policy),
     }
+}
+
+/// Whether an active ban matches the client ID, the user or the address. Locks the view.
+pub(crate) fn is_banned(
+    shared: &Shared,
+    client: &ClientId,
+    user: Option<&UserName>,
+    address: IpAddr,
+) -> bool {
+    let mut is_banned = false;
+    shared.control.view(&mut |view| {
+        if view.ban_count() == 0 {
+            return;
+        }
+        let subjects = [
+            Some(BanSubject::Client(client.clone())),
+            Some(BanSubject::Address(address.to_string())),
+            user.map(|user| BanSubject::User(user.to_string())),
+        ];
+        let now = shared.clock.wall_now();
+        let mut bans = subjects
+            .iter()
+            .flatten()
+            .filter_map(|subject| view.ban(subject));
+        is_banned = bans.any(|ban| !ban.has_expired(now));
+    });
+    is_banned
 }
 
 /// Brings the session's permissions up to date. Returns false if its client is being disconnected

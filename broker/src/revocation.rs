@@ -7,10 +7,11 @@
 //! A subscription that is no longer authorised is kept, and resumes if it is authorised again.
 //! Usually it stays in the router and its messages are just not delivered. In two cases it is
 //! *suspended*, that is, taken out of the router: if it is shared, because it would take messages
-//! from the rest of its group, and if it is denied by a rule on the QoS or the literal filter of a
-//! SUBSCRIBE, because such a rule cannot be checked per message.
+//! from the rest of its group, and if it is denied by a rule on the literal filter of a SUBSCRIBE,
+//! because such a rule cannot be checked per message.
 
 use quorate_model::access::Coverage;
+use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{DropReason, Input};
@@ -20,7 +21,7 @@ use crate::ids::{SessionHandle, SessionKey};
 use crate::session::Sessions;
 use crate::shared::Shared;
 use crate::turn::{Effect, Turn};
-use crate::{authorization, connect, delivery, subscribe};
+use crate::{authorization, delivery, subscribe};
 
 /// Session slots that a sweep visits in one turn.
 const SWEEP_SLOTS_PER_TURN: u32 = 1_024;
@@ -80,8 +81,8 @@ impl RevocationHandler<'_> {
             return;
         };
         let (client, identity) = (entry.session.client_id(), entry.access.identity());
-        let is_banned =
-            entry.connection.is_some() && connect::is_banned(self.shared, client, identity);
+        let is_banned = entry.connection.is_some()
+            && authorization::is_banned(self.shared, client, identity.user(), identity.address);
         let (sessions, connections) = (&mut *self.sessions, &mut *self.connections);
         if is_banned {
             // The Banned reason code is valid only in CONNACK.
@@ -129,15 +130,17 @@ impl RevocationHandler<'_> {
         let mut may_receive_all = true;
         let filters: Vec<TopicFilter> = entry.filters.iter().cloned().collect();
         for filter in filters {
-            let coverage = entry.access.coverage(&client, filter.pattern());
-            may_receive_all &= coverage == Coverage::All;
-            if coverage == Coverage::None && filter.share_group().is_none() {
-                continue;
-            }
             let subscription = self.shared.router.read().subscription(addr, &filter);
-            if let Some(subscription) = subscription
-                && !(entry.access).may_subscribe(&client, &filter, subscription.params.qos)
-            {
+            // A subscription that is not in the router is still suspended.
+            let Some(subscription) = subscription else {
+                may_receive_all = false;
+                continue;
+            };
+            let qos = subscription.params.qos;
+            let coverage = entry.access.coverage(&client, filter.pattern(), qos);
+            may_receive_all &= coverage == Coverage::All;
+            let needs_no_suspension = coverage == Coverage::None && filter.share_group().is_none();
+            if !needs_no_suspension && !entry.access.may_subscribe(&client, &filter, qos) {
                 if let Some(replays) = &mut entry.retained_cursors {
                     replays.remove(&filter);
                 }
@@ -155,7 +158,11 @@ impl RevocationHandler<'_> {
             return;
         }
         let (client, access) = (entry.session.client_id().clone(), &entry.access);
-        let is_denied = |topic: &str| access.coverage(&client, topic) != Coverage::All;
+        // A queued message does not record the QoS of its subscription.
+        let is_denied = |topic: &str| {
+            let mut levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce].into_iter();
+            levels.all(|qos| access.coverage(&client, topic, qos) != Coverage::All)
+        };
         let (count, undelivered) = entry.session.withdraw(is_denied);
         if count == 0 {
             return;

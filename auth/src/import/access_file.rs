@@ -85,7 +85,11 @@ fn add_user(table: Field<'_>, list: &mut UserList) -> Result<(), ImportError> {
     let name = table.require("name")?;
     let secret = match (table.get("password_hash"), table.get("password")) {
         (Some(hash), None) => hash.parse(ImportedSecret::hash)?,
-        (None, Some(password)) => password.parse(ImportedSecret::cleartext)?,
+        (None, Some(password)) => password.parse(|text| match text.starts_with("file://") {
+            // Taken literally, this would be a guessable password.
+            true => Err("a password cannot be read from a file; use `password_hash`".to_owned()),
+            false => ImportedSecret::cleartext(text),
+        })?,
         _ => return Err(table.error("set exactly one of `password_hash` and `password`")),
     };
     let is_superuser = table.get("superuser").map_or(Ok(false), Field::boolean)?;

@@ -27,7 +27,6 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{ConnectParams, DisconnectReason, Session};
 
-use super::bans;
 use crate::connection::{Connection, Connections, PendingConnect, Phase};
 use crate::ids::{ConnectionKey, SessionKey};
 use crate::ownership::{
@@ -125,7 +124,12 @@ impl ClaimHandler<'_> {
     /// Checks for a ban, and that the credentials have not been revoked since they were verified.
     fn check_identity(&self, pending: &PendingConnect) -> Result<(), ReasonCode> {
         let (shared, identity) = (self.shared, &pending.identity);
-        if bans::is_banned(shared, &pending.params.client_id, identity) {
+        if authorization::is_banned(
+            shared,
+            &pending.params.client_id,
+            identity.user(),
+            identity.address,
+        ) {
             tracing::debug!("connect refused: client is banned");
             return Err(ReasonCode::Banned);
         }

@@ -21,7 +21,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{ConnectParams, NegotiatedLimits};
 use quorate_mqtt::version::Version;
 
-use super::bans;
+use crate::authorization::is_banned;
 use crate::connection::{
     AuthStage, Authenticating, Connection, Connections, LoginBudget, PendingConnect, Phase,
 };
@@ -95,16 +95,16 @@ impl HandshakeHandler<'_> {
             // This node's lease may have expired, so it cannot own clients. Another node can.
             return self.refuse(key, connect.version, ReasonCode::ServerUnavailable);
         }
-        let Some(identity) = self
+        let identity = self
             .connections
             .get(key)
-            .map(Connection::anonymous_identity)
-        else {
+            .map(Connection::anonymous_identity);
+        let Some(address) = identity.map(|identity| identity.address) else {
             return;
         };
         match ConnectParams::negotiate(&effective_connect, &shared.limits, generate_client_id) {
             // The user is not known yet, so the claim checks the bans again.
-            Ok(params) if bans::is_banned(shared, &params.client_id, &identity) => {
+            Ok(params) if is_banned(shared, &params.client_id, None, address) => {
                 tracing::debug!("connect refused: client is banned");
                 self.refuse(key, connect.version, ReasonCode::Banned);
             }

@@ -6,12 +6,10 @@
 //! ```
 //!
 //! `handshake` negotiates and authenticates, `claim` makes this node the owner of the client ID and
-//! attaches the session, and `bans` is consulted by both.
+//! attaches the session.
 
-mod bans;
 mod claim;
 mod handshake;
 
-pub(crate) use bans::is_banned;
 pub(crate) use claim::{ClaimHandler, WaitingClaims};
 pub(crate) use handshake::{HandshakeHandler, Handshakes};

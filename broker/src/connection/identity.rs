@@ -55,15 +55,15 @@ impl Identity {
         }
     }
 
-    pub(crate) fn will_author(&self, id: &ClientId, will: &Message) -> Option<Box<WillAuthor>> {
+    pub(crate) fn will_author(&self, id: &ClientId, will: &Message) -> Box<WillAuthor> {
         let request = (will.topic(), will.meta().qos, will.meta().retain);
-        self.client(id).will_author(request).map(Box::new)
+        Box::new(self.client(id).will_author(request))
     }
 
     /// The form in which the cluster stores this client's will.
     pub(crate) fn stored_will(&self, id: &ClientId, will: &Will, expiry_s: u32) -> StoredWill {
         StoredWill {
-            author: self.will_author(id, will.message()),
+            author: Some(self.will_author(id, will.message())),
             ..will.to_stored(expiry_s)
         }
     }

@@ -302,16 +302,6 @@ impl DeliveryHandler<'_> {
         target: &mut Target,
         stamp: Option<LogStamp>,
     ) -> DeliveryOutcome {
-        // A target has extra IDs if several of the session's subscriptions match. Gather all IDs in
-        // one slice.
-        let extra_ids = &mut target.extra_subscription_ids;
-        let subscription_ids: &[NonZeroU32] = match target.subscription_id.as_slice() {
-            [id] if !extra_ids.is_empty() => {
-                extra_ids.insert(0, *id);
-                extra_ids
-            }
-            single_id => single_id,
-        };
         let persistent = self.sessions[target.session].persistent.as_ref();
         // Another node may already have sent the message to this client, or to another member of
         // its group.
@@ -336,8 +326,10 @@ impl DeliveryHandler<'_> {
             self.turn,
         );
         let entry = &mut self.sessions[session];
-        let (client, is_shared) = (entry.session.client_id(), target.group.is_some());
-        if !entry.access.may_receive(client, message.topic, is_shared) {
+        if !entry
+            .access
+            .may_receive(entry.session.client_id(), message.topic, target)
+        {
             if let Some(stamp) = stamp.filter(|_| may_be_duplicate && qos == QoS::ExactlyOnce) {
                 entry.session.release_unsent(stamp.position);
                 self.sessions
@@ -345,6 +337,16 @@ impl DeliveryHandler<'_> {
             }
             return DeliveryOutcome::Dropped(DropReason::NotAuthorized);
         }
+        // A target has extra IDs if several of the session's subscriptions match. Gather all IDs in
+        // one slice.
+        let extra_ids = &mut target.extra_subscription_ids;
+        let subscription_ids: &[NonZeroU32] = match target.subscription_id.as_slice() {
+            [id] if !extra_ids.is_empty() => {
+                extra_ids.insert(0, *id);
+                extra_ids
+            }
+            single_id => single_id,
+        };
         let delivery = Delivery {
             message,
             qos,

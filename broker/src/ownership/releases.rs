@@ -47,7 +47,7 @@ impl Releases {
         let client = entry.session.client_id();
         let will = will.map(|message| ClientWill {
             client: client.clone(),
-            author: entry.access.identity().will_author(client, &message),
+            author: Some(entry.access.identity().will_author(client, &message)),
             message,
         });
         let release = Release {

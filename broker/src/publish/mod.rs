@@ -175,7 +175,8 @@ impl PublishHandler<'_> {
         let (topic, policy) = (message.topic, shared.policy.get());
         let request = (topic, message.meta.qos, message.meta.retain);
         if let Some(author) = &will.author
-            && !policy.allows_will(author, client.as_str(), request)
+            && (!policy.allows_will(author, client.as_str(), request)
+                || authorization::is_banned(shared, client, author.user.as_ref(), author.address))
         {
             return authorization::report(shared, Denied::Publish, client, topic, self.turn);
         }

@@ -9,6 +9,7 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::time::MonotonicTime;
 
+use super::Target;
 use crate::connection::Identity;
 
 const MAX_CACHED_TOPIC_BYTES: usize = 128;
@@ -144,12 +145,15 @@ impl SessionAccess {
     }
 
     /// Which of the messages on a topic, or on the topics of a filter, the client may receive.
-    pub(crate) fn coverage(&self, id: &ClientId, topics: &str) -> Coverage {
+    pub(crate) fn coverage(&self, id: &ClientId, topics: &str, qos: QoS) -> Coverage {
         self.restrictions
             .as_ref()
             .map_or(Coverage::All, |restrictions| {
                 let client = self.identity.client(id);
-                restrictions.permissions.receive(client, topics).coverage
+                restrictions
+                    .permissions
+                    .receive(client, topics, qos)
+                    .coverage
             })
     }
 
@@ -157,13 +161,14 @@ impl SessionAccess {
     /// group's message is always checked: another reactor may have chosen this session before it
     /// unsubscribed, in which case no review has covered the group's filter.
     #[inline]
-    pub(crate) fn may_receive(&self, id: &ClientId, topic: &str, is_shared: bool) -> bool {
-        !(self.checks_deliveries || is_shared) || self.coverage(id, topic) == Coverage::All
+    pub(crate) fn may_receive(&self, id: &ClientId, topic: &str, target: &Target) -> bool {
+        let must_check = self.checks_deliveries || target.group.is_some();
+        !must_check || self.coverage(id, topic, target.qos) == Coverage::All
     }
 
     /// Must be called for every subscription that is granted.
-    pub(crate) fn on_subscribed(&mut self, id: &ClientId, filter: &TopicFilter) {
-        self.checks_deliveries |= self.coverage(id, filter.pattern()) != Coverage::All;
+    pub(crate) fn on_subscribed(&mut self, id: &ClientId, filter: &TopicFilter, qos: QoS) {
+        self.checks_deliveries |= self.coverage(id, filter.pattern(), qos) != Coverage::All;
         self.forget_suspended(filter);
     }
 

@@ -143,7 +143,7 @@ impl SubscribeHandler<'_> {
             }
             return PendingFilter::new(filter, options, reason.byte());
         }
-        entry.access.on_subscribed(client, &filter);
+        entry.access.on_subscribed(client, &filter, options.qos);
         // A logged subscription stays logged when its QoS is lowered to 0. Otherwise the messages
         // waiting for it in the log would be lost.
         let was_logged = is_persistent

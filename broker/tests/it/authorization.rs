@@ -319,6 +319,23 @@ fn will_of_a_removed_user_is_not_published() {
     bob.expect_nothing_pending();
 }
 
+#[test]
+fn will_of_a_banned_client_is_not_published() {
+    let cluster = Cluster::start();
+    let mut watcher = cluster.watcher("#");
+    let mut banned = cluster.connect(&with_will("will", Connect::new(V5, "banned")));
+    cluster.control_plane.commit(Command::Ban {
+        subject: "client:banned".parse().unwrap(),
+        ban: Ban {
+            reason: String::new(),
+            until: None,
+        },
+    });
+    banned.expect_disconnect(ReasonCode::AdministrativeAction);
+    cluster.wait_for_denied_publishes(1);
+    watcher.expect_nothing_pending();
+}
+
 // Subscriptions.
 
 #[test]

@@ -146,6 +146,8 @@ pub enum AccessRejection {
     ImportInProgress,
     #[error("the import stalled and was discarded; nothing was changed")]
     ImportDiscarded,
+    #[error("the user name {0:?} starts with `clientid:`, which is reserved")]
+    ReservedName(UserName),
 }
 
 impl AccessCommand {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use super::policy::{Policy, RuleList, Scope};
 use super::principal::{Method, Principal, WillAuthor};
-use super::rule::{Action, Permission, QosSet, Rule, RuleId, StoredRule};
+use super::rule::{Action, Permission, Rule, RuleId, StoredRule};
 use super::topic::{Placeholders, Relation, RuleTopic};
 use crate::retained::QoS;
 use crate::topic::filter::TopicFilter;
@@ -84,7 +84,7 @@ impl Decision {
 enum Request {
     Publish { qos: QoS, retain: bool },
     Subscribe { qos: QoS },
-    Receive,
+    Receive { qos: QoS },
 }
 
 /// Whether `topic` is under `$SYS`, where no client may publish. The exception is the state that a
@@ -132,6 +132,9 @@ impl Policy {
         client_id: &str,
         (topic, qos, retain): (&str, QoS, bool),
     ) -> bool {
+        if author.is_granted {
+            return true;
+        }
         let mut principal = None;
         if let Some(name) = author.user.clone() {
             let method = match (author.is_stored_user, self.user(&name)) {
@@ -163,19 +166,19 @@ impl<'a> Client<'a> {
         rules.unwrap_or_default()
     }
 
-    /// The author to store with this client's will. `None` if the client's grant allows the will,
-    /// so that no change to the policy can affect it.
-    pub fn will_author(self, (topic, qos, retain): (&str, QoS, bool)) -> Option<WillAuthor> {
+    /// The author to store with this client's will.
+    pub fn will_author(self, (topic, qos, retain): (&str, QoS, bool)) -> WillAuthor {
         let decision = Policy::default()
             .permissions(self)
             .publish(self, topic, qos, retain);
         let is_granted = matches!(decision.reason, Reason::Superuser | Reason::GrantRule);
         let method = self.principal.map(|principal| &principal.method);
-        (!is_granted).then(|| WillAuthor {
+        WillAuthor {
             user: self.principal.map(|principal| principal.name.clone()),
             address: self.address,
             is_stored_user: matches!(method, Some(Method::Password(_))),
-        })
+            is_granted,
+        }
     }
 }
 
@@ -214,10 +217,11 @@ impl Permissions {
         }
     }
 
-    /// Decides which messages on a topic, or on the topics of a filter, may be delivered.
+    /// Decides which messages on a topic, or on the topics of a filter, may be delivered to a
+    /// subscription with this QoS.
     #[inline]
-    pub fn receive(&self, client: Client<'_>, topics: &str) -> Decision {
-        self.decide(client, Request::Receive, topics)
+    pub fn receive(&self, client: Client<'_>, topics: &str, qos: QoS) -> Decision {
+        self.decide(client, Request::Receive { qos }, topics)
     }
 
     fn decide(&self, client: Client<'_>, request: Request, topics: &str) -> Decision {
@@ -300,16 +304,15 @@ fn concerns(rule: &Rule, client: Client<'_>) -> bool {
 #[inline]
 fn relation(rule: &Rule, client: Client<'_>, request: Request, topics: &str) -> Relation {
     let is_grant = rule.permission == Permission::Allow;
-    // A delivery is not tied to one SUBSCRIBE, so conditions on that packet's QoS or literal filter
-    // are taken in the client's favour. It could have subscribed in the form that is allowed.
     let applies = match request {
         Request::Publish { qos, retain } => {
             rule.action != Action::Subscribe
                 && rule.qos.contains(qos)
                 && rule.retain.is_none_or(|expected| expected == retain)
         }
-        Request::Subscribe { qos } => rule.action != Action::Publish && rule.qos.contains(qos),
-        Request::Receive => rule.action != Action::Publish && (is_grant || rule.qos == QosSet::ALL),
+        Request::Subscribe { qos } | Request::Receive { qos } => {
+            rule.action != Action::Publish && rule.qos.contains(qos)
+        }
     };
     if !applies || !concerns(rule, client) {
         return Relation::Disjoint;
@@ -321,7 +324,8 @@ fn relation(rule: &Rule, client: Client<'_>, request: Request, topics: &str) -> 
     match (&rule.topic, request) {
         (RuleTopic::Any, _) => Relation::Covers,
         (RuleTopic::Filter(template), _) => template.relation(topics, values, is_grant),
-        (RuleTopic::Literal(template), Request::Receive) if is_grant => {
+        // A delivery is not tied to one filter. The client could have subscribed to this one.
+        (RuleTopic::Literal(template), Request::Receive { .. }) if is_grant => {
             template.relation(topics, values, is_grant)
         }
         (RuleTopic::Literal(template), Request::Subscribe { .. })

@@ -56,4 +56,6 @@ pub struct WillAuthor {
     pub address: IpAddr,
     /// The will lapses if this user is removed.
     pub is_stored_user: bool,
+    /// The client's grant allowed the will, so no change to users or rules affects it.
+    pub is_granted: bool,
 }

@@ -103,7 +103,9 @@ fn may_publish(policy: &Policy, client: Client<'_>, topic: &str) -> bool {
 }
 
 fn may_receive(policy: &Policy, client: Client<'_>, topic: &str) -> bool {
-    let decision = policy.permissions(client).receive(client, topic);
+    let decision = policy
+        .permissions(client)
+        .receive(client, topic, QoS::AtMostOnce);
     decision.coverage == Coverage::All
 }
 
@@ -224,12 +226,12 @@ fn rules_of_all_scopes_are_ordered_by_priority_source_and_id() {
     let ann = certified("ann");
     let ann = client(Some(&ann), "c");
     for id in [5, 3, 4, 2, 1].map(RuleId::new) {
-        let decision = policy.permissions(ann).receive(ann, "t");
+        let decision = policy.permissions(ann).receive(ann, "t", QoS::AtMostOnce);
         assert_eq!(decision.reason, Reason::Rule(id));
         policy.apply(PolicyChange::RuleRemoved(id));
         policy.validate();
     }
-    let decision = policy.permissions(ann).receive(ann, "t");
+    let decision = policy.permissions(ann).receive(ann, "t", QoS::AtMostOnce);
     assert_eq!(decision.reason, Reason::Default);
 }
 
@@ -307,8 +309,10 @@ fn action_qos_and_retain_conditions_select_requests() {
         let expected = qos == QoS::AtLeastOnce;
         assert_eq!([publish("in", false), subscribe("out")], [expected; 2]);
         assert!(!publish("in", true) && !publish("out", true) && !subscribe("in"));
+        // A wildcard subscription with another QoS does not get round the condition.
+        let receive = |topic| permissions.receive(client, topic, qos).is_allowed();
+        assert_eq!([receive("out"), receive("in")], [expected, false]);
     }
-    assert!(may_receive(&policy, client, "out") && !may_receive(&policy, client, "in"));
 }
 
 #[test]
@@ -408,7 +412,7 @@ fn will_is_checked_against_the_policy_when_it_is_due() {
     let mut policy = policy_of([allow("wills/${username}/${clientid}")]);
     let ann = add_user(&mut policy, "ann", "hash", false);
     let will = ("wills/ann/c", QoS::AtMostOnce, false);
-    let author = client(Some(&ann), "c").will_author(will).unwrap();
+    let author = client(Some(&ann), "c").will_author(will);
     assert!(policy.allows_will(&author, "c", will));
     let (mut without_rule, mut without_user) = (policy.clone(), policy);
     without_rule.apply(PolicyChange::RuleRemoved(RuleId::new(1)));
@@ -417,7 +421,8 @@ fn will_is_checked_against_the_policy_when_it_is_due() {
     assert!(!without_user.allows_will(&author, "c", will));
     // The rules of a token are not stored, so their decision is final.
     let bearer = with_token(Some(vec![allow("wills/#")]));
-    assert_eq!(client(Some(&bearer), "c").will_author(will), None);
+    let author = client(Some(&bearer), "c").will_author(will);
+    assert!(without_rule.allows_will(&author, "c", will));
 }
 
 /// A filter of up to three levels, of which the last may be `#`.
@@ -503,7 +508,7 @@ proptest! {
         for name in all_topics() {
             for (action, decision) in [
                 (Action::Publish, permissions.publish(client, &name, QoS::AtMostOnce, false)),
-                (Action::Subscribe, permissions.receive(client, &name)),
+                (Action::Subscribe, permissions.receive(client, &name, QoS::AtMostOnce)),
             ] {
                 let expected = match scan(&sorted, action, &name) {
                     Some(stored) if stored.rule.permission == Permission::Allow => {
@@ -529,8 +534,9 @@ proptest! {
         let (permissions, request) = (policy.permissions(client), filter(&text));
         let mut topics = all_topics();
         topics.retain(|name| request.matches(&topic(name)));
-        let allowed = topics.iter().filter(|name| may_receive(&policy, client, name)).count();
-        match permissions.receive(client, &text).coverage {
+        let is_allowed = |name: &&String| permissions.receive(client, name, qos).is_allowed();
+        let allowed = topics.iter().filter(is_allowed).count();
+        match permissions.receive(client, &text, qos).coverage {
             Coverage::All => prop_assert_eq!(allowed, topics.len()),
             Coverage::None => prop_assert_eq!(allowed, 0),
             Coverage::Some => prop_assert!(request.is_wildcard()),

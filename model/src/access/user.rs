@@ -25,6 +25,12 @@ pub enum UserNameError {
     ControlCharacter,
 }
 
+impl UserName {
+    /// A client that authenticates without a verified user name is named by this prefix and its
+    /// client ID, so no other name may start with it.
+    pub const CLIENT_ID_PREFIX: &str = "clientid:";
+}
+
 fn check(name: &str) -> Result<(), UserNameError> {
     match name.len() {
         0 => Err(UserNameError::Empty),

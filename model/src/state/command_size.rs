@@ -166,6 +166,7 @@ mod tests {
         let name = UserName::new("u".repeat(len.min(512))).unwrap();
         let will = Will {
             author: Some(Box::new(WillAuthor {
+                is_granted: false,
                 user: Some(name.clone()),
                 address: "::1".parse().unwrap(),
                 is_stored_user: true,

@@ -332,6 +332,7 @@ fn hash_will(will: &Will, hasher: &mut RowHasher) {
     if let Some(author) = &will.author {
         hash_user(author.user.as_ref(), hasher);
         hasher.write_address(author.address);
+        hasher.write_u64(u64::from(author.is_granted));
     }
 }
 

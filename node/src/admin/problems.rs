@@ -250,6 +250,7 @@ fn from_access_rejection(rejection: &AccessRejection) -> Problem {
             "to change its password, run `quorate user passwd`",
         ),
         AccessRejection::NoSuchUser(_) => (Code::NotFound, "list the users: quorate user list"),
+        AccessRejection::ReservedName(_) => (Code::Usage, "choose another name"),
         AccessRejection::NoSuchRule(_) => (Code::NotFound, "list the rules: quorate acl list"),
         AccessRejection::DeclaredUser(_) | AccessRejection::DeclaredRule(_) => (
             Code::Conflict,

@@ -205,6 +205,10 @@ pub(super) async fn run(
 }
 
 async fn add(admin: &AdminClient, args: AddArgs, output: &Output) -> Result<(), Failure> {
+    let has_percent_placeholder = args
+        .topic
+        .split('/')
+        .any(|level| matches!(level, "%u" | "%c"));
     let rule = NewRule {
         permission: match args.permission {
             PermissionArg::Allow => Permission::Allow,
@@ -232,6 +236,9 @@ async fn add(admin: &AdminClient, args: AddArgs, output: &Output) -> Result<(), 
         false => output.line(&format!("added rule {id}"))?,
     }
     note_first_rule(created.first_rule, output);
+    if has_percent_placeholder {
+        output.warning("%u and %c are not placeholders; use ${username} and ${clientid}");
+    }
     if let Some(earlier) = &created.shadowed_by {
         let earlier = describe(earlier);
         output.warning(&format!(

@@ -137,6 +137,20 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
             &format!("use at least {MIN_JWT_SECRET_BYTES} random bytes"),
         );
     }
+    for (key, url) in [
+        ("auth.jwt.jwks_url", &jwt.jwks_url),
+        ("auth.http.url", &config.auth_http.url),
+    ] {
+        let host = url.as_deref().and_then(|url| url.strip_prefix("http://"));
+        let local_hosts = ["127.", "[::1]", "localhost:", "localhost/"];
+        if host.is_some_and(|host| !local_hosts.iter().any(|local| host.starts_with(local))) {
+            findings.warn(
+                key,
+                "anyone on the network path can forge the response",
+                "use https",
+            );
+        }
+    }
     if jwt.jwks_url.is_some() && jwt.audience.is_none() && jwt.claims.is_empty() {
         findings.warn(
             "auth.jwt.jwks_url",

@@ -125,6 +125,9 @@ fn check(
             replace,
         } => {
             match policy.user(name) {
+                _ if name.as_str().starts_with(UserName::CLIENT_ID_PREFIX) => {
+                    return Err(AccessRejection::ReservedName(name.clone()));
+                }
                 Some(_) if *replace => _ = existing_user(name)?,
                 Some(_) => return Err(AccessRejection::UserExists(name.clone())),
                 None if policy.user_count() >= MAX_USERS => {

@@ -456,6 +456,7 @@ fn will() -> impl Strategy<Value = Will> {
     let details = (any::<bool>(), 0..9_u32, prop::option::of(0..9_u32));
     let author = (prop::option::of(user()), any::<bool>()).prop_map(|(user, is_stored_user)| {
         Box::new(WillAuthor {
+            is_granted: false,
             user,
             address: [10, 0, 0, 1].into(),
             is_stored_user,

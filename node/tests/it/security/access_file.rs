@@ -105,7 +105,8 @@ fn invalid_file_fails_the_start_of_a_core_only() {
     let mut cluster = Cluster::form(dir.path(), 1);
     cluster.cores[0].kill();
     cluster.cores[0].settings.extend(settings(&valid));
-    cluster.cores[0].start();
+    cluster.cores[0].start_as_member();
+    cluster.wait_healthy();
     let replicant = cluster.new_replicant(dir.path(), "rep1");
     cluster.add_replicant(replicant.with(settings(&path)));
 }
