@@ -24,7 +24,7 @@ use crate::template::{Field, Template};
 
 const JSON: &str = "application/json";
 const FORM: &str = "application/x-www-form-urlencoded";
-/// Everything but the unreserved characters of RFC 3986.
+/// The characters to percent-encode in a URL or form: all but the unreserved ones of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -111,7 +111,7 @@ impl Backend {
         }))
     }
 
-    /// The error says how the backend failed.
+    /// Asks the backend about `login`. An error describes the failure for the log.
     pub(crate) async fn ask(&self, login: &Login) -> Result<Answer, String> {
         let (Some(name), Some(request)) = (self.principal_name(login), self.request(login)) else {
             return Ok(Answer::Pass);

@@ -33,7 +33,7 @@ impl<T> Queue<T> {
             Some(scheduler) => scheduler.push(source, entry, Instant::now()),
             None => vec![entry.job],
         };
-        // Neither makes a system call while all workers are busy.
+        // These notifications make no system call while all workers are busy.
         self.idle_threads.notify_one();
         self.idle_tasks.notify_one();
         shed

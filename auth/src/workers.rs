@@ -144,7 +144,7 @@ impl Workers {
         Ok(())
     }
 
-    // The pool.
+    // Password and token checks, which run on the thread pool.
 
     fn start_check(self: &Arc<Self>, job: Box<Job>) {
         if let Check::Done(verdict) = job.check {
@@ -227,7 +227,7 @@ impl Workers {
         Some(principal.map(|principal| Some(Box::new(principal))))
     }
 
-    // The network thread.
+    // Requests to the HTTP backend and for the key set, which run on the network thread.
 
     /// Does nothing unless a backend or a key set is configured.
     pub(crate) fn start_network(self: &Arc<Self>) -> io::Result<()> {
