@@ -458,6 +458,7 @@ fn bad_access_file_is_reported_with_its_line() {
         ),
         (user, "password_hash = 'hunter2'", 3, "`password_hash`"),
         (user, "password = ''", 3, "1 to 1024 bytes"),
+        (user, "password = 'file:///hunter2'", 3, "from a file"),
         (
             user,
             "password = 'a'\nsuperuser = 'hunter2'",

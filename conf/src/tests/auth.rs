@@ -62,6 +62,21 @@ fn incomplete_or_unsafe_settings_are_rejected() {
 }
 
 #[test]
+fn remote_url_without_tls_causes_a_warning() {
+    for key in ["auth.http.url", "auth.jwt.jwks_url"] {
+        for (url, expected) in [
+            ("http://backend/a", true),
+            ("https://backend/a", false),
+            ("http://127.0.0.1:8080/a", false),
+            ("http://localhost/a", false),
+        ] {
+            let warnings = fixture().set(&format!("{key}={url}")).warnings().concat();
+            assert_eq!(warnings.contains("use https"), expected, "{key}={url}");
+        }
+    }
+}
+
+#[test]
 fn secrets_are_redacted() {
     let fixture = with_flags(&[
         "auth.jwt.secret=hunter2",

@@ -127,6 +127,14 @@ fn users_are_added_changed_and_removed() {
 }
 
 #[test]
+fn user_name_with_the_client_id_prefix_is_rejected() {
+    let mut cluster = TestCluster::formed();
+    let reserved = AccessRejection::ReservedName(name("clientid:meter"));
+    cluster.refuses(edit(add_user("clientid:meter")), reserved);
+    cluster.accepts(edit(add_user("clientid")));
+}
+
+#[test]
 fn removing_the_last_user_and_rule_does_not_open_the_cluster() {
     let latches = |policy: &Policy| {
         let settings = policy.settings();

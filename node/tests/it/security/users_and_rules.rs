@@ -273,6 +273,8 @@ fn rules_are_ordered_listed_and_checked() {
         assert!(output.expect_success().starts_with(expected), "{output:?}");
     }
 
+    let mosquitto_style = node.cli("acl add allow --action all --topic home/%u/#");
+    assert_contains(&mosquitto_style.stderr, "%u and %c are not placeholders");
     let invalid = node.cli("acl add allow --action all --topic ${user}/#");
     assert_refused(&invalid, EXIT_USAGE, &["unknown placeholder"], "");
     let missing = node.cli("acl remove 9 --yes");
