@@ -6,7 +6,7 @@ use quorate_admin::api::{AdminRole, ApiKeyInfo, CreateApiKeyRequest};
 
 use super::prompt::confirm;
 use super::ttl::Ttl;
-use crate::terminal::{Cell, Failure, Output, Table, one_line};
+use crate::terminal::{Cell, Failure, Output, Table};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ApiKeyCommand {
@@ -77,13 +77,9 @@ pub(super) async fn run(
             if json {
                 return output.json(&created);
             }
-            // Only the key goes to stdout, so that `KEY=$(quorate api-key create ..)` works.
-            output.line(&one_line(created.key.expose()))?;
+            let label = format!("{} key {}", created.role, created.id);
             let until = created.expires.as_deref().unwrap_or("it is revoked");
-            output.note(&format!(
-                "{} key {} is valid until {until}; it will not be shown again",
-                created.role, created.id
-            ));
+            output.secret(&created.key, &label, until)?;
             output.hint("set QUORATE_API_KEY to it, or send it as a Bearer token");
             Ok(())
         }

@@ -5,7 +5,7 @@ use quorate_admin::AdminClient;
 use quorate_admin::api::{CreateTokenRequest, NewToken, TokenInfo, TokenRole, TokenState};
 
 use super::ttl::Ttl;
-use crate::terminal::{Cell, Failure, Output, Table, Tone, one_line};
+use crate::terminal::{Cell, Failure, Output, Table, Tone};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TokenCommand {
@@ -74,17 +74,12 @@ pub(super) async fn run(
     }
 }
 
-/// Prints only the token on stdout, so that `TOKEN=$(quorate token create ..)` works.
 fn print_new_token(token: &NewToken, json: bool, output: &Output) -> Result<(), Failure> {
     if json {
         return output.json(token);
     }
-    output.line(&one_line(token.token.expose()))?;
-    let (id, expires) = (&token.id, &token.expires);
-    let role = role_label(token.role);
-    output.note(&format!(
-        "{role} token {id} is valid until {expires}; it will not be shown again"
-    ));
+    let label = format!("{} token {}", role_label(token.role), token.id);
+    output.secret(&token.token, &label, &token.expires)?;
     if token.role == TokenRole::Core {
         output.hint("on the new core: quorate node join --core NAME@HOST --token TOKEN");
     }

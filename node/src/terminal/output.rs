@@ -7,7 +7,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
-use quorate_admin::api::{Code, Problem};
+use quorate_admin::api::{Code, Problem, Secret};
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -93,6 +93,15 @@ impl Output {
         }
         let line = |(name, value): &(&str, String)| format!("{name:<15}{}\n", one_line(value));
         self.text(&fields.iter().map(line).collect::<String>())
+    }
+
+    /// Prints a new secret. Nothing else goes to stdout, so that `$(quorate ..)` captures it.
+    pub(crate) fn secret(&self, secret: &Secret, label: &str, until: &str) -> Result<(), Failure> {
+        self.line(&one_line(secret.expose()))?;
+        self.note(&format!(
+            "{label} is valid until {until}; it will not be shown again"
+        ));
+        Ok(())
     }
 
     /// Prints the failure and returns the exit code for it.
