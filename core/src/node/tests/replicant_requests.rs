@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
@@ -26,13 +25,9 @@ use quorate_model::session::{
 use quorate_model::state::command::{Command, Request};
 use quorate_model::state::reply::{Replies, Reply};
 use quorate_model::topic::filter::TopicFilter;
-use quorate_transport::admission::{AdmissionClient, Applicant, CoreTarget};
-use quorate_transport::{
-    Caller, Environment, NodeKey, PeerDirectory, Serve, Service, Transport, TransportConfig,
-};
+use quorate_transport::{Caller, NodeKey, PeerDirectory, Serve, Service, Transport};
 
 use super::support::*;
-use crate::clock::{SystemClock, WallClock};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -59,28 +54,10 @@ impl Fixture {
         let member = start_single_node(&seed).await;
         let token = member.create_token(TokenRole::Replicant, HOUR, None);
         let (token, _) = token.await.unwrap();
-        let (environment, config) = (Environment::system(1), TransportConfig::default());
         let key = NodeKey::generate().unwrap();
         let candidate = fake_candidate(REPLICANT, Roles::Replicant, &key);
-        let applicant = Applicant {
-            environment: &environment,
-            transport: &config,
-            cookie: None,
-            replicant_secret: None,
-            external_credentials: None,
-            token: Some(&token),
-            candidate: &candidate,
-            key: &SecretKey::new(key.bytes().to_vec()),
-            own_id: None,
-            expected_cluster: None,
-            now: SystemClock.now(),
-        };
-        let target = CoreTarget {
-            name: seed.address(),
-            addresses: vec![seed.address()],
-        };
-        let client = AdmissionClient::connect(applicant, target, socket(free_address()).unwrap());
-        let grant = client.await.unwrap().request_admission().await.unwrap();
+        let grant = request_admission(&seed, &candidate, &key, Presented::Token(&token));
+        let grant = grant.await.unwrap();
         let directory = Arc::<PeerDirectory>::default();
         for core in grant.peers {
             core.add_to(&directory);

@@ -1,27 +1,18 @@
 //! Tests what a core grants to a holder of the replicant secret that breaks the rules.
 
 use quorate_model::cluster::ClusterName;
-use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::rules::JoinRefusal;
 use quorate_model::ids::NodeId;
 use quorate_model::state::reply::Rejection;
 use quorate_transport::admission::{
-    AdmissionClient, AdmissionError, AdmissionRefusal, Applicant, CoreTarget, ProbeError,
-    ProbeRefusal, Prober,
+    AdmissionError, AdmissionRefusal, ProbeError, ProbeRefusal, Prober,
 };
 use quorate_transport::{CookieKey, Environment, NodeKey, TransportConfig};
 
 use super::support::*;
 use crate::clock::{SystemClock, WallClock};
-
-/// The kind of proof in which a candidate presents a key.
-#[derive(Clone, Copy)]
-enum Presented<'a> {
-    AsCookie(&'a CookieKey),
-    AsReplicantSecret(&'a CookieKey),
-}
 
 /// Asks `seed` to admit `candidate`, and returns the refusal, if any.
 async fn refusal_of(
@@ -30,37 +21,8 @@ async fn refusal_of(
     key: &NodeKey,
     presented: Presented<'_>,
 ) -> Option<AdmissionRefusal> {
-    let (cookie, replicant_secret) = match presented {
-        Presented::AsCookie(secret) => (Some(secret), None),
-        Presented::AsReplicantSecret(secret) => (None, Some(secret)),
-    };
-    let (environment, config) = (Environment::system(1), TransportConfig::default());
-    let key = SecretKey::new(key.bytes().to_vec());
-    let applicant = Applicant {
-        environment: &environment,
-        transport: &config,
-        cookie,
-        replicant_secret,
-        external_credentials: None,
-        token: None,
-        candidate,
-        key: &key,
-        own_id: None,
-        expected_cluster: None,
-        now: SystemClock.now(),
-    };
-    let target = CoreTarget {
-        name: seed.address(),
-        addresses: vec![seed.address()],
-    };
-    let client = AdmissionClient::connect(applicant, target, socket(free_address()).unwrap());
-    let client = client.await.unwrap();
-    match client.request_admission().await {
-        Ok(_) => {
-            // This verifies the core's proof.
-            client.list_cores().await.unwrap();
-            None
-        }
+    match request_admission(seed, candidate, key, presented).await {
+        Ok(_) => None,
         Err(AdmissionError::Refused { refusal, .. }) => Some(refusal),
         Err(error) => panic!("{error}"),
     }

@@ -16,6 +16,7 @@ use quinn::{AsyncUdpSocket, Runtime};
 use quorate_conf::{ByteSize, SessionsConfig};
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
@@ -23,6 +24,9 @@ use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
 use quorate_model::timing::Timing;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError};
+use quorate_transport::admission::{
+    AdmissionClient, AdmissionError, AdmissionGrant, Applicant, CoreTarget,
+};
 use quorate_transport::{
     CookieKey, Credentials, Environment, Hello, JoinToken, NoForwarding, NodeKey, PROTOCOLS,
     PeerDirectory, Serve, Transport, TransportConfig, TransportParts,
@@ -548,4 +552,53 @@ pub(super) fn fake_candidate(id: NodeId, roles: Roles, key: &NodeKey) -> Candida
         addresses: vec![free_address().to_string()],
         version: String::from("test"),
     }
+}
+
+/// The proof that a fake candidate presents.
+#[derive(Clone, Copy)]
+pub(super) enum Presented<'a> {
+    Token(&'a JoinToken),
+    AsCookie(&'a CookieKey),
+    AsReplicantSecret(&'a CookieKey),
+}
+
+/// Asks `seed` to admit `candidate`.
+pub(super) async fn request_admission(
+    seed: &TestMachine,
+    candidate: &Candidate,
+    key: &NodeKey,
+    presented: Presented<'_>,
+) -> Result<AdmissionGrant, AdmissionError> {
+    let (token, cookie, replicant_secret) = match presented {
+        Presented::Token(token) => (Some(token), None, None),
+        Presented::AsCookie(secret) => (None, Some(secret), None),
+        Presented::AsReplicantSecret(secret) => (None, None, Some(secret)),
+    };
+    let (environment, config) = (Environment::system(1), TransportConfig::default());
+    let key = SecretKey::new(key.bytes().to_vec());
+    let applicant = Applicant {
+        environment: &environment,
+        transport: &config,
+        cookie,
+        replicant_secret,
+        external_credentials: None,
+        token,
+        candidate,
+        key: &key,
+        own_id: None,
+        expected_cluster: None,
+        now: SystemClock.now(),
+    };
+    let target = CoreTarget {
+        name: seed.address(),
+        addresses: vec![seed.address()],
+    };
+    let client = AdmissionClient::connect(applicant, target, socket(free_address()).unwrap());
+    let client = client.await.unwrap();
+    let grant = client.request_admission().await?;
+    if token.is_none() {
+        // This verifies the core's proof of the shared secret.
+        client.list_cores().await.unwrap();
+    }
+    Ok(grant)
 }
