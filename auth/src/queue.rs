@@ -6,7 +6,7 @@ use std::time::Instant;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
-use crate::scheduler::{Entry, Outcome, Scheduler, Source, Turn};
+use crate::scheduler::{ActiveJob, Entry, Outcome, Scheduler, SourceNetwork};
 
 /// Enough for about 120,000 logins with passwords, or 25,000 with tokens of 2 KB.
 const CAPACITY_BYTES: usize = 64 << 20;
@@ -28,7 +28,7 @@ impl<T> Queue<T> {
     }
 
     /// Never waits. Returns the jobs that will not be served, because the queue is full or closed.
-    pub(crate) fn push(&self, source: Source, entry: Entry<T>) -> Vec<T> {
+    pub(crate) fn push(&self, source: SourceNetwork, entry: Entry<T>) -> Vec<T> {
         let shed = match self.scheduler.lock().as_mut() {
             Some(scheduler) => scheduler.push(source, entry, Instant::now()),
             None => vec![entry.job],
@@ -40,7 +40,7 @@ impl<T> Queue<T> {
     }
 
     /// Returns `None` once the queue is closed.
-    pub(crate) fn pop_blocking(&self) -> Option<(Turn, T)> {
+    pub(crate) fn pop_blocking(&self) -> Option<(ActiveJob, T)> {
         let mut scheduler = self.scheduler.lock();
         loop {
             if let Some(next) = scheduler.as_mut()?.pop() {
@@ -52,7 +52,7 @@ impl<T> Queue<T> {
 
     /// Cancel-safe. All callers must share one thread: `Notify` stores only one wake-up, so at
     /// most one task may be between its check and its wait.
-    pub(crate) async fn pop(&self) -> (Turn, T) {
+    pub(crate) async fn pop(&self) -> (ActiveJob, T) {
         loop {
             if let Some(next) = self.try_pop() {
                 return next;
@@ -61,7 +61,7 @@ impl<T> Queue<T> {
         }
     }
 
-    pub(crate) fn try_pop(&self) -> Option<(Turn, T)> {
+    pub(crate) fn try_pop(&self) -> Option<(ActiveJob, T)> {
         self.scheduler.lock().as_mut()?.pop()
     }
 
@@ -71,10 +71,10 @@ impl<T> Queue<T> {
         jobs.map(|(_, job)| job).collect()
     }
 
-    pub(crate) fn finish(&self, turn: Turn, outcome: Outcome, started: Instant) {
+    pub(crate) fn finish(&self, active: ActiveJob, outcome: Outcome, started: Instant) {
         let cost = started.elapsed();
         if let Some(scheduler) = self.scheduler.lock().as_mut() {
-            scheduler.finish(turn, outcome, cost);
+            scheduler.finish(active, outcome, cost);
         }
     }
 

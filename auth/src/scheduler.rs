@@ -23,10 +23,11 @@ const STRIKE_PERIOD: Duration = Duration::from_secs(60);
 /// A period also ends once it has recorded this many sources.
 const MAX_SOURCES_PER_PERIOD: usize = 65_536;
 
+/// A source of logins: one IPv4 address or one IPv6 /64 network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Source(IpAddr);
+pub(crate) struct SourceNetwork(IpAddr);
 
-impl From<IpAddr> for Source {
+impl From<IpAddr> for SourceNetwork {
     fn from(address: IpAddr) -> Self {
         Self(match address.to_canonical() {
             IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
@@ -44,8 +45,8 @@ pub(crate) struct Entry<T> {
 
 /// Identifies a job that is being served, for [`Scheduler::finish`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Turn {
-    source: Source,
+pub(crate) struct ActiveJob {
+    source: SourceNetwork,
     is_suspect: bool,
 }
 
@@ -61,11 +62,11 @@ pub(crate) struct Scheduler<T> {
     capacity_bytes: usize,
     bytes: usize,
     /// The waiting jobs of each source. A source without jobs has no entry.
-    backlogs: BTreeMap<Source, Backlog<T>>,
+    backlogs: BTreeMap<SourceNetwork, Backlog<T>>,
     /// The sources in serving order, by whether they are suspect and by position.
-    order: BTreeMap<(bool, u64), Source>,
+    order: BTreeMap<(bool, u64), SourceNetwork>,
     /// The sources by [`Backlog::weight`].
-    weights: BTreeSet<(usize, Source)>,
+    weights: BTreeSet<(usize, SourceNetwork)>,
     /// The counter for both the arrival numbers of jobs and the positions in `order`.
     sequence: u64,
     /// How much time the other sources get before a suspect is served again.
@@ -86,8 +87,8 @@ struct Backlog<T> {
 }
 
 struct Strikes {
-    current: BTreeMap<Source, u8>,
-    previous: BTreeMap<Source, u8>,
+    current: BTreeMap<SourceNetwork, u8>,
+    previous: BTreeMap<SourceNetwork, u8>,
     period_start: Option<Instant>,
 }
 
@@ -110,7 +111,7 @@ impl<T> Scheduler<T> {
     }
 
     /// Returns the jobs that were shed to stay within the capacity, possibly including this one.
-    pub(crate) fn push(&mut self, source: Source, entry: Entry<T>, now: Instant) -> Vec<T> {
+    pub(crate) fn push(&mut self, source: SourceNetwork, entry: Entry<T>, now: Instant) -> Vec<T> {
         self.strikes.expire(now);
         let sequence = self.next_sequence();
         self.update(source, |backlog| backlog.push(sequence, entry));
@@ -123,7 +124,7 @@ impl<T> Scheduler<T> {
         shed
     }
 
-    pub(crate) fn pop(&mut self) -> Option<(Turn, T)> {
+    pub(crate) fn pop(&mut self) -> Option<(ActiveJob, T)> {
         let trusted = self.order.range(..(true, 0)).next();
         let suspect = self.order.range((true, 0)..).next();
         let (&(is_suspect, _), &source) = match (trusted, suspect) {
@@ -142,23 +143,23 @@ impl<T> Scheduler<T> {
             backlog.position = position;
             backlog.pop_first()
         })?;
-        Some((Turn { source, is_suspect }, job))
+        Some((ActiveJob { source, is_suspect }, job))
     }
 
     /// Records the outcome of a job that occupied a worker for `cost`.
-    pub(crate) fn finish(&mut self, turn: Turn, outcome: Outcome, cost: Duration) {
-        self.suspect_debt = match turn.is_suspect {
+    pub(crate) fn finish(&mut self, active: ActiveJob, outcome: Outcome, cost: Duration) {
+        self.suspect_debt = match active.is_suspect {
             true => self.suspect_debt + cost * (SUSPECT_SHARE - 1),
             false => self.suspect_debt.saturating_sub(cost),
         };
-        self.strikes.record(turn.source, outcome);
-        if outcome == Outcome::Failure && !turn.is_suspect {
-            self.update(turn.source, |_| ());
+        self.strikes.record(active.source, outcome);
+        if outcome == Outcome::Failure && !active.is_suspect {
+            self.update(active.source, |_| ());
         }
     }
 
     /// Changes a source's backlog, reclassifies it and keeps the indexes in step.
-    fn update<R>(&mut self, source: Source, change: impl FnOnce(&mut Backlog<T>) -> R) -> R {
+    fn update<R>(&mut self, source: SourceNetwork, change: impl FnOnce(&mut Backlog<T>) -> R) -> R {
         let mut backlog = match self.backlogs.remove(&source) {
             Some(backlog) => {
                 self.order.remove(&(backlog.is_suspect, backlog.position));
@@ -241,11 +242,11 @@ impl<T> Backlog<T> {
 }
 
 impl Strikes {
-    fn contains(&self, source: Source) -> bool {
+    fn contains(&self, source: SourceNetwork) -> bool {
         self.current.contains_key(&source) || self.previous.contains_key(&source)
     }
 
-    fn record(&mut self, source: Source, outcome: Outcome) {
+    fn record(&mut self, source: SourceNetwork, outcome: Outcome) {
         let strikes = self.current.remove(&source);
         let strikes = strikes.or_else(|| self.previous.remove(&source));
         let strikes = match (outcome, strikes.unwrap_or(0)) {
@@ -284,7 +285,7 @@ mod tests {
     /// A job is its host number and its name, and takes one byte.
     type Jobs = Scheduler<(u8, u64)>;
 
-    fn source(host: u8) -> Source {
+    fn source(host: u8) -> SourceNetwork {
         IpAddr::from([192, 0, 2, host]).into()
     }
 
@@ -300,8 +301,8 @@ mod tests {
     }
 
     fn serve(scheduler: &mut Jobs, outcome: Outcome) -> (u8, u64) {
-        let (turn, job) = scheduler.pop().unwrap();
-        scheduler.finish(turn, outcome, COST);
+        let (active, job) = scheduler.pop().unwrap();
+        scheduler.finish(active, outcome, COST);
         job
     }
 
@@ -335,13 +336,13 @@ mod tests {
             push_many(&mut scheduler, 2, 0, 700);
             let (mut wrong, mut valid) = (0, 0);
             while valid < 700 {
-                let (turn, (host, _)) = scheduler.pop().unwrap();
+                let (active, (host, _)) = scheduler.pop().unwrap();
                 if host == 1 {
                     wrong += 1;
-                    scheduler.finish(turn, Outcome::Failure, COST * factor);
+                    scheduler.finish(active, Outcome::Failure, COST * factor);
                 } else {
                     valid += 1;
-                    scheduler.finish(turn, Outcome::Success, COST);
+                    scheduler.finish(active, Outcome::Success, COST);
                 }
             }
             assert!(expected.contains(&wrong), "{wrong}");
@@ -355,14 +356,14 @@ mod tests {
         push_many(&mut scheduler, 2, 0, 700);
         let mut wrong = 0;
         for _ in 0..300 {
-            let (turn, (host, _)) = scheduler.pop().unwrap();
+            let (active, (host, _)) = scheduler.pop().unwrap();
             if host == 1 {
                 wrong += 1;
-                scheduler.finish(turn, Outcome::Failure, COST * 20);
+                scheduler.finish(active, Outcome::Failure, COST * 20);
                 assert_eq!(serve(&mut scheduler, Outcome::Success).0, 2);
                 push_many(&mut scheduler, 1, 0, 1);
             } else {
-                scheduler.finish(turn, Outcome::Success, COST);
+                scheduler.finish(active, Outcome::Success, COST);
             }
         }
         assert!((2..=5).contains(&wrong), "{wrong}");
@@ -401,7 +402,7 @@ mod tests {
 
     #[test]
     fn ipv6_network_is_one_source() {
-        let source = |text: &str| Source::from(text.parse::<IpAddr>().unwrap());
+        let source = |text: &str| SourceNetwork::from(text.parse::<IpAddr>().unwrap());
         assert_eq!(source("2001:db8::1"), source("2001:db8::ffff:0:0:2"));
         assert_ne!(source("2001:db8::1"), source("2001:db8:0:1::1"));
         assert_eq!(source("::ffff:192.0.2.1"), source("192.0.2.1"));

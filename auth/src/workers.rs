@@ -183,7 +183,7 @@ impl Workers {
                     .for_each(|(reply, verdict)| reply(verdict));
                 self.for_pool.pop_blocking()
             });
-            let Some((turn, job)) = next else {
+            let Some((active, job)) = next else {
                 return;
             };
             if job.is_cancelled() {
@@ -196,7 +196,7 @@ impl Workers {
                 Some(Err(refusal)) if refusal.is_clients_fault() => Outcome::Failure,
                 Some(Err(_)) | None => Outcome::Undecided,
             };
-            self.for_pool.finish(turn, outcome, started);
+            self.for_pool.finish(active, outcome, started);
             batch_time += started.elapsed();
             match verdict {
                 Some(verdict) => verdicts.push((job.reply, verdict)),
@@ -268,7 +268,7 @@ impl Workers {
             return;
         };
         loop {
-            let (turn, job) = self.for_backend.pop().await;
+            let (active, job) = self.for_backend.pop().await;
             // A job may finish without waiting for anything, and must not starve the other tasks.
             tokio::task::coop::consume_budget().await;
             if job.is_cancelled() {
@@ -283,7 +283,7 @@ impl Workers {
                 Ok(Answer::Pass) if is_next_to_deny => Outcome::Failure,
                 Ok(Answer::Pass) | Err(_) => Outcome::Undecided,
             };
-            self.for_backend.finish(turn, outcome, started);
+            self.for_backend.finish(active, outcome, started);
             match answer {
                 Ok(Answer::Allow(principal)) => (job.reply)(Ok(Some(Box::new(principal)))),
                 Ok(Answer::Deny) => (job.reply)(Err(job.login.denial())),
