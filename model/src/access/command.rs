@@ -13,7 +13,7 @@ use thiserror::Error;
 
 use super::policy::PolicySettings;
 use super::rule::{Rule, RuleId, StoredRule};
-use super::user::{PasswordHash, Source, User, UserName};
+use super::user::{ManagedBy, PasswordHash, User, UserName};
 pub use crate::ids::ImportId;
 use crate::ids::Timestamp;
 use crate::limits::{
@@ -26,12 +26,12 @@ pub const IMPORT_IDLE_TIMEOUT_MS: u64 = 15_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum AccessCommand {
-    /// Applies one edit on behalf of [`Source::Api`].
+    /// Applies one edit on behalf of [`ManagedBy::Api`].
     Edit(Edit),
     /// Starts a draft, unless another import is active. The proposer chooses a random `id`.
     BeginImport {
         id: ImportId,
-        source: Source,
+        source: ManagedBy,
     },
     /// Applies at most [`MAX_STAGED_EDITS`] edits to the draft.
     Stage {
@@ -104,7 +104,7 @@ pub enum PolicyChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Import {
     pub id: ImportId,
-    pub source: Source,
+    pub source: ManagedBy,
     pub last_active: Timestamp,
 }
 

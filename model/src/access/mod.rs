@@ -27,4 +27,4 @@ pub use rule::{
     Action, Cidr, NameMatcher, NameRegex, Permission, QosSet, Rule, RuleError, RuleId, StoredRule,
 };
 pub use topic::{RuleTopic, TopicTemplate};
-pub use user::{PasswordHash, Source, User, UserName, UserNameError};
+pub use user::{ManagedBy, PasswordHash, User, UserName, UserNameError};

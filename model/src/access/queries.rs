@@ -7,7 +7,7 @@ use super::command::Edit;
 use super::policy::{Policy, Scope};
 use super::rule::{Action, NameMatcher, Permission, Rule, RuleId, StoredRule};
 use super::topic::{Placeholders, Relation, RuleTopic};
-use super::user::{Source, User, UserName};
+use super::user::{ManagedBy, User, UserName};
 
 /// Selects rules in evaluation order.
 #[derive(Clone, Copy, Debug, Default)]
@@ -17,7 +17,7 @@ pub struct RuleQuery<'a> {
     /// Only the rules that name exactly this client ID.
     pub client: Option<&'a str>,
     /// The lowest [`StoredRule::order`] to return.
-    pub from: Option<(i32, Source, RuleId)>,
+    pub from: Option<(i32, ManagedBy, RuleId)>,
     pub limit: usize,
 }
 
@@ -76,7 +76,7 @@ impl Policy {
             let lists = lists.filter_map(|scope| self.rules_in(scope));
             let earlier = lists.flat_map(|list| list.iter());
             earlier
-                .filter(|other| (other.priority, other.source) <= (priority, Source::Api))
+                .filter(|other| (other.priority, other.source) <= (priority, ManagedBy::Api))
                 .filter(|other| other.rule.has_weaker_conditions(rule, action))
                 .filter(|other| covers_topics(&other.rule, &rule.topic, values))
                 .min_by_key(|other| other.order())
@@ -91,14 +91,18 @@ impl Policy {
     /// The numbers of users and of rules that do not come from the access file.
     pub fn api_counts(&self) -> (usize, usize) {
         let users = self.users_from(None);
-        let users = users.filter(|(_, user)| user.source == Source::Api);
-        let rules = self.rules().filter(|stored| stored.source == Source::Api);
+        let users = users.filter(|(_, user)| user.source == ManagedBy::Api);
+        let rules = self
+            .rules()
+            .filter(|stored| stored.source == ManagedBy::Api);
         (users.count(), rules.count())
     }
 
     /// The edits that remove every rule that does not come from the access file.
     pub fn edits_to_remove_api_rules(&self) -> Vec<Edit> {
-        let rules = self.rules().filter(|stored| stored.source == Source::Api);
+        let rules = self
+            .rules()
+            .filter(|stored| stored.source == ManagedBy::Api);
         rules
             .map(|stored| Edit::RemoveRule { id: stored.id })
             .collect()
@@ -117,7 +121,7 @@ impl Policy {
         for (name, user) in self.users_from(None) {
             match users.get(name) {
                 Some(declared) if declared == user => _ = users.remove(name),
-                None if user.source == Source::File => {
+                None if user.source == ManagedBy::File => {
                     edits.push(Edit::RemoveUser { name: name.clone() });
                 }
                 _ => {}
@@ -129,7 +133,10 @@ impl Policy {
         }
         // A rule can only be added after the others of its priority, so a stored rule stays only if
         // it is the next one that the file declares.
-        for stored in self.rules().filter(|stored| stored.source == Source::File) {
+        for stored in self
+            .rules()
+            .filter(|stored| stored.source == ManagedBy::File)
+        {
             match missing.get_mut(&stored.priority) {
                 Some(rules) if rules.front() == Some(&stored.rule) => _ = rules.pop_front(),
                 _ => edits.push(Edit::RemoveRule { id: stored.id }),
@@ -203,7 +210,7 @@ mod tests {
     }
 
     /// The rules get IDs from 1.
-    fn policy(rules: &[(i32, Source, &str)]) -> Policy {
+    fn policy(rules: &[(i32, ManagedBy, &str)]) -> Policy {
         let mut policy = Policy::default();
         for (id, &(priority, source, text)) in (1..).zip(rules) {
             policy.apply(PolicyChange::RuleAdded(StoredRule {
@@ -219,10 +226,10 @@ mod tests {
     #[test]
     fn rules_are_paged_in_evaluation_order() {
         let policy = policy(&[
-            (0, Source::File, "all a user=alice"),
-            (5, Source::Api, "all b user=alice client=c1"),
-            (0, Source::Api, "all c client=c1"),
-            (-2, Source::Api, "all d"),
+            (0, ManagedBy::File, "all a user=alice"),
+            (5, ManagedBy::Api, "all b user=alice client=c1"),
+            (0, ManagedBy::Api, "all c client=c1"),
+            (-2, ManagedBy::Api, "all d"),
         ]);
         let find = |user, client, from, limit| {
             let (rules, total) = policy.find_rules(RuleQuery {
@@ -236,7 +243,7 @@ mod tests {
         };
         assert_eq!(find(None, None, None, 9), (vec![4, 3, 1, 2], 4));
         assert_eq!(find(None, None, None, 2), (vec![4, 3], 4));
-        let removed = Some((0, Source::Api, RuleId::new(7)));
+        let removed = Some((0, ManagedBy::Api, RuleId::new(7)));
         assert_eq!(find(None, None, removed, 1), (vec![1], 4));
         assert_eq!(find(Some("alice"), None, None, 9), (vec![1, 2], 2));
         assert_eq!(find(None, Some("c1"), None, 9), (vec![3, 2], 2));
@@ -267,12 +274,12 @@ mod tests {
             ("all a retain=true", "publish a", false),
             ("all a retain=true", "subscribe a", true),
         ] {
-            let policy = policy(&[(0, Source::Api, earlier)]);
+            let policy = policy(&[(0, ManagedBy::Api, earlier)]);
             let found = policy.shadowing_rule(&rule(later), 0);
             assert_eq!(found.is_some(), is_shadowed, "{earlier}, then {later}");
             assert_eq!(policy.shadowing_rule(&rule(later), -1), None);
         }
-        let declared = policy(&[(0, Source::File, "all #")]);
+        let declared = policy(&[(0, ManagedBy::File, "all #")]);
         assert_eq!(declared.shadowing_rule(&rule("all a"), 0), None);
         assert!(declared.shadowing_rule(&rule("all a"), 1).is_some());
     }
@@ -280,12 +287,12 @@ mod tests {
     #[test]
     fn declaring_touches_only_what_changed() {
         let mut policy = policy(&[
-            (0, Source::File, "all a"),
-            (0, Source::File, "all gone"),
-            (0, Source::Api, "all api"),
-            (0, Source::File, "all b"),
-            (1, Source::File, "all c"),
-            (1, Source::File, "all d"),
+            (0, ManagedBy::File, "all a"),
+            (0, ManagedBy::File, "all gone"),
+            (0, ManagedBy::Api, "all api"),
+            (0, ManagedBy::File, "all b"),
+            (1, ManagedBy::File, "all c"),
+            (1, ManagedBy::File, "all d"),
         ]);
         let name = |name: &str| UserName::new(name).unwrap();
         let user = |source| User {
@@ -294,14 +301,14 @@ mod tests {
             source,
         };
         for (text, source) in [
-            ("adopted", Source::Api),
-            ("api", Source::Api),
-            ("gone", Source::File),
-            ("same", Source::File),
+            ("adopted", ManagedBy::Api),
+            ("api", ManagedBy::Api),
+            ("gone", ManagedBy::File),
+            ("same", ManagedBy::File),
         ] {
             policy.apply(PolicyChange::UserSet(name(text), user(source)));
         }
-        let users = ["adopted", "same"].map(|text| (name(text), user(Source::File)));
+        let users = ["adopted", "same"].map(|text| (name(text), user(ManagedBy::File)));
         let rules = [(1, "all d"), (0, "all a"), (0, "all b"), (1, "all c")];
         let rules = rules.map(|(priority, text)| (priority, rule(text)));
         let expected = [

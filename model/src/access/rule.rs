@@ -12,7 +12,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
 use super::topic::RuleTopic;
-use super::user::Source;
+use super::user::ManagedBy;
 use crate::digest::RowHasher;
 pub use crate::ids::RuleId;
 use crate::limits::MAX_RULE_TEXT_BYTES;
@@ -43,7 +43,7 @@ pub struct Rule {
 pub struct StoredRule {
     pub id: RuleId,
     pub priority: i32,
-    pub source: Source,
+    pub source: ManagedBy,
     pub rule: Rule,
 }
 
@@ -156,7 +156,7 @@ impl Rule {
 impl StoredRule {
     /// Rules are checked in ascending order of this key, and the first match decides. At equal
     /// priority, rules from the access file come last, so that an operator can override them.
-    pub const fn order(&self) -> (i32, Source, RuleId) {
+    pub const fn order(&self) -> (i32, ManagedBy, RuleId) {
         (self.priority, self.source, self.id)
     }
 

@@ -5,9 +5,9 @@ use proptest::sample::select;
 
 use super::command::PolicyChange;
 use super::{
-    Action, Cidr, Client, Coverage, Grant, Method, NameMatcher, PasswordHash, Permission, Policy,
-    Principal, QosSet, Reason, Rule, RuleError, RuleId, RuleTopic, Source, StoredRule, User,
-    UserName,
+    Action, Cidr, Client, Coverage, Grant, ManagedBy, Method, NameMatcher, PasswordHash,
+    Permission, Policy, Principal, QosSet, Reason, Rule, RuleError, RuleId, RuleTopic, StoredRule,
+    User, UserName,
 };
 use crate::limits::MAX_RULE_TEXT_BYTES;
 use crate::retained::QoS;
@@ -36,7 +36,7 @@ fn exact(name: &str) -> NameMatcher {
 }
 
 /// Numbers the rules from 1.
-fn ordered_policy(rules: impl IntoIterator<Item = (i32, Source, Rule)>) -> Policy {
+fn ordered_policy(rules: impl IntoIterator<Item = (i32, ManagedBy, Rule)>) -> Policy {
     let mut policy = Policy::default();
     for (id, (priority, source, rule)) in (1..).zip(rules) {
         policy.apply(PolicyChange::RuleAdded(StoredRule {
@@ -50,7 +50,7 @@ fn ordered_policy(rules: impl IntoIterator<Item = (i32, Source, Rule)>) -> Polic
 }
 
 fn policy_of(rules: impl IntoIterator<Item = Rule>) -> Policy {
-    ordered_policy(rules.into_iter().map(|rule| (0, Source::Api, rule)))
+    ordered_policy(rules.into_iter().map(|rule| (0, ManagedBy::Api, rule)))
 }
 
 /// Stores a user, and returns the principal that its password gives.
@@ -59,7 +59,7 @@ fn add_user(policy: &mut Policy, name: &str, hash: &str, is_superuser: bool) -> 
     let user = User {
         password: password.clone(),
         is_superuser,
-        source: Source::Api,
+        source: ManagedBy::Api,
     };
     policy.apply(PolicyChange::UserSet(name.clone(), user));
     let method = Method::Password(password);
@@ -215,13 +215,13 @@ fn rules_of_all_scopes_are_ordered_by_priority_source_and_id() {
         ..deny("t")
     };
     let mut policy = ordered_policy([
-        (1, Source::Api, for_user("ann")),
-        (0, Source::File, for_client("c")),
-        (0, Source::Api, allow("t")),
-        (0, Source::Api, for_user("ann")),
-        (-1, Source::File, deny("t")),
-        (-2, Source::Api, for_user("bob")),
-        (-2, Source::Api, for_client("d")),
+        (1, ManagedBy::Api, for_user("ann")),
+        (0, ManagedBy::File, for_client("c")),
+        (0, ManagedBy::Api, allow("t")),
+        (0, ManagedBy::Api, for_user("ann")),
+        (-1, ManagedBy::File, deny("t")),
+        (-2, ManagedBy::Api, for_user("bob")),
+        (-2, ManagedBy::Api, for_client("d")),
     ]);
     let ann = certified("ann");
     let ann = client(Some(&ann), "c");
@@ -496,7 +496,7 @@ proptest! {
     #[test]
     fn indexed_evaluation_equals_a_scan_of_all_rules(
         rules in prop::collection::vec(
-            (-1..2_i32, select(vec![Source::Api, Source::File]), plain_rule()),
+            (-1..2_i32, select(vec![ManagedBy::Api, ManagedBy::File]), plain_rule()),
             1..12,
         ),
     ) {

@@ -65,7 +65,7 @@ impl fmt::Debug for PasswordHash {
 
 /// What manages a user or a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
-pub enum Source {
+pub enum ManagedBy {
     /// A command or an API request, including an import.
     Api,
     /// The access file. Only a change to that file can alter or remove the item.
@@ -77,5 +77,5 @@ pub struct User {
     pub password: PasswordHash,
     /// A superuser is exempt from ACL rules.
     pub is_superuser: bool,
-    pub source: Source,
+    pub source: ManagedBy,
 }

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
     use crate::access::command::{AccessCommand, ImportId};
     use crate::access::{
-        Action, NameMatcher, PasswordHash, Permission, Rule, RuleTopic, Source, UserName,
+        Action, ManagedBy, NameMatcher, PasswordHash, Permission, Rule, RuleTopic, UserName,
         WillAuthor,
     };
     use crate::cluster::authority::SecretKey;
@@ -206,7 +206,7 @@ mod tests {
         vec![
             access(AccessCommand::BeginImport {
                 id,
-                source: Source::File,
+                source: ManagedBy::File,
             }),
             access(AccessCommand::Stage {
                 id,

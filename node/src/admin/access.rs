@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_admin::api::{AccessSource, Code, Problem, Secret};
 use quorate_auth::password;
 use quorate_model::access::command::{AccessCommand, Edit};
-use quorate_model::access::{PasswordHash, Policy, Source};
+use quorate_model::access::{ManagedBy, PasswordHash, Policy};
 use quorate_model::ids::Revision;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
@@ -96,9 +96,9 @@ pub(super) async fn hash(secret: Secret) -> Result<PasswordHash, Problem> {
     blocking(move || password::hash(secret.expose().as_bytes()).map_err(Problem::usage)).await
 }
 
-pub(super) const fn source_info(source: Source) -> AccessSource {
+pub(super) const fn source_info(source: ManagedBy) -> AccessSource {
     match source {
-        Source::Api => AccessSource::Api,
-        Source::File => AccessSource::File,
+        ManagedBy::Api => AccessSource::Api,
+        ManagedBy::File => AccessSource::File,
     }
 }

@@ -14,7 +14,7 @@ use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_auth::import::{emqx_rules, mosquitto_rules};
 use quorate_model::access::command::Edit;
 use quorate_model::access::{
-    Client, Coverage, Method, Policy, Principal, Reason, RuleId, RuleQuery, Source, StoredRule,
+    Client, Coverage, ManagedBy, Method, Policy, Principal, Reason, RuleId, RuleQuery, StoredRule,
     UserName,
 };
 use quorate_model::state::reply::Reply;
@@ -89,11 +89,11 @@ fn cursor(rule: &RuleInfo) -> String {
     format!("{}:{}:{}", rule.id, rule.priority, rule.source.as_str())
 }
 
-fn parse_cursor(text: &str) -> Option<(i32, Source, RuleId)> {
+fn parse_cursor(text: &str) -> Option<(i32, ManagedBy, RuleId)> {
     let (id, rest) = text.split_once(':')?;
     let (priority, source) = match rest.split_once(':')? {
-        (priority, "api") => (priority, Source::Api),
-        (priority, "file") => (priority, Source::File),
+        (priority, "api") => (priority, ManagedBy::Api),
+        (priority, "file") => (priority, ManagedBy::File),
         _ => return None,
     };
     let id = RuleId::new(id.parse().ok()?);
@@ -122,7 +122,7 @@ async fn add_rule(
         let new = StoredRule {
             id: RuleId::default(),
             priority,
-            source: Source::Api,
+            source: ManagedBy::Api,
             rule,
         };
         Ok((new, shadowing.and_then(|id| policy.rule(id)).map(rule_info)))
@@ -205,7 +205,7 @@ async fn import_rules(
     })
     .await?;
     let imported = rules.len() as u64;
-    let (draft, policy) = Draft::begin(&node, Source::Api).await?;
+    let (draft, policy) = Draft::begin(&node, ManagedBy::Api).await?;
     let first_rule = !policy.settings().denies_by_default;
     let (edits, removed) = blocking(move || {
         let mut edits = match options.replace {

@@ -17,7 +17,7 @@ use quorate_auth::password;
 use quorate_model::access::command::{
     AccessCommand, AccessRejection, Edit, IMPORT_IDLE_TIMEOUT_MS, ImportId,
 };
-use quorate_model::access::{Policy, Rule, RuleId, Source, StoredRule, User, UserName};
+use quorate_model::access::{ManagedBy, Policy, Rule, RuleId, StoredRule, User, UserName};
 use quorate_model::ids::{ClusterId, Revision};
 use quorate_model::limits::MAX_STAGED_EDITS;
 use quorate_model::state::command::Command;
@@ -79,7 +79,7 @@ fn hash_each(
         let stored = User {
             password: hashed.map_err(|error| invalid_file(format!("user {name:?}: {error}")))?,
             is_superuser: user.is_superuser,
-            source: access_file_of.map_or(Source::Api, |_| Source::File),
+            source: access_file_of.map_or(ManagedBy::Api, |_| ManagedBy::File),
         };
         Ok((name, stored))
     };
@@ -97,7 +97,7 @@ impl<'a> Draft<'a> {
     /// Starts an import once no other is in progress, and returns the policy that it starts from.
     pub(super) async fn begin(
         node: &'a LocalNode,
-        source: Source,
+        source: ManagedBy,
     ) -> Result<(Self, Policy), Problem> {
         let id = ImportId::new(random_seed());
         let draft = Self {
@@ -209,7 +209,7 @@ pub(crate) async fn apply_access_file(
     if current_policy(node).await?.settings().file_digest == Some(digest) {
         return Ok(false);
     }
-    let (draft, policy) = Draft::begin(node, Source::File).await?;
+    let (draft, policy) = Draft::begin(node, ManagedBy::File).await?;
     // Another core may have applied the same content while this one waited for its turn.
     if policy.settings().file_digest == Some(digest) {
         return Ok(false);
@@ -242,7 +242,7 @@ fn digest(users: &BTreeMap<UserName, User>, rules: &[(i32, Rule)]) -> Result<[u8
         let json = serde_json::to_vec(&rule_info(&StoredRule {
             id: RuleId::default(),
             priority: *priority,
-            source: Source::File,
+            source: ManagedBy::File,
             rule: rule.clone(),
         }));
         add(&json.map_err(|error| Problem::new(Code::Internal, error.to_string()))?);

@@ -11,7 +11,7 @@ use quorate_admin::{JsonBody, PageRequest, QueryParams};
 use quorate_auth::import::{EmqxHashing, emqx_users, mosquitto_users};
 use quorate_auth::password;
 use quorate_model::access::command::Edit;
-use quorate_model::access::{Policy, Source, User, UserName};
+use quorate_model::access::{ManagedBy, Policy, User, UserName};
 use serde::Deserialize;
 use utoipa_axum::routes;
 
@@ -173,7 +173,7 @@ async fn import_users(
     .await?;
     let users = hash_users(users, None).await?;
     let imported = users.len() as u64;
-    let (draft, policy) = Draft::begin(&node, Source::Api).await?;
+    let (draft, policy) = Draft::begin(&node, ManagedBy::Api).await?;
     let first_user = imported > 0 && !policy.settings().has_had_users;
     let (edits, replaced) = blocking(move || Ok(edits_to_add(users, &policy))).await?;
     let target = format!("{} users: {imported}", format.as_str());

@@ -4,7 +4,7 @@ use crate::access::command::{
     AccessChange, AccessCommand, AccessRejection, Edit, IMPORT_IDLE_TIMEOUT_MS, Import, ImportId,
     PolicyChange,
 };
-use crate::access::{PasswordHash, Policy, RuleId, Source, StoredRule, User, UserName};
+use crate::access::{ManagedBy, PasswordHash, Policy, RuleId, StoredRule, User, UserName};
 use crate::limits::{
     MAX_PASSWORD_HASH_BYTES, MAX_RULE_TEXT_BYTES, MAX_RULES, MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS,
     MAX_USERS,
@@ -20,7 +20,7 @@ pub(super) fn execute(
     match command {
         AccessCommand::Edit(edit) => {
             let tables = &tx.view.tables.access;
-            let change = check(&tables.policy, edit, Source::Api, tables.last_rule_id)?;
+            let change = check(&tables.policy, edit, ManagedBy::Api, tables.last_rule_id)?;
             let reply = match &change {
                 PolicyChange::RuleAdded(stored) => Reply::RuleAdded { id: stored.id },
                 _ => Reply::Done,
@@ -60,7 +60,7 @@ fn emit(tx: &mut Transaction<'_>, change: AccessChange) {
     tx.emit(Change::Access(Box::new(change)));
 }
 
-fn keep_alive(tx: &mut Transaction<'_>, id: ImportId, source: Source) {
+fn keep_alive(tx: &mut Transaction<'_>, id: ImportId, source: ManagedBy) {
     let import = Import {
         id,
         source,
@@ -74,7 +74,7 @@ fn keep_alive(tx: &mut Transaction<'_>, id: ImportId, source: Source) {
 fn draft<'a>(
     tx: &'a Transaction<'_>,
     id: ImportId,
-) -> Result<(Source, &'a Policy), AccessRejection> {
+) -> Result<(ManagedBy, &'a Policy), AccessRejection> {
     match &tx.view.tables.access.draft {
         Some((import, draft)) if import.id == id => Ok((import.source, draft)),
         _ => Err(AccessRejection::ImportDiscarded),
@@ -97,10 +97,11 @@ fn stage(tx: &mut Transaction<'_>, id: ImportId, edits: &[Edit]) -> Result<(), A
 fn check(
     policy: &Policy,
     edit: &Edit,
-    source: Source,
+    source: ManagedBy,
     last_rule_id: RuleId,
 ) -> Result<PolicyChange, AccessRejection> {
-    let may_change = |managed_by: Source| managed_by == Source::Api || source == Source::File;
+    let may_change =
+        |managed_by: ManagedBy| managed_by == ManagedBy::Api || source == ManagedBy::File;
     let existing_user = |name: &UserName| match policy.user(name) {
         Some(user) if may_change(user.source) => Ok(user),
         Some(_) => Err(AccessRejection::DeclaredUser(name.clone())),

@@ -5,7 +5,7 @@ use crate::access::command::{
     AccessCommand, AccessRejection, Edit, IMPORT_IDLE_TIMEOUT_MS, ImportId,
 };
 use crate::access::{
-    Action, NameMatcher, PasswordHash, Permission, Policy, Rule, RuleId, RuleTopic, Source,
+    Action, ManagedBy, NameMatcher, PasswordHash, Permission, Policy, Rule, RuleId, RuleTopic,
     UserName,
 };
 
@@ -21,7 +21,7 @@ fn edit(edit: Edit) -> Command {
     access(AccessCommand::Edit(edit))
 }
 
-fn begin(id: u64, source: Source) -> Command {
+fn begin(id: u64, source: ManagedBy) -> Command {
     let id = ImportId::new(id);
     access(AccessCommand::BeginImport { id, source })
 }
@@ -102,7 +102,7 @@ impl TestCluster {
     }
 
     #[track_caller]
-    fn imports(&mut self, source: Source, edits: Vec<Edit>) {
+    fn imports(&mut self, source: ManagedBy, edits: Vec<Edit>) {
         for command in [begin(9, source), stage(9, edits), commit(9)] {
             self.accepts(command);
         }
@@ -163,11 +163,11 @@ fn edits_beyond_the_limits_are_rejected() {
     cluster.refuses(edit(long_hash), AccessRejection::HashTooLong);
     let long_name = NameMatcher::Exact("x".repeat(limits::MAX_RULE_TEXT_BYTES + 1));
     cluster.refuses(edit(add_rule_for(long_name)), AccessRejection::RuleTooLong);
-    cluster.accepts(begin(1, Source::Api));
+    cluster.accepts(begin(1, ManagedBy::Api));
     let edits = vec![add_rule(); limits::MAX_STAGED_EDITS + 1];
     cluster.refuses(stage(1, edits), AccessRejection::TooManyEdits);
 
-    cluster.accepts(begin(2, Source::Api));
+    cluster.accepts(begin(2, ManagedBy::Api));
     for _ in 0..limits::MAX_RULES_PER_SCOPE / limits::MAX_STAGED_EDITS {
         cluster.accepts(stage(2, vec![add_rule(); limits::MAX_STAGED_EDITS]));
     }
@@ -181,7 +181,7 @@ fn edits_beyond_the_limits_are_rejected() {
 fn only_the_access_file_changes_what_it_declares() {
     let mut cluster = TestCluster::formed();
     let digest = Edit::SetFileDigest([1; 32]);
-    cluster.imports(Source::File, vec![add_user("ann"), add_rule(), digest]);
+    cluster.imports(ManagedBy::File, vec![add_user("ann"), add_rule(), digest]);
     assert_eq!(cluster.policy().settings().file_digest, Some([1; 32]));
     let declared = || AccessRejection::DeclaredUser(name("ann"));
     for change in [
@@ -190,12 +190,12 @@ fn only_the_access_file_changes_what_it_declares() {
         remove_user("ann"),
     ] {
         cluster.refuses(edit(change.clone()), declared());
-        cluster.accepts(begin(1, Source::Api));
+        cluster.accepts(begin(1, ManagedBy::Api));
         cluster.refuses(stage(1, vec![change]), declared());
     }
     let declared = AccessRejection::DeclaredRule(RuleId::new(1));
     cluster.refuses(edit(remove_rule(1)), declared);
-    cluster.imports(Source::File, vec![remove_user("ann"), remove_rule(1)]);
+    cluster.imports(ManagedBy::File, vec![remove_user("ann"), remove_rule(1)]);
     assert_eq!(contents(cluster.policy()), "");
 }
 
@@ -205,7 +205,7 @@ fn import_takes_effect_in_one_step() {
     let settings = *cluster.policy().settings();
     let steps = [vec![add_user("ann"), add_rule()], vec![add_user("bob")]];
     let steps = steps.map(|edits| stage(1, edits));
-    for command in [begin(1, Source::Api)].into_iter().chain(steps) {
+    for command in [begin(1, ManagedBy::Api)].into_iter().chain(steps) {
         let changes = cluster.effects(1, command).changes;
         assert!(!changes.iter().any(Change::affects_access));
         assert_eq!(contents(cluster.policy()), "");
@@ -227,7 +227,7 @@ fn rejected_edit_or_abort_discards_the_whole_import() {
         (bad_step, Reply::Rejected(exists)),
         (access(AccessCommand::AbortImport { id }), Reply::Done),
     ] {
-        cluster.accepts(begin(1, Source::Api));
+        cluster.accepts(begin(1, ManagedBy::Api));
         cluster.accepts(stage(1, vec![add_user("ann"), add_rule()]));
         assert_eq!(cluster.run(last_step), reply);
         cluster.refuses(stage(1, Vec::new()), AccessRejection::ImportDiscarded);
@@ -242,7 +242,7 @@ fn import_does_not_undo_edits_made_while_it_was_staged() {
     let mut cluster = TestCluster::formed();
     cluster.accepts(edit(add_user("eve")));
     cluster.adds_rule(1);
-    cluster.accepts(begin(1, Source::Api));
+    cluster.accepts(begin(1, ManagedBy::Api));
     cluster.accepts(stage(1, vec![add_user("ann"), add_rule()]));
     cluster.accepts(edit(remove_user("eve")));
     cluster.accepts(edit(remove_rule(1)));
@@ -257,17 +257,17 @@ fn import_does_not_undo_edits_made_while_it_was_staged() {
 fn only_an_idle_import_is_replaced() {
     for next_id in [1, 2] {
         let mut cluster = TestCluster::formed();
-        cluster.accepts(begin(1, Source::Api));
+        cluster.accepts(begin(1, ManagedBy::Api));
         cluster.time += IMPORT_IDLE_TIMEOUT_MS - 1;
         // Each step restarts the timeout.
         cluster.accepts(stage(1, vec![add_user("ann")]));
         cluster.time += IMPORT_IDLE_TIMEOUT_MS - 1;
         let busy = AccessRejection::ImportInProgress;
-        cluster.refuses(begin(next_id, Source::Api), busy);
+        cluster.refuses(begin(next_id, ManagedBy::Api), busy);
         // The steps of another import leave the draft alone.
         cluster.refuses(stage(3, Vec::new()), AccessRejection::ImportDiscarded);
         cluster.time += 1;
-        cluster.accepts(begin(next_id, Source::Api));
+        cluster.accepts(begin(next_id, ManagedBy::Api));
         cluster.accepts(stage(next_id, vec![add_user("bob")]));
         cluster.accepts(commit(next_id));
         assert_eq!(contents(cluster.policy()), "bob");
@@ -277,8 +277,8 @@ fn only_an_idle_import_is_replaced() {
 #[test]
 fn import_continues_after_a_snapshot() {
     let mut cluster = TestCluster::formed();
-    cluster.imports(Source::Api, vec![add_user("eve"), add_rule()]);
-    cluster.accepts(begin(1, Source::File));
+    cluster.imports(ManagedBy::Api, vec![add_user("eve"), add_rule()]);
+    cluster.accepts(begin(1, ManagedBy::File));
     let regex = add_rule_for(NameMatcher::regex("^a").unwrap());
     cluster.accepts(stage(1, vec![remove_user("eve"), add_user("ann"), regex]));
     cluster.state = cluster.snapshot_round_trip();
@@ -297,7 +297,7 @@ fn import_continues_after_a_snapshot() {
     assert_eq!(view.digest(), cluster.state.view().digest());
     assert_eq!(contents(view.policy()), "ann 1 2 3");
     let ann = view.policy().user(&name("ann")).unwrap();
-    assert_eq!(ann.source, Source::File);
+    assert_eq!(ann.source, ManagedBy::File);
 }
 
 fn session_as(user: &str, expected: Option<Epoch>) -> SessionRequest {

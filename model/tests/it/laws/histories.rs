@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use proptest::test_runner::TestCaseError;
 use quorate_model::access::command::{AccessCommand, Edit, ImportId};
 use quorate_model::access::{
-    Action, NameMatcher, PasswordHash, Permission, Rule, RuleId, RuleTopic, Source, UserName,
+    Action, ManagedBy, NameMatcher, PasswordHash, Permission, Rule, RuleId, RuleTopic, UserName,
     WillAuthor,
 };
 use quorate_model::cluster::ClusterName;
@@ -323,7 +323,7 @@ fn security_command() -> impl Strategy<Value = Command> {
 /// Edits and the steps of imports. Most steps name the same import, so that some imports commit.
 fn access_command() -> impl Strategy<Value = Command> {
     let id = || prop_oneof![4 => Just(1_u64), 1 => Just(2_u64)].prop_map(ImportId::new);
-    let source = prop_oneof![Just(Source::Api), Just(Source::File)];
+    let source = prop_oneof![Just(ManagedBy::Api), Just(ManagedBy::File)];
     let command = prop_oneof![
         5 => edit().prop_map(AccessCommand::Edit),
         3 => (id(), source).prop_map(|(id, source)| AccessCommand::BeginImport { id, source }),
