@@ -7,6 +7,7 @@ use quorate_admin::api::HistoryEvent;
 use quorate_model::cluster::node_name::NodeName;
 
 use super::discovery::{self, DiscoveryCommand};
+use super::prompt::confirm;
 use super::{status, watch};
 use crate::terminal::{Cell, Failure, Output, Table};
 
@@ -25,6 +26,9 @@ pub(super) enum ClusterCommand {
     ForceLeave {
         /// Node name (NAME@HOST), as shown by `quorate cluster status`
         name: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Show recent membership changes and which node requested them
     History {
@@ -55,10 +59,12 @@ pub(super) async fn run(
     match command {
         ClusterCommand::Status { json, watch: true } => watch::run(&client, json, output).await,
         ClusterCommand::Status { json, watch: false } => status::run(&client, json, output).await,
-        ClusterCommand::ForceLeave { name } => {
+        ClusterCommand::ForceLeave { name, yes } => {
             let hint = "run `quorate cluster status` to see the node names";
             let name =
                 NodeName::new(name).map_err(|error| Failure::usage(error.to_string(), hint))?;
+            let question = format!("Permanently remove {} from the cluster?", name.as_str());
+            confirm(&question, yes)?;
             client.force_leave(name.as_str()).await?;
             output.line(&format!("removed {} from the cluster", name.as_str()))
         }

@@ -287,7 +287,7 @@ fn init_force_leave_and_rotate_ca_print_results() {
             "core1@127.0.0.1 created cluster quorate (6f1c…)\n",
         ),
         (
-            "cluster force-leave core2@h",
+            "cluster force-leave core2@h --yes",
             "removed core2@h from the cluster\n",
         ),
         (
