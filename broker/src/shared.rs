@@ -3,11 +3,13 @@
 
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use quorate_auth::Authenticator;
 use quorate_mqtt::limits::Limits;
 
-use crate::cluster::{Inbox, Lease, LivePolicy, LogClient, Peers, PendingRetained, Proposer};
+use crate::cluster::{
+    DeliveredQos2, Inbox, Lease, LivePolicy, LogClient, Peers, PendingRetained, Proposer,
+};
 use crate::config::BrokerConfig;
 use crate::connection::{Listener, PartialPacketTotals};
 use crate::control_plane::ControlPlane;
@@ -41,6 +43,7 @@ pub(crate) struct Shared {
     pub(crate) lease: Arc<Lease>,
     pub(crate) policy: Arc<LivePolicy>,
     pub(crate) pending_retained: PendingRetained,
+    pub(crate) delivered_qos2: Mutex<DeliveredQos2>,
     pub(crate) not_retained_warning: LogThrottle,
     pub(crate) max_sessions_warning: LogThrottle,
     pub(crate) denial_notice: LogThrottle,
@@ -89,6 +92,7 @@ impl Shared {
             lease,
             policy,
             pending_retained: PendingRetained::default(),
+            delivered_qos2: Mutex::default(),
             not_retained_warning: LogThrottle::default(),
             max_sessions_warning: LogThrottle::default(),
             denial_notice: LogThrottle::default(),

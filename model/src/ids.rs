@@ -96,7 +96,18 @@ integer_newtype! {
 /// The revision at which a node claimed a client ID. Of two owners, the one with the higher epoch
 /// wins.
 #[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Archive, Serialize, Deserialize,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Debug,
+    Default,
+    Archive,
+    Serialize,
+    Deserialize,
 )]
 pub struct Epoch(Revision);
 

@@ -6,8 +6,10 @@
 //! - `peers` keeps the links to other brokers, and `peer_driver` does their I/O.
 //! - `lease` says whether this node may serve clients.
 //! - `pending_retained` tracks the retained messages that the view does not show yet.
+//! - `delivered_qos2` recognises the QoS 2 messages that this node has already delivered.
 //! - `inbox` is what `Peers` reaches of a running broker.
 
+mod delivered_qos2;
 mod inbox;
 mod lease;
 mod live_policy;
@@ -17,6 +19,7 @@ mod peers;
 mod pending_retained;
 mod proposer;
 
+pub(crate) use delivered_qos2::DeliveredQos2;
 pub(crate) use inbox::Inbox;
 pub(crate) use lease::Lease;
 pub use lease::ServingLease;

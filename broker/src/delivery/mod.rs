@@ -23,6 +23,7 @@ use crate::authorization;
 use crate::connection::Connections;
 use crate::ids::{ReactorNumber, SessionHandle, SessionKey};
 use crate::mailbox::Recipient;
+use crate::peers::Transmission;
 use crate::routing::{
     GroupSelection, Recipients, RedispatchReason, RemoteMember, Router, RouterCache,
 };
@@ -75,6 +76,21 @@ impl LocalDelivery {
         let (cache, recipients) = (&mut self.router_cache, &mut self.recipients);
         router.route(message, groups, self.reactor, cache, sessions, recipients);
         recipients.is_matched()
+    }
+
+    /// Removes the recipients that have already received another transmission of the message.
+    pub(crate) fn deduplicate(
+        &mut self,
+        shared: &Shared,
+        transmission: Transmission,
+        message: &MessageRef<'_>,
+    ) {
+        let mut groups = self.recipients.groups();
+        groups.sort_unstable();
+        let mut delivered = shared.delivered_qos2.lock();
+        if delivered.record(transmission, message, &mut groups) {
+            self.recipients.keep_only_groups(&groups);
+        }
     }
 
     pub(crate) fn take_overflowed(&mut self) -> Vec<SessionHandle> {

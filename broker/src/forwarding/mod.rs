@@ -16,6 +16,7 @@ use std::mem;
 use std::sync::atomic::Ordering;
 
 use quorate_model::ids::NodeId;
+use quorate_model::message_log::PublishId;
 use quorate_model::retained::QoS;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
@@ -29,7 +30,10 @@ use routes::Routes;
 use crate::connection::Connections;
 use crate::delivery::{DeliveryHandler, LocalDelivery};
 use crate::ids::{PendingAckId, SessionHandle, SessionKey};
-use crate::peers::{BatchWriter, Load, MAX_HOPS, ReceivedMessage, UnackedBatch, read_messages};
+use crate::peers::{
+    BatchEntry, BatchWriter, Load, MAX_HOPS, ReceivedMessage, Transmission, UnackedBatch,
+    read_entries,
+};
 use crate::proposals::ForwardedTo;
 use crate::routing::{GroupSelection, RedispatchReason, Router};
 use crate::session::{Sessions, Target};
@@ -59,7 +63,7 @@ pub(crate) struct Forwarder {
 struct PeerBatch {
     node: NodeId,
     writer: BatchWriter,
-    /// The publishes whose PUBACK or PUBREC waits for the peer to acknowledge this batch.
+    /// The packets whose PUBACK, PUBREC or PUBCOMP waits for the peer to acknowledge this batch.
     ack_ids: Vec<PendingAckId>,
 }
 
@@ -102,6 +106,21 @@ impl Forwarder {
     pub(crate) fn record_retained(&mut self, forwarded_to: ForwardedTo) {
         self.committed_retains
             .insert(forwarded_to.topic.clone(), forwarded_to);
+    }
+
+    /// Tells `peers` that a packet ID has been released. The PUBCOMP, identified by `ack_id`, then
+    /// waits for each of them.
+    pub(crate) fn release(
+        &mut self,
+        id: PublishId,
+        peers: &[NodeId],
+        ack_id: Option<PendingAckId>,
+    ) {
+        for peer in peers {
+            let peer_batch = self.batch_mut(*peer);
+            peer_batch.writer.add_release(id);
+            peer_batch.ack_ids.extend(ack_id);
+        }
     }
 
     fn peer_load(&self, node: NodeId) -> Load {
@@ -151,6 +170,7 @@ impl ForwardHandler<'_> {
     pub(crate) fn forward(
         &mut self,
         message: &MessageRef<'_>,
+        transmission: Option<Transmission>,
         ack_id: Option<PendingAckId>,
         publisher: Option<SessionKey>,
     ) {
@@ -166,7 +186,7 @@ impl ForwardHandler<'_> {
                 continue;
             }
             self.turn.counters().forwarded += 1;
-            self.add_to_batch(*node, message, groups, 0);
+            self.add_to_batch(*node, message, transmission, groups, 0);
             if let Some(ack_id) = ack_id {
                 self.forwarder.batch_mut(*node).ack_ids.push(ack_id);
             }
@@ -187,6 +207,7 @@ impl ForwardHandler<'_> {
         &mut self,
         node: NodeId,
         message: &MessageRef<'_>,
+        mut transmission: Option<Transmission>,
         groups: &[TopicFilter],
         hops: u8,
     ) {
@@ -199,6 +220,9 @@ impl ForwardHandler<'_> {
             let (chunk, remaining) = groups.split_at(groups_per_copy(groups));
             let names = chunk.iter().map(TopicFilter::as_str);
             let peer_batch = self.forwarder.batch_mut(node);
+            if let Some(transmission) = transmission.take() {
+                peer_batch.writer.track_next(transmission);
+            }
             peer_batch.writer.add(message, names, hops, now);
             if remaining.is_empty() {
                 return;
@@ -236,7 +260,10 @@ impl ForwardHandler<'_> {
     pub(crate) fn redispatch_unacked(&mut self, batch: UnackedBatch) {
         let (messages, ack_ids) = (batch.messages, batch.waiters);
         let mut fallback_peers = BTreeSet::new();
-        let result = read_messages(&messages, self.turn.now(), |received| {
+        let result = read_entries(&messages, self.turn.now(), |entry| {
+            let BatchEntry::Message(received) = entry else {
+                return;
+            };
             if received.message.meta.qos == QoS::AtMostOnce {
                 // It may have been delivered, and QoS 0 must not be duplicated.
                 return;
@@ -308,7 +335,7 @@ impl ForwardHandler<'_> {
         routes.find(shared, &shared.router.read(), &message);
         routes.keep_late_destinations(forwarded_to);
         // No acknowledgement waits for this copy, and there is no publisher to pause.
-        self.forward(&message, None, None);
+        self.forward(&message, None, None, None);
     }
 
     /// Delivers one message of a batch from the peer `from`.
@@ -363,6 +390,10 @@ impl ForwardHandler<'_> {
         }
         let groups = GroupSelection::Only(&groups);
         self.delivery.route(&router, message, groups, self.sessions);
+        if let Some(transmission) = received.transmission {
+            self.delivery
+                .deduplicate(self.shared, transmission, message);
+        }
         if message.meta.retain {
             // Until the view shows this message, new subscribers must not get the older message.
             let shared = self.shared;
@@ -473,7 +504,7 @@ impl ForwardHandler<'_> {
         // While this node is shutting down, queuing the message here is not an option.
         let node =
             self.next_group_peer(filter, hops, can_queue_locally && !self.turn.is_draining())?;
-        self.add_to_batch(node, message, std::slice::from_ref(filter), hops + 1);
+        self.add_to_batch(node, message, None, std::slice::from_ref(filter), hops + 1);
         Some(node)
     }
 

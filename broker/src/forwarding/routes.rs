@@ -113,7 +113,7 @@ impl Routes {
         self.nodes = nodes;
     }
 
-    pub(super) fn peers(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.nodes.iter().map(|(node, _)| *node)
     }
 

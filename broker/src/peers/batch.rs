@@ -8,24 +8,30 @@
 //!
 //! ```text
 //! open     0 | link ID: 8 | incarnation: 8
-//! batch    1 | lane: 1 | seq: 8 | message*
+//! batch    1 | lane: 1 | seq: 8 | (message | tracked | release)*
 //! acks     2 | link ID: 8 | (lane: 1 | seq: 8)*
 //!
 //! message  flags: 1 | topic: 2+n | properties: 4+n | payload: 4+n
 //!          | milliseconds to expiry: 8, if it expires
 //!          | group count: 2 | (group filter: 2+n)* | publisher hash: 8, if it has groups
+//! tracked  3 | publish ID | epoch of the earliest possible transmission: 8 | message
+//! release  7 | publish ID
+//!
+//! publish ID  session ID: 8 | packet ID: 2 | epoch: 8
 //! ```
 //!
 //! Sizes are in bytes. Integers are little-endian, and strings and byte arrays are length-prefixed.
 //! A *group* is a shared subscription that the receiver is to deliver the message to. The
 //! *publisher hash* is a hash of the publisher's client ID (0 if there is none), by which the
-//! receiver may choose the group's member.
+//! receiver may choose the group's member. A *tracked* message is a QoS 2 publish of a persistent
+//! session, which the receiver remembers until its *release*.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_model::ids::Incarnation;
+use quorate_model::ids::{Epoch, Incarnation, Revision, SessionId};
+use quorate_model::message_log::{PublishId, UnreleasedId};
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
@@ -39,6 +45,10 @@ const KIND_ACKS: u8 = 2;
 pub(super) const HEADER_BYTES: usize = 10;
 /// The position of the sequence number in that header.
 const SEQ_OFFSET: usize = 2;
+
+// Neither tag is valid as a message's flags, because there is no QoS 3.
+const TAG_TRACKED: u8 = 0b011;
+const TAG_RELEASE: u8 = 0b111;
 
 const QOS_MASK: u8 = 0b0011;
 const FLAG_RETAIN: u8 = 0b0100;
@@ -62,7 +72,7 @@ pub(crate) enum Frame {
     Batch {
         lane: u8,
         seq: u64,
-        /// Encoded messages; decode them with [`read_messages`].
+        /// Encoded messages; decode them with [`read_entries`].
         messages: Bytes,
     },
     Acks(BatchAcks),
@@ -95,6 +105,22 @@ pub(crate) enum BatchError {
 #[derive(Default)]
 pub(crate) struct BatchWriter(Vec<u8>);
 
+/// One transmission of a persistent session's QoS 2 message by its publisher.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Transmission {
+    pub(crate) id: PublishId,
+    /// The earliest epoch in which the client may have sent the message. For an original, as
+    /// opposed to a retransmission, this is the epoch of `id`.
+    pub(crate) since: Epoch,
+}
+
+#[derive(Debug)]
+pub(crate) enum BatchEntry<'a> {
+    Message(ReceivedMessage<'a>),
+    /// The publisher has released the packet ID of a tracked message.
+    Release(PublishId),
+}
+
 /// A message borrowed from a batch, with the filters of the shared subscriptions that it is for.
 #[derive(Debug)]
 pub(crate) struct ReceivedMessage<'a> {
@@ -102,6 +128,14 @@ pub(crate) struct ReceivedMessage<'a> {
     pub(crate) groups: Vec<&'a str>,
     /// See `HOPS_SHIFT`.
     pub(crate) hops: u8,
+    /// Present if the message is tracked.
+    pub(crate) transmission: Option<Transmission>,
+}
+
+impl Transmission {
+    pub(crate) fn is_original(&self) -> bool {
+        self.since == self.id.epoch
+    }
 }
 
 impl BatchAcks {
@@ -167,13 +201,32 @@ impl BatchWriter {
         }
     }
 
+    /// Makes the message that is added next a tracked one.
+    pub(crate) fn track_next(&mut self, transmission: Transmission) {
+        self.add_publish_id(TAG_TRACKED, transmission.id);
+        self.0
+            .extend(transmission.since.revision().get().to_le_bytes());
+    }
+
+    pub(crate) fn add_release(&mut self, id: PublishId) {
+        self.add_publish_id(TAG_RELEASE, id);
+    }
+
+    fn add_publish_id(&mut self, tag: u8, id: PublishId) {
+        self.reserve_header();
+        self.0.push(tag);
+        self.0.extend(id.unreleased.session.get().to_le_bytes());
+        self.0.extend(id.unreleased.packet_id.to_le_bytes());
+        self.0.extend(id.epoch.revision().get().to_le_bytes());
+    }
+
     fn reserve_header(&mut self) {
         if self.0.is_empty() {
             self.0.resize(HEADER_BYTES, 0);
         }
     }
 
-    /// Returns the encoded messages without the frame header, for [`read_messages`].
+    /// Returns the encoded messages without the frame header, for [`read_entries`].
     pub(super) fn into_messages(mut self) -> Bytes {
         self.reserve_header();
         Bytes::from(self.0).slice(HEADER_BYTES..)
@@ -240,16 +293,16 @@ impl Frame {
     }
 }
 
-/// Decodes the messages of a batch and calls `on_message` with each. Their expiry times are counted
-/// from `now`.
-pub(crate) fn read_messages(
+/// Decodes the entries of a batch and calls `on_entry` with each. Expiry times are counted from
+/// `now`.
+pub(crate) fn read_entries(
     bytes: &[u8],
     now: MonotonicTime,
-    mut on_message: impl FnMut(ReceivedMessage<'_>),
+    mut on_entry: impl FnMut(BatchEntry<'_>),
 ) -> Result<(), BatchError> {
     let mut reader = Reader(bytes);
     while !reader.0.is_empty() {
-        on_message(reader.read_message(now)?);
+        on_entry(reader.read_entry(now)?);
     }
     Ok(())
 }
@@ -302,8 +355,29 @@ impl<'a> Reader<'a> {
         self.take(length as usize)
     }
 
-    fn read_message(&mut self, now: MonotonicTime) -> Result<ReceivedMessage<'a>, BatchError> {
-        let flags = self.read_u8()?;
+    fn read_epoch(&mut self) -> Result<Epoch, BatchError> {
+        Ok(Epoch::new(Revision::new(self.read_u64()?)))
+    }
+
+    fn read_publish_id(&mut self) -> Result<PublishId, BatchError> {
+        let unreleased = UnreleasedId {
+            session: SessionId::new(self.read_u64()?),
+            packet_id: u16::from_le_bytes(self.read_array()?),
+        };
+        let epoch = self.read_epoch()?;
+        Ok(PublishId { unreleased, epoch })
+    }
+
+    #[inline]
+    fn read_entry(&mut self, now: MonotonicTime) -> Result<BatchEntry<'a>, BatchError> {
+        let (transmission, flags) = match self.read_u8()? {
+            TAG_RELEASE => return self.read_publish_id().map(BatchEntry::Release),
+            TAG_TRACKED => {
+                let (id, since) = (self.read_publish_id()?, self.read_epoch()?);
+                (Some(Transmission { id, since }), self.read_u8()?)
+            }
+            flags => (None, flags),
+        };
         let qos = match flags & QOS_MASK {
             0 => QoS::AtMostOnce,
             1 => QoS::AtLeastOnce,
@@ -334,11 +408,12 @@ impl<'a> Reader<'a> {
             expires,
             publisher,
         };
-        Ok(ReceivedMessage {
+        Ok(BatchEntry::Message(ReceivedMessage {
             message: MessageRef::new(meta, topic, properties, payload),
             groups,
             hops: flags >> HOPS_SHIFT,
-        })
+            transmission,
+        }))
     }
 }
 
@@ -355,6 +430,16 @@ mod tests {
     use super::*;
 
     const NOW: MonotonicTime = MonotonicTime::from_millis(1_000);
+    const TRANSMISSION: Transmission = Transmission {
+        id: PublishId {
+            unreleased: UnreleasedId {
+                session: SessionId::new(1),
+                packet_id: 2,
+            },
+            epoch: Epoch::new(Revision::new(4)),
+        },
+        since: Epoch::new(Revision::new(3)),
+    };
 
     /// QoS, retain flag, milliseconds to expiry, topic, properties, payload and groups.
     type MessageFields = (u8, bool, Option<u64>, String, Vec<u8>, Vec<u8>, Vec<String>);
@@ -385,6 +470,10 @@ mod tests {
                 publisher: retain.then_some(ClientHash(7)),
             };
             let message = MessageRef::new(meta, topic, properties, payload);
+            if qos == QoS::ExactlyOnce {
+                writer.add_release(TRANSMISSION.id);
+                writer.track_next(TRANSMISSION);
+            }
             writer.add(
                 &message,
                 groups.iter().map(String::as_str),
@@ -403,8 +492,14 @@ mod tests {
                 panic!("expected batch 77 of lane 3");
             };
             let mut decoded = Vec::new();
-            read_messages(&messages, NOW, |received| {
+            read_entries(&messages, NOW, |entry| {
+                let received = match entry {
+                    BatchEntry::Message(received) => received,
+                    BatchEntry::Release(id) => return assert_eq!(id, TRANSMISSION.id),
+                };
                 let MessageRef { meta, topic, properties, payload, .. } = received.message;
+                let is_tracked = meta.qos == QoS::ExactlyOnce;
+                assert_eq!(received.transmission, is_tracked.then_some(TRANSMISSION));
                 assert_eq!(usize::from(received.hops), payload.len() % 8);
                 let has_publisher = meta.retain && !received.groups.is_empty();
                 assert_eq!(meta.publisher, has_publisher.then_some(ClientHash(7)));
@@ -433,7 +528,7 @@ mod tests {
             }
             bytes.truncate(truncate_at.index(bytes.len() + 1));
             if let Ok(Frame::Batch { messages, .. }) = Frame::decode(&bytes.into()) {
-                let _ = read_messages(&messages, NOW, |_| ());
+                let _ = read_entries(&messages, NOW, |_| ());
             }
         }
     }

@@ -18,6 +18,8 @@ mod batch;
 mod receiver;
 mod sender;
 
-pub(crate) use batch::{BatchWriter, Frame, MAX_HOPS, ReceivedMessage, read_messages};
+pub(crate) use batch::{
+    BatchEntry, BatchWriter, Frame, MAX_HOPS, ReceivedMessage, Transmission, read_entries,
+};
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};
 pub(crate) use sender::{Load, PeerEvents, PeerSender, UnackedBatch};

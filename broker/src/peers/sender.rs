@@ -52,7 +52,7 @@ pub(crate) struct PeerEvents {
 /// A batch that will never be acknowledged, because its peer is down or has a new incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UnackedBatch {
-    /// Encoded messages; decode them with [`read_messages`](super::read_messages).
+    /// Encoded messages; decode them with [`read_entries`](super::read_entries).
     pub(crate) messages: Bytes,
     /// The publishes that were waiting for this batch to be acknowledged.
     pub(crate) waiters: Vec<PendingAckId>,
@@ -315,7 +315,7 @@ mod tests {
 
     use super::*;
     use crate::fixture::message;
-    use crate::peers::read_messages;
+    use crate::peers::{BatchEntry, read_entries};
 
     const REACTOR_0: ReactorNumber = ReactorNumber(0);
     const REACTOR_1: ReactorNumber = ReactorNumber(1);
@@ -450,8 +450,10 @@ mod tests {
         let unacked = &sender.close().unacked[&REACTOR_1];
         assert_eq!((unacked.len(), &unacked[0].waiters), (1, &vec![waiter(5)]));
         let mut topics = Vec::new();
-        let result = read_messages(&unacked[0].messages, MonotonicTime::NEVER, |received| {
-            topics.push(received.message.topic.to_owned());
+        let result = read_entries(&unacked[0].messages, MonotonicTime::NEVER, |entry| {
+            if let BatchEntry::Message(received) = entry {
+                topics.push(received.message.topic.to_owned());
+            }
         });
         assert_eq!((result, topics), (Ok(()), vec!["t".to_owned()]));
         let returned = sender

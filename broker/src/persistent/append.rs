@@ -202,7 +202,7 @@ impl AppendHandler<'_> {
 
     /// The ID by which the log deduplicates a QoS 2 publish. `None` unless the session is
     /// persistent.
-    fn publish_id(&self, session: SessionKey, packet_id: PacketId) -> Option<PublishId> {
+    pub(crate) fn publish_id(&self, session: SessionKey, packet_id: PacketId) -> Option<PublishId> {
         let entry = self.sessions.get(session)?;
         let unreleased = UnreleasedId {
             session: entry.persistent.as_ref()?.id,

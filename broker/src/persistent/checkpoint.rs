@@ -30,6 +30,8 @@ pub(super) const IDLE_CHECKPOINT_INTERVAL_MS: u64 = 10_000;
 /// messages behind its read offset, which also advances past messages for other sessions. The log
 /// cannot be trimmed past the committed cursor.
 const MAX_IDLE_CURSOR_LAG: u64 = 65_536;
+/// One for each packet ID. Only a client that repeats its PUBRELs can exceed this.
+const MAX_PENDING_PUBCOMPS: usize = u16::MAX as usize;
 
 /// The sessions that are due for a checkpoint.
 #[derive(Debug, Default)]
@@ -158,29 +160,33 @@ impl CheckpointHandler<'_> {
 
     /// Handles a PUBREL, and returns whether its PUBCOMP has to wait for a checkpoint.
     ///
-    /// If the last checkpoint lists the packet ID as awaiting its PUBREL, a new checkpoint must
-    /// commit before the PUBCOMP is sent. Otherwise the client could reuse the ID on another node,
-    /// which would mistake the new message for a duplicate.
+    /// A new checkpoint must commit first if the last one lists the packet ID as awaiting its
+    /// PUBREL, or if the PUBREL advances `dedup_since`. Otherwise the client could reuse the ID on
+    /// another node, and the new message would be mistaken for a duplicate. Later PUBRELs wait too,
+    /// because they may depend on the same checkpoint.
     pub(crate) fn hold_pubcomp(
         &mut self,
         session: SessionKey,
         ack_token: AckToken,
         reason: ReasonCode,
     ) -> bool {
-        let is_checkpointed = |persistent: &PersistentSession| {
-            persistent
-                .last_checkpoint
-                .awaiting_rel
-                .contains(&ack_token.packet_id().get())
+        let (entry, packet_id) = (&mut self.sessions[session], ack_token.packet_id());
+        let Some(persistent) = &mut entry.persistent else {
+            return false;
         };
-        if !self.sessions[session]
-            .persistent
-            .as_deref()
-            .is_some_and(is_checkpointed)
+        if persistent.pending_pubcomps.len() >= MAX_PENDING_PUBCOMPS {
+            self.sessions
+                .disconnect(session, ReasonCode::ServerBusy, self.connections, self.turn);
+            return true;
+        }
+        let checkpointed = &persistent.last_checkpoint.awaiting_rel;
+        if persistent.forwarded.on_pubrel(packet_id, entry.epoch)
+            || checkpointed.contains(&packet_id.get())
         {
+            self.checkpoint(session);
+        } else if persistent.pending_pubcomps.is_empty() {
             return false;
         }
-        self.checkpoint(session);
         if let Some(persistent) = &mut self.sessions[session].persistent {
             persistent.pending_pubcomps.push(PendingPubcomp {
                 checkpoint_seq: persistent.last_checkpoint_seq,
@@ -217,6 +223,7 @@ pub(super) fn checkpoint(
     let checkpoint = SessionCheckpoint {
         cursors,
         awaiting_rel: awaiting_rel.into_iter().map(PacketId::get).collect(),
+        dedup_since: persistent.forwarded.dedup_since(),
     };
     if checkpoint != persistent.last_checkpoint {
         persistent.last_checkpoint.clone_from(&checkpoint);

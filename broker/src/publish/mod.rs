@@ -8,6 +8,7 @@
 
 mod pending_acks;
 mod plan;
+mod release;
 
 use std::mem;
 use std::sync::atomic::Ordering;
@@ -26,6 +27,7 @@ use quorate_mqtt::message::{MessageMeta, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Accepted, InboundPublish, Input};
 use quorate_mqtt::time::MonotonicTime;
+use release::Pubrel;
 
 use crate::authorization::{self, Denied};
 use crate::connection::Connections;
@@ -33,6 +35,7 @@ use crate::delivery::{DeliveryHandler, LocalDelivery};
 use crate::forwarding::{ForwardHandler, Forwarder};
 use crate::ids::{PendingAckId, SessionKey};
 use crate::message_log::LogWaiter;
+use crate::peers::Transmission;
 use crate::persistent::{AppendHandler, Appender, LogReader};
 use crate::proposals::{AppendSlot, ClientWill, Continuation, ForwardedTo, Publisher};
 use crate::retained;
@@ -44,9 +47,16 @@ use crate::util::handler;
 
 /// The publishes in progress on one reactor.
 pub(crate) struct Publishes {
-    pending_acks: PendingAcks<Publisher>,
+    pending_acks: PendingAcks<Waiter>,
     /// Reused for the encoded MQTT 5 properties of each PUBLISH.
     properties: Vec<u8>,
+}
+
+/// A packet whose response waits for confirmations.
+#[derive(Clone, Copy, Debug)]
+enum Waiter {
+    Publish(Publisher),
+    Release(Pubrel),
 }
 
 impl Publishes {
@@ -91,6 +101,8 @@ struct Origin {
     publisher: Option<Publisher>,
     /// The message is a QoS 2 retransmission that live subscribers have already received.
     is_delivered: bool,
+    /// Present for a QoS 2 message from a persistent session.
+    transmission: Option<Transmission>,
 }
 
 pub(crate) struct PublishHandler<'a> {
@@ -162,6 +174,7 @@ impl PublishHandler<'_> {
             session: Some(session),
             publisher: self.publisher(session, inbound),
             is_delivered: inbound.already_delivered,
+            transmission: self.transmission(session, inbound),
         };
         self.publish(&message, &origin);
         self.publishes.properties = properties;
@@ -211,6 +224,21 @@ impl PublishHandler<'_> {
             is_matched: false,
             pending_ack: None,
         })
+    }
+
+    fn transmission(
+        &mut self,
+        session: SessionKey,
+        inbound: &InboundPublish<'_>,
+    ) -> Option<Transmission> {
+        let ack_token = inbound
+            .ack_token
+            .filter(|token| token.qos() == QoS::ExactlyOnce)?;
+        let id = self
+            .append_handler()
+            .publish_id(session, ack_token.packet_id())?;
+        let forwarded = &self.sessions[session].persistent.as_ref()?.forwarded;
+        Some(forwarded.transmission(id, inbound.publish.duplicate))
     }
 
     fn publish(&mut self, message: &MessageRef<'_>, origin: &Origin) {
@@ -294,6 +322,9 @@ impl PublishHandler<'_> {
         // `route` left the local recipients in `self.delivery`, and `plan` left the peers in
         // `self.forwarder`.
         if plan.is_live {
+            if let Some((transmission, publisher)) = origin.transmission.zip(publisher) {
+                self.track(transmission, &publisher, message);
+            }
             handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
                 .deliver_routed(message);
         }
@@ -301,7 +332,7 @@ impl PublishHandler<'_> {
             handler!(self => ForwardHandler {
                 shared, turn, connections, sessions, delivery, forwarder
             })
-            .forward(message, ack_id, origin.session);
+            .forward(message, origin.transmission, ack_id, origin.session);
         }
         if let Some(source) = plan.append {
             let mut appender = self.append_handler();
@@ -321,6 +352,23 @@ impl PublishHandler<'_> {
             // The result of the retain command completes the publish.
             RetainAction::Propose => {}
             RetainAction::OverQuota | RetainAction::Overloaded => self.on_not_retained(publisher),
+        }
+    }
+
+    /// Skips the local recipients that already have a QoS 2 message, and records which peers will
+    /// need its release.
+    fn track(
+        &mut self,
+        transmission: Transmission,
+        publisher: &Publisher,
+        message: &MessageRef<'_>,
+    ) {
+        self.delivery
+            .deduplicate(self.shared, transmission, message);
+        if let Some(persistent) = &mut self.sessions[publisher.session.key].persistent {
+            let peers = self.forwarder.routes().peers().collect();
+            let packet_id = publisher.ack_token.packet_id();
+            persistent.forwarded.insert(packet_id, transmission, peers);
         }
     }
 
@@ -359,8 +407,9 @@ impl PublishHandler<'_> {
         publisher.is_matched = is_matched;
         let (remote_acks, is_fenced) = (plan.remote_acks(), self.turn.is_fenced());
         if remote_acks > 0 || is_fenced && plan.is_live {
-            let pending_acks = &mut self.publishes.pending_acks;
-            publisher.pending_ack = Some(pending_acks.add(publisher, remote_acks, is_fenced));
+            let (pending_acks, waiter) =
+                (&mut self.publishes.pending_acks, Waiter::Publish(publisher));
+            publisher.pending_ack = Some(pending_acks.add(waiter, remote_acks, is_fenced));
         }
         publisher
     }
@@ -485,7 +534,7 @@ impl PublishHandler<'_> {
         }
     }
 
-    /// Records one confirmation, and acknowledges the publish if it was the last.
+    /// Records one confirmation, and responds to the client if it was the last.
     pub(crate) fn confirm(&mut self, ack_id: PendingAckId) {
         self.confirm_and_expect(ack_id, 0);
     }
@@ -493,8 +542,10 @@ impl PublishHandler<'_> {
     /// Like `confirm`, but first requires `extra` further confirmations: one from each peer that
     /// gets the message in place of a peer that went down.
     pub(crate) fn confirm_and_expect(&mut self, ack_id: PendingAckId, extra: usize) {
-        if let Some(publisher) = self.publishes.pending_acks.confirm(ack_id, extra) {
-            self.accept(&publisher);
+        match self.publishes.pending_acks.confirm(ack_id, extra) {
+            Some(Waiter::Publish(publisher)) => self.accept(&publisher),
+            Some(Waiter::Release(pubrel)) => self.on_released_by_peers(pubrel),
+            None => {}
         }
     }
 
@@ -513,7 +564,7 @@ impl PublishHandler<'_> {
 
     /// Answers a publish with an error because its delivery cannot be confirmed.
     pub(crate) fn fail(&mut self, ack_id: PendingAckId) {
-        if let Some(publisher) = self.publishes.pending_acks.remove(ack_id) {
+        if let Some(Waiter::Publish(publisher)) = self.publishes.pending_acks.remove(ack_id) {
             let error = Err(ReasonCode::UnspecifiedError);
             self.answer(&publisher, Input::PublishResult(publisher.ack_token, error));
         }
@@ -544,7 +595,7 @@ impl PublishHandler<'_> {
         self.sessions
             .notify(session, input, self.connections, self.turn);
         for packet_id in self.sessions[session].session.take_sent_rejections() {
-            self.append_handler().release_rejected(session, packet_id);
+            self.release_rejected(session, packet_id);
         }
         self.log_reader.on_publish_answered(
             session,

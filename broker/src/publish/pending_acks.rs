@@ -1,6 +1,7 @@
 //! Delays a publisher's PUBACK or PUBREC until the message has been confirmed by this node, by the
 //! peers it was forwarded to and, if persistent sessions need it, by the message log. While the
-//! node is fenced, the acks of new publishes are withheld too.
+//! node is fenced, the acks of new publishes are withheld too. A PUBCOMP waits for peers in the
+//! same way.
 
 use crate::ids::PendingAckId;
 use crate::util::Slab;

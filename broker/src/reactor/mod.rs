@@ -34,7 +34,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{DisconnectReason, Input, Output, Redispatch};
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::cluster::NOTICE_TIMEOUT;
+use crate::cluster::{DeliveredQos2, NOTICE_TIMEOUT};
 use crate::connect::{ClaimHandler, HandshakeHandler, Handshakes, WaitingClaims};
 use crate::connection::{Connections, PauseReason, Received, key_for_token};
 use crate::delivery::{self, DeliveryHandler, LocalDelivery};
@@ -44,7 +44,7 @@ use crate::ingress::{AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandle
 use crate::mailbox::{Dispatch, ReactorEvent, Recipient};
 use crate::message_log::TailBatch;
 use crate::ownership::{self, LifecycleHandler, Ownership, OwnershipHandler, Releases};
-use crate::peers::{ReceivedBatch, read_messages};
+use crate::peers::{BatchEntry, ReceivedBatch, read_entries};
 use crate::persistent::{
     AppendHandler, Appender, CheckpointHandler, Checkpoints, GroupConsumers, GroupHandler,
     LogReader, ReadHandler,
@@ -389,7 +389,7 @@ impl Reactor {
                     .checkpoint_handler()
                     .hold_pubcomp(session, ack_token, reason)
                 {
-                    self.append_handler().release(session, ack_token, reason);
+                    self.publish_handler().release(session, ack_token, reason);
                 }
             }
             Output::CheckpointNeeded => self
@@ -712,6 +712,8 @@ impl Reactor {
                 }
             }
             ReactorEvent::Resync(guard) => {
+                // Peers stopped sending releases to this node when it was marked down.
+                *self.shared.delivered_qos2.lock() = DeliveredQos2::default();
                 // These publishes may have missed subscribers on other nodes.
                 for ack_id in self.publishes.take_withheld() {
                     self.publish_handler().fail(ack_id);
@@ -791,7 +793,7 @@ impl Reactor {
                     self.checkpoint_handler()
                         .on_result(session, checkpoint_seq, reply.as_ref());
                 for pubcomp in released {
-                    self.append_handler()
+                    self.publish_handler()
                         .release(session.key, pubcomp.ack_token, pubcomp.reason);
                 }
             }
@@ -831,9 +833,12 @@ impl Reactor {
 
     fn on_peer_batch(&mut self, batch: &ReceivedBatch) {
         let from = batch.key.receiver.node;
-        let result = read_messages(&batch.messages, self.turn.now(), |received| {
-            self.forward_handler().receive(from, &received);
-            self.settle();
+        let result = read_entries(&batch.messages, self.turn.now(), |entry| match entry {
+            BatchEntry::Message(received) => {
+                self.forward_handler().receive(from, &received);
+                self.settle();
+            }
+            BatchEntry::Release(id) => self.shared.delivered_qos2.lock().release(id),
         });
         if let Err(error) = result {
             self.shared.inbox.report_rejected_frame(from, &error);

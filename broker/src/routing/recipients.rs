@@ -71,6 +71,25 @@ impl Recipients {
         }
     }
 
+    /// The shared subscriptions for which a member was chosen.
+    pub(crate) fn groups(&self) -> Vec<GroupNumber> {
+        let remote = self.remote_members.iter().map(|member| &member.target);
+        let targets = self.targets.iter().chain(remote);
+        targets.filter_map(|target| target.group).collect()
+    }
+
+    /// Removes all recipients except the members chosen for `groups`, which must be sorted.
+    pub(crate) fn keep_only_groups(&mut self, groups: &[GroupNumber]) {
+        let is_kept = |target: &Target| {
+            target
+                .group
+                .is_some_and(|group| groups.binary_search(&group).is_ok())
+        };
+        self.targets.retain(is_kept);
+        self.remote_members.retain(|member| is_kept(&member.target));
+        self.other_reactors = ReactorSet::default();
+    }
+
     /// Attaches `lease` to every target. The lease stands for one shared subscription message that
     /// was fetched from the replicated message store. If it is dropped without an ack, the message
     /// is redelivered.

@@ -5,6 +5,7 @@
 
 mod access;
 mod filter_set;
+mod forwarded_qos2;
 mod persistent;
 mod resume_merge;
 mod retained_cursor;

@@ -17,6 +17,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{AckToken, LogPosition};
 
+use super::forwarded_qos2::ForwardedQos2;
 use super::resume_merge::ResumeMerge;
 use crate::proposals::Continuation;
 
@@ -42,6 +43,8 @@ pub(crate) struct PersistentSession {
     /// Packet IDs of the client's QoS 2 publishes that may be in the log. The log remembers each ID
     /// in order to discard duplicates, until the client's PUBREL *releases* it.
     pub(crate) unreleased: BTreeSet<PacketId>,
+    /// The client's QoS 2 publishes that this node and its peers remember for the same purpose.
+    pub(crate) forwarded: ForwardedQos2,
     /// Present after a reconnect, while the messages that arrived when the client was offline are
     /// collected from the shards, so that they can be delivered in timestamp order.
     pub(crate) resume_merge: Option<Box<ResumeMerge>>,
@@ -124,6 +127,7 @@ impl PersistentSession {
             maybe_sent,
             last_served_at,
             unreleased: awaiting_pubrel(&checkpoint).collect(),
+            forwarded: ForwardedQos2::new(checkpoint.dedup_since),
             resume_merge: None,
             is_going_offline: false,
             is_checkpoint_scheduled: false,
@@ -215,7 +219,7 @@ mod tests {
     fn resumed(next: u64, last_served_at: Timestamp) -> PersistentSession {
         let checkpoint = SessionCheckpoint {
             cursors: vec![cursor(next, 8)],
-            awaiting_rel: Vec::new(),
+            ..SessionCheckpoint::default()
         };
         PersistentSession::new(SessionId::new(1), checkpoint, last_served_at, 1)
     }

@@ -63,6 +63,10 @@ pub struct SessionCheckpoint {
     /// Packet IDs of the QoS 2 messages that the client has published but not yet released with
     /// PUBREL. These messages have been, or are being, delivered.
     pub awaiting_rel: Vec<u16>,
+    /// The last epoch in which the client released a packet ID that an earlier owner may have
+    /// forwarded. Nodes may still remember messages from before this epoch whose IDs have since
+    /// been reused, so they must not compare retransmissions with those.
+    pub dedup_since: Epoch,
 }
 
 /// The parameters of a claim: a node's request to own a client ID and its persistent session.
@@ -155,6 +159,8 @@ pub(crate) struct PersistentSession {
     pub sent_until: Timestamp,
     /// See `SessionCheckpoint::awaiting_rel`.
     pub awaiting_rel: Box<[u16]>,
+    /// See `SessionCheckpoint::dedup_since`.
+    pub dedup_since: Epoch,
     /// Set while another node waits for the owner to hand the session over.
     pub pending_handover: Option<Box<PendingHandover>>,
 }
@@ -184,6 +190,7 @@ impl SessionCheckpoint {
     fn hash(&self, hasher: &mut RowHasher) {
         self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
         hash_packet_ids(&self.awaiting_rel, hasher);
+        hasher.write_u64(self.dedup_since.revision().get());
     }
 }
 
@@ -287,6 +294,7 @@ impl PersistentSession {
         SessionCheckpoint {
             cursors: self.cursors.iter().collect(),
             awaiting_rel: self.awaiting_rel.to_vec(),
+            dedup_since: self.dedup_since,
         }
     }
 
@@ -302,6 +310,7 @@ impl PersistentSession {
         self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
         hasher.write_u64(self.sent_until.get());
         hash_packet_ids(&self.awaiting_rel, hasher);
+        hasher.write_u64(self.dedup_since.revision().get());
     }
 
     /// Starts the expiry interval for a client that disconnected at `time`.
@@ -329,6 +338,7 @@ impl PersistentSession {
         });
         self.sent_until = time;
         self.awaiting_rel = checkpoint.awaiting_rel.as_slice().into();
+        self.dedup_since = checkpoint.dedup_since;
     }
 
     /// Moves an offline session's cursor for `shard` forward to `next`. If that drops messages that

@@ -1,4 +1,4 @@
-//! The IDs by which the message log recognises a repeated QoS 2 publish.
+//! The IDs by which the message log and the brokers recognise a repeated QoS 2 publish.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -289,6 +289,7 @@ mod tests {
                 checkpoint: SessionCheckpoint {
                     cursors,
                     awaiting_rel: vec![1; len],
+                    ..SessionCheckpoint::default()
                 },
             },
             Command::AdvanceCursors {

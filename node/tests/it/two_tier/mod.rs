@@ -6,6 +6,7 @@
 //! - `partitions`, `rejected_replicants`, `shared_strategies`: self-contained tests.
 
 mod admin_api;
+mod exactly_once;
 mod failover_clients;
 mod faults;
 mod partitions;
@@ -103,6 +104,18 @@ fn sessions_survive_a_crash_of_the_subscriber_node() {
 #[test]
 fn sessions_survive_a_crash_of_the_publisher_node() {
     with_cluster(|cluster| sessions::replicant_crash(cluster, "publisher", PUBLISHER_NODE));
+}
+
+#[test]
+fn qos_2_retransmission_reaches_clean_sessions_once() {
+    with_cluster(exactly_once::retransmission_after_a_crash_is_not_delivered_again);
+}
+
+#[test]
+fn qos_2_packet_id_can_be_reused_after_moving() {
+    with_cluster(|cluster| {
+        exactly_once::reused_packet_id_is_not_taken_for_a_retransmission(cluster);
+    });
 }
 
 #[test]

@@ -248,7 +248,7 @@ pub(crate) fn replicant_pause(cluster: &mut Cluster) {
     cluster.replicants[0].wait_ready();
 }
 
-fn connect_persistent(node: SocketAddr, id: &str) -> Client {
+pub(super) fn connect_persistent(node: SocketAddr, id: &str) -> Client {
     let mut connect = Connect::new(Version::V5, id);
     (connect.clean_start, connect.session_expiry_s) = (false, Some(60));
     connect_with(node, &connect)

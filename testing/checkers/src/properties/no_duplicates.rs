@@ -67,10 +67,11 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
 /// Whether a retransmission by the publisher excuses a second copy. At QoS 1 it always does; at
 /// QoS 2 the broker must normally deduplicate it.
 pub(super) fn may_be_republished(sent: &SentMessage, session: &Session) -> bool {
-    // If the publisher moved to another node, that node cannot know whether the old one forwarded
-    // the message. Persistent sessions are still protected, because they read from the message log,
-    // which removes duplicates.
-    let cannot_deduplicate = sent.changed_node && !session.is_persistent;
+    // Nodes recognise a retransmission unless the publisher has had to move twice before it was
+    // acknowledged. Persistent sessions are protected even then, because they read from the message
+    // log, which removes duplicates.
+    let is_repeated = sent.first_retransmitted_at != sent.retransmitted_at;
+    let cannot_deduplicate = sent.changed_node && is_repeated && !session.is_persistent;
     sent.retransmitted_at.is_some() && (sent.message.qos != EXACTLY_ONCE || cannot_deduplicate)
 }
 
@@ -99,10 +100,13 @@ mod tests {
                 "{qos} {has_dup_flag}"
             );
         }
-        // The publisher reconnects to `node` and retransmits a QoS 2 message.
-        for (is_persistent, node, expected) in
-            [(false, "rep1", 1), (false, "rep2", 0), (true, "rep2", 1)]
-        {
+        // The publisher reconnects to `node` `times` times and retransmits a QoS 2 message.
+        for (is_persistent, node, times, expected) in [
+            (false, "rep1", 2, 1),
+            (false, "rep2", 1, 1),
+            (false, "rep2", 2, 0),
+            (true, "rep2", 2, 1),
+        ] {
             let script = match is_persistent {
                 true => Script::new().connect_persistent(1, "subscriber", "rep1"),
                 false => Script::new().connect(1, "subscriber", "rep1"),
@@ -111,14 +115,17 @@ mod tests {
                 .subscribe(1, "t", 2)
                 .connect_persistent(2, "publisher", "rep1")
                 .publish(2, "m1", "t", 2)
-                .receive(1, "m1")
-                .abort(2)
-                .resume(4, "publisher", node)
-                .retransmit(4, "m1");
+                .receive(1, "m1");
+            let script = (2..2 + times).fold(script, |script, connection| {
+                script
+                    .abort(connection)
+                    .resume(connection + 1, "publisher", node)
+                    .retransmit(connection + 1, "m1")
+            });
             assert_eq!(
                 script.receive(1, "m1").violations(check),
                 expected,
-                "{is_persistent} {node}"
+                "{is_persistent} {node} {times}"
             );
         }
         // The subscriber reconnects and gets a redelivery, before or after it reads the original.

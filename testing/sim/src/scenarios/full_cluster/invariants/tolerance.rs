@@ -80,7 +80,12 @@ impl Tolerance for RunSummary {
                     && subscription.group().is_none()
                     && subscription.matches(&sent.message.topic)
             });
-        let is_deduplicated = is_from_log && sent.message.qos == 2;
+        // Nodes recognise a first retransmission, unless it reaches a group through another node.
+        let is_recognised = sent.first_retransmitted_at == sent.retransmitted_at
+            && session.subscriptions.iter().all(|subscription| {
+                subscription.group().is_none() || !subscription.matches(&sent.message.topic)
+            });
+        let is_deduplicated = (is_from_log || is_recognised) && sent.message.qos == 2;
         self.may_be_rerouted(delivery)
             || !is_deduplicated && self.may_be_republished(sent, received_at)
     }

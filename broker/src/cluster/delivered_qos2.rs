@@ -1,0 +1,275 @@
+//! Recognises QoS 2 messages that this node has already delivered.
+//!
+//! If a persistent publisher's node fails, the next owner of the session cannot know which nodes
+//! got the messages that the client retransmits. It sends them to all their destinations again, and
+//! each node discards the ones that it has seen. A node remembers a message until the publisher
+//! releases its packet ID. See ADR 0050.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::ops::RangeInclusive;
+
+use quorate_model::ids::{Epoch, Revision};
+use quorate_model::message_log::{PublishId, UnreleasedId};
+use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::session::GroupNumber;
+
+use crate::peers::Transmission;
+use crate::util::content_hash;
+
+/// The total `Entry::weight` of one generation. Entries normally last for a round trip, so the
+/// limit is reached only through publishers that never release their packet IDs.
+const GENERATION_CAPACITY: usize = 65_536;
+const MAX_EPOCH: Epoch = Epoch::new(Revision::new(u64::MAX));
+/// Bounds a search among the entries that a client has left behind under one packet ID.
+const MAX_CANDIDATES: usize = 64;
+
+/// When the current generation is full, it replaces the previous one. Forgetting an entry can cause
+/// a duplicate, but never a loss.
+#[derive(Debug, Default)]
+pub(crate) struct DeliveredQos2 {
+    current: Generation,
+    previous: Generation,
+}
+
+#[derive(Debug, Default)]
+struct Generation {
+    entries: BTreeMap<Key, Entry>,
+    weight: usize,
+}
+
+/// The latest transmission of a message that this node has seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    id: UnreleasedId,
+    epoch: Epoch,
+    since: Epoch,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// Hashes of the topic and the payload. A client that has lost its own state, or has had a
+    /// message rejected, reuses a packet ID without releasing it.
+    content: [u64; 2],
+    /// The shared subscriptions that got the message on this node, in ascending order.
+    groups: Vec<GroupNumber>,
+    /// A retransmission is kept after its release, because the original may still be on its way.
+    is_released: bool,
+}
+
+impl DeliveredQos2 {
+    /// Records a transmission that is about to be delivered, and returns whether it repeats an
+    /// earlier one. `groups` are the shared subscriptions that it is for. The ones that already
+    /// have the message are removed.
+    pub(crate) fn record(
+        &mut self,
+        transmission: Transmission,
+        message: &MessageRef<'_>,
+        groups: &mut Vec<GroupNumber>,
+    ) -> bool {
+        let new = Key {
+            id: transmission.id.unreleased,
+            epoch: transmission.id.epoch,
+            since: transmission.since,
+        };
+        let content = [message.topic.as_bytes(), message.payload].map(content_hash);
+        let known = [&mut self.current, &mut self.previous]
+            .into_iter()
+            .find_map(|generation| generation.take_same_message(new, content));
+        let is_repeat = known.is_some();
+        let (key, mut entry) = known.unwrap_or_else(|| {
+            let entry = Entry {
+                content,
+                groups: Vec::new(),
+                is_released: false,
+            };
+            (new, entry)
+        });
+        groups.retain(|group| entry.groups.binary_search(group).is_err());
+        entry.groups.extend(&*groups);
+        entry.groups.sort_unstable();
+        if self.current.weight >= GENERATION_CAPACITY {
+            self.previous = mem::take(&mut self.current);
+        }
+        let key = Key {
+            epoch: key.epoch.max(new.epoch),
+            since: key.since.min(new.since),
+            ..key
+        };
+        self.current.insert(key, entry);
+        is_repeat
+    }
+
+    /// Ends the deduplication of the message that was last transmitted as `id`.
+    pub(crate) fn release(&mut self, id: PublishId) {
+        self.current.release(id);
+        self.previous.release(id);
+    }
+}
+
+impl Generation {
+    fn insert(&mut self, key: Key, entry: Entry) {
+        self.remove(key);
+        self.weight += entry.weight();
+        self.entries.insert(key, entry);
+    }
+
+    fn remove(&mut self, key: Key) -> Option<Entry> {
+        let entry = self.entries.remove(&key)?;
+        self.weight -= entry.weight();
+        Some(entry)
+    }
+
+    /// Removes the entry for another transmission of the same message. Of two such transmissions,
+    /// the later one covers the epoch of the earlier one.
+    fn take_same_message(&mut self, new: Key, content: [u64; 2]) -> Option<(Key, Entry)> {
+        let candidates = self.entries.range(keys(new.id, new.since..=MAX_EPOCH));
+        let (&key, _) = candidates.take(MAX_CANDIDATES).find(|(known, entry)| {
+            let is_retransmission = known.epoch < new.epoch && !entry.is_released;
+            let is_late = (known.since..known.epoch).contains(&new.epoch);
+            entry.content == content && (is_retransmission || is_late)
+        })?;
+        Some((key, self.remove(key)?))
+    }
+
+    fn release(&mut self, id: PublishId) {
+        let same_epoch = keys(id.unreleased, id.epoch..=id.epoch);
+        for (_, entry) in self.entries.range_mut(same_epoch.clone()) {
+            entry.is_released = true;
+        }
+        // The last key of the range is that of an original, which no transmission can precede.
+        self.remove(*same_epoch.end());
+    }
+}
+
+/// The keys of the transmissions of `id` in `epochs`.
+fn keys(id: UnreleasedId, epochs: RangeInclusive<Epoch>) -> RangeInclusive<Key> {
+    let (first, last) = epochs.into_inner();
+    let key = |epoch, since| Key { id, epoch, since };
+    key(first, Epoch::default())..=key(last, last)
+}
+
+impl Entry {
+    fn weight(&self) -> usize {
+        1 + self.groups.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU64;
+
+    use quorate_model::ids::SessionId;
+    use quorate_model::retained::QoS;
+    use quorate_mqtt::message::MessageMeta;
+    use quorate_mqtt::time::MonotonicTime;
+
+    use super::*;
+
+    fn id(session: u64, epoch: u64) -> PublishId {
+        PublishId {
+            unreleased: UnreleasedId {
+                session: SessionId::new(session),
+                packet_id: 1,
+            },
+            epoch: Epoch::new(Revision::new(epoch)),
+        }
+    }
+
+    impl DeliveredQos2 {
+        /// Returns whether the message is a repeat, and the groups that still need it.
+        fn receive(
+            &mut self,
+            id: PublishId,
+            since: u64,
+            payload: &str,
+            groups: &[u64],
+        ) -> (bool, Vec<u64>) {
+            let meta = MessageMeta {
+                qos: QoS::ExactlyOnce,
+                retain: false,
+                expires: MonotonicTime::NEVER,
+                publisher: None,
+            };
+            let message = MessageRef::new(meta, "t", &[], payload.as_bytes());
+            let since = Epoch::new(Revision::new(since));
+            let mut groups = groups
+                .iter()
+                .map(|group| GroupNumber(NonZeroU64::new(*group).unwrap()))
+                .collect();
+            let is_repeat = self.record(Transmission { id, since }, &message, &mut groups);
+            (
+                is_repeat,
+                groups.iter().map(|group| group.0.get()).collect(),
+            )
+        }
+
+        fn is_repeat(&mut self, since: u64, epoch: u64) -> bool {
+            self.receive(id(1, epoch), since, "m", &[]).0
+        }
+    }
+
+    #[test]
+    fn retransmissions_are_repeats_until_the_release() {
+        let mut delivered = DeliveredQos2::default();
+        assert!(!delivered.is_repeat(10, 10));
+        assert!(delivered.is_repeat(0, 20));
+        assert!(delivered.is_repeat(0, 30));
+        delivered.release(id(1, 30));
+        assert!(!delivered.is_repeat(0, 40));
+    }
+
+    #[test]
+    fn released_original_leaves_nothing_behind() {
+        let mut delivered = DeliveredQos2::default();
+        delivered.receive(id(1, 10), 10, "m", &[1, 2]);
+        delivered.release(id(1, 10));
+        assert!(delivered.current.entries.is_empty());
+        assert_eq!(delivered.current.weight, 0);
+    }
+
+    #[test]
+    fn late_original_is_a_repeat_after_the_packet_id_was_reused() {
+        let mut delivered = DeliveredQos2::default();
+        assert!(!delivered.is_repeat(0, 20));
+        delivered.release(id(1, 20));
+        assert!(!delivered.is_repeat(20, 20));
+        delivered.release(id(1, 20));
+        assert!(delivered.is_repeat(10, 10));
+    }
+
+    #[test]
+    fn new_message_with_an_unreleased_packet_id_is_not_a_repeat() {
+        let mut delivered = DeliveredQos2::default();
+        assert!(!delivered.is_repeat(10, 10));
+        // Without the DUP flag, with other content, and after another owner completed the exchange.
+        assert!(!delivered.is_repeat(20, 20));
+        assert!(!delivered.receive(id(1, 30), 0, "other", &[]).0);
+        assert!(!delivered.is_repeat(40, 50));
+        // From a client that sets the DUP flag on every message.
+        assert!(!delivered.is_repeat(40, 50));
+    }
+
+    #[test]
+    fn repeat_still_goes_to_the_groups_that_lack_it() {
+        let mut delivered = DeliveredQos2::default();
+        let mut receive = |epoch, groups| delivered.receive(id(1, epoch), 0, "m", groups);
+        assert_eq!(receive(10, &[3, 1]), (false, vec![3, 1]));
+        assert_eq!(receive(20, &[1, 2]), (true, vec![2]));
+        assert_eq!(receive(30, &[1, 2, 3]), (true, vec![]));
+    }
+
+    #[test]
+    fn oldest_entries_are_forgotten() {
+        let mut delivered = DeliveredQos2::default();
+        let groups: Vec<u64> = (1..1_024).collect();
+        let sessions = 3 * GENERATION_CAPACITY as u64 / 1_024;
+        for session in 0..sessions {
+            delivered.receive(id(session, 10), 10, "m", &groups);
+        }
+        let weight = delivered.current.weight + delivered.previous.weight;
+        assert_eq!(weight, 2 * GENERATION_CAPACITY);
+        assert!(delivered.receive(id(sessions / 2, 20), 0, "m", &[]).0);
+        assert!(!delivered.receive(id(0, 20), 0, "m", &[]).0);
+    }
+}
