@@ -17,8 +17,8 @@ use quorate_mqtt::session::GroupNumber;
 use crate::peers::Transmission;
 use crate::util::content_hash;
 
-/// The total `Entry::weight` of one generation. Entries normally last for a round trip, so the
-/// limit is reached only through publishers that never release their packet IDs.
+/// The total `Entry::weight` of one generation. Most entries last for one round trip. Those of
+/// retransmitted messages, and of publishers that failed or moved, stay until they are evicted.
 const GENERATION_CAPACITY: usize = 65_536;
 const MAX_EPOCH: Epoch = Epoch::new(Revision::new(u64::MAX));
 /// Bounds a search among the entries that a client has left behind under one packet ID.
@@ -38,19 +38,22 @@ struct Generation {
     weight: usize,
 }
 
-/// The latest transmission of a message that this node has seen.
+/// A message, with the span of epochs that covers all of its transmissions seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     id: UnreleasedId,
     epoch: Epoch,
-    since: Epoch,
+    earliest_epoch: Epoch,
 }
+
+/// Hashes of a message's topic and payload. They tell messages apart if a client that has lost its
+/// own state reuses a packet ID without releasing it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fingerprint([u64; 2]);
 
 #[derive(Debug)]
 struct Entry {
-    /// Hashes of the topic and the payload. A client that has lost its own state, or has had a
-    /// message rejected, reuses a packet ID without releasing it.
-    content: [u64; 2],
+    content: Fingerprint,
     /// The shared subscriptions that got the message on this node, in ascending order.
     groups: Vec<GroupNumber>,
     /// A retransmission is kept after its release, because the original may still be on its way.
@@ -64,15 +67,14 @@ impl DeliveredQos2 {
     pub(crate) fn record(
         &mut self,
         transmission: Transmission,
-        message: &MessageRef<'_>,
+        content: Fingerprint,
         groups: &mut Vec<GroupNumber>,
     ) -> bool {
         let new = Key {
             id: transmission.id.unreleased,
             epoch: transmission.id.epoch,
-            since: transmission.since,
+            earliest_epoch: transmission.earliest_epoch,
         };
-        let content = [message.topic.as_bytes(), message.payload].map(content_hash);
         let known = [&mut self.current, &mut self.previous]
             .into_iter()
             .find_map(|generation| generation.take_same_message(new, content));
@@ -93,7 +95,7 @@ impl DeliveredQos2 {
         }
         let key = Key {
             epoch: key.epoch.max(new.epoch),
-            since: key.since.min(new.since),
+            earliest_epoch: key.earliest_epoch.min(new.earliest_epoch),
             ..key
         };
         self.current.insert(key, entry);
@@ -120,13 +122,15 @@ impl Generation {
         Some(entry)
     }
 
-    /// Removes the entry for another transmission of the same message. Of two such transmissions,
-    /// the later one covers the epoch of the earlier one.
-    fn take_same_message(&mut self, new: Key, content: [u64; 2]) -> Option<(Key, Entry)> {
-        let candidates = self.entries.range(keys(new.id, new.since..=MAX_EPOCH));
+    /// Removes the entry for another transmission of the same message. That is one whose epoch lies
+    /// within the span of `new`, or whose span includes the epoch of `new`.
+    fn take_same_message(&mut self, new: Key, content: Fingerprint) -> Option<(Key, Entry)> {
+        let candidates = self
+            .entries
+            .range(keys(new.id, new.earliest_epoch..=MAX_EPOCH));
         let (&key, _) = candidates.take(MAX_CANDIDATES).find(|(known, entry)| {
             let is_retransmission = known.epoch < new.epoch && !entry.is_released;
-            let is_late = (known.since..known.epoch).contains(&new.epoch);
+            let is_late = (known.earliest_epoch..known.epoch).contains(&new.epoch);
             entry.content == content && (is_retransmission || is_late)
         })?;
         Some((key, self.remove(key)?))
@@ -137,7 +141,7 @@ impl Generation {
         for (_, entry) in self.entries.range_mut(same_epoch.clone()) {
             entry.is_released = true;
         }
-        // The last key of the range is that of an original, which no transmission can precede.
+        // A message that was first sent in this epoch has no earlier transmission to wait for.
         self.remove(*same_epoch.end());
     }
 }
@@ -145,8 +149,18 @@ impl Generation {
 /// The keys of the transmissions of `id` in `epochs`.
 fn keys(id: UnreleasedId, epochs: RangeInclusive<Epoch>) -> RangeInclusive<Key> {
     let (first, last) = epochs.into_inner();
-    let key = |epoch, since| Key { id, epoch, since };
+    let key = |epoch, earliest_epoch| Key {
+        id,
+        epoch,
+        earliest_epoch,
+    };
     key(first, Epoch::default())..=key(last, last)
+}
+
+impl Fingerprint {
+    pub(crate) fn new(message: &MessageRef<'_>) -> Self {
+        Self([message.topic.as_bytes(), message.payload].map(content_hash))
+    }
 }
 
 impl Entry {
@@ -181,7 +195,7 @@ mod tests {
         fn receive(
             &mut self,
             id: PublishId,
-            since: u64,
+            earliest_epoch: u64,
             payload: &str,
             groups: &[u64],
         ) -> (bool, Vec<u64>) {
@@ -192,20 +206,24 @@ mod tests {
                 publisher: None,
             };
             let message = MessageRef::new(meta, "t", &[], payload.as_bytes());
-            let since = Epoch::new(Revision::new(since));
+            let earliest_epoch = Epoch::new(Revision::new(earliest_epoch));
             let mut groups = groups
                 .iter()
                 .map(|group| GroupNumber(NonZeroU64::new(*group).unwrap()))
                 .collect();
-            let is_repeat = self.record(Transmission { id, since }, &message, &mut groups);
+            let is_repeat = self.record(
+                Transmission { id, earliest_epoch },
+                Fingerprint::new(&message),
+                &mut groups,
+            );
             (
                 is_repeat,
                 groups.iter().map(|group| group.0.get()).collect(),
             )
         }
 
-        fn is_repeat(&mut self, since: u64, epoch: u64) -> bool {
-            self.receive(id(1, epoch), since, "m", &[]).0
+        fn is_repeat(&mut self, earliest_epoch: u64, epoch: u64) -> bool {
+            self.receive(id(1, epoch), earliest_epoch, "m", &[]).0
         }
     }
 

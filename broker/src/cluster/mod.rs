@@ -19,7 +19,7 @@ mod peers;
 mod pending_retained;
 mod proposer;
 
-pub(crate) use delivered_qos2::DeliveredQos2;
+pub(crate) use delivered_qos2::{DeliveredQos2, Fingerprint};
 pub(crate) use inbox::Inbox;
 pub(crate) use lease::Lease;
 pub use lease::ServingLease;

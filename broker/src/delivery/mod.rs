@@ -20,6 +20,7 @@ use quorate_mqtt::session::{
 };
 
 use crate::authorization;
+use crate::cluster::Fingerprint;
 use crate::connection::Connections;
 use crate::ids::{ReactorNumber, SessionHandle, SessionKey};
 use crate::mailbox::Recipient;
@@ -87,8 +88,9 @@ impl LocalDelivery {
     ) {
         let mut groups = self.recipients.groups();
         groups.sort_unstable();
+        let content = Fingerprint::new(message);
         let mut delivered = shared.delivered_qos2.lock();
-        if delivered.record(transmission, message, &mut groups) {
+        if delivered.record(transmission, content, &mut groups) {
             self.recipients.keep_only_groups(&groups);
         }
     }

@@ -108,14 +108,16 @@ impl Forwarder {
             .insert(forwarded_to.topic.clone(), forwarded_to);
     }
 
-    /// Tells `peers` that a packet ID has been released. The PUBCOMP, identified by `ack_id`, then
-    /// waits for each of them.
+    /// Tells this node and `peers` that a packet ID has been released. The PUBCOMP, identified by
+    /// `ack_id`, then waits for each peer.
     pub(crate) fn release(
         &mut self,
+        shared: &Shared,
         id: PublishId,
         peers: &[NodeId],
         ack_id: Option<PendingAckId>,
     ) {
+        shared.delivered_qos2.lock().release(id);
         for peer in peers {
             let peer_batch = self.batch_mut(*peer);
             peer_batch.writer.add_release(id);

@@ -111,7 +111,7 @@ pub(crate) struct Transmission {
     pub(crate) id: PublishId,
     /// The earliest epoch in which the client may have sent the message. For an original, as
     /// opposed to a retransmission, this is the epoch of `id`.
-    pub(crate) since: Epoch,
+    pub(crate) earliest_epoch: Epoch,
 }
 
 #[derive(Debug)]
@@ -130,12 +130,6 @@ pub(crate) struct ReceivedMessage<'a> {
     pub(crate) hops: u8,
     /// Present if the message is tracked.
     pub(crate) transmission: Option<Transmission>,
-}
-
-impl Transmission {
-    pub(crate) fn is_original(&self) -> bool {
-        self.since == self.id.epoch
-    }
 }
 
 impl BatchAcks {
@@ -205,7 +199,7 @@ impl BatchWriter {
     pub(crate) fn track_next(&mut self, transmission: Transmission) {
         self.add_publish_id(TAG_TRACKED, transmission.id);
         self.0
-            .extend(transmission.since.revision().get().to_le_bytes());
+            .extend(transmission.earliest_epoch.revision().get().to_le_bytes());
     }
 
     pub(crate) fn add_release(&mut self, id: PublishId) {
@@ -373,8 +367,8 @@ impl<'a> Reader<'a> {
         let (transmission, flags) = match self.read_u8()? {
             TAG_RELEASE => return self.read_publish_id().map(BatchEntry::Release),
             TAG_TRACKED => {
-                let (id, since) = (self.read_publish_id()?, self.read_epoch()?);
-                (Some(Transmission { id, since }), self.read_u8()?)
+                let (id, earliest_epoch) = (self.read_publish_id()?, self.read_epoch()?);
+                (Some(Transmission { id, earliest_epoch }), self.read_u8()?)
             }
             flags => (None, flags),
         };
@@ -438,7 +432,7 @@ mod tests {
             },
             epoch: Epoch::new(Revision::new(4)),
         },
-        since: Epoch::new(Revision::new(3)),
+        earliest_epoch: Epoch::new(Revision::new(3)),
     };
 
     /// QoS, retain flag, milliseconds to expiry, topic, properties, payload and groups.

@@ -7,7 +7,7 @@
 
 use std::mem;
 
-use quorate_model::ids::Offset;
+use quorate_model::ids::{Epoch, Offset};
 use quorate_model::session::{Cursor, SessionCheckpoint};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
@@ -18,7 +18,7 @@ use quorate_mqtt::session::{AckToken, Input};
 use crate::connection::Connections;
 use crate::ids::{SessionHandle, SessionKey};
 use crate::proposals::Continuation;
-use crate::session::{PendingPubcomp, PersistentSession, Sessions};
+use crate::session::{PendingPubcomp, Sessions};
 use crate::turn::{Timer, Turn};
 
 /// How often sessions with new progress are checkpointed. Messages delivered since the last
@@ -133,6 +133,7 @@ impl CheckpointHandler<'_> {
         &mut self,
         session: SessionHandle,
         checkpoint_seq: u32,
+        dedup_since: Epoch,
         reply: Option<&Reply>,
     ) -> Vec<PendingPubcomp> {
         let entry = self.sessions.resolve_mut(session);
@@ -147,6 +148,7 @@ impl CheckpointHandler<'_> {
                 .schedule(session.key, self.sessions, self.turn);
             return Vec::new();
         }
+        persistent.forwarded.on_checkpoint_committed(dedup_since);
         let is_committed = |release: &mut PendingPubcomp| release.checkpoint_seq <= checkpoint_seq;
         let released: Vec<PendingPubcomp> = persistent
             .pending_pubcomps
@@ -161,9 +163,8 @@ impl CheckpointHandler<'_> {
     /// Handles a PUBREL, and returns whether its PUBCOMP has to wait for a checkpoint.
     ///
     /// A new checkpoint must commit first if the last one lists the packet ID as awaiting its
-    /// PUBREL, or if the PUBREL advances `dedup_since`. Otherwise the client could reuse the ID on
-    /// another node, and the new message would be mistaken for a duplicate. Later PUBRELs wait too,
-    /// because they may depend on the same checkpoint.
+    /// PUBREL, or if `dedup_since` has advanced. Otherwise the client could reuse the ID on another
+    /// node, and the new message would be mistaken for a duplicate.
     pub(crate) fn hold_pubcomp(
         &mut self,
         session: SessionKey,
@@ -179,14 +180,19 @@ impl CheckpointHandler<'_> {
                 .disconnect(session, ReasonCode::ServerBusy, self.connections, self.turn);
             return true;
         }
+        persistent.forwarded.on_id_freed(packet_id, entry.epoch);
         let checkpointed = &persistent.last_checkpoint.awaiting_rel;
-        if persistent.forwarded.on_pubrel(packet_id, entry.epoch)
-            || checkpointed.contains(&packet_id.get())
-        {
-            self.checkpoint(session);
-        } else if persistent.pending_pubcomps.is_empty() {
+        if !persistent.forwarded.needs_checkpoint() && !checkpointed.contains(&packet_id.get()) {
             return false;
         }
+        let (sessions, turn) = (&mut *self.sessions, &mut *self.turn);
+        propose(
+            session,
+            Unreleased::AlreadyListed,
+            sessions,
+            self.dispatched,
+            turn,
+        );
         if let Some(persistent) = &mut self.sessions[session].persistent {
             persistent.pending_pubcomps.push(PendingPubcomp {
                 checkpoint_seq: persistent.last_checkpoint_seq,
@@ -206,6 +212,47 @@ pub(super) fn checkpoint(
     dispatched: &[Offset],
     turn: &mut Turn,
 ) -> bool {
+    propose(session, Unreleased::All, sessions, dispatched, turn)
+}
+
+/// Checkpoints a session whose `dedup_since` has advanced because of an error PUBREC.
+pub(super) fn checkpoint_after_rejection(
+    session: SessionKey,
+    sessions: &mut Sessions,
+    dispatched: &[Offset],
+    turn: &mut Turn,
+) {
+    if let Some(persistent) = sessions
+        .get(session)
+        .and_then(|entry| entry.persistent.as_ref())
+        && persistent.forwarded.dedup_since() != persistent.last_checkpoint.dedup_since
+    {
+        propose(
+            session,
+            Unreleased::AlreadyListed,
+            sessions,
+            dispatched,
+            turn,
+        );
+    }
+}
+
+/// Which of the packet IDs that await the client's PUBREL a checkpoint lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Unreleased {
+    All,
+    /// Only IDs that the last checkpoint lists too. The PUBREL for a listed ID causes a checkpoint,
+    /// so adding IDs to that one would keep a busy publisher checkpointing indefinitely.
+    AlreadyListed,
+}
+
+fn propose(
+    session: SessionKey,
+    unreleased: Unreleased,
+    sessions: &mut Sessions,
+    dispatched: &[Offset],
+    turn: &mut Turn,
+) -> bool {
     let (session, entry) = (sessions.handle(session), &mut sessions[session]);
     let (client, epoch) = (entry.session.client_id().clone(), entry.epoch);
     let Some(persistent) = &mut entry.persistent else {
@@ -218,12 +265,16 @@ pub(super) fn checkpoint(
     persistent.carry_over_sent_offsets(&mut cursors);
     let mut cursor_offsets = cursors.iter().zip(&read_offsets);
     let has_unacked = cursor_offsets.any(|(cursor, read_offset)| cursor.next < *read_offset);
-    // The packet IDs of the QoS 2 publishes from the client that await its PUBREL.
-    let awaiting_rel = entry.session.awaiting_rel();
+    let mut awaiting_rel = entry.session.awaiting_rel();
+    if unreleased == Unreleased::AlreadyListed {
+        let listed = &persistent.last_checkpoint.awaiting_rel;
+        awaiting_rel.retain(|id| listed.binary_search(&id.get()).is_ok());
+    }
+    let dedup_since = persistent.forwarded.dedup_since();
     let checkpoint = SessionCheckpoint {
         cursors,
         awaiting_rel: awaiting_rel.into_iter().map(PacketId::get).collect(),
-        dedup_since: persistent.forwarded.dedup_since(),
+        dedup_since,
     };
     if checkpoint != persistent.last_checkpoint {
         persistent.last_checkpoint.clone_from(&checkpoint);
@@ -236,6 +287,7 @@ pub(super) fn checkpoint(
         let continuation = Continuation::Checkpoint {
             session,
             checkpoint_seq,
+            dedup_since,
         };
         turn.propose(command, continuation);
     }
@@ -290,7 +342,7 @@ mod tests {
                 checkpoints: &mut checkpoints,
             };
             if has_failed {
-                handler.on_result(session, 1, None);
+                handler.on_result(session, 1, Epoch::default(), None);
             }
             handler.on_timer();
             assert_eq!(fixture.proposed().len(), proposals);

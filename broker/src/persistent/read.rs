@@ -269,6 +269,7 @@ impl LogReader {
         shared: &Shared,
         turn: &mut Turn,
     ) {
+        checkpoint::checkpoint_after_rejection(session, sessions, &self.dispatched, turn);
         checkpoint::mark_offline_if_settled(session, sessions, &self.dispatched, turn);
         self.wake_if_acked(session, sessions, connections, shared);
     }

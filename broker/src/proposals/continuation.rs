@@ -60,6 +60,8 @@ pub(crate) enum Continuation {
         /// that records its PUBREL, because the client could then reuse the packet ID on another
         /// node.
         checkpoint_seq: u32,
+        /// The checkpoint's field of this name.
+        dedup_since: Epoch,
     },
     /// A retained message is set or cleared.
     Retain {

@@ -24,16 +24,16 @@ use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_mqtt::codec::write_properties;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Accepted, InboundPublish, Input};
 use quorate_mqtt::time::MonotonicTime;
-use release::Pubrel;
 
 use crate::authorization::{self, Denied};
 use crate::connection::Connections;
 use crate::delivery::{DeliveryHandler, LocalDelivery};
 use crate::forwarding::{ForwardHandler, Forwarder};
-use crate::ids::{PendingAckId, SessionKey};
+use crate::ids::{PendingAckId, SessionHandle, SessionKey};
 use crate::message_log::LogWaiter;
 use crate::peers::Transmission;
 use crate::persistent::{AppendHandler, Appender, LogReader};
@@ -56,7 +56,7 @@ pub(crate) struct Publishes {
 #[derive(Clone, Copy, Debug)]
 enum Waiter {
     Publish(Publisher),
-    Release(Pubrel),
+    Release(SessionHandle, PacketId),
 }
 
 impl Publishes {
@@ -544,7 +544,9 @@ impl PublishHandler<'_> {
     pub(crate) fn confirm_and_expect(&mut self, ack_id: PendingAckId, extra: usize) {
         match self.publishes.pending_acks.confirm(ack_id, extra) {
             Some(Waiter::Publish(publisher)) => self.accept(&publisher),
-            Some(Waiter::Release(pubrel)) => self.on_released_by_peers(pubrel),
+            Some(Waiter::Release(session, packet_id)) => {
+                self.on_released_by_peers(session, packet_id, ack_id);
+            }
             None => {}
         }
     }

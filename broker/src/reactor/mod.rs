@@ -46,8 +46,7 @@ use crate::message_log::TailBatch;
 use crate::ownership::{self, LifecycleHandler, Ownership, OwnershipHandler, Releases};
 use crate::peers::{BatchEntry, ReceivedBatch, read_entries};
 use crate::persistent::{
-    AppendHandler, Appender, CheckpointHandler, Checkpoints, GroupConsumers, GroupHandler,
-    LogReader, ReadHandler,
+    Appender, CheckpointHandler, Checkpoints, GroupConsumers, GroupHandler, LogReader, ReadHandler,
 };
 use crate::proposals::{Continuation, ProposalResult};
 use crate::publish::{PublishHandler, Publishes};
@@ -712,7 +711,7 @@ impl Reactor {
                 }
             }
             ReactorEvent::Resync(guard) => {
-                // Peers stopped sending releases to this node when it was marked down.
+                // If this node was marked down, its peers have not sent it every release.
                 *self.shared.delivered_qos2.lock() = DeliveredQos2::default();
                 // These publishes may have missed subscribers on other nodes.
                 for ack_id in self.publishes.take_withheld() {
@@ -788,10 +787,14 @@ impl Reactor {
             Continuation::Checkpoint {
                 session,
                 checkpoint_seq,
+                dedup_since,
             } => {
-                let released =
-                    self.checkpoint_handler()
-                        .on_result(session, checkpoint_seq, reply.as_ref());
+                let released = self.checkpoint_handler().on_result(
+                    session,
+                    checkpoint_seq,
+                    dedup_since,
+                    reply.as_ref(),
+                );
                 for pubcomp in released {
                     self.publish_handler()
                         .release(session.key, pubcomp.ack_token, pubcomp.reason);
@@ -1017,10 +1020,6 @@ impl Reactor {
 
     fn replay_handler(&mut self) -> ReplayHandler<'_> {
         handler!(self => ReplayHandler { shared, turn, connections, sessions, delivery, replays })
-    }
-
-    fn append_handler(&mut self) -> AppendHandler<'_> {
-        handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
     }
 
     fn checkpoint_handler(&mut self) -> CheckpointHandler<'_> {

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use access::SessionAccess;
 pub(crate) use filter_set::FilterSet;
 use foldhash::fast::FixedState;
+pub(crate) use forwarded_qos2::PendingRelease;
 use hashbrown::HashTable;
 pub(crate) use persistent::{
     PendingPubcomp, PersistentSession, ReadState, awaiting_pubrel, received_qos2_positions,

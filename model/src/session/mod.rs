@@ -63,9 +63,9 @@ pub struct SessionCheckpoint {
     /// Packet IDs of the QoS 2 messages that the client has published but not yet released with
     /// PUBREL. These messages have been, or are being, delivered.
     pub awaiting_rel: Vec<u16>,
-    /// The last epoch in which the client released a packet ID that an earlier owner may have
-    /// forwarded. Nodes may still remember messages from before this epoch whose IDs have since
-    /// been reused, so they must not compare retransmissions with those.
+    /// The last epoch in which the client became free to reuse the packet ID of a QoS 2 publish, or
+    /// else the session's first epoch. Nodes may remember older messages whose IDs are in use again,
+    /// and must not take a retransmission for one of those.
     pub dedup_since: Epoch,
 }
 

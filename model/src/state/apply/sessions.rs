@@ -147,7 +147,7 @@ pub(super) fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> Persi
         cursors: CompactCursors::new(cursors),
         sent_until: tx.time,
         awaiting_rel: Box::default(),
-        dedup_since: Epoch::default(),
+        dedup_since: Epoch::new(tx.revision),
         pending_handover: None,
     }
 }

@@ -85,3 +85,20 @@ pub(super) fn reused_packet_id_is_not_taken_for_a_retransmission(cluster: &Clust
         expect_count(&mut subscribers, &mut publisher, 2);
     }
 }
+
+/// A client that has lost its own state abandons a packet ID without a PUBREL, and completes an
+/// equal message with that ID. A later one must not match the abandoned message.
+pub(super) fn abandoned_packet_id_is_not_taken_for_a_retransmission(cluster: &mut Cluster) {
+    let mut subscribers = subscribe(cluster);
+    let mut publisher = connect_persistent(cluster.address(1), "publisher");
+    publish(&mut publisher, false);
+    cluster.replicants[1].kill();
+    for duplicate in [false, true] {
+        publisher = connect_persistent(cluster.address(2), "publisher");
+        publish(&mut publisher, duplicate);
+        release(&mut publisher);
+    }
+    expect_count(&mut subscribers, &mut publisher, 3);
+    cluster.replicants[1].start();
+    cluster.replicants[1].wait_ready();
+}

@@ -119,6 +119,11 @@ fn qos_2_packet_id_can_be_reused_after_moving() {
 }
 
 #[test]
+fn qos_2_packet_id_can_be_reused_after_a_client_restart() {
+    with_cluster(exactly_once::abandoned_packet_id_is_not_taken_for_a_retransmission);
+}
+
+#[test]
 fn sessions_survive_a_core_crash() {
     with_cluster(|cluster| {
         // The first core formed the cluster and leads the Raft groups that store messages for

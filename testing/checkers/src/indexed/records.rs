@@ -141,6 +141,13 @@ impl Connection {
 }
 
 impl Session {
+    /// Whether the session has had a shared subscription that matches `topic`.
+    pub fn is_group_member_for(&self, topic: &str) -> bool {
+        let mut subscriptions = self.subscriptions.iter();
+        subscriptions
+            .any(|subscription| subscription.group().is_some() && subscription.matches(topic))
+    }
+
     /// The received messages, except those sent as retained messages for a new subscription.
     pub fn live_messages(&self) -> impl Iterator<Item = &(Micros, ReceivedMessage)> {
         self.received.iter().filter(|(_, message)| !message.retain)

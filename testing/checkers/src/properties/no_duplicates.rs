@@ -67,11 +67,12 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
 /// Whether a retransmission by the publisher excuses a second copy. At QoS 1 it always does; at
 /// QoS 2 the broker must normally deduplicate it.
 pub(super) fn may_be_republished(sent: &SentMessage, session: &Session) -> bool {
-    // Nodes recognise a retransmission unless the publisher has had to move twice before it was
-    // acknowledged. Persistent sessions are protected even then, because they read from the message
-    // log, which removes duplicates.
-    let is_repeated = sent.first_retransmitted_at != sent.retransmitted_at;
-    let cannot_deduplicate = sent.changed_node && is_repeated && !session.is_persistent;
+    // Nodes recognise a first retransmission, unless it reaches a group through another node.
+    // Persistent sessions are always protected, because they read from the message log, which
+    // removes duplicates.
+    let is_recognised = sent.first_retransmitted_at == sent.retransmitted_at
+        && !session.is_group_member_for(&sent.message.topic);
+    let cannot_deduplicate = sent.changed_node && !is_recognised && !session.is_persistent;
     sent.retransmitted_at.is_some() && (sent.message.qos != EXACTLY_ONCE || cannot_deduplicate)
 }
 

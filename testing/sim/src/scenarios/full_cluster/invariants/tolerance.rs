@@ -82,9 +82,7 @@ impl Tolerance for RunSummary {
             });
         // Nodes recognise a first retransmission, unless it reaches a group through another node.
         let is_recognised = sent.first_retransmitted_at == sent.retransmitted_at
-            && session.subscriptions.iter().all(|subscription| {
-                subscription.group().is_none() || !subscription.matches(&sent.message.topic)
-            });
+            && !session.is_group_member_for(&sent.message.topic);
         let is_deduplicated = (is_from_log || is_recognised) && sent.message.qos == 2;
         self.may_be_rerouted(delivery)
             || !is_deduplicated && self.may_be_republished(sent, received_at)
