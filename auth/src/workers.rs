@@ -356,3 +356,83 @@ fn enqueue(queue: &Queue<Box<Job>>, job: Box<Job>) {
         (shed.reply)(Err(Refusal::Busy));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+    use std::sync::mpsc::{SyncSender, sync_channel};
+
+    use quorate_model::access::{PasswordHash, UserName};
+    use quorate_test_support::wait::WAIT_TIMEOUT;
+
+    use super::*;
+
+    /// A thread pool on which every user has the password `pencil`.
+    struct Pool {
+        workers: Arc<Workers>,
+        hash: PasswordHash,
+    }
+
+    impl Pool {
+        fn new() -> Self {
+            Self {
+                workers: Arc::new(Workers::new(None, None)),
+                hash: password::hash(b"pencil").unwrap(),
+            }
+        }
+
+        fn submit(&self, host: u8, user: &str, password: &str, reply: Reply) -> Ticket {
+            let login = Login {
+                address: SocketAddr::from(([192, 0, 2, host], 4000)),
+                ..Login::sample(Some(user), Some(password))
+            };
+            let plan = Plan {
+                asks_backend: false,
+                check: Check::Password(UserName::new(user).unwrap(), self.hash.clone()),
+            };
+            self.workers.submit(login, plan, reply)
+        }
+
+        /// Blocks one thread in a reply, until the result is dropped.
+        fn block_thread(&self) -> SyncSender<()> {
+            let (notify, blocked) = sync_channel(1);
+            let (release, released) = sync_channel::<()>(0);
+            let reply = move |_: Verdict| {
+                notify.send(()).unwrap();
+                let _ = released.recv();
+            };
+            let _ticket = self.submit(0, "blocker", "pencil", Box::new(reply));
+            blocked.recv_timeout(WAIT_TIMEOUT).unwrap();
+            release
+        }
+    }
+
+    #[test]
+    fn pool_serves_other_addresses_before_a_flood_and_skips_cancelled_logins() {
+        let pool = Pool::new();
+        let cpus = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let mut blocked: Vec<_> = (0..cpus).map(|_| pool.block_thread()).collect();
+        let (sender, verdicts) = sync_channel(32);
+        let submit = |host: u8, user: &str, password: &'static str| {
+            let sender = sender.clone();
+            let reply = move |verdict: Verdict| sender.send((password, verdict.is_ok())).unwrap();
+            pool.submit(host, user, password, Box::new(reply))
+        };
+        let _flood = [(); 10].map(|()| submit(1, "alice", "wrong"));
+        drop([(); 10].map(|()| submit(1, "alice", "cancelled")));
+        let _last = submit(1, "alice", "last");
+        let _valid = ["alice", "bob"].map(|user| submit(2, user, "pencil"));
+
+        // With a single thread, the verdicts arrive in the order of the checks.
+        drop(blocked.pop());
+        let order = [(); 13].map(|()| verdicts.recv_timeout(WAIT_TIMEOUT).unwrap());
+        // After its first failure, the flood gets at most one turn before each valid login.
+        let accepted = order[..5]
+            .iter()
+            .filter(|entry| **entry == ("pencil", true));
+        assert_eq!(accepted.count(), 2, "{order:?}");
+        assert_eq!(order[12], ("last", false), "{order:?}");
+        drop(blocked);
+        pool.workers.close();
+    }
+}

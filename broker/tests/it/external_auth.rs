@@ -1,8 +1,10 @@
 //! Tests of authentication by JWT and by an HTTP backend, against scripted HTTP servers.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::num::NonZeroU16;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -10,16 +12,19 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use data_encoding::BASE64URL_NOPAD;
 use quorate_conf::{HumanDuration, Secret};
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::Connect;
+use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use ring::hmac;
 use ring::signature::{Ed25519KeyPair, KeyPair};
+use socket2::{Domain, Socket, Type};
 
 use crate::support::users::{Users, connect_as};
-use crate::support::{TestBroker, message, wait_until};
+use crate::support::{Client, TEST_TIMEOUT, TestBroker, message, wait_until};
 
 const SECRET: &str = "a secret of more than thirty-two bytes";
+/// Longer than any test waits, so that only the server decides how a request ends.
+const LONG_TIMEOUT: HumanDuration = HumanDuration::new(TEST_TIMEOUT.saturating_mul(3));
 
 /// An HTTP server that runs until the test process exits.
 struct Server {
@@ -42,6 +47,46 @@ impl Server {
             }
         });
         Self { url, connections }
+    }
+}
+
+/// A backend that holds each request until the test responds to it.
+struct ManualBackend {
+    url: String,
+    requests: Receiver<HeldRequest>,
+}
+
+struct HeldRequest {
+    body: String,
+    response: SyncSender<(u16, String)>,
+}
+
+impl ManualBackend {
+    fn start() -> Self {
+        let (sender, requests) = sync_channel(0);
+        let Server { url, .. } = Server::start(move |body| {
+            let (response, responses) = sync_channel(1);
+            let body = body.to_owned();
+            sender.send(HeldRequest { body, response }).ok()?;
+            responses.recv().ok()
+        });
+        Self { url, requests }
+    }
+
+    #[track_caller]
+    fn next_request(&self) -> HeldRequest {
+        self.requests.recv_timeout(TEST_TIMEOUT).unwrap()
+    }
+}
+
+impl HeldRequest {
+    fn has_password(&self, password: &str) -> bool {
+        self.body.contains(&format!(r#""password":"{password}""#))
+    }
+
+    fn respond(self, result: &str) {
+        let body = format!(r#"{{"result":"{result}"}}"#);
+        self.response.send((200, body)).unwrap();
     }
 }
 
@@ -100,6 +145,22 @@ fn guest<'a>(id: &'a str, password: &'a str) -> Connect<'a> {
     connect_as(Version::V5, id, "guest", password)
 }
 
+/// Sends a guest's CONNECT from 127.0.0.2. All other clients connect from 127.0.0.1.
+fn send_from_second_address(broker: &TestBroker, password: &str) -> Client {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    let source = SocketAddr::from(([127, 0, 0, 2], 0));
+    socket.bind(&source.into()).unwrap();
+    socket.connect(&broker.address.into()).unwrap();
+    let mut client = Client::from_socket(socket.into(), Version::V5);
+    client.send(&Packet::Connect(guest("", password)));
+    client
+}
+
+fn pending_logins(broker: &TestBroker) -> usize {
+    let stats = &broker.broker().metrics().logins;
+    stats.pending.load(Ordering::Relaxed)
+}
+
 fn seconds(count: u64) -> HumanDuration {
     HumanDuration::new(Duration::from_secs(count))
 }
@@ -133,14 +194,21 @@ fn token_names_the_client_and_carries_its_rules() {
 #[test]
 fn expiry_of_the_token_disconnects_the_client() {
     let broker = broker_with_secret();
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    let claims = format!(r#"{{"sub":"carol","exp":{}}}"#, now.as_secs() + 3);
-    let token = hs256(SECRET, &claims);
-    let mut client = broker.connect(&guest("id", &token));
-    assert!(client.close_reason().is_some());
-    // The margin allows for rounding between the wall clock and the monotonic clock.
-    let closed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    assert!((closed + Duration::from_millis(10)).as_secs() >= now.as_secs() + 3);
+    wait_until(|| {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        let expiry = now.as_secs() + 3;
+        let token = hs256(SECRET, &format!(r#"{{"sub":"carol","exp":{expiry}}}"#));
+        let mut client = broker.open_socket(Version::V5);
+        let is_accepted = client.try_connect(&guest("id", &token)) == 0;
+        if is_accepted {
+            assert!(client.close_reason().is_some());
+        }
+        // The margin allows for rounding between the wall clock and the monotonic clock.
+        let closed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        assert!((closed + Duration::from_millis(10)).as_secs() >= expiry);
+        // On a stalled machine, the token may expire before it is checked. Try a new one.
+        is_accepted
+    });
 }
 
 #[test]
@@ -188,6 +256,7 @@ fn backend_decides_for_users_that_are_not_stored() {
     });
     let broker = TestBroker::with_config(|config| {
         config.auth_http.url = Some(server.url.clone());
+        config.auth_http.timeout = LONG_TIMEOUT;
     });
     Users::add_to(&broker);
     for _ in 0..20 {
@@ -212,7 +281,33 @@ fn backend_decides_for_users_that_are_not_stored() {
 }
 
 #[test]
-fn hanging_backend_denies_while_other_clients_keep_flowing() {
+fn hanging_backend_does_not_block_other_clients() {
+    let backend = ManualBackend::start();
+    let broker = TestBroker::with_config(|config| {
+        config.auth_http.url = Some(backend.url.clone());
+        config.auth_http.timeout = LONG_TIMEOUT;
+    });
+    Users::add_to(&broker);
+    let send = |number| broker.send_connect(&guest(&format!("guest-{number}"), "secret"));
+    let waiting: Vec<Client> = (0..20).map(send).collect();
+    let held: Vec<HeldRequest> = waiting.iter().map(|_| backend.next_request()).collect();
+
+    let mut alice = broker.connect(&connect_as(Version::V5, "alice", "alice", "pencil"));
+    alice.subscribe_to("a", QoS::AtMostOnce);
+    alice.send_publish(&message("a", QoS::AtMostOnce, b"1"));
+    alice.expect_message("a", b"1");
+    assert_eq!(pending_logins(&broker), waiting.len());
+
+    for request in held {
+        request.respond("allow");
+    }
+    for mut client in waiting {
+        client.expect_accepted();
+    }
+}
+
+#[test]
+fn hanging_backend_denies_after_its_own_timeout() {
     let server = Server::start(|_| None);
     let broker = TestBroker::with_config(|config| {
         config.auth_http.url = Some(server.url.clone());
@@ -220,23 +315,67 @@ fn hanging_backend_denies_while_other_clients_keep_flowing() {
         // Shorter than the wait for the backend, to which it must not apply.
         config.listeners[0].common.first_packet_timeout = seconds(2);
     });
-    Users::add_to(&broker);
+    wait_until(|| {
+        let mut client = broker.open_socket(Version::V5);
+        // On a stalled machine, the CONNECT itself may be late. The broker then closes the
+        // connection without a CONNACK, and the client tries again.
+        let _ = client.try_send(&Packet::Connect(guest("id", "secret")));
+        let Some(received) = client.try_receive() else {
+            return false;
+        };
+        assert_eq!(received.as_connack().reason, ReasonCode::ServerUnavailable);
+        client.expect_closed();
+        true
+    });
     let stats = &broker.broker().metrics().logins;
-    let pending = || stats.pending.load(Ordering::Relaxed);
-    let ids: Vec<String> = (0..20).map(|number| format!("guest-{number}")).collect();
-    let waiting = ids
-        .iter()
-        .map(|id| broker.send_connect(&guest(id, "secret")));
-    let waiting: Vec<_> = waiting.collect();
-    wait_until(|| pending() == ids.len());
-    let mut alice = broker.connect(&connect_as(Version::V5, "alice", "alice", "pencil"));
-    alice.subscribe_to("a", QoS::AtMostOnce);
-    alice.send_publish(&message("a", QoS::AtMostOnce, b"1"));
-    alice.expect_message("a", b"1");
-    assert_eq!(pending(), ids.len());
-    for mut client in waiting {
-        client.expect_refusal(ReasonCode::ServerUnavailable);
+    assert_eq!(stats.http_errors.load(Ordering::Relaxed), 1);
+}
+
+/// The backend takes one request at a time, which shows the order in which logins are served.
+/// `auth/src/workers.rs` has the same test for the threads that check stored passwords.
+#[test]
+fn flood_of_wrong_passwords_does_not_delay_other_addresses() {
+    let backend = ManualBackend::start();
+    let broker = TestBroker::with_config(|config| {
+        config.auth_http.url = Some(backend.url.clone());
+        config.auth_http.timeout = LONG_TIMEOUT;
+        config.auth_http.max_requests = 1;
+        config.broker.threads = NonZeroU16::new(1);
+    });
+    Users::add_to(&broker);
+    let mut bystander = broker.connect(&connect_as(Version::V5, "alice", "alice", "pencil"));
+    // The count changes just before the queue does. A round trip through the only reactor shows
+    // that both have.
+    let mut wait_for_pending = |count: usize| {
+        wait_until(|| pending_logins(&broker) == count);
+        bystander.expect_nothing_pending();
+    };
+    let send_wrong_password = |_| send_from_second_address(&broker, "wrong");
+    let flood: Vec<Client> = (0..20).map(send_wrong_password).collect();
+    let mut request = backend.next_request();
+    wait_for_pending(flood.len());
+
+    // Even the user under attack waits only for the request in progress and for one more.
+    let mut valid = broker.send_connect(&guest("valid", "correct"));
+    wait_for_pending(flood.len() + 1);
+    let mut denied = 0;
+    while request.has_password("wrong") {
+        request.respond("deny");
+        denied += 1;
+        request = backend.next_request();
     }
+    assert!(denied <= 2, "{denied} wrong passwords were checked first");
+    request.respond("allow");
+    valid.expect_accepted();
+    valid.expect_nothing_pending();
+
+    // The passwords of closed connections are not checked, or they would precede `last`.
+    let in_progress = backend.next_request();
+    drop(flood);
+    wait_for_pending(0);
+    let _last = send_from_second_address(&broker, "last");
+    in_progress.respond("deny");
+    assert!(backend.next_request().has_password("last"));
 }
 
 #[test]

@@ -1,8 +1,6 @@
 //! Tests of user name and password authentication over real sockets, and of the rule that a session
 //! belongs to the user that created it.
 
-use std::net::SocketAddr;
-use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
@@ -10,23 +8,15 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-use socket2::{Domain, Socket, Type};
 
 use crate::support::users::{Users, broker_with_users, connect_as, mosquitto_hash};
-use crate::support::{
-    Client, TestBroker, VERSIONS, encode_packet, encode_subscribe, message, wait_until,
-};
+use crate::support::{Client, TestBroker, VERSIONS, encode_packet, encode_subscribe, message};
 
 /// Starts a broker on which checking the password of `alice` takes about a tenth of a second.
 fn broker_with_slow_hash() -> TestBroker {
     let (broker, users) = broker_with_users(false);
     users.set("alice", mosquitto_hash("pencil", 100_000));
     broker
-}
-
-fn pending_logins(broker: &TestBroker) -> usize {
-    let stats = &broker.broker().metrics().logins;
-    stats.pending.load(Ordering::Relaxed)
 }
 
 fn persistent_connect_as<'a>(id: &'a str, user: &'a str, password: &'a str) -> Connect<'a> {
@@ -172,41 +162,6 @@ fn simultaneous_valid_logins_all_succeed() {
     for client in &mut clients {
         client.expect_accepted();
     }
-}
-
-#[test]
-fn flood_of_wrong_passwords_does_not_delay_other_addresses() {
-    let broker = broker_with_slow_hash();
-    let send_wrong_password = |_| {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        let source = SocketAddr::from(([127, 0, 0, 2], 0));
-        socket.bind(&source.into()).unwrap();
-        socket.connect(&broker.address.into()).unwrap();
-        let mut client = Client::from_socket(socket.into(), Version::V5);
-        client.send(&Packet::Connect(connect_as(
-            Version::V5,
-            "",
-            "alice",
-            "wrong",
-        )));
-        client
-    };
-    // Many seconds of work for every thread of the pool.
-    let count = 200 * thread::available_parallelism().unwrap().get();
-    let flood: Vec<Client> = (0..count.min(5_000)).map(send_wrong_password).collect();
-    let backlog = flood.len() / 2;
-    wait_until(|| pending_logins(&broker) > backlog);
-    // Even the user under attack gets in, long before the flood has been served.
-    for (user, password) in [("alice", "pencil"), ("bob", "rubber")] {
-        let mut client = broker.connect(&connect_as(Version::V5, user, user, password));
-        client.expect_nothing_pending();
-    }
-    assert!(pending_logins(&broker) > backlog / 2);
-    // The passwords of closed connections are not checked.
-    let failures = &broker.broker().metrics().unauthenticated;
-    drop(flood);
-    wait_until(|| pending_logins(&broker) == 0);
-    assert!(failures.load(Ordering::Relaxed) < 2 * backlog as u64 - 10);
 }
 
 #[test]
