@@ -25,7 +25,7 @@ use crate::wait::{WAIT_TIMEOUT, block_on_timeout, wait_for_listener, wait_for_te
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const HOUR_S: u64 = 3_600;
 
-/// Setting that shortens the cluster's timeouts, so that tests run faster.
+/// Setting that shortens the bootstrap wait and the file polling interval, but no lease or timeout.
 pub const FAST_TIMING: &str = "cluster.timing=fast";
 
 /// The configuration of a node and, while it runs, its process. Dropping it kills the process, and

@@ -1,11 +1,12 @@
 //! Users and rules that are declared in `auth.file`.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::time::Duration;
 
 use quorate_mqtt::reason::ReasonCode;
+use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use serde_json::json;
 
 use super::users_and_rules::{add_user, can_log_in, listed_ids, login, may_publish};
@@ -13,7 +14,7 @@ use crate::support::assertions::{EXIT_CONFIG, EXIT_USAGE, assert_refused};
 use crate::support::cluster::Cluster;
 use crate::support::command::run;
 use crate::support::node::{FAST_TIMING, Node};
-use crate::support::wait::{holds_for, wait_for_value};
+use crate::support::wait::{wait_for_value, wait_until};
 
 const APPLIED: &str = "applied the access file";
 const IN_EFFECT: &str = "access file is already in effect";
@@ -31,11 +32,33 @@ fn publish(path: &Path, parts: &[String]) {
     let target = tempfile::NamedTempFile::new_in(path.parent().unwrap());
     let (_, target) = target.unwrap().keep().unwrap();
     fs::write(&target, parts.concat()).unwrap();
+    swap_link(path, &target);
+}
+
+fn swap_link(path: &Path, target: &Path) {
     let link = path.with_extension("new");
     symlink(target, &link).unwrap();
     fs::rename(link, path).unwrap();
 }
 
+/// Waits until a core reads the published file at `path`. To observe the read, it serves the same
+/// content once through a named pipe.
+fn wait_for_read(path: &Path) {
+    let (target, content) = (fs::read_link(path).unwrap(), fs::read(path).unwrap());
+    let pipe = path.with_extension("pipe");
+    mkfifoat(CWD, &pipe, Mode::RUSR | Mode::WUSR).unwrap();
+    swap_link(path, &pipe);
+    // Opening a pipe with these flags fails until it has a reader.
+    let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let writer = wait_until("the core opens its access file", || {
+        rustix::fs::open(&pipe, flags, Mode::empty()).map_err(|error| error.to_string())
+    });
+    swap_link(path, &target);
+    File::from(writer).write_all(&content).unwrap();
+    fs::remove_file(pipe).unwrap();
+}
+
+/// The fast profile makes a core poll the file more often. It shortens no lease or timeout.
 fn settings(path: &Path) -> Vec<String> {
     let file = format!("auth.file={}", path.display());
     vec![file, FAST_TIMING.to_owned()]
@@ -127,7 +150,17 @@ fn cores_apply_a_file_once_and_do_not_fight() {
 
     publish(&paths[1], &[user("bob", "secret"), allow("a")]);
     wait_for_value("the outcomes", [2, 2], counts);
-    holds_for(Duration::from_secs(1), || assert_eq!(counts(), [2, 2]));
+    for (core, path) in cluster.cores.iter().zip(&paths) {
+        wait_for_value("the users", json!(["bob"]), || {
+            listed_ids(core, "user list")
+        });
+        // A core reads its file twice before it applies it, and again only afterwards. The first
+        // of these four reads may belong to a poll that began before the change.
+        for _ in 0..4 {
+            wait_for_read(path);
+        }
+    }
+    assert_eq!(counts(), [2, 2]);
     assert_eq!(listed_ids(&cluster.cores[1], "user list"), json!(["bob"]));
     assert_eq!(listed_ids(&cluster.cores[1], "acl list"), json!([1]));
 }
