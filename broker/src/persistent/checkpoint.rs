@@ -5,6 +5,7 @@
 //! *cursor* is how far the client has acknowledged them. `dispatched` is the read offset, per
 //! shard, of the sessions that have caught up.
 
+use std::collections::BTreeMap;
 use std::mem;
 
 use quorate_model::ids::{Epoch, Offset};
@@ -40,6 +41,8 @@ pub(crate) struct Checkpoints {
     scheduled: Vec<SessionHandle>,
     /// For this turn.
     urgent: Vec<SessionHandle>,
+    /// Also for this turn: one checkpoint for all PUBRELs that a session has received in it.
+    releasing: BTreeMap<SessionKey, SessionHandle>,
     is_timer_armed: bool,
 }
 
@@ -85,6 +88,34 @@ impl CheckpointHandler<'_> {
         for session in mem::take(&mut self.checkpoints.urgent) {
             if self.sessions.contains(session) {
                 self.checkpoint(session.key);
+            }
+        }
+        for session in mem::take(&mut self.checkpoints.releasing).into_values() {
+            self.checkpoint_releases(session);
+        }
+    }
+
+    /// Proposes the checkpoint that the session's newest PUBCOMPs wait for.
+    fn checkpoint_releases(&mut self, session: SessionHandle) {
+        let entry = self.sessions.resolve_mut(session);
+        let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
+            return;
+        };
+        // Forces a proposal, because only its result sends the PUBCOMPs.
+        persistent.last_checkpoint.cursors.clear();
+        let (sessions, turn) = (&mut *self.sessions, &mut *self.turn);
+        propose(
+            session.key,
+            Unreleased::AlreadyListed,
+            sessions,
+            self.dispatched,
+            turn,
+        );
+        if let Some(persistent) = &mut self.sessions[session.key].persistent {
+            for pubcomp in &mut persistent.pending_pubcomps {
+                pubcomp
+                    .checkpoint_seq
+                    .get_or_insert(persistent.last_checkpoint_seq);
             }
         }
     }
@@ -149,7 +180,11 @@ impl CheckpointHandler<'_> {
             return Vec::new();
         }
         persistent.forwarded.on_checkpoint_committed(dedup_since);
-        let is_committed = |release: &mut PendingPubcomp| release.checkpoint_seq <= checkpoint_seq;
+        let is_committed = |release: &mut PendingPubcomp| {
+            release
+                .checkpoint_seq
+                .is_some_and(|seq| seq <= checkpoint_seq)
+        };
         let released: Vec<PendingPubcomp> = persistent
             .pending_pubcomps
             .extract_if(.., is_committed)
@@ -181,24 +216,20 @@ impl CheckpointHandler<'_> {
             return true;
         }
         persistent.forwarded.on_id_freed(packet_id, entry.epoch);
-        let checkpointed = &persistent.last_checkpoint.awaiting_rel;
-        if !persistent.forwarded.needs_checkpoint() && !checkpointed.contains(&packet_id.get()) {
+        let (forwarded, last) = (&persistent.forwarded, &persistent.last_checkpoint);
+        let is_outdated = last.awaiting_rel.binary_search(&packet_id.get()).is_ok()
+            || last.dedup_since != forwarded.dedup_since();
+        if !is_outdated && !forwarded.needs_checkpoint() {
             return false;
         }
-        let (sessions, turn) = (&mut *self.sessions, &mut *self.turn);
-        propose(
-            session,
-            Unreleased::AlreadyListed,
-            sessions,
-            self.dispatched,
-            turn,
-        );
-        if let Some(persistent) = &mut self.sessions[session].persistent {
-            persistent.pending_pubcomps.push(PendingPubcomp {
-                checkpoint_seq: persistent.last_checkpoint_seq,
-                ack_token,
-                reason,
-            });
+        persistent.pending_pubcomps.push(PendingPubcomp {
+            checkpoint_seq: (!is_outdated).then_some(persistent.last_checkpoint_seq),
+            ack_token,
+            reason,
+        });
+        if is_outdated {
+            let releasing = &mut self.checkpoints.releasing;
+            releasing.insert(session, self.sessions.handle(session));
         }
         true
     }

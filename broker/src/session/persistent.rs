@@ -68,8 +68,8 @@ pub(crate) struct PersistentSession {
 /// Otherwise the client could reuse the ID on another node that still considers it in use.
 #[derive(Debug)]
 pub(crate) struct PendingPubcomp {
-    /// The checkpoint that records the release.
-    pub(crate) checkpoint_seq: u32,
+    /// The checkpoint that records the release. `None` until it is proposed at the end of the turn.
+    pub(crate) checkpoint_seq: Option<u32>,
     pub(crate) ack_token: AckToken,
     pub(crate) reason: ReasonCode,
 }

@@ -207,6 +207,34 @@ fn pubrel_for_unknown_packet_id_succeeds() {
     assert_eq!(broker.control_plane.log.released_id_count(), 1);
 }
 
+/// Until the checkpoint has committed, another node could mistake the client's next message for a
+/// retransmission.
+#[test]
+fn pubcomps_of_a_resumed_session_wait_for_one_checkpoint() {
+    let broker = broker_with_log();
+    let connect = persistent_connect(Version::V5, "publisher");
+    broker.connect(&connect).disconnect();
+    broker.control_plane.wait_for_offline_session("publisher");
+    let mut publisher = broker.connect(&connect);
+    broker.control_plane.pause_commits();
+    let acks = [1, 2, 3].map(|id| Acknowledgement::new(to_packet_id(id), ReasonCode::Success));
+    for ack in &acks {
+        publisher.send(&Packet::PubRel(ack.clone()));
+    }
+    broker.control_plane.wait_for_pending_proposals(1);
+    publisher.expect_nothing_pending();
+    broker.control_plane.fail_next();
+    broker.control_plane.wait_for_pending_proposals(1);
+    publisher.expect_nothing_pending();
+    broker.control_plane.commit_next();
+    for ack in acks {
+        assert_eq!(publisher.receive().packet(), Packet::PubComp(ack));
+    }
+    // Later exchanges on this connection need no commit.
+    publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
+    broker.control_plane.resume_commits();
+}
+
 #[test]
 fn qos_0_messages_are_logged_only_if_configured() {
     for logs_qos_0 in [false, true] {
