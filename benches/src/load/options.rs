@@ -46,11 +46,11 @@ pub struct Target {
     #[arg(long, global = true, default_value_t = 50, value_name = "COUNT")]
     pub concurrent: usize,
 
-    /// User name; {n} stands for the number of the client, starting at 0
+    /// User name; an n in curly braces stands for the number of the client, starting at 0
     #[arg(long, global = true, value_name = "NAME")]
     pub user_name: Option<String>,
 
-    /// Password, which may also contain {n}; visible to other users of this machine
+    /// Password, which may also contain that placeholder; visible to other users of this machine
     #[arg(long, global = true, requires = "user_name")]
     pub password: Option<String>,
 
