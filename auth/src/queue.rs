@@ -33,7 +33,7 @@ impl<T> Queue<T> {
             Some(scheduler) => scheduler.push(source, entry, Instant::now()),
             None => vec![entry.job],
         };
-        // These notifications make no system call while all workers are busy.
+        // Waking workers for every job is cheap: it needs no system call unless one is idle.
         self.idle_threads.notify_one();
         self.idle_tasks.notify_one();
         shed

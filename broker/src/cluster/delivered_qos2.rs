@@ -24,8 +24,8 @@ const MAX_EPOCH: Epoch = Epoch::new(Revision::new(u64::MAX));
 /// Bounds a search among the entries that a client has left behind under one packet ID.
 const MAX_CANDIDATES: usize = 64;
 
-/// When the current generation is full, it replaces the previous one. Forgetting an entry can cause
-/// a duplicate, but never a loss.
+/// The QoS 2 messages that this node remembers, in two generations. When the current one is full,
+/// it replaces the previous one. Forgetting an entry can cause a duplicate, but never a loss.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveredQos2 {
     current: Generation,

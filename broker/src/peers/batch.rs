@@ -128,7 +128,7 @@ pub(crate) struct ReceivedMessage<'a> {
     pub(crate) groups: Vec<&'a str>,
     /// See `HOPS_SHIFT`.
     pub(crate) hops: u8,
-    /// Present if the message is tracked.
+    /// Identifies a persistent session's QoS 2 message, so that a second copy can be discarded.
     pub(crate) transmission: Option<Transmission>,
 }
 

@@ -31,7 +31,8 @@ pub(super) const IDLE_CHECKPOINT_INTERVAL_MS: u64 = 10_000;
 /// messages behind its read offset, which also advances past messages for other sessions. The log
 /// cannot be trimmed past the committed cursor.
 const MAX_IDLE_CURSOR_LAG: u64 = 65_536;
-/// One for each packet ID. Only a client that repeats its PUBRELs can exceed this.
+/// Limits a session's waiting PUBCOMPs to one per packet ID. Only a client that repeats its PUBRELs
+/// can exceed this, and it is disconnected.
 const MAX_PENDING_PUBCOMPS: usize = u16::MAX as usize;
 
 /// The sessions that are due for a checkpoint.
@@ -41,7 +42,7 @@ pub(crate) struct Checkpoints {
     scheduled: Vec<SessionHandle>,
     /// For this turn.
     urgent: Vec<SessionHandle>,
-    /// Also for this turn: one checkpoint for all PUBRELs that a session has received in it.
+    /// Sessions whose PUBRELs in this turn need a checkpoint. Each gets one for all of them.
     releasing: BTreeMap<SessionKey, SessionHandle>,
     is_timer_armed: bool,
 }

@@ -60,7 +60,7 @@ pub(crate) enum Continuation {
         /// that records its PUBREL, because the client could then reuse the packet ID on another
         /// node.
         checkpoint_seq: u32,
-        /// The checkpoint's field of this name.
+        /// The `SessionCheckpoint::dedup_since` being committed, which PUBCOMPs may wait for.
         dedup_since: Epoch,
     },
     /// A retained message is set or cleared.

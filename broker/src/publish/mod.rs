@@ -101,7 +101,7 @@ struct Origin {
     publisher: Option<Publisher>,
     /// The message is a QoS 2 retransmission that live subscribers have already received.
     is_delivered: bool,
-    /// Present for a QoS 2 message from a persistent session.
+    /// Identifies a persistent session's QoS 2 message, so that nodes can discard a second copy.
     transmission: Option<Transmission>,
 }
 

@@ -711,7 +711,8 @@ impl Reactor {
                 }
             }
             ReactorEvent::Resync(guard) => {
-                // If this node was marked down, its peers have not sent it every release.
+                // Peers drop their QoS 2 releases for a node that is marked down. A message that
+                // is still remembered could then hide a new one with the same packet ID.
                 *self.shared.delivered_qos2.lock() = DeliveredQos2::default();
                 // These publishes may have missed subscribers on other nodes.
                 for ack_id in self.publishes.take_withheld() {

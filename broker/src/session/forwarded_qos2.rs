@@ -19,7 +19,7 @@ pub(crate) struct ForwardedQos2 {
     publishes: BTreeMap<PacketId, Forwarded>,
     /// See `SessionCheckpoint::dedup_since`.
     dedup_since: Epoch,
-    /// The latest `dedup_since` that is known to be in the cluster state.
+    /// The highest `dedup_since` that a checkpoint has committed. PUBCOMPs wait while this lags.
     committed_dedup_since: Epoch,
     /// The value that `dedup_since` replaced. It applies for the rest of that epoch, because a
     /// client that resumes its session may send PUBRELs before it retransmits messages.
@@ -29,11 +29,12 @@ pub(crate) struct ForwardedQos2 {
     freed: BTreeSet<PacketId>,
 }
 
+/// An unreleased QoS 2 publish, and the peers that it was sent to.
 #[derive(Debug)]
 pub(crate) struct Forwarded {
     pub(crate) transmission: Transmission,
     pub(crate) peers: Vec<NodeId>,
-    /// Present while the peers have yet to confirm the release.
+    /// The client's PUBREL, from its arrival until all of `peers` have confirmed the release.
     pub(crate) release: Option<PendingRelease>,
 }
 

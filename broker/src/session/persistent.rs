@@ -43,7 +43,7 @@ pub(crate) struct PersistentSession {
     /// Packet IDs of the client's QoS 2 publishes that may be in the log. The log remembers each ID
     /// in order to discard duplicates, until the client's PUBREL *releases* it.
     pub(crate) unreleased: BTreeSet<PacketId>,
-    /// The client's QoS 2 publishes that this node and its peers remember for the same purpose.
+    /// The client's QoS 2 publishes that nodes remember in order to discard retransmissions.
     pub(crate) forwarded: ForwardedQos2,
     /// Present after a reconnect, while the messages that arrived when the client was offline are
     /// collected from the shards, so that they can be delivered in timestamp order.

@@ -312,7 +312,7 @@ fn hanging_backend_denies_after_its_own_timeout() {
     let broker = TestBroker::with_config(|config| {
         config.auth_http.url = Some(server.url.clone());
         config.auth_http.timeout = seconds(3);
-        // Shorter than the wait for the backend, to which it must not apply.
+        // The timeout for the CONNECT must not close a connection that waits for the backend.
         config.listeners[0].common.first_packet_timeout = seconds(2);
     });
     wait_until(|| {

@@ -230,7 +230,7 @@ fn pubcomps_of_a_resumed_session_wait_for_one_checkpoint() {
     for ack in acks {
         assert_eq!(publisher.receive().packet(), Packet::PubComp(ack));
     }
-    // Later exchanges on this connection need no commit.
+    // Commits are still paused, so this exchange completes only if it needs no checkpoint.
     publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
     broker.control_plane.resume_commits();
 }

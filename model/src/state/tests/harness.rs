@@ -198,7 +198,7 @@ pub(super) fn commit_cursors(name: &str, epoch: Epoch, cursors: Vec<Cursor>) -> 
         checkpoint: SessionCheckpoint {
             cursors,
             awaiting_rel: vec![3],
-            dedup_since: epoch,
+            dedup_since: Epoch::new(Revision::new(1_000)),
         },
     }
 }

@@ -48,7 +48,8 @@ fn session_resumes_on_another_node() {
     }
     assert_eq!(second.checkpoint.cursors, cursors);
     assert_eq!(second.checkpoint.awaiting_rel, [3]);
-    assert_eq!(second.checkpoint.dedup_since, first.epoch);
+    assert_eq!(first.checkpoint.dedup_since, first.epoch);
+    assert_eq!(second.checkpoint.dedup_since.revision().get(), 1_000);
     assert_eq!(second.subscriptions.len(), 3);
     // The claim immediately adds routes to node 2 for the QoS 0 subscriptions, which bypass the
     // log. Of those, only the shared one matches this topic.
