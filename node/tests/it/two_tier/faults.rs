@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate_admin::PageRequest;
 use quorate_model::retained::QoS;
+use quorate_model::timing::Timing;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -198,11 +199,16 @@ pub(crate) fn all_cores_crash(cluster: &mut Cluster) {
     let snapshots_before = replicant_metrics(cluster, SNAPSHOTS);
     let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
         let revisions_before = applied_revisions(cluster, &[0, 1, 2]);
+        let mut publisher = connect_v5(cluster.address(0), "lease-probe");
         cluster.cores.iter_mut().for_each(Node::kill);
+        let old_leases_end = Instant::now() + Timing::DEFAULT.lease;
         cluster.cores.iter_mut().rev().for_each(Node::start);
         cluster.wait_healthy();
+        // A replicant refuses clients if its old lease ends before the restarted cores have renewed
+        // it. Once that lease has ended, a PUBACK proves that the replicant has a new one.
+        std::thread::sleep(old_leases_end.saturating_duration_since(Instant::now()));
+        publisher.publish(&message("lease-probe", QoS::AtLeastOnce, b""));
         let start = Instant::now();
-        cluster.replicants[0].wait_ready();
         // Write to the cluster state, so that the replicants have something new to replicate.
         let _new_client = subscribed(cluster.address(0), "later", "later");
         wait_replication_resumed(cluster, &[0, 1, 2], &revisions_before);
