@@ -257,9 +257,12 @@ fn flush(shared: &Shared) {
     }
     // Some of these messages were redirected to shared subscribers on other nodes after their
     // publishers had received an acknowledgement, and would otherwise be lost.
-    wait_until(SHUTDOWN_FLUSH_TIMEOUT, || {
+    let is_flushed = wait_until(SHUTDOWN_FLUSH_TIMEOUT, || {
         shared.peers.is_flushed() && shared.log.is_flushed()
     });
+    if !is_flushed {
+        tracing::warn!("stopping with unacknowledged messages for peers or the message log");
+    }
 }
 
 /// Returns false if `timeout` passes first.

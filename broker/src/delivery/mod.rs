@@ -79,6 +79,22 @@ impl LocalDelivery {
         recipients.is_matched()
     }
 
+    /// Like [`Self::route`], but chooses one local member of `group` as the only recipient. `lease`
+    /// tracks the delivery if the message came from the log.
+    pub(crate) fn route_to_group(
+        &mut self,
+        router: &Router,
+        message: &MessageRef<'_>,
+        group: GroupNumber,
+        lease: Option<Arc<DeliveryLease>>,
+    ) {
+        router.route_to_group(group, message, self.reactor, &mut self.recipients);
+        if let Some(lease) = lease {
+            // From here on only the recipients hold the lease.
+            self.recipients.attach_lease(&lease);
+        }
+    }
+
     /// Removes the recipients that have already received another transmission of the message.
     pub(crate) fn deduplicate(
         &mut self,
@@ -129,25 +145,6 @@ impl DeliveryHandler<'_> {
         self.deliver_routed(message);
     }
 
-    /// Delivers to one member of the group on this node. `lease` tracks the delivery if the message
-    /// came from the log.
-    pub(crate) fn deliver_to_group(
-        &mut self,
-        message: &MessageRef<'_>,
-        group: GroupNumber,
-        lease: Option<Arc<DeliveryLease>>,
-    ) {
-        let recipients = &mut self.delivery.recipients;
-        let router = self.shared.router.read();
-        router.route_to_group(group, message, self.turn.reactor(), recipients);
-        drop(router);
-        if let Some(lease) = lease {
-            // From here on only the recipients hold the lease.
-            recipients.attach_lease(&lease);
-        }
-        self.deliver_routed(message);
-    }
-
     /// Delivers to the targets on this reactor and dispatches the message to the other reactors.
     fn deliver_all(&mut self, message: &MessageRef<'_>, recipients: &mut Recipients) {
         let (dispatches, mailboxes) = (&mut self.delivery.dispatches, &self.shared.mailboxes);
@@ -191,7 +188,7 @@ impl DeliveryHandler<'_> {
                 .overflowed
                 .push(self.sessions.handle(target.session));
         }
-        if let Some(group) = target.group
+        if let Some(group) = target.group.take()
             && self.is_leaving_group(target.session, outcome)
         {
             let message = message.to_shared();
@@ -286,7 +283,7 @@ impl DeliveryHandler<'_> {
         reason: RedispatchReason,
     ) -> bool {
         let Some(group) = failed
-            .group
+            .group_number()
             .filter(|_| failed.attempts < MAX_MEMBER_ATTEMPTS)
         else {
             return false;
@@ -370,7 +367,7 @@ impl DeliveryHandler<'_> {
             qos,
             retain: message.meta.retain && target.retain_as_published,
             subscription_ids,
-            group: target.group,
+            group: target.group.as_ref(),
             log_position: stamp.map(|stamp| stamp.position),
             lease: target.lease.as_ref(),
             // The DUP flag must not be set on QoS 0 messages.

@@ -7,12 +7,13 @@
 //! lists the filters of the groups for which the sender chose that node. If such a group has no
 //! connected member there, the message travels on from node to node in ID order, and `hops` counts
 //! the nodes that have passed it on. Group messages sent to a peer that went down are redirected in
-//! the same way.
+//! the same way, as are those that reach a node that is shutting down.
 
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
+use std::slice::from_ref;
 use std::sync::atomic::Ordering;
 
 use quorate_model::ids::NodeId;
@@ -378,16 +379,15 @@ impl ForwardHandler<'_> {
     fn deliver_to_all(&mut self, received: &ReceivedMessage<'_>) {
         let message = &received.message;
         let mut groups = Vec::new();
-        // The groups without a connected member on this node.
-        let mut offline_groups = Vec::new();
+        let mut unavailable_groups = Vec::new();
         let router = self.shared.router.read();
         for filter in &received.groups {
             let Ok(filter) = TopicFilter::new(*filter) else {
                 continue;
             };
-            match router.group_number(&filter) {
-                Some(group) if router.has_connected_member(group) => groups.push(group),
-                _ => offline_groups.push(filter),
+            match self.available_group(&router, &filter) {
+                Some(group) => groups.push(group),
+                None => unavailable_groups.push(filter),
             }
         }
         let groups = GroupSelection::Only(&groups);
@@ -407,7 +407,7 @@ impl ForwardHandler<'_> {
         }
         drop(router);
         self.delivery_handler().deliver_routed(message);
-        for filter in offline_groups {
+        for filter in unavailable_groups {
             self.deliver_to_group(message, &filter, 0);
         }
     }
@@ -427,19 +427,28 @@ impl ForwardHandler<'_> {
         let is_offline = entry.map(|entry| entry.connection.is_none());
         // A message from the log needs no other member: if its lease is dropped without an ack, it
         // returns to the group by itself.
-        match (is_offline, target.group.filter(|_| target.lease.is_none())) {
+        let group = target.group.as_ref().filter(|_| target.lease.is_none());
+        match (is_offline, group) {
             (None, None) => return,
-            (None, Some(group)) => return self.redispatch(message, group),
-            (Some(true), Some(group)) => {
+            (None, Some(group)) => {
+                self.deliver_to_group(message, &group.filter, 0);
+                return;
+            }
+            (Some(true), Some(group)) if self.turn.is_draining() => {
+                // The offline session gets the message only as a last resort, because its queue
+                // ends with this node.
+                if let Some(node) = self.next_group_peer(&group.filter, 0, false) {
+                    return self.add_to_batch(node, message, None, from_ref(&group.filter), 1);
+                }
+            }
+            (Some(true), Some(_)) => {
                 let reason = RedispatchReason::Disconnected {
                     attempts: target.attempts + 1,
                 };
-                // Without a connected member, the message is queued in the offline session, unless
-                // this node is shutting down and would lose it.
+                // Without a connected member, the message is queued in the offline session.
                 if self
                     .delivery_handler()
                     .try_other_member(message, &target, reason)
-                    || self.turn.is_draining() && self.redispatch_to_peer(message, group)
                 {
                     return;
                 }
@@ -449,69 +458,48 @@ impl ForwardHandler<'_> {
         self.delivery_handler().deliver(message, target);
     }
 
-    /// Forwards the message to another node with members of the group. Returns whether such a node
-    /// exists.
-    fn redispatch_to_peer(&mut self, message: &MessageRef<'_>, group: GroupNumber) -> bool {
-        let filter = self.shared.router.read().group_filter(group).cloned();
-        filter.is_some_and(|filter| {
-            self.forward_to_group_peer(message, &filter, 0, false)
-                .is_some()
-        })
-    }
-
-    /// Sends the message to another member of the group, on this node or a peer.
-    pub(crate) fn redispatch(&mut self, message: &MessageRef<'_>, group: GroupNumber) {
-        let filter = self.shared.router.read().group_filter(group).cloned();
-        if let Some(filter) = filter {
-            self.deliver_to_group(message, &filter, 0);
-        }
-    }
-
     /// Delivers to one member of a group, preferring a connected member on any node to an offline
-    /// local one. Returns the peer if the message was forwarded. If it cannot be forwarded and
-    /// the group has no member on this node, the message is dropped.
-    fn deliver_to_group(
+    /// local one. During shutdown, it prefers a peer to all local members. Returns the peer if the
+    /// message was forwarded. If it cannot be forwarded and the group has no member on this node,
+    /// the message is dropped.
+    pub(crate) fn deliver_to_group(
         &mut self,
         message: &MessageRef<'_>,
         filter: &TopicFilter,
         hops: u8,
     ) -> Option<NodeId> {
+        // The lock is held until a member has been chosen. Otherwise another reactor could remove
+        // the last member after this one has decided not to forward the message. The chosen member
+        // can still leave before the message reaches it; `deliver_to_member` handles that.
         let router = self.shared.router.read();
         // `None` if the group has no members on this node, not even offline ones.
         let group = router.group_number(filter);
-        let has_connected_member = group.is_some_and(|group| router.has_connected_member(group));
-        drop(router);
-        if !has_connected_member {
-            let peer = self.forward_to_group_peer(message, filter, hops, group.is_some());
-            if peer.is_some() {
-                return peer;
-            }
+        let can_queue_locally = group.is_some() && !self.turn.is_draining();
+        if self.available_group(&router, filter).is_none()
+            && let Some(node) = self.next_group_peer(filter, hops, can_queue_locally)
+        {
+            drop(router);
+            self.add_to_batch(node, message, None, from_ref(filter), hops + 1);
+            return Some(node);
         }
-        self.delivery_handler()
-            .deliver_to_group(message, group?, None);
+        self.delivery.route_to_group(&router, message, group?, None);
+        drop(router);
+        self.delivery_handler().deliver_routed(message);
         None
     }
 
-    /// Forwards to the next node that has members of the group, and returns that node. Returns
-    /// `None` if there is no such node or the hop limit is reached. `can_queue_locally` means that
-    /// an offline member on this node could queue the message; in that case, `None` is also
-    /// returned once all the other nodes have been tried.
-    fn forward_to_group_peer(
-        &mut self,
-        message: &MessageRef<'_>,
-        filter: &TopicFilter,
-        hops: u8,
-        can_queue_locally: bool,
-    ) -> Option<NodeId> {
-        // While this node is shutting down, queuing the message here is not an option.
-        let node =
-            self.next_group_peer(filter, hops, can_queue_locally && !self.turn.is_draining())?;
-        self.add_to_batch(node, message, None, std::slice::from_ref(filter), hops + 1);
-        Some(node)
+    /// Returns the group if it has a connected member on this node, unless the node is shutting
+    /// down: that member is about to leave, and its reactor may exit before a message reaches it.
+    fn available_group(&self, router: &Router, filter: &TopicFilter) -> Option<GroupNumber> {
+        router
+            .connected_group(filter)
+            .filter(|_| !self.turn.is_draining())
     }
 
     /// The next node after this one, in cyclic ID order, that has members of the group. Returns
-    /// `None` in the cases listed for `forward_to_group_peer`.
+    /// `None` if there is no such node or the hop limit is reached. `can_queue_locally` means that
+    /// an offline member on this node could queue the message; in that case, `None` is also
+    /// returned once all the other nodes have been tried.
     fn next_group_peer(
         &self,
         filter: &TopicFilter,

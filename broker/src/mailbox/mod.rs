@@ -27,7 +27,7 @@ const CONGESTION_BYTES: usize = 8 * 1024 * 1024;
 pub(crate) struct Mailboxes {
     mailboxes: Vec<Mailbox>,
     hash_seed: u64,
-    /// How many reactors have disconnected their clients during shutdown.
+    /// How many reactors have disconnected their clients during shutdown, or have failed.
     drained: AtomicUsize,
 }
 
@@ -73,7 +73,8 @@ impl Mailboxes {
         self.mailboxes.iter().any(Mailbox::is_congested)
     }
 
-    /// Records that one more reactor has disconnected its clients, and so sends no more messages.
+    /// Records that one more reactor has disconnected its clients or failed. From now on, it sends
+    /// shared subscription messages to other reactors only if no peer can take them.
     pub(crate) fn mark_drained(&self) {
         self.drained.fetch_add(1, Ordering::SeqCst);
     }

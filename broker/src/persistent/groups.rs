@@ -220,19 +220,24 @@ impl GroupHandler<'_> {
     ) {
         let consumer = self.groups.consumer_mut(group, shard);
         let lease = consumer.and_then(|consumer| consumer.lease(fetched.offset, is_redelivery));
-        let group_number = self.shared.router.read().connected_group(group);
+        let shared = self.shared;
+        let router = shared.router.read();
+        let group_number = router.connected_group(group);
         // There is no lease if this node is already delivering the message or has acked it, and
         // no group number if no local member is connected.
         let (Some(lease), Some(group_number)) = (lease, group_number) else {
             return;
         };
-        let Some(logged) = record::decode(self.shared, shard, fetched, self.turn.now()) else {
+        let Some(logged) = record::decode(shared, shard, fetched, self.turn.now()) else {
             // The record is malformed and can never be delivered.
             lease.ack();
             return;
         };
+        self.delivery
+            .route_to_group(&router, &logged.message, group_number, Some(lease));
+        drop(router);
         handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
-            .deliver_to_group(&logged.message, group_number, Some(lease));
+            .deliver_routed(&logged.message);
     }
 
     pub(crate) fn fetch_again(&mut self, group: &TopicFilter, shard: u8) {

@@ -66,7 +66,7 @@ const EXTRA_POLLS_PER_TURN: usize = 2;
 /// How often to poll for conditions that have no wake-up, such as progress during shutdown.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a reactor without connections waits for the other conditions in `is_finished`, counted
-/// from when it started to drain.
+/// from when all reactors have drained.
 const MAX_DRAIN_WAIT_MS: u64 = 1_000;
 
 /// The components are listed from the lowest layer up.
@@ -97,8 +97,18 @@ pub(crate) struct Reactor {
     /// Messages from the log that are held back while this node is fenced, because other nodes may
     /// own their sessions by now.
     withheld_events: Vec<ReactorEvent>,
-    /// When this reactor began to disconnect its clients for shutdown.
-    drain_started_at: MonotonicTime,
+    /// When this reactor found that every reactor had drained or failed.
+    all_drained_at: MonotonicTime,
+}
+
+/// When dropped, tells the other reactors that this one has drained or failed. They do not exit
+/// before that, because this one may still send them messages.
+struct DrainGuard(Arc<Shared>);
+
+impl Drop for DrainGuard {
+    fn drop(&mut self) {
+        self.0.mailboxes.mark_drained();
+    }
 }
 
 impl Reactor {
@@ -137,7 +147,7 @@ impl Reactor {
             is_redispatching: false,
             postponed_redispatches: Vec::new(),
             withheld_events: Vec::new(),
-            drain_started_at: MonotonicTime::NEVER,
+            all_drained_at: MonotonicTime::NEVER,
             poll,
             shared,
         })
@@ -152,15 +162,14 @@ impl Reactor {
     /// Runs turns until the reactor has drained, that is, disconnected its clients for shutdown.
     fn run(mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(MAX_EVENTS_PER_POLL);
+        let mut drain_guard = Some(DrainGuard(Arc::clone(&self.shared)));
         while !self.is_finished() {
-            let was_draining = self.turn.is_draining();
             self.run_turn(&mut events, self.poll_timeout())?;
-            if self.turn.is_draining() && !was_draining {
-                // This turn handled the shutdown request. Tell the other reactors: each waits for
-                // the rest to get this far before it exits, because they may still send it
-                // messages.
-                self.shared.mailboxes.mark_drained();
-                self.drain_started_at = self.turn.now();
+            if self.turn.is_draining() {
+                drop(drain_guard.take());
+                if self.shared.mailboxes.are_all_drained() {
+                    self.all_drained_at = self.all_drained_at.min(self.shared.clock.now());
+                }
             }
         }
         self.shared.metrics.reactors.fetch_sub(1, Ordering::Relaxed);
@@ -247,19 +256,18 @@ impl Reactor {
     }
 
     /// Whether the event loop can exit: all connections are closed, persistent sessions have been
-    /// marked offline, and no other reactor can still put a shared-subscription message into this
-    /// one's mailbox.
+    /// marked offline, and the other reactors have stopped choosing this one's sessions for shared
+    /// subscription messages that a peer could take.
     fn is_finished(&self) -> bool {
-        if !self.turn.is_draining() || !self.connections.is_empty() {
+        if self.all_drained_at == MonotonicTime::NEVER || !self.connections.is_empty() {
             return false;
         }
-        let mailboxes = &self.shared.mailboxes;
-        let is_idle = mailboxes.are_all_drained()
-            && mailboxes[self.turn.reactor().index()].is_empty()
+        let is_idle = self.shared.mailboxes[self.turn.reactor().index()].is_empty()
             && self.postponed_redispatches.is_empty()
             && !self.sessions.is_any_going_offline();
-        // The timeout covers a reactor that has panicked and so never drains.
-        is_idle || self.turn.now() >= self.drain_started_at.plus_millis(MAX_DRAIN_WAIT_MS)
+        // The timeout is needed because the reactor may never become idle: peers can keep filling
+        // the mailbox, and marking a session offline requires a quorum.
+        is_idle || self.turn.now() >= self.all_drained_at.plus_millis(MAX_DRAIN_WAIT_MS)
     }
 
     fn handle_events(&mut self, events: &Events) {
@@ -574,7 +582,7 @@ impl Reactor {
         for redispatch in undelivered {
             let message = MessageRef::from_shared(&redispatch.message);
             self.forward_handler()
-                .redispatch(&message, redispatch.group);
+                .deliver_to_group(&message, &redispatch.group.filter, 0);
             self.run_effects();
         }
         self.is_redispatching = false;

@@ -8,13 +8,14 @@
 //! All reactors (broker threads) choose concurrently, holding only a read lock on the subscription
 //! table, so the state that a choice updates is atomic.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use quorate_conf::SharedStrategy;
 use quorate_model::routing::affinity::RoutingKey;
 use quorate_model::stable_hash::ClientHash;
 use quorate_mqtt::message::SessionNumber;
-use quorate_mqtt::session::GroupNumber;
+use quorate_mqtt::session::GroupIdentity;
 
 use super::redispatch::RedispatchReason;
 use super::subscriber::Subscriber;
@@ -24,8 +25,8 @@ use crate::ids::SessionAddr;
 pub(super) struct Group {
     /// The `GROUP` in `$share/GROUP/FILTER`.
     pub(super) name: Box<str>,
-    /// Identifies the group on this node. Unlike `name`, it differs between filters.
-    pub(super) number: GroupNumber,
+    /// The group's number and shared filter. Each message for a member holds a reference to it.
+    pub(super) identity: Arc<GroupIdentity>,
     members: Vec<Member>,
     /// The member that is next in round-robin order or, with the sticky strategy, the current
     /// member.
@@ -96,10 +97,10 @@ impl SelectionContext<'_> {
 }
 
 impl Group {
-    pub(super) fn new(name: &str, number: GroupNumber, first_member: Member) -> Self {
+    pub(super) fn new(name: &str, identity: Arc<GroupIdentity>, first_member: Member) -> Self {
         Self {
             name: name.into(),
-            number,
+            identity,
             members: vec![first_member],
             next_index: AtomicUsize::new(0),
             selection_count: AtomicU64::new(0),

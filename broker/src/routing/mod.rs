@@ -25,8 +25,9 @@ mod subscriber;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
 use group::{Group, Member, SelectionContext};
 use pattern::Pattern;
@@ -39,7 +40,7 @@ use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::{FilterIndex, MatchCache};
 use quorate_mqtt::message::{MessageRef, SessionNumber};
-use quorate_mqtt::session::GroupNumber;
+use quorate_mqtt::session::{GroupIdentity, GroupNumber};
 pub(crate) use recipients::{Recipients, RemoteMember};
 pub(crate) use redispatch::RedispatchReason;
 pub(crate) use subscriber::Subscriber;
@@ -50,8 +51,6 @@ use crate::util::Slab;
 
 /// How many topics each reactor caches with their matching patterns.
 const MATCH_CACHE_CAPACITY: usize = 4096;
-/// How many entries `Router::removed_groups` keeps; the oldest is dropped first.
-const MAX_REMOVED_GROUPS: usize = 256;
 
 /// An index into `Router::patterns`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,9 +68,6 @@ pub(crate) struct Router {
     patterns: Slab<Pattern>,
     /// The pattern and shared filter of each group with local members.
     groups: BTreeMap<GroupNumber, (PatternKey, TopicFilter)>,
-    /// Groups that recently lost their last local member. Their filters are kept because their
-    /// undelivered messages may still have to go to members on other nodes.
-    removed_groups: VecDeque<(GroupNumber, TopicFilter)>,
     /// The number given to the newest group. Group numbers are local to this node and never reused.
     last_group_number: NonZeroU64,
 }
@@ -127,7 +123,6 @@ impl Router {
             index: FilterIndex::new(hash_seed),
             patterns: Slab::new(),
             groups: BTreeMap::new(),
-            removed_groups: VecDeque::new(),
             last_group_number: NonZeroU64::MIN,
         }
     }
@@ -159,8 +154,9 @@ impl Router {
         let (last_group_number, groups) = (&mut self.last_group_number, &mut self.groups);
         let (existed, is_first) = pattern.join(group, member, || {
             *last_group_number = last_group_number.saturating_add(1);
-            groups.insert(GroupNumber(*last_group_number), (key, filter.clone()));
-            GroupNumber(*last_group_number)
+            let (number, filter) = (GroupNumber(*last_group_number), filter.clone());
+            groups.insert(number, (key, filter.clone()));
+            Arc::new(GroupIdentity { number, filter })
         });
         SubscribeOutcome {
             existed,
@@ -190,18 +186,10 @@ impl Router {
                 pattern.remove(addr);
                 was_live && !pattern.has_live_subscribers()
             }
-            Some(group) => match pattern.leave(group, addr) {
-                Some(group_number) => {
-                    if self.removed_groups.len() >= MAX_REMOVED_GROUPS {
-                        self.removed_groups.pop_front();
-                    }
-                    self.groups.remove(&group_number);
-                    self.removed_groups
-                        .push_back((group_number, filter.clone()));
-                    true
-                }
-                None => false,
-            },
+            Some(group) => {
+                let emptied = pattern.leave(group, addr);
+                emptied.is_some_and(|number| self.groups.remove(&number).is_some())
+            }
         };
         if pattern.is_empty() {
             self.index.remove(filter.pattern());
@@ -287,7 +275,8 @@ impl Router {
 
     /// Returns the group of a shared filter, if it has members on this node.
     pub(crate) fn group_number(&self, filter: &TopicFilter) -> Option<GroupNumber> {
-        self.group_by_filter(filter).map(|group| group.number)
+        self.group_by_filter(filter)
+            .map(|group| group.identity.number)
     }
 
     /// Finds the recipients of a message: one target per matching session of `this_reactor`, the
@@ -320,10 +309,10 @@ impl Router {
                 }
             }
             for group in pattern.groups() {
-                if groups.contains(group.number)
+                if groups.contains(group.identity.number)
                     && let Some(member) = group.choose(&selection)
                 {
-                    recipients.add_member(member, group.number, this_reactor);
+                    recipients.add_member(member, &group.identity, this_reactor);
                 }
             }
         }
@@ -492,7 +481,7 @@ impl Router {
             && member.subscriber.addr != failed_member
             && (allows_offline || member.is_connected())
         {
-            recipients.add_member(member, group.number, this_reactor);
+            recipients.add_member(member, &group.identity, this_reactor);
         }
         // Record on the new target how many members have been tried, so that retries are bounded.
         for target in recipients.all_targets_mut() {
@@ -509,16 +498,6 @@ impl Router {
     pub(crate) fn connected_group(&self, filter: &TopicFilter) -> Option<GroupNumber> {
         let group = self.group_number(filter)?;
         self.has_connected_member(group).then_some(group)
-    }
-
-    /// Returns the shared filter of a group, even if the group was recently removed.
-    pub(crate) fn group_filter(&self, group: GroupNumber) -> Option<&TopicFilter> {
-        if let Some((_, filter)) = self.groups.get(&group) {
-            return Some(filter);
-        }
-        let mut removed = self.removed_groups.iter();
-        let (_, filter) = removed.find(|(removed, _)| *removed == group)?;
-        Some(filter)
     }
 
     /// Returns whether the next message would go to a connected local member with no queued
@@ -547,14 +526,14 @@ impl Router {
         if let Some(group) = self.group_by_number(group_number)
             && let Some(member) = group.choose(&selection)
         {
-            recipients.add_member(member, group.number, this_reactor);
+            recipients.add_member(member, &group.identity, this_reactor);
         }
     }
 
     fn group_by_number(&self, group_number: GroupNumber) -> Option<&Group> {
         let (key, _) = self.groups.get(&group_number)?;
         let mut groups = self.patterns[key.0].groups().iter();
-        groups.find(|group| group.number == group_number)
+        groups.find(|group| group.identity.number == group_number)
     }
 
     fn selection_context<'a>(

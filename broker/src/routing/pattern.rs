@@ -1,6 +1,8 @@
 //! All local subscriptions to one pattern: individual subscribers and groups.
 
-use quorate_mqtt::session::GroupNumber;
+use std::sync::Arc;
+
+use quorate_mqtt::session::{GroupIdentity, GroupNumber};
 
 use super::group::{Group, Member};
 use super::subscriber::{Subscriber, Subscribers};
@@ -58,18 +60,18 @@ impl Pattern {
     }
 
     /// Adds a member to the named group. Returns whether it was already a member, and whether the
-    /// group was created. `new_group_number` supplies the ID of a new group.
+    /// group was created. `new_identity` is called only for a new group.
     pub(super) fn join(
         &mut self,
         name: &str,
         member: Member,
-        new_group_number: impl FnOnce() -> GroupNumber,
+        new_identity: impl FnOnce() -> Arc<GroupIdentity>,
     ) -> (bool, bool) {
         let groups = &mut self.groups.get_or_insert_default().list;
         if let Some(group) = groups.iter_mut().find(|group| &*group.name == name) {
             return (group.insert(member), false);
         }
-        groups.push(Group::new(name, new_group_number(), member));
+        groups.push(Group::new(name, new_identity(), member));
         (false, true)
     }
 
@@ -82,7 +84,7 @@ impl Pattern {
         if !groups[index].remove(addr) {
             return None;
         }
-        let number = groups.remove(index).number;
+        let number = groups.remove(index).identity.number;
         if groups.is_empty() {
             self.groups = None;
         }

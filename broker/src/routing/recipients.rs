@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_model::stable_hash::ClientHash;
 use quorate_mqtt::message::{MessageRef, SessionNumber};
-use quorate_mqtt::session::{DeliveryLease, GroupNumber};
+use quorate_mqtt::session::{DeliveryLease, GroupIdentity, GroupNumber};
 
 use super::group::Member;
 use super::subscriber::Subscriber;
@@ -75,14 +75,14 @@ impl Recipients {
     pub(crate) fn groups(&self) -> Vec<GroupNumber> {
         let remote = self.remote_members.iter().map(|member| &member.target);
         let targets = self.targets.iter().chain(remote);
-        targets.filter_map(|target| target.group).collect()
+        targets.filter_map(Target::group_number).collect()
     }
 
     /// Removes all recipients except the members chosen for `groups`, which must be sorted.
     pub(crate) fn keep_only_groups(&mut self, groups: &[GroupNumber]) {
         let is_kept = |target: &Target| {
             target
-                .group
+                .group_number()
                 .is_some_and(|group| groups.binary_search(&group).is_ok())
         };
         self.targets.retain(is_kept);
@@ -111,10 +111,10 @@ impl Recipients {
     pub(super) fn add_member(
         &mut self,
         member: &Member,
-        group: GroupNumber,
+        group: &Arc<GroupIdentity>,
         this_reactor: ReactorNumber,
     ) {
-        let target = member.subscriber.target(Some(group));
+        let target = member.subscriber.target(Some(Arc::clone(group)));
         let reactor = member.subscriber.addr.reactor;
         match reactor == this_reactor {
             true => self.targets.push(target),

@@ -1,13 +1,14 @@
 //! A session's subscription, and a compact sorted set of the subscriptions to one topic filter.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
 use quorate_model::session::{Subscription, SubscriptionParams};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::SubscriptionOptions;
-use quorate_mqtt::session::GroupNumber;
+use quorate_mqtt::session::GroupIdentity;
 
 use crate::ids::{ReactorNumber, SessionAddr};
 use crate::session::Target;
@@ -57,7 +58,7 @@ impl Subscriber {
     }
 
     #[inline]
-    pub(super) fn target(&self, group: Option<GroupNumber>) -> Target {
+    pub(super) fn target(&self, group: Option<Arc<GroupIdentity>>) -> Target {
         let (qos, retain_as_published) = (self.options.qos, self.options.retain_as_published);
         let mut target = Target::new(
             self.addr.session,

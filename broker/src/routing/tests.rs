@@ -351,7 +351,7 @@ fn refused_message_is_offered_to_every_member() {
             fixture.set_busy(member, index < busy_count);
         }
         let first = &fixture.targets("t", 9)[0];
-        let (group, mut last) = (first.group.unwrap(), first.session);
+        let (group, mut last) = (first.group_number().unwrap(), first.session);
         let mut attempted = vec![last];
         for attempts in 1..4 {
             let reason = RedispatchReason::QueueFull { attempts };
@@ -369,7 +369,7 @@ fn refused_message_is_offered_to_every_member() {
 fn fallback_is_never_the_failed_member() {
     let mut fixture = Fixture::new(SharedStrategy::Sticky);
     let failed = fixture.add_member(1);
-    let group = fixture.targets("t", 9)[0].group.unwrap();
+    let group = fixture.targets("t", 9)[0].group_number().unwrap();
     let disconnected = RedispatchReason::Disconnected { attempts: 1 };
     let full = RedispatchReason::QueueFull { attempts: 1 };
     let refused = RedispatchReason::LoggedMessageRefused { attempts: 1 };
@@ -392,8 +392,6 @@ fn fallback_is_never_the_failed_member() {
     fixture.router.unsubscribe(local_addr(failed), &shared);
     fixture.router.unsubscribe(local_addr(other), &shared);
     assert_eq!(fixture.fallback(group, failed, full), None);
-    // The filter is still known, because other nodes may have members.
-    assert_eq!(fixture.router.group_filter(group), Some(&shared));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::session::{DeliveryLease, GroupNumber};
+use quorate_mqtt::session::{DeliveryLease, GroupIdentity, GroupNumber};
 
 use crate::ids::SessionKey;
 
@@ -18,7 +18,7 @@ pub(crate) struct Target {
     /// The identifiers of further matching subscriptions.
     pub(crate) extra_subscription_ids: Vec<NonZeroU32>,
     /// The shared subscription for which the session was chosen, if any.
-    pub(crate) group: Option<GroupNumber>,
+    pub(crate) group: Option<Arc<GroupIdentity>>,
     /// Whether the session is persistent and reads this message from the replicated message log,
     /// instead of getting it as it is published.
     pub(crate) is_logged: bool,
@@ -49,5 +49,9 @@ impl Target {
             attempts: 0,
             lease: None,
         }
+    }
+
+    pub(crate) fn group_number(&self) -> Option<GroupNumber> {
+        self.group.as_ref().map(|group| group.number)
     }
 }

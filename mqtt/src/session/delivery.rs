@@ -5,16 +5,25 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
 use quorate_model::retained::QoS;
+use quorate_model::topic::filter::TopicFilter;
 
 use super::lease::DeliveryLease;
 use super::log_progress::LogPosition;
 use crate::message::{Message, MessageRef};
 use crate::time::MonotonicTime;
 
-/// Identifies a shared subscription group. A message carries it so that, if the chosen member
-/// leaves before delivery, the message can go to another member.
+/// The number of a shared subscription group on this node. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupNumber(pub NonZeroU64);
+
+/// Identifies a shared subscription group, on this node and in the cluster. A message carries it so
+/// that, if the chosen member leaves before delivery, the message can go to another member.
+#[derive(Debug)]
+pub struct GroupIdentity {
+    pub number: GroupNumber,
+    /// Names the group on other nodes, and on this one after its last member has left.
+    pub filter: TopicFilter,
+}
 
 /// A message to deliver to one subscriber, with the options of the matching subscriptions.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +33,7 @@ pub struct Delivery<'a> {
     pub qos: QoS,
     pub retain: bool,
     pub subscription_ids: &'a [NonZeroU32],
-    pub group: Option<GroupNumber>,
+    pub group: Option<&'a Arc<GroupIdentity>>,
     /// Set if a persistent session read the message from the message log.
     pub log_position: Option<LogPosition>,
     /// Set if a shared subscription group read the message from the message log.
@@ -84,7 +93,7 @@ pub(super) struct OutboundMessage {
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) subscription_ids: SubscriptionIdList,
-    pub(super) group: Option<GroupNumber>,
+    pub(super) group: Option<Arc<GroupIdentity>>,
     pub(super) log_position: Option<LogPosition>,
     pub(super) lease: Option<Arc<DeliveryLease>>,
     pub(super) is_redelivery: bool,
@@ -94,7 +103,7 @@ pub(super) struct OutboundMessage {
 /// the group.
 #[derive(Clone, Debug)]
 pub struct Redispatch {
-    pub group: GroupNumber,
+    pub group: Arc<GroupIdentity>,
     pub message: Arc<Message>,
 }
 
@@ -106,7 +115,7 @@ impl OutboundMessage {
             qos: delivery.qos,
             retain: delivery.retain,
             subscription_ids: SubscriptionIdList::None,
-            group: delivery.group,
+            group: delivery.group.cloned(),
             log_position: delivery.log_position,
             lease: delivery.lease.cloned(),
             is_redelivery: delivery.is_redelivery,
@@ -139,7 +148,7 @@ impl OutboundMessage {
             qos: self.qos,
             retain: self.retain,
             subscription_ids: self.subscription_ids.as_slice(),
-            group: self.group,
+            group: self.group.as_ref(),
             log_position: self.log_position,
             lease: self.lease.as_ref(),
             is_redelivery: self.is_redelivery,

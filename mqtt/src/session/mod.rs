@@ -40,7 +40,7 @@ use std::sync::Arc;
 
 use ack_order::AckWindow;
 pub use connect::{ConnectParams, ConnectRefusal, NegotiatedLimits};
-pub use delivery::{Delivery, DeliveryOutcome, DropReason, GroupNumber, Redispatch};
+pub use delivery::{Delivery, DeliveryOutcome, DropReason, GroupIdentity, GroupNumber, Redispatch};
 use inbound::Inbound;
 pub use lease::{AckLedger, DeliveryLease};
 pub use log_progress::LogPosition;

@@ -4,10 +4,12 @@
 #![no_main]
 
 use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
+use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::frame::{MAX_FIXED_HEADER_BYTES, MAX_VARIABLE_INTEGER, Split, split};
 use quorate_mqtt::codec::{PublishHead, decode, encode};
 use quorate_mqtt::limits::Limits;
@@ -15,8 +17,8 @@ use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
 use quorate_mqtt::packet::{Connect, LastWill, Packet, PublishProperties};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{
-    Accepted, AckToken, ConnectParams, Context, Delivery, DisconnectReason, GroupNumber, Input,
-    Outbox, Output, Session,
+    Accepted, AckToken, ConnectParams, Context, Delivery, DisconnectReason, GroupIdentity,
+    GroupNumber, Input, Outbox, Output, Session,
 };
 use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
@@ -214,12 +216,16 @@ impl<'a> Driver<'a> {
         let payload = vec![0; usize::from(size) * 8];
         let topic = TOPICS[usize::from(flags >> 2 & 3)];
         let subscription_id = NonZeroU32::new(u32::from(flags >> 4 & 3));
+        let group = Arc::new(GroupIdentity {
+            number: GroupNumber(NonZeroU64::MIN),
+            filter: TopicFilter::new("$share/g/#").unwrap(),
+        });
         self.handle(Input::Delivery(Delivery {
             message: &MessageRef::new(meta, topic, &[], &payload),
             qos,
             retain: flags & 64 != 0,
             subscription_ids: subscription_id.as_slice(),
-            group: (flags & 128 != 0).then_some(GroupNumber(NonZeroU64::MIN)),
+            group: (flags & 128 != 0).then_some(&group),
             log_position: None,
             lease: None,
             is_redelivery: false,

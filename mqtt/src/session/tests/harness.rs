@@ -14,9 +14,11 @@
 //! | `deferred` | The message stays in the message log until `resume delivery`. |
 
 use std::num::{NonZeroU32, NonZeroU64};
+use std::sync::Arc;
 
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::topic::filter::TopicFilter;
 
 use super::recorder::{RecordingOutbox, describe_output, describe_will};
 use crate::codec::tests::packets::{self, id, qos0_publish, qos0_will};
@@ -30,7 +32,7 @@ use crate::reason::ReasonCode;
 use crate::session::delivery::OutboundMessage;
 use crate::session::{
     Accepted, AckToken, ConnectParams, ConnectRefusal, Context, Delivery, DisconnectReason,
-    GroupNumber, Input, LogPosition, Output, Session,
+    GroupIdentity, GroupNumber, Input, LogPosition, Output, Session,
 };
 use crate::time::MonotonicTime;
 use crate::version::Version;
@@ -68,7 +70,7 @@ pub(in crate::session) struct TestMessage {
     pub(super) payload: Vec<u8>,
     meta: MessageMeta,
     subscription_ids: Vec<NonZeroU32>,
-    group: Option<GroupNumber>,
+    group: Option<Arc<GroupIdentity>>,
     pub(super) log_position: Option<LogPosition>,
     pub(super) is_redelivery: bool,
 }
@@ -165,7 +167,12 @@ impl TestMessage {
 
     /// Marks the message as matched by the shared subscription `group`, unless that is 0.
     pub(super) fn shared(mut self, group: u64) -> Self {
-        self.group = NonZeroU64::new(group).map(GroupNumber);
+        self.group = NonZeroU64::new(group).map(|number| {
+            Arc::new(GroupIdentity {
+                number: GroupNumber(number),
+                filter: TopicFilter::new(format!("$share/{number}/#").as_str()).unwrap(),
+            })
+        });
         self
     }
 
@@ -176,7 +183,7 @@ impl TestMessage {
             qos: self.meta.qos,
             retain: self.meta.retain,
             subscription_ids: &self.subscription_ids,
-            group: self.group,
+            group: self.group.as_ref(),
             log_position: self.log_position,
             lease: None,
             is_redelivery: self.is_redelivery,

@@ -96,7 +96,7 @@ fn describe_redispatch(redispatch: &[Redispatch]) -> String {
     let mut line = String::new();
     for entry in redispatch {
         let topic = entry.message.topic();
-        line += &format!(", redispatches {topic} to group {}", entry.group.0);
+        line += &format!(", redispatches {topic} to group {}", entry.group.number.0);
     }
     line
 }

@@ -58,6 +58,13 @@ fn shared_subscriptions_span_nodes() {
     with_cluster(|cluster| {
         routing::shared_subscription_delivers_once(cluster);
         routing::shared_subscription_skips_offline_members(cluster);
+    });
+}
+
+#[test]
+fn shared_subscriptions_redeliver_when_members_depart() {
+    with_cluster(|cluster| {
+        routing::shared_subscription_redelivers_on_mass_disconnect(cluster);
         routing::shared_subscription_redelivers_on_node_shutdown(cluster);
     });
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
@@ -168,41 +168,79 @@ pub(crate) fn shared_subscription_skips_offline_members(cluster: &Cluster) {
 /// When a node shuts down, the messages that its group members have not acknowledged are
 /// redelivered to a member on another node.
 pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut Cluster) {
-    const TOTAL: u16 = 300;
-    const DEPARTING_MEMBERS: usize = 6;
-    let mut remaining_member = subscribed(cluster.address(0), "stays", "$share/tasks/task");
-    // Connect several members, so that they are likely to be spread over the node's broker threads.
-    let departing_members: Vec<Client> = (0..DEPARTING_MEMBERS)
-        .map(|number| {
-            let id = format!("departing{number}");
-            subscribed(cluster.address(2), &id, "$share/tasks/task")
-        })
-        .collect();
-    let mut publisher = connect_v5(cluster.address(1), "producer");
-    for number in 0..TOTAL {
-        let payload = number.to_be_bytes();
-        publisher.publish(&message("task", QoS::AtLeastOnce, &payload));
-    }
-    // The departing members acknowledge nothing, and close their sockets once the node disconnects
-    // them.
-    let drain_thread = std::thread::spawn(move || {
-        for mut member in departing_members {
-            while let Some(received) = member.try_receive() {
-                if matches!(received.packet(), Packet::Disconnect(_)) {
-                    break;
+    expect_redelivery(cluster, "shutdown", |cluster, members| {
+        // Each member closes its socket once the node has disconnected it.
+        let close_thread = std::thread::spawn(move || {
+            for mut member in members {
+                while let Some(received) = member.try_receive() {
+                    if matches!(received.packet(), Packet::Disconnect(_)) {
+                        break;
+                    }
                 }
             }
-        }
+        });
+        assert!(cluster.replicants[2].terminate().success());
+        close_thread.join().unwrap();
     });
-    assert!(cluster.replicants[2].terminate().success());
-    drain_thread.join().unwrap();
-    let mut payloads = BTreeSet::new();
-    while payloads.len() < usize::from(TOTAL) {
-        payloads.insert(receive_payload(&mut remaining_member));
-    }
     // Restart the node, because scenarios share the cluster.
     cluster.replicants[2].start();
     cluster.replicants[2].wait_ready();
+}
+
+/// The same holds when all group members on a node lose their connections at once.
+pub(crate) fn shared_subscription_redelivers_on_mass_disconnect(cluster: &mut Cluster) {
+    expect_redelivery(cluster, "disconnect", |_, members| drop(members));
+}
+
+/// Publishes to many groups, each with one member on the first replicant and several on the last.
+/// The latter acknowledge nothing until `depart` ends their connections. The remaining member must
+/// then receive every message.
+fn expect_redelivery(
+    cluster: &mut Cluster,
+    name: &str,
+    depart: impl FnOnce(&mut Cluster, Vec<Client>),
+) {
+    // The departure of a group's last local member races with the redelivery of its messages, so
+    // each group is another chance to lose one.
+    const GROUPS: u16 = 400;
+    const MESSAGES_PER_GROUP: u16 = 4;
+    // Enough to make it likely that they are spread over the node's broker threads.
+    const DEPARTING_MEMBERS: usize = 6;
+    let filters: Vec<String> = (0..GROUPS)
+        .map(|group| format!("$share/tasks/{name}/{group}"))
+        .collect();
+    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+    let requests: Vec<_> = filters.iter().map(|filter| (&**filter, options)).collect();
+    let join = |node: usize, id: String| {
+        let mut member = connect_v5(cluster.address(node), &id);
+        let reasons = member.subscribe(&requests);
+        assert_eq!(reasons, vec![ReasonCode::GrantedQoS1; requests.len()]);
+        member
+    };
+    let mut remaining_member = join(0, format!("{name}-stays"));
+    let departing_members = (0..DEPARTING_MEMBERS)
+        .map(|number| join(2, format!("{name}-departs{number}")))
+        .collect();
+    let mut publisher = connect_v5(cluster.address(1), "producer");
+    let mut missing = BTreeSet::new();
+    for group in 0..GROUPS {
+        let topic = format!("{name}/{group}");
+        for packet_id in 1..=MESSAGES_PER_GROUP {
+            let payload = format!("{group}/{packet_id}").into_bytes();
+            publisher.send(&qos1_packet(packet_id, &topic, &payload));
+            missing.insert(payload);
+        }
+        (1..=MESSAGES_PER_GROUP).for_each(|packet_id| publisher.expect_puback(packet_id));
+    }
+    depart(cluster, departing_members);
+    while !missing.is_empty() {
+        let Some(received) = remaining_member.receive_unless_timed_out() else {
+            panic!("{} acknowledged messages were lost", missing.len());
+        };
+        let publish = received.as_publish();
+        remaining_member.acknowledge(&publish);
+        missing.remove(publish.payload);
+    }
 }
 
 /// When a client ID connects to another node, the first node disconnects the old connection.
