@@ -205,7 +205,7 @@ pub(crate) fn all_cores_crash(cluster: &mut Cluster) {
         cluster.cores.iter_mut().rev().for_each(Node::start);
         cluster.wait_healthy();
         // A replicant refuses clients if its old lease ends before the restarted cores have renewed
-        // it. Once that lease has ended, a PUBACK proves that the replicant has a new one.
+        // it. It also withholds acks, so a PUBACK after that lease has ended proves a renewal.
         std::thread::sleep(old_leases_end.saturating_duration_since(Instant::now()));
         publisher.publish(&message("lease-probe", QoS::AtLeastOnce, b""));
         let start = Instant::now();
