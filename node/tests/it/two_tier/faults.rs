@@ -48,23 +48,28 @@ pub(crate) fn under_traffic(
     fault: impl FnOnce(&mut Cluster),
 ) -> MaxWaits {
     let addresses: Vec<SocketAddr> = nodes.iter().map(|node| cluster.address(*node)).collect();
+    // Connect before the fault, because a CONNECT needs the cores, and before starting any thread,
+    // so that a failure here does not leave the scope waiting for threads that never stop.
+    let mut pairs = Vec::new();
+    for from in &addresses {
+        for to in &addresses {
+            for qos in ALL_QOS {
+                let topic = format!("traffic/{}/{}/{}", from.port(), to.port(), qos as u8);
+                let mut subscriber = connect_v5(*to, &format!("to/{topic}"));
+                subscriber.subscribe_to(&topic, qos);
+                let publisher = connect_v5(*from, &format!("from/{topic}"));
+                pairs.push((topic, qos, publisher, subscriber));
+            }
+        }
+    }
     let stop = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         let mut streams = Vec::new();
-        for from in &addresses {
-            for to in &addresses {
-                for qos in ALL_QOS {
-                    let topic = format!("traffic/{}/{}/{}", from.port(), to.port(), qos as u8);
-                    // Connect before the fault, because a CONNECT needs the cores.
-                    let mut subscriber = connect_v5(*to, &format!("to/{topic}"));
-                    subscriber.subscribe_to(&topic, qos);
-                    let publisher = connect_v5(*from, &format!("from/{topic}"));
-                    let publisher_thread =
-                        scope.spawn(move || publish_until_stopped(publisher, &topic, qos, stop));
-                    let subscriber_thread = scope.spawn(move || receive_until_end(subscriber));
-                    streams.push((qos, publisher_thread, subscriber_thread));
-                }
-            }
+        for (topic, qos, publisher, subscriber) in pairs {
+            let publisher_thread =
+                scope.spawn(move || publish_until_stopped(publisher, &topic, qos, stop));
+            let subscriber_thread = scope.spawn(move || receive_until_end(subscriber));
+            streams.push((qos, publisher_thread, subscriber_thread));
         }
         // Catch a panic, so that the traffic threads are still told to stop.
         let fault_result = catch_unwind(AssertUnwindSafe(|| fault(cluster)));
