@@ -106,9 +106,14 @@ mod tests {
         const LENGTH: usize = 300_000;
         pin_malloc_thresholds();
         drop(vec![1_u8; 16 << 20]);
-        let mut buffer: Vec<u8> = Vec::with_capacity(LENGTH);
-        // SAFETY: the buffer is alive, and Rust's allocator is malloc.
-        let usable = unsafe { libc::malloc_usable_size(buffer.as_mut_ptr().cast()) };
-        assert!(usable > LENGTH + 1_000, "{usable} bytes for {LENGTH}");
+        // glibc first reuses any free memory that other tests have left in the heap, so keep enough
+        // buffers alive to use that up.
+        let mut buffers: Vec<Vec<u8>> = (0..100).map(|_| Vec::with_capacity(LENGTH)).collect();
+        let is_mmapped = |buffer: &mut Vec<u8>| {
+            // SAFETY: the buffer is alive, and Rust's allocator is malloc.
+            let usable = unsafe { libc::malloc_usable_size(buffer.as_mut_ptr().cast()) };
+            usable > LENGTH + 1_000
+        };
+        assert!(buffers.iter_mut().any(is_mmapped));
     }
 }
