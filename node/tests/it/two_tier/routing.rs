@@ -187,14 +187,15 @@ pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut Clus
     cluster.replicants[2].wait_ready();
 }
 
-/// The same holds when all group members on a node lose their connections at once.
+/// When all group members on a node lose their connections at once, the messages that they have not
+/// acknowledged are redelivered to a member on another node.
 pub(crate) fn shared_subscription_redelivers_on_mass_disconnect(cluster: &mut Cluster) {
     expect_redelivery(cluster, "disconnect", |_, members| drop(members));
 }
 
 /// Publishes to many groups, each with one member on the first replicant and several on the last.
-/// The latter acknowledge nothing until `depart` ends their connections. The remaining member must
-/// then receive every message.
+/// The members on the last replicant acknowledge nothing, and `depart` ends their connections. The
+/// remaining member must then receive every message.
 fn expect_redelivery(
     cluster: &mut Cluster,
     name: &str,
@@ -204,7 +205,7 @@ fn expect_redelivery(
     // each group is another chance to lose one.
     const GROUPS: u16 = 400;
     const MESSAGES_PER_GROUP: u16 = 4;
-    // Enough to make it likely that they are spread over the node's broker threads.
+    // The race needs members on different broker threads, which is likely with this many.
     const DEPARTING_MEMBERS: usize = 6;
     let filters: Vec<String> = (0..GROUPS)
         .map(|group| format!("$share/tasks/{name}/{group}"))
