@@ -33,7 +33,7 @@ impl<T> Queue<T> {
             Some(scheduler) => scheduler.push(source, entry, Instant::now()),
             None => vec![entry.job],
         };
-        // Waking workers for every job is cheap: it needs no system call unless one is idle.
+        // Notifying on every push is cheap, as it makes a system call only if a worker is idle.
         self.idle_threads.notify_one();
         self.idle_tasks.notify_one();
         shed

@@ -6,8 +6,8 @@
 //! destination. Only one member of a group in the cluster should get each message, so the message
 //! lists the filters of the groups for which the sender chose that node. If such a group has no
 //! connected member there, the message travels on from node to node in ID order, and `hops` counts
-//! the nodes that have passed it on. Group messages sent to a peer that went down are redirected in
-//! the same way, as are those that reach a node that is shutting down.
+//! the nodes that have passed it on. A node passes group messages on in the same way while it is
+//! shutting down, and when a peer goes down before acknowledging them.
 
 mod routes;
 
@@ -435,8 +435,8 @@ impl ForwardHandler<'_> {
                 return;
             }
             (Some(true), Some(group)) if self.turn.is_draining() => {
-                // The offline session gets the message only as a last resort, because its queue
-                // ends with this node.
+                // The offline session gets the message only as a last resort, because its queue is
+                // lost when this node stops.
                 if let Some(node) = self.next_group_peer(&group.filter, 0, false) {
                     return self.add_to_batch(node, message, None, from_ref(&group.filter), 1);
                 }

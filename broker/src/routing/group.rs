@@ -25,7 +25,8 @@ use crate::ids::SessionAddr;
 pub(super) struct Group {
     /// The `GROUP` in `$share/GROUP/FILTER`.
     pub(super) name: Box<str>,
-    /// The group's number and shared filter. Each message for a member holds a reference to it.
+    /// Shared with each message sent to a member, so that the message can be redelivered even after
+    /// this `Group` has been removed.
     pub(super) identity: Arc<GroupIdentity>,
     members: Vec<Member>,
     /// The member that is next in round-robin order or, with the sticky strategy, the current

@@ -19,7 +19,8 @@ pub(crate) struct ForwardedQos2 {
     publishes: BTreeMap<PacketId, Forwarded>,
     /// See `SessionCheckpoint::dedup_since`.
     dedup_since: Epoch,
-    /// The highest `dedup_since` that a checkpoint has committed. PUBCOMPs wait while this lags.
+    /// The highest `dedup_since` that a checkpoint has committed. PUBCOMPs are withheld while this
+    /// value is lower than `dedup_since`.
     committed_dedup_since: Epoch,
     /// The value that `dedup_since` replaced. It applies for the rest of that epoch, because a
     /// client that resumes its session may send PUBRELs before it retransmits messages.

@@ -21,7 +21,8 @@ pub struct GroupNumber(pub NonZeroU64);
 #[derive(Debug)]
 pub struct GroupIdentity {
     pub number: GroupNumber,
-    /// Names the group on other nodes, and on this one after its last member has left.
+    /// The full `$share/GROUP/FILTER`. Unlike `number`, it is valid on every node, and stays
+    /// valid after the last local member has left.
     pub filter: TopicFilter,
 }
 
