@@ -69,7 +69,7 @@ impl Shared {
         let log = Arc::new(LogClient::new(&control, &mailboxes));
         let lease = Arc::new(Lease::new(clock, &mailboxes));
         let policy = Arc::new(LivePolicy::new());
-        let inbox = Inbox::new(&mailboxes, &lease, &policy, &log, &metrics, clock);
+        let inbox = Inbox::new(&control, &mailboxes, &lease, &policy, &log, &metrics, clock);
         let strategy = config.mqtt.shared_subscription_strategy;
         let router = Router::new(config.hash_seed, strategy, config.mqtt.keep_qos_0);
         Self {

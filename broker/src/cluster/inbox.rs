@@ -6,11 +6,13 @@ use std::sync::atomic::Ordering;
 use quorate_model::ids::NodeId;
 
 use super::{Lease, LivePolicy, LogClient};
+use crate::control_plane::ControlPlane;
 use crate::mailbox::Mailboxes;
 use crate::metrics::Metrics;
 use crate::util::{Clock, LogThrottle};
 
 pub(crate) struct Inbox {
+    pub(super) control: Arc<dyn ControlPlane>,
     pub(super) mailboxes: Arc<Mailboxes>,
     pub(super) lease: Arc<Lease>,
     pub(super) policy: Arc<LivePolicy>,
@@ -22,6 +24,7 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     pub(crate) fn new(
+        control: &Arc<dyn ControlPlane>,
         mailboxes: &Arc<Mailboxes>,
         lease: &Arc<Lease>,
         policy: &Arc<LivePolicy>,
@@ -30,6 +33,7 @@ impl Inbox {
         clock: Clock,
     ) -> Self {
         Self {
+            control: Arc::clone(control),
             mailboxes: Arc::clone(mailboxes),
             lease: Arc::clone(lease),
             policy: Arc::clone(policy),

@@ -7,15 +7,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_model::cluster::hints::HintStatus;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_model::protocol::control::ControlRequest;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
 use quorate_transport::{Backoff, OneWayReceiver, OneWaySender, Service, Transport};
+use tokio::sync::oneshot;
 
 use super::inbox::Inbox;
 use super::peers::PeersInner;
 use crate::mailbox::ReactorEvent;
 use crate::metrics::RelayGuard;
-use crate::peers::{BatchKey, BatchStatus, Frame, PeerReceiver, PeerSender, ReceivedBatch};
+use crate::peers::{
+    BatchKey, BatchStatus, Frame, PeerReceiver, PeerSender, ReceivedBatch, TICK_INTERVAL,
+};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to check that a peer is still acknowledging batches. Also how often to check whether a
@@ -28,8 +34,62 @@ const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// and the peer sends its batches again.
 const BROKER_STARTUP_DELAY: Duration = Duration::from_millis(50);
 
+/// Drives the sending end of a link until it is closed.
+pub(super) async fn run_link(inner: Arc<PeersInner>, sender: Arc<PeerSender>) {
+    tokio::select! {
+        biased;
+        () = send_loop(&inner, &sender) => {}
+        () = watch_for_stalls(&inner, &sender) => {}
+    }
+}
+
+/// Ticks the sender while it is not settled, and commits its reports about hints.
+async fn watch_for_stalls(inner: &PeersInner, sender: &PeerSender) {
+    while !sender.is_closed() {
+        if sender.is_settled() {
+            sender.unsettled.notified().await;
+        }
+        tokio::time::sleep(TICK_INTERVAL).await;
+        let (events, report) = sender.tick();
+        inner.notify_reactors(events);
+        if let Some(status) = report {
+            let is_committed = report_hints(inner, sender.peer, status).await;
+            inner.notify_reactors(sender.on_reported(is_committed));
+        }
+    }
+}
+
+/// Returns whether the report has been committed. Without a quorum, this waits.
+async fn report_hints(inner: &PeersInner, peer: Origin, status: HintStatus) -> bool {
+    // All links stall together if this node is cut off. They must not fill the proposal queue.
+    let _turn = inner.hint_reports.lock().await;
+    let (done, outcome) = oneshot::channel();
+    if let Some(broker) = inner.broker() {
+        let on_outcome = move |outcome| drop(done.send(outcome));
+        let commands = vec![Command::ReportHints { peer, status }];
+        broker.control.propose(commands, Box::new(on_outcome));
+    } else {
+        return false;
+    }
+    if !matches!(outcome.await, Ok(Ok(committed)) if committed.replies == [Reply::Done]) {
+        return false;
+    }
+    let node = peer.node;
+    match status {
+        HintStatus::Held => {
+            tracing::warn!(%node, "peer is not acknowledging messages; buffering them for it");
+        }
+        HintStatus::Overflowed => tracing::warn!(
+            %node,
+            "buffer for an unresponsive peer overflowed; it will disconnect its subscribers"
+        ),
+        HintStatus::Delivered => tracing::info!(%node, "peer has received its buffered messages"),
+    }
+    true
+}
+
 /// Sends the link's frames, reconnecting as needed, until the link is closed.
-pub(super) async fn send_loop(inner: Arc<PeersInner>, sender: Arc<PeerSender>) {
+async fn send_loop(inner: &PeersInner, sender: &PeerSender) {
     let mut relay_attempts = 0;
     let mut backoff = Backoff::default();
     while !sender.is_closed() {
@@ -48,23 +108,23 @@ pub(super) async fn send_loop(inner: Arc<PeersInner>, sender: Arc<PeerSender>) {
             .await
         {
             Ok(stream) => tokio::select! {
-                () = send_frames(&sender, stream) => true,
-                () = wait_until_unresponsive(&sender, &transport) => false,
+                () = send_frames(sender, stream) => true,
+                () = wait_until_unresponsive(sender, &transport) => false,
             },
             Err(error) => {
                 tracing::debug!(%error, "failed to open stream to peer");
                 false
             }
         };
-        prepare_resend(&inner, &sender);
+        prepare_resend(inner, sender);
         if !was_reachable {
             // The reactors must know if a congested peer becomes unreachable: they then drop QoS 0
             // messages for it instead of pausing their publishers.
             inner.notify_reactors(sender.mark_unreachable());
             relay_attempts += 1;
             if let Some(core) = inner.pick_relay(peer, relay_attempts) {
-                send_via_relay(core, &inner, &sender, &transport).await;
-                prepare_resend(&inner, &sender);
+                send_via_relay(core, inner, sender, &transport).await;
+                prepare_resend(inner, sender);
             }
         }
         // Back off only while attempts end quickly.

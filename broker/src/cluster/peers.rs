@@ -7,15 +7,15 @@
 //! their mailboxes: bans, takeovers and changes to the lease.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
+use std::{fmt, mem};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use quorate_model::ids::{Incarnation, NodeId, Origin};
+use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::notice::Notice;
@@ -62,6 +62,10 @@ pub(super) struct PeersInner {
     network: RwLock<Option<(Transport, Handle)>>,
     /// Weak, so that a stopped broker is freed while this handle lives on.
     broker: OnceLock<Weak<Inbox>>,
+    /// Held by the link whose report about hints is being committed.
+    pub(super) hint_reports: tokio::sync::Mutex<()>,
+    /// The latest loss of hints for this node that the reactors have been told of.
+    hints_lost_at: Mutex<Option<Revision>>,
     /// Notified when a reactor's mailbox is no longer congested.
     pub(super) capacity_available: Notify,
 }
@@ -93,6 +97,22 @@ impl Peers {
             .lock()
             .retain(|node, _| view.member(*node).is_some());
         self.reconcile_links();
+        self.check_for_lost_hints(view);
+    }
+
+    fn check_for_lost_hints(&self, view: &ClusterView) {
+        let hints = view.local_node().and_then(|node| view.hints(node));
+        let lost_at = hints.and_then(|hints| hints.lost_at);
+        let previous = mem::replace(&mut *self.inner.hints_lost_at.lock(), lost_at);
+        if lost_at > previous
+            && let Some(broker) = self.inner.broker()
+        {
+            tracing::warn!(
+                "messages that another node buffered for this one were lost; disconnecting \
+                 subscribers without a persistent session"
+            );
+            broker.mailboxes.broadcast(|| ReactorEvent::MessagesLost);
+        }
     }
 
     /// Passes each notice to that client's reactor. The future completes when all takeovers among
@@ -141,6 +161,9 @@ impl Peers {
         let Some(broker) = self.inner.broker() else {
             return std::future::ready(()).boxed();
         };
+        for sender in self.inner.senders.read().values() {
+            self.inner.notify_reactors(sender.invalidate_hint_record());
+        }
         let (done, mut all_done) = mpsc::channel::<()>(1);
         broker
             .mailboxes
@@ -243,8 +266,8 @@ impl Peers {
                     let sender = inner.new_sender(transport.incarnation(), peer);
                     // The caller may be outside the tokio runtime.
                     let _entered = runtime.enter();
-                    let send_loop = peer_driver::send_loop(Arc::clone(inner), Arc::clone(&sender));
-                    transport.runtime().spawn(Box::pin(send_loop));
+                    let link = peer_driver::run_link(Arc::clone(inner), Arc::clone(&sender));
+                    transport.runtime().spawn(Box::pin(link));
                     senders.insert(node, sender);
                 }
             }

@@ -31,8 +31,9 @@ use routes::Routes;
 use crate::connection::Connections;
 use crate::delivery::{DeliveryHandler, LocalDelivery};
 use crate::ids::{PendingAckId, SessionHandle, SessionKey};
+use crate::mailbox::ReactorEvent;
 use crate::peers::{
-    BatchEntry, BatchWriter, Load, MAX_HOPS, ReceivedMessage, Transmission, UnackedBatch,
+    BatchEntry, BatchWriter, Load, MAX_HOPS, Queued, ReceivedMessage, Transmission, UnackedBatch,
     read_entries,
 };
 use crate::proposals::ForwardedTo;
@@ -182,7 +183,10 @@ impl ForwardHandler<'_> {
             let load = self.forwarder.peer_load(*node);
             // QoS 0 messages are dropped if the peer is both congested and unreachable, or if its
             // send queue is full.
-            let drops_qos0 = matches!(load, Load::CongestedUnreachable | Load::Full);
+            let drops_qos0 = matches!(
+                load,
+                Load::CongestedUnreachable | Load::Bypassed | Load::Full
+            );
             if drops_qos0 && message.meta.qos == QoS::AtMostOnce {
                 let not_forwarded = &self.shared.metrics.not_forwarded;
                 not_forwarded.fetch_add(1, Ordering::Relaxed);
@@ -193,7 +197,7 @@ impl ForwardHandler<'_> {
             if let Some(ack_id) = ack_id {
                 self.forwarder.batch_mut(*node).ack_ids.push(ack_id);
             }
-            if load != Load::Normal
+            if !matches!(load, Load::Normal | Load::Bypassed)
                 && let Some(session) = publisher
             {
                 self.sessions
@@ -245,11 +249,16 @@ impl ForwardHandler<'_> {
                 None => Err(UnackedBatch::new(writer, ack_ids)),
             };
             match sent {
-                Ok(Load::Normal) => {}
-                Ok(load) => {
+                Ok(Queued { load, confirmed }) => {
                     let congested = &mut self.forwarder.congested;
-                    congested.retain(|(other, _)| *other != node);
-                    congested.push((node, load));
+                    if load != Load::Normal {
+                        congested.retain(|(other, _)| *other != node);
+                        congested.push((node, load));
+                    }
+                    if !confirmed.is_empty() {
+                        let mailbox = &self.shared.mailboxes[self.turn.reactor().index()];
+                        mailbox.push(ReactorEvent::PeerAcked(confirmed));
+                    }
                 }
                 // The peer is down, so pass its group messages to other members. That adds batches
                 // only for live peers, so the loop ends.

@@ -49,6 +49,8 @@ pub(crate) enum ReactorEvent {
     /// Batches that this reactor forwarded to a node that went down before acknowledging them.
     /// Their group messages are passed to other members.
     UnackedBatches(Vec<UnackedBatch>),
+    /// Messages that a peer had acknowledged to their publishers will never reach this node.
+    MessagesLost,
     /// A write to the message log has finished. If `is_written` is false, its outcome is unknown.
     LogWriteDone {
         /// The PUBLISH and PUBREL packets whose acknowledgements were waiting for the write.

@@ -11,10 +11,12 @@
 //! After a lost connection, all unacknowledged batches are sent again and the receiver discards the
 //! duplicates.
 //!
-//! `sender` and `receiver` are the two ends of a link, and `batch` is the wire format. They do no
-//! I/O: `cluster` opens the links and drives them.
+//! `sender` and `receiver` are the two ends of a link, and `batch` is the wire format. `hints`
+//! decides when the sender stops waiting for an unresponsive peer. They do no I/O: `cluster` opens
+//! the links and drives them.
 
 mod batch;
+mod hints;
 mod receiver;
 mod sender;
 
@@ -22,4 +24,4 @@ pub(crate) use batch::{
     BatchEntry, BatchWriter, Frame, MAX_HOPS, ReceivedMessage, Transmission, read_entries,
 };
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};
-pub(crate) use sender::{Load, PeerEvents, PeerSender, UnackedBatch};
+pub(crate) use sender::{Load, PeerEvents, PeerSender, Queued, TICK_INTERVAL, UnackedBatch};

@@ -5,16 +5,23 @@
 //! A batch stays buffered until the peer acknowledges it, so that it can be resent after a
 //! reconnect, and the buffer's size drives backpressure on publishers. Links are one-way: the peer
 //! sends its batches on a link of its own, and this link carries this node's acks for them.
+//!
+//! A link is *stalled* if the peer has stopped acknowledging one of its lanes. Once the cluster has
+//! recorded that, the link *bypasses* the peer: it confirms batches at once and keeps them as hints.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
+use std::ops::Bound;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_model::cluster::hints::HintStatus;
 use quorate_model::ids::Origin;
 use tokio::sync::Notify;
 
 use super::batch::{BatchAcks, BatchWriter, Frame, HEADER_BYTES};
+use super::hints::{Condition, HintRecord};
 use crate::ids::{PendingAckId, ReactorNumber};
 
 /// Once this much is unacknowledged, clients that publish to the peer are paused.
@@ -22,6 +29,13 @@ const CONGESTION_BYTES: usize = 8 * 1024 * 1024;
 /// The hard limit, at which publishes to the peer are refused. Pausing alone does not bound the
 /// buffer: a client is paused only after it has added a message, and can reconnect to add another.
 const FULL_BYTES: usize = 256 * 1024 * 1024;
+/// While the peer is bypassed, batches beyond this total are discarded.
+const MAX_HINT_BYTES: usize = 64 * 1024 * 1024;
+/// How often `PeerSender::tick` must be called while the link is not settled.
+pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// A lane is stalled after this many ticks without an ack. Counting ticks instead of reading the
+/// clock keeps a node that was itself suspended from blaming its peers.
+const STALL_TICKS: u8 = 5;
 /// No further batch is added to a write once it has reached this size.
 const MAX_SEND_BYTES: usize = 256 * 1024;
 
@@ -31,11 +45,21 @@ pub(crate) enum Load {
     Normal,
     /// Publishers are paused.
     Congested,
-    /// Congested, and the peer cannot be reached directly: QoS 0 messages are dropped instead of
-    /// pausing their publishers.
+    /// Congested, and the peer is stalled or not directly reachable: QoS 0 messages are dropped
+    /// instead of pausing their publishers.
     CongestedUnreachable,
+    /// Congested, and the peer is bypassed: QoS 0 messages are dropped, and no publisher is paused.
+    Bypassed,
     /// The hard limit is reached: nothing more may be published to the peer.
     Full,
+}
+
+/// The result of queueing a batch.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Queued {
+    pub(crate) load: Load,
+    /// The batch's waiters, if the peer is bypassed.
+    pub(crate) confirmed: Vec<PendingAckId>,
 }
 
 /// What the reactors must be told after an ack or a change in the link's state.
@@ -76,6 +100,8 @@ pub(crate) struct PeerSender {
     state: Mutex<State>,
     /// Notified when there is something to send or the link is closed.
     pub(crate) changed: Notify,
+    /// Notified when the link is no longer settled, or is closed.
+    pub(crate) unsettled: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -93,6 +119,11 @@ struct State {
     /// This node failed to reach the peer directly, and the peer has sent no ack since. Unlike
     /// `is_suspect`, this affects the `Load`.
     is_unreachable: bool,
+    /// Whether any lane is stalled.
+    is_stalled: bool,
+    hint_record: HintRecord,
+    /// The last lane that `take_frames` served.
+    last_served: Option<ReactorNumber>,
     is_closed: bool,
 }
 
@@ -104,6 +135,10 @@ struct Lane {
     batches: VecDeque<Batch>,
     /// How many of `batches` have been sent on the current connection.
     sent: usize,
+    /// Ticks for which the oldest batch has been the oldest.
+    idle_ticks: u8,
+    /// The sequence number of the newest batch that was confirmed without the peer's ack.
+    last_hint: u64,
 }
 
 #[derive(Debug)]
@@ -121,35 +156,49 @@ impl PeerSender {
             link_id,
             state: Mutex::default(),
             changed: Notify::new(),
+            unsettled: Notify::new(),
         }
     }
 
-    /// Queues a batch and returns the resulting load. Hands the batch back if the link is closed.
+    /// Queues a batch, or hands it back if the link is closed.
     pub(crate) fn send(
         &self,
         reactor: ReactorNumber,
         batch: BatchWriter,
-        waiters: Vec<PendingAckId>,
-    ) -> Result<Load, UnackedBatch> {
-        let load = {
-            let mut state = self.state.lock();
-            if state.is_closed {
-                return Err(UnackedBatch::new(batch, waiters));
-            }
-            let lane = state.lanes.entry(reactor).or_default();
-            lane.last_seq += 1;
-            let bytes = batch.into_frame(reactor.0, lane.last_seq);
-            let size = bytes.len();
-            lane.batches.push_back(Batch {
-                seq: lane.last_seq,
-                bytes,
-                waiters,
-            });
-            state.bytes += size;
-            state.load()
-        };
+        mut waiters: Vec<PendingAckId>,
+    ) -> Result<Queued, UnackedBatch> {
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return Err(UnackedBatch::new(batch, waiters));
+        }
+        let (is_bypassed, was_empty) = (state.is_bypassed(), state.bytes == 0);
+        if is_bypassed && state.bytes >= MAX_HINT_BYTES {
+            state.hint_record.on_overflow();
+            let (load, confirmed) = (state.load(), waiters);
+            return Ok(Queued { load, confirmed });
+        }
+        let lane = state.lanes.entry(reactor).or_default();
+        lane.last_seq += 1;
+        let mut confirmed = Vec::new();
+        if is_bypassed {
+            lane.last_hint = lane.last_seq;
+            confirmed = mem::take(&mut waiters);
+        }
+        let bytes = batch.into_frame(reactor.0, lane.last_seq);
+        let size = bytes.len();
+        lane.batches.push_back(Batch {
+            seq: lane.last_seq,
+            bytes,
+            waiters,
+        });
+        state.bytes += size;
+        let load = state.load();
+        drop(state);
         self.changed.notify_one();
-        Ok(load)
+        if was_empty {
+            self.unsettled.notify_one();
+        }
+        Ok(Queued { load, confirmed })
     }
 
     /// Queues an ack for a batch that the peer sent on its own link. `link_id` identifies that
@@ -206,14 +255,11 @@ impl PeerSender {
             frames.push(Frame::encode_acks(&acks));
         }
         let mut taken_bytes = 0;
-        for lane in state.lanes.values_mut() {
-            while taken_bytes < MAX_SEND_BYTES
-                && let Some(batch) = lane.batches.get(lane.sent)
-            {
-                taken_bytes += batch.bytes.len();
-                frames.push(batch.bytes.clone());
-                lane.sent += 1;
-            }
+        while taken_bytes < MAX_SEND_BYTES
+            && let Some(bytes) = state.take_batch()
+        {
+            taken_bytes += bytes.len();
+            frames.push(bytes);
         }
     }
 
@@ -240,6 +286,7 @@ impl PeerSender {
                 .is_some_and(|oldest| oldest.seq <= *seq)
                 && let Some(batch) = lane.batches.pop_front()
             {
+                lane.idle_ticks = 0;
                 // `sent` may be 0 if the ack is for a batch that was sent before a `rewind`.
                 lane.sent = lane.sent.saturating_sub(1);
                 freed_bytes += batch.bytes.len();
@@ -250,6 +297,7 @@ impl PeerSender {
             }
         }
         state.bytes -= freed_bytes;
+        state.is_stalled = state.is_stalled && state.has_stalled_lane();
         events.load_changed = state.load() != previous_load;
         events
     }
@@ -257,12 +305,39 @@ impl PeerSender {
     /// Records that the peer could not be reached directly.
     pub(crate) fn mark_unreachable(&self) -> PeerEvents {
         let mut state = self.state.lock();
-        let previous_load = state.load();
-        state.is_unreachable = true;
-        PeerEvents {
-            load_changed: state.load() != previous_load,
-            ..PeerEvents::default()
-        }
+        state.update(|state| state.is_unreachable = true)
+    }
+
+    /// Returns whether there is no need to call `tick`.
+    pub(crate) fn is_settled(&self) -> bool {
+        let state = self.state.lock();
+        state.bytes == 0 && state.hint_record.is_absent()
+    }
+
+    /// Checks for a stall. If a report is returned, the caller must propose it and then call
+    /// `on_reported`.
+    pub(crate) fn tick(&self) -> (PeerEvents, Option<HintStatus>) {
+        let mut state = self.state.lock();
+        let events = state.update(|state| {
+            for lane in state.lanes.values_mut() {
+                let is_waiting = !lane.batches.is_empty();
+                lane.idle_ticks = lane.idle_ticks.saturating_add(u8::from(is_waiting));
+            }
+            state.is_stalled = state.has_stalled_lane();
+        });
+        let condition = state.condition();
+        (events, state.hint_record.take_report(condition))
+    }
+
+    pub(crate) fn on_reported(&self, is_committed: bool) -> PeerEvents {
+        let mut state = self.state.lock();
+        state.update(|state| state.hint_record.on_reported(is_committed))
+    }
+
+    /// Stops bypassing the peer until the cluster has recorded this link's hints again.
+    pub(crate) fn invalidate_hint_record(&self) -> PeerEvents {
+        let mut state = self.state.lock();
+        state.update(|state| state.hint_record.invalidate())
     }
 
     /// Closes the link, because the peer is down or has a new incarnation, and returns the
@@ -283,6 +358,7 @@ impl PeerSender {
             }
         }
         self.changed.notify_one();
+        self.unsettled.notify_one();
         events
     }
 
@@ -297,13 +373,69 @@ impl PeerSender {
 }
 
 impl State {
-    const fn load(&self) -> Load {
-        match (self.bytes, self.is_unreachable) {
-            (FULL_BYTES.., _) => Load::Full,
-            (CONGESTION_BYTES.., true) => Load::CongestedUnreachable,
-            (CONGESTION_BYTES.., false) => Load::Congested,
-            _ => Load::Normal,
+    fn load(&self) -> Load {
+        match self.bytes {
+            ..CONGESTION_BYTES => Load::Normal,
+            _ if self.is_bypassed() => Load::Bypassed,
+            FULL_BYTES.. => Load::Full,
+            _ if self.is_unreachable || self.is_stalled => Load::CongestedUnreachable,
+            _ => Load::Congested,
         }
+    }
+
+    fn is_bypassed(&self) -> bool {
+        self.is_stalled && self.hint_record.allows_hints()
+    }
+
+    fn has_stalled_lane(&self) -> bool {
+        let mut lanes = self.lanes.values();
+        lanes.any(|lane| lane.idle_ticks >= STALL_TICKS)
+    }
+
+    fn condition(&self) -> Condition {
+        let mut batches = self.lanes.values().flat_map(|lane| &lane.batches);
+        let has_hints = |lane: &Lane| {
+            let oldest = lane.batches.front();
+            oldest.is_some_and(|oldest| oldest.seq <= lane.last_hint)
+        };
+        Condition {
+            is_stalled: self.is_stalled,
+            has_waiters: !self.is_bypassed() && batches.any(|batch| !batch.waiters.is_empty()),
+            has_hints: self.lanes.values().any(has_hints),
+        }
+    }
+
+    /// Makes a change that can affect the load, or start a bypass, which confirms all batches.
+    fn update(&mut self, change: impl FnOnce(&mut Self)) -> PeerEvents {
+        let (previous_load, was_bypassed) = (self.load(), self.is_bypassed());
+        change(self);
+        let mut events = PeerEvents {
+            load_changed: self.load() != previous_load,
+            ..PeerEvents::default()
+        };
+        if self.is_bypassed() && !was_bypassed {
+            for (reactor, lane) in &mut self.lanes {
+                lane.last_hint = lane.last_seq;
+                let batches = lane.batches.iter_mut();
+                let waiters = batches.flat_map(|batch| mem::take(&mut batch.waiters));
+                events.acked.insert(*reactor, waiters.collect());
+            }
+        }
+        events
+    }
+
+    /// Takes the next unsent batch. The lanes take turns, so that a busy one cannot starve another.
+    fn take_batch(&mut self) -> Option<Bytes> {
+        let after = self.last_served.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut lanes = self
+            .lanes
+            .range((after, Bound::Unbounded))
+            .chain(&self.lanes);
+        let (&reactor, _) = lanes.find(|(_, lane)| lane.sent < lane.batches.len())?;
+        self.last_served = Some(reactor);
+        let lane = self.lanes.get_mut(&reactor)?;
+        lane.sent += 1;
+        Some(lane.batches[lane.sent - 1].bytes.clone())
     }
 }
 
@@ -356,7 +488,7 @@ mod tests {
     fn acked_empty_batch_leaves_sender_empty() {
         let sender = new_sender();
         let sent = sender.send(REACTOR_0, BatchWriter::default(), vec![waiter(1)]);
-        assert_eq!(sent, Ok(Load::Normal));
+        assert_eq!(sent.unwrap().load, Load::Normal);
         assert!(!sender.is_empty());
         let events = receive_ack(&sender, 0, 1);
         assert_eq!(events.acked[&REACTOR_0], [waiter(1)]);
@@ -394,18 +526,16 @@ mod tests {
     fn only_unacked_batches_are_resent() {
         let sender = new_sender();
         for index in 0..3 {
-            assert_eq!(
-                sender.send(REACTOR_0, batch(1), vec![waiter(index)]),
-                Ok(Load::Normal)
-            );
+            let queued = sender.send(REACTOR_0, batch(1), vec![waiter(index)]);
+            assert_eq!(queued.unwrap().load, Load::Normal);
         }
         sender.send(REACTOR_1, batch(1), Vec::new()).unwrap();
-        assert_eq!(take_batches(&sender), [(0, 1), (0, 2), (0, 3), (1, 1)]);
+        assert_eq!(take_batches(&sender), [(0, 1), (1, 1), (0, 2), (0, 3)]);
         assert_eq!(take_batches(&sender), []);
         let events = receive_ack(&sender, 0, 2);
         assert_eq!(events.acked[&REACTOR_0], [waiter(0), waiter(1)]);
         sender.rewind();
-        assert_eq!(take_batches(&sender), [(0, 3), (1, 1)]);
+        assert_eq!(take_batches(&sender), [(1, 1), (0, 3)]);
         // A late duplicate ack from the previous connection.
         assert_eq!(receive_ack(&sender, 0, 2), PeerEvents::default());
         assert_eq!(receive_ack(&sender, 0, 3).acked[&REACTOR_0], [waiter(2)]);
@@ -465,10 +595,93 @@ mod tests {
     }
 
     #[test]
+    fn busy_lane_does_not_starve_another() {
+        let sender = new_sender();
+        for reactor in [REACTOR_0, REACTOR_0, REACTOR_1] {
+            sender
+                .send(reactor, batch(MAX_SEND_BYTES), Vec::new())
+                .unwrap();
+        }
+        let writes = [(); 3].map(|()| take_batches(&sender));
+        assert_eq!(writes, [[(0, 1)], [(1, 1)], [(0, 2)]]);
+    }
+
+    /// Ticks until the link counts as stalled, and returns the report that is due then.
+    fn stall(sender: &PeerSender) -> Option<HintStatus> {
+        for _ in 1..STALL_TICKS {
+            assert_eq!(sender.tick(), (PeerEvents::default(), None));
+        }
+        sender.tick().1
+    }
+
+    #[test]
+    fn stalled_peer_is_bypassed_once_the_cluster_has_recorded_it() {
+        let sender = new_sender();
+        let send = |index| {
+            sender
+                .send(REACTOR_0, batch(1), vec![waiter(index)])
+                .unwrap()
+        };
+        send(1);
+        assert_eq!(stall(&sender), Some(HintStatus::Held));
+        assert_eq!(send(2).confirmed, []);
+        assert_eq!(
+            sender.on_reported(true).acked[&REACTOR_0],
+            [waiter(1), waiter(2)]
+        );
+        assert_eq!(send(3).confirmed, [waiter(3)]);
+        // The peer resumes. It gets the hints, and later publishes wait for it again.
+        assert_eq!(take_batches(&sender), [(0, 1), (0, 2), (0, 3)]);
+        assert_eq!(receive_ack(&sender, 0, 2), PeerEvents::default());
+        assert_eq!(send(4).confirmed, []);
+        assert_eq!(sender.tick().1, None);
+        receive_ack(&sender, 0, 3);
+        assert_eq!(sender.tick().1, Some(HintStatus::Delivered));
+        sender.on_reported(true);
+        assert_eq!(receive_ack(&sender, 0, 4).acked[&REACTOR_0], [waiter(4)]);
+        assert!(sender.is_settled());
+    }
+
+    #[test]
+    fn stall_without_waiters_needs_no_record_and_drops_qos_0() {
+        let sender = new_sender();
+        let send = || {
+            sender
+                .send(REACTOR_0, batch(CONGESTION_BYTES), Vec::new())
+                .unwrap()
+        };
+        assert_eq!(send().load, Load::Congested);
+        assert_eq!(stall(&sender), None);
+        assert_eq!(send().load, Load::CongestedUnreachable);
+    }
+
+    #[test]
+    fn hints_beyond_the_limit_are_discarded_and_reported() {
+        let sender = new_sender();
+        sender
+            .send(REACTOR_0, batch(MAX_HINT_BYTES), vec![waiter(1)])
+            .unwrap();
+        stall(&sender);
+        assert!(sender.on_reported(true).load_changed);
+        let queued = sender.send(REACTOR_0, batch(1), vec![waiter(2)]).unwrap();
+        assert_eq!(
+            (queued.load, queued.confirmed),
+            (Load::Bypassed, vec![waiter(2)])
+        );
+        receive_ack(&sender, 0, 1);
+        assert!(sender.is_empty() && !sender.is_settled());
+        assert_eq!(sender.tick().1, Some(HintStatus::Overflowed));
+    }
+
+    #[test]
     fn load_changes_are_reported() {
         let sender = new_sender();
         let half = CONGESTION_BYTES / 2;
-        let send = || sender.send(REACTOR_0, batch(half), Vec::new());
+        let send = || {
+            sender
+                .send(REACTOR_0, batch(half), Vec::new())
+                .map(|queued| queued.load)
+        };
         assert!(!sender.mark_unreachable().load_changed);
         assert_eq!(
             [send(), send()],

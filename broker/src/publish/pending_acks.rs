@@ -6,8 +6,8 @@
 use crate::ids::PendingAckId;
 use crate::util::Slab;
 
-/// Publishes that await confirmations. There is no timeout: a peer either confirms or is marked
-/// down by the cluster.
+/// Publishes that await confirmations. There is no timeout: a peer confirms, is bypassed or is
+/// marked down by the cluster.
 #[derive(Debug)]
 pub(super) struct PendingAcks<P> {
     entries: Slab<PendingAck<P>>,

@@ -681,6 +681,7 @@ impl Reactor {
                     self.forward_handler().redispatch_unacked(batch);
                 }
             }
+            ReactorEvent::MessagesLost => self.on_messages_lost(),
             ReactorEvent::LogWriteDone {
                 waiters,
                 is_written,
@@ -858,6 +859,20 @@ impl Reactor {
         // Ack without waiting for messages passed on to a third node: two nodes waiting for each
         // other would deadlock.
         self.shared.peers.ack_batch(&batch.key);
+    }
+
+    /// Disconnects the subscribers that may have missed messages, so that they notice. Persistent
+    /// sessions get their QoS 1 and 2 messages from the log.
+    fn on_messages_lost(&mut self) {
+        // The lost batches may have held releases of QoS 2 messages.
+        *self.shared.delivered_qos2.lock() = DeliveredQos2::default();
+        let mut subscribers = self.sessions.handles();
+        subscribers.retain(|session| {
+            let entry = &self.sessions[session.key];
+            entry.persistent.is_none() && entry.filters.len() > 0
+        });
+        let reason = DisconnectReason::new(ReasonCode::UseAnotherServer);
+        self.disconnect_each(subscribers, reason);
     }
 
     fn on_tail_batch(&mut self, batch: &TailBatch) {

@@ -4,6 +4,7 @@
 //! - `token`, `authority`: join tokens and the cluster's certificate authorities.
 //! - `probe`: what the Raft nodes exchange to agree on which of them creates a new cluster.
 //! - `event`: the membership history shown to operators.
+//! - `hints`: which nodes hold acknowledged messages for an unresponsive node.
 //! - `ban`: MQTT clients, users and addresses that may not connect.
 //! - `rules`: pure decision functions over these types.
 
@@ -11,6 +12,7 @@ pub mod authority;
 pub mod ban;
 pub mod candidate;
 pub mod event;
+pub mod hints;
 pub mod member;
 pub mod node_name;
 pub mod probe;

@@ -7,6 +7,7 @@ use crate::access::command::AccessChange;
 use crate::admin::ApiKey;
 use crate::cluster::Cluster;
 use crate::cluster::ban::{Ban, BanSubject};
+use crate::cluster::hints::Hints;
 use crate::cluster::member::Member;
 use crate::ids::{ApiKeyId, NodeId, Origin};
 use crate::retained::Retained;
@@ -20,6 +21,11 @@ pub enum Change {
     MemberSet(Member),
     MemberRemoved {
         node: NodeId,
+    },
+    /// `None` removes the row.
+    HintsSet {
+        node: NodeId,
+        hints: Option<Hints>,
     },
     RouteAdded {
         origin: Origin,
@@ -78,11 +84,14 @@ impl Change {
         }
     }
 
-    /// Whether the change affects cluster membership or a member's liveness.
+    /// Whether the change affects cluster membership, or a member's liveness or hints.
     pub const fn affects_members(&self) -> bool {
         matches!(
             self,
-            Self::Formed(_) | Self::MemberSet(_) | Self::MemberRemoved { .. }
+            Self::Formed(_)
+                | Self::MemberSet(_)
+                | Self::MemberRemoved { .. }
+                | Self::HintsSet { .. }
         )
     }
 }

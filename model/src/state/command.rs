@@ -13,6 +13,7 @@ use crate::cluster::ClusterName;
 use crate::cluster::authority::SecretKey;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::candidate::{Candidate, JoinCredential};
+use crate::cluster::hints::HintStatus;
 use crate::cluster::member::Member;
 use crate::cluster::token::{TOKEN_KEY_BYTES, TokenRole};
 use crate::ids::{
@@ -75,6 +76,11 @@ pub enum Command {
     MemberDown {
         node: NodeId,
         incarnation: Incarnation,
+    },
+    /// Records the status of the origin's hints for `peer`.
+    ReportHints {
+        peer: Origin,
+        status: HintStatus,
     },
     /// Marks the node as leaving. The leader removes it once it is no longer a Raft voter.
     RetireMember {

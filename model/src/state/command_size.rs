@@ -36,6 +36,7 @@ fn heap_bytes(command: &Command) -> usize {
             addresses, version, ..
         } => addresses_bytes(addresses) + version.len(),
         Command::MemberDown { .. }
+        | Command::ReportHints { .. }
         | Command::ExpireLease { .. }
         | Command::RetireMember { .. }
         | Command::RemoveMember { .. }

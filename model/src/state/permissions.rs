@@ -13,6 +13,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         Command::MemberDown { node: target, .. } => *target == node,
         // A replicant's own registration and its clients' state.
         Command::MemberUp { .. }
+        | Command::ReportHints { .. }
         | Command::AddRoute { .. }
         | Command::RemoveRoute { .. }
         | Command::Claim { .. }

@@ -5,6 +5,7 @@ mod access;
 mod admin;
 mod groups;
 mod harness;
+mod hints;
 mod isolation;
 mod membership;
 mod offline_sessions;

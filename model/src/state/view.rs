@@ -12,6 +12,7 @@ use crate::access::tables::AccessTables;
 use crate::admin::{ApiKey, ApiKeys};
 use crate::cluster::Cluster;
 use crate::cluster::ban::{Ban, BanSubject};
+use crate::cluster::hints::{Hints, HintsByNode};
 use crate::cluster::member::Member;
 use crate::digest::RowHasher;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Revision, Timestamp};
@@ -66,6 +67,7 @@ pub(crate) struct ViewTables {
     /// The cluster's ID and name. `None` until the cluster has been formed.
     pub(crate) cluster: Option<Cluster>,
     pub(crate) members: Table<Members>,
+    pub(crate) hints: Table<HintsByNode>,
     pub(crate) routes: RouteTable,
     pub(crate) retained: Table<RetainedMessages>,
     pub(crate) bans: Table<Bans>,
@@ -130,6 +132,11 @@ impl ClusterView {
         }
     }
 
+    /// The hints that other nodes hold for `node`, or have lost.
+    pub fn hints(&self, node: NodeId) -> Option<&Hints> {
+        self.tables.hints.get(&node)
+    }
+
     /// Whether any route directs messages to the message log.
     pub fn is_log_used(&self) -> bool {
         self.tables.routes.has_holder(NodeId::LOG)
@@ -165,6 +172,12 @@ impl ClusterView {
                 let previous = tables.members.remove(&node);
                 self.replicant_count -=
                     previous.map_or(0, |member| usize::from(!member.roles.is_core()));
+            }
+            Change::HintsSet { node, hints } => {
+                match hints {
+                    Some(hints) => tables.hints.insert(node, hints),
+                    None => tables.hints.remove(&node),
+                };
             }
             Change::RouteAdded { origin, filter } => {
                 let node = origin.node;
@@ -456,6 +469,7 @@ impl ViewTables {
     pub(crate) fn digest(&self) -> Digest {
         [
             self.members.digest(),
+            self.hints.digest(),
             self.routes.digest(),
             self.retained.digest(),
             self.bans.digest(),
@@ -469,6 +483,7 @@ impl ViewTables {
 
     fn validate(&self) {
         self.members.validate();
+        self.hints.validate();
         self.routes.validate();
         self.retained.validate();
         self.bans.validate();

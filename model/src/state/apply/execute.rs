@@ -3,7 +3,7 @@
 
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
-    access, admin, authorities, bans_and_settings, clients, membership, routes_and_retained,
+    access, admin, authorities, bans_and_settings, clients, hints, membership, routes_and_retained,
     sessions, tokens,
 };
 use crate::state::command::Command;
@@ -34,6 +34,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             incarnation,
             decided_at,
         } => membership::expire_lease(tx, *node, *incarnation, *decided_at),
+        Command::ReportHints { peer, status } => hints::report(tx, *peer, *status),
         Command::RetireMember { node, requested_by } => {
             membership::retire_member(tx, *node, *requested_by)
         }

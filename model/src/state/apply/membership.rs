@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, ClusterName, rules};
 use crate::ids::{ClusterId, Incarnation, NodeId, Timestamp};
 use crate::limits::{MAX_CORES, MAX_MEMBERS};
 use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
-use crate::state::apply::{sessions, tokens};
+use crate::state::apply::{hints, sessions, tokens};
 use crate::state::change::Change;
 use crate::state::reply::{Rejection, Reply};
 use crate::timing::MAX_EXPIRY_DECISION_AGE;
@@ -231,6 +231,7 @@ fn check_not_last_core(tx: &Transaction<'_>, member: &Member) -> Result<(), Reje
 
 /// Drops the routes and releases the clients of the node's current incarnation.
 fn end_incarnation(tx: &mut Transaction<'_>, node: NodeId) {
+    hints::end_incarnation(tx, node);
     // The clients lose their owner, which starts their will delays and session expiry.
     tx.core.orphan_clients_of(node, tx.time);
     if tx.view.tables.routes.has_holder(node) {

@@ -19,6 +19,7 @@ pub(crate) mod bans_and_settings;
 pub(crate) mod clients;
 pub(crate) mod execute;
 pub(crate) mod groups;
+mod hints;
 pub(crate) mod membership;
 pub(crate) mod routes_and_retained;
 pub(crate) mod sessions;

@@ -14,6 +14,7 @@ use crate::cluster::Cluster;
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::event::Event;
+use crate::cluster::hints::Hints;
 use crate::cluster::member::Member;
 use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
@@ -43,6 +44,7 @@ pub(in crate::state) enum Chunk {
         voters: Vec<NodeId>,
     },
     Members(Vec<(NodeId, Member)>),
+    Hints(Vec<(NodeId, Hints)>),
     Routes(Vec<(RouteKey, Incarnation)>),
     Retained(Vec<(TopicName, Retained)>),
     Bans(Vec<(BanSubject, Ban)>),

@@ -134,6 +134,7 @@ impl Restorer {
                 rows.into_iter()
                     .for_each(|rule| policy.insert_rule(rule.into()));
             }
+            Chunk::Hints(rows) => self.view.hints.extend(rows),
             Chunk::ApiKeys(rows) => self.view.api_keys.extend(rows),
             Chunk::Operators(rows) => self.core.operators.extend(rows),
             Chunk::AuditLog(rows) => self.core.audit_log.extend(rows),

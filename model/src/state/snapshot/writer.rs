@@ -66,6 +66,7 @@ impl StateSnapshot {
                     .into_iter()
                     .flatten(),
             )
+            .chain(pages(&view.hints).map(Chunk::Hints))
             .chain(pages(&view.api_keys).map(Chunk::ApiKeys))
             .chain(pages(&core.owners).map(Chunk::Owners))
             .chain(pages(&core.tombstones).map(Chunk::Tombstones))

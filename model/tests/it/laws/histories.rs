@@ -15,10 +15,11 @@ use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::cluster::candidate::JoinCredential;
+use quorate_model::cluster::hints::HintStatus;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
-    ClusterId, Epoch, Incarnation, NodeId, Offset, Revision, Timestamp, TokenId,
+    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Timestamp, TokenId,
 };
 use quorate_model::protocol::wire;
 use quorate_model::retained::{Message, QoS, RetainedQuota};
@@ -270,6 +271,10 @@ fn command() -> impl Strategy<Value = Command> {
         1 => subject().prop_map(|subject| Command::Unban { subject }),
         1 => (node(), any_incarnation())
             .prop_map(|(node, incarnation)| Command::MemberDown { node, incarnation }),
+        2 => (node(), any_incarnation(), 0..3_usize).prop_map(|(node, incarnation, index)| {
+            let status = [HintStatus::Held, HintStatus::Overflowed, HintStatus::Delivered][index];
+            Command::ReportHints { peer: Origin { node, incarnation }, status }
+        }),
         1 => (1..=6_u64, 1..=6_u64).prop_map(|(id, requester)| Command::RetireMember {
             node: NodeId::new(id),
             requested_by: NodeId::new(requester),

@@ -3,12 +3,13 @@
 //! - `failover_clients`, `udp_proxy`: the clients and network under test.
 //! - `shim`: an `LD_PRELOAD` library that injects disk faults.
 //! - `routing`, `sessions`, `faults`, `admin_api`: scenarios that this file runs.
-//! - `partitions`, `rejected_replicants`, `shared_strategies`: self-contained tests.
+//! - `hints`, `partitions`, `rejected_replicants`, `shared_strategies`: self-contained tests.
 
 mod admin_api;
 mod exactly_once;
 mod failover_clients;
 mod faults;
+mod hints;
 mod partitions;
 mod rejected_replicants;
 mod routing;

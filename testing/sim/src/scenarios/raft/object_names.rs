@@ -97,6 +97,7 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         | Change::MemberSet(_)
         | Change::MemberRemoved { .. }
         | Change::Access(_)
+        | Change::HintsSet { .. }
         | Change::ApiKeySet { .. }
         | Change::ApiKeyRemoved { .. }
         | Change::BanSet { .. }
