@@ -5,8 +5,8 @@
 //! each node discards the ones that it has seen. A node remembers a message until the publisher
 //! releases its packet ID. See ADR 0050.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::mem;
 use std::ops::RangeInclusive;
 
 use quorate_model::ids::{Epoch, Revision};
@@ -17,25 +17,23 @@ use quorate_mqtt::session::GroupNumber;
 use crate::peers::Transmission;
 use crate::util::content_hash;
 
-/// The total `Entry::weight` of one generation. Most entries last for one round trip. Those of
-/// retransmitted messages, and of publishers that failed or moved, stay until they are evicted.
-const GENERATION_CAPACITY: usize = 65_536;
+/// The total `Entry::weight` at which half is evicted. Most entries last for one round trip. The
+/// entries of retransmitted messages, and of publishers that failed or moved, stay until eviction.
+const CAPACITY: usize = 131_072;
+/// A session's entries beyond this many are evicted first, so that a publisher that never releases
+/// its messages does not displace the entries of others.
+const FAIR_SHARE: usize = 64;
 const MAX_EPOCH: Epoch = Epoch::new(Revision::new(u64::MAX));
 /// Bounds a search among the entries that a client has left behind under one packet ID.
 const MAX_CANDIDATES: usize = 64;
 
-/// The QoS 2 messages that this node remembers, in two generations. When the current one is full,
-/// it replaces the previous one. Forgetting an entry can cause a duplicate, but never a loss.
+/// The QoS 2 messages that this node remembers. Forgetting one can cause a duplicate, but never a
+/// loss.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveredQos2 {
-    current: Generation,
-    previous: Generation,
-}
-
-#[derive(Debug, Default)]
-struct Generation {
     entries: BTreeMap<Key, Entry>,
     weight: usize,
+    insertions: u64,
 }
 
 /// A message, with the span of epochs that covers all of its transmissions seen by this node.
@@ -58,6 +56,8 @@ struct Entry {
     groups: Vec<GroupNumber>,
     /// A retransmission is kept after its release, because the original may still be on its way.
     is_released: bool,
+    /// The value of `DeliveredQos2::insertions` at the latest transmission.
+    inserted_at: u64,
 }
 
 impl DeliveredQos2 {
@@ -75,43 +75,46 @@ impl DeliveredQos2 {
             epoch: transmission.id.epoch,
             earliest_epoch: transmission.earliest_epoch,
         };
-        let known = [&mut self.current, &mut self.previous]
-            .into_iter()
-            .find_map(|generation| generation.take_same_message(new, content));
+        let known = self.take_same_message(new, content);
         let is_repeat = known.is_some();
         let (key, mut entry) = known.unwrap_or_else(|| {
             let entry = Entry {
                 content,
                 groups: Vec::new(),
                 is_released: false,
+                inserted_at: 0,
             };
             (new, entry)
         });
         groups.retain(|group| entry.groups.binary_search(group).is_err());
         entry.groups.extend(&*groups);
         entry.groups.sort_unstable();
-        if self.current.weight >= GENERATION_CAPACITY {
-            self.previous = mem::take(&mut self.current);
+        if self.weight >= CAPACITY {
+            self.evict_half();
         }
         let key = Key {
             epoch: key.epoch.max(new.epoch),
             earliest_epoch: key.earliest_epoch.min(new.earliest_epoch),
             ..key
         };
-        self.current.insert(key, entry);
+        self.insert(key, entry);
         is_repeat
     }
 
     /// Ends the deduplication of the message that was last transmitted as `id`.
     pub(crate) fn release(&mut self, id: PublishId) {
-        self.current.release(id);
-        self.previous.release(id);
+        let same_epoch = keys(id.unreleased, id.epoch..=id.epoch);
+        for (_, entry) in self.entries.range_mut(same_epoch.clone()) {
+            entry.is_released = true;
+        }
+        // A message that was first sent in this epoch has no earlier transmission to wait for.
+        self.remove(*same_epoch.end());
     }
-}
 
-impl Generation {
-    fn insert(&mut self, key: Key, entry: Entry) {
+    fn insert(&mut self, key: Key, mut entry: Entry) {
         self.remove(key);
+        self.insertions += 1;
+        entry.inserted_at = self.insertions;
         self.weight += entry.weight();
         self.entries.insert(key, entry);
     }
@@ -136,13 +139,24 @@ impl Generation {
         Some((key, self.remove(key)?))
     }
 
-    fn release(&mut self, id: PublishId) {
-        let same_epoch = keys(id.unreleased, id.epoch..=id.epoch);
-        for (_, entry) in self.entries.range_mut(same_epoch.clone()) {
-            entry.is_released = true;
+    fn evict_half(&mut self) {
+        let entries = self.entries.iter();
+        let mut entries: Vec<_> = entries
+            .map(|(key, entry)| (true, entry.inserted_at, *key))
+            .collect();
+        for session in entries.chunk_by_mut(|(.., a), (.., b)| a.id.session == b.id.session) {
+            session.sort_unstable_by_key(|(_, inserted_at, _)| Reverse(*inserted_at));
+            for (is_within_share, ..) in session.iter_mut().skip(FAIR_SHARE) {
+                *is_within_share = false;
+            }
         }
-        // A message that was first sent in this epoch has no earlier transmission to wait for.
-        self.remove(*same_epoch.end());
+        entries.sort_unstable();
+        for (.., key) in entries {
+            if self.weight <= CAPACITY / 2 {
+                return;
+            }
+            self.remove(key);
+        }
     }
 }
 
@@ -242,8 +256,8 @@ mod tests {
         let mut delivered = DeliveredQos2::default();
         delivered.receive(id(1, 10), 10, "m", &[1, 2]);
         delivered.release(id(1, 10));
-        assert!(delivered.current.entries.is_empty());
-        assert_eq!(delivered.current.weight, 0);
+        assert!(delivered.entries.is_empty());
+        assert_eq!(delivered.weight, 0);
     }
 
     #[test]
@@ -278,15 +292,27 @@ mod tests {
     }
 
     #[test]
+    fn publisher_that_never_releases_does_not_displace_others() {
+        let mut delivered = DeliveredQos2::default();
+        assert!(!delivered.is_repeat(10, 10));
+        let groups: Vec<u64> = (1..64).collect();
+        for packet_id in 1..=10_000 {
+            let mut id = id(2, 10);
+            id.unreleased.packet_id = packet_id;
+            delivered.receive(id, 10, "m", &groups);
+        }
+        assert!(delivered.is_repeat(0, 20));
+    }
+
+    #[test]
     fn oldest_entries_are_forgotten() {
         let mut delivered = DeliveredQos2::default();
         let groups: Vec<u64> = (1..1_024).collect();
-        let sessions = 3 * GENERATION_CAPACITY as u64 / 1_024;
+        let sessions = 3 * CAPACITY as u64 / 2_048;
         for session in 0..sessions {
             delivered.receive(id(session, 10), 10, "m", &groups);
         }
-        let weight = delivered.current.weight + delivered.previous.weight;
-        assert_eq!(weight, 2 * GENERATION_CAPACITY);
+        assert_eq!(delivered.weight, CAPACITY);
         assert!(delivered.receive(id(sessions / 2, 20), 0, "m", &[]).0);
         assert!(!delivered.receive(id(0, 20), 0, "m", &[]).0);
     }
