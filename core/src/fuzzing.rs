@@ -70,7 +70,9 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
             // No chunks were sent, so this exercises how an incomplete snapshot is rejected.
             receiver.finish(from, begin.transfer_id)?;
         }
-        PeerRequest::TransferLeader { vote, .. } => check::check_leader(from, vote)?,
+        PeerRequest::TransferLeader { vote, .. } | PeerRequest::LogReverted { vote } => {
+            check::check_leader(from, vote)?;
+        }
         PeerRequest::Propose { request } => drop(wire::decode_request(&request)?),
         PeerRequest::SnapshotChunk(_)
         | PeerRequest::SnapshotFinish { .. }

@@ -25,6 +25,7 @@
 //! - `state`: the metadata group's state machine and the [`Core`] handle.
 //! - `local`: the node's settings, its machine, and its identity and stores on disk.
 //! - `peers`: calls to other nodes, their addresses and their clocks.
+//! - `health`: detects a slow disk or a lagging replica, and moves leadership off a bad disk.
 //! - `feed`: the stream of state changes that replicants poll.
 //! - `lease`: tracking which nodes are alive and which revision each has applied.
 //! - `message_log`: the message log's shards, their retention and shared subscriptions.
@@ -43,6 +44,7 @@ mod config;
 mod feed;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod health;
 mod leader_task;
 mod lease;
 mod lifecycle;
@@ -77,7 +79,7 @@ pub use membership::operation::{
 };
 pub use metrics::{CoreMetrics, ProposalMetrics, Role};
 pub use node::core_node::{CoreNode, Phase};
-pub use quorate_model::protocol::control::NodeReport;
+pub use quorate_model::protocol::control::{DiskState, NodeReport};
 pub use quorate_transport::{Link, LinkError, MemoryNetwork};
 pub use raft::io_mode::{IoMode, SyncHook};
 pub use raft::membership::{FormError, MembershipError};

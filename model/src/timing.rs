@@ -1,14 +1,9 @@
 //! Protocol timeouts, injected into cores and replicants through their settings.
 //!
 //! Timeouts that decide replicated state are constants instead, because applying a Raft entry must
-//! not depend on local configuration. One is [`MAX_EXPIRY_DECISION_AGE`].
+//! not depend on local configuration.
 
 use std::time::Duration;
-
-/// The longest time that may pass between the leader finding a lease expired and that decision
-/// becoming a Raft entry. An older decision is rejected. The limit is shorter than any election,
-/// because a new leader may have renewed the lease.
-pub const MAX_EXPIRY_DECISION_AGE: Duration = Duration::from_millis(500);
 
 /// The protocol timeouts of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 //! ```text
 //! lock           locked while a node is running
 //! identity       the node's name, membership and keys
+//! identity.damaged  an unreadable identity file; a core deletes it once it has joined again
 //! raft-ID/       the Raft log and snapshots that the node wrote under node ID `ID`
 //!   messages/    the stored messages of persistent MQTT sessions (the message log)
 //! discovery-off  exists if an operator has disabled the automatic search for other nodes
@@ -14,13 +15,15 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use quorate_core::DiskError;
+use quorate_core::{DiskError, NodeIdentity};
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::frame::FrameError;
+use quorate_replicant::ReplicantIdentity;
 use rustix::fs::Mode;
 
 const PRIVATE_DIR_MODE: u32 = 0o700;
 const STORE_PREFIX: &str = "raft-";
+const DAMAGED_IDENTITY_FILE: &str = "identity.damaged";
 const DISCOVERY_OFF_FILE: &str = "discovery-off";
 pub(crate) const ADMIN_SOCKET_FILE: &str = "admin.sock";
 
@@ -83,7 +86,7 @@ impl DataDir {
     }
 
     /// Deletes the Raft stores of all node IDs other than `node`, or every store if `node` is
-    /// `None`.
+    /// `None`, and any damaged identity file.
     pub(crate) fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
         let current_store = node.map(|node| self.store_path(node));
         let disk_error = |cause| new_disk_error("remove old stores in", &self.path, cause);
@@ -93,7 +96,16 @@ impl DataDir {
                     .map_err(|cause| new_disk_error("remove", &path, cause))?;
             }
         }
-        Ok(())
+        match fs::remove_file(self.path.join(DAMAGED_IDENTITY_FILE)) {
+            Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(disk_error(cause)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether there is a Raft store or a damaged identity file. A directory that cannot be listed
+    /// may hold either.
+    pub(crate) fn has_earlier_data(&self) -> bool {
+        self.path.join(DAMAGED_IDENTITY_FILE).exists() || self.check_no_store().is_err()
     }
 
     fn stores(&self) -> io::Result<Vec<PathBuf>> {
@@ -102,7 +114,8 @@ impl DataDir {
         Ok(paths.into_iter().filter(|path| is_store(path)).collect())
     }
 
-    /// Reads the identity file and parses it with `decode`. Returns `None` for a new node.
+    /// Reads the identity file and parses it with `decode`. Returns `None` if the file is missing,
+    /// or if it is damaged, in which case it is set aside.
     pub(crate) fn load_identity<T>(
         &self,
         decode: impl FnOnce(&[u8]) -> Result<T, FrameError>,
@@ -110,23 +123,35 @@ impl DataDir {
         let file = self.identity_file();
         let bytes = match fs::read(&file) {
             Ok(bytes) => bytes,
-            Err(cause) if cause.kind() == io::ErrorKind::NotFound => {
-                return self.check_no_store().map(|()| None);
-            }
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(cause) => return Err(new_disk_error("read", &file, cause)),
         };
-        decode(&bytes).map(Some).map_err(|cause| match cause {
-            FrameError::WrongKind { .. } => {
+        let is_intact =
+            || NodeIdentity::decode(&bytes).is_ok() || ReplicantIdentity::decode(&bytes).is_ok();
+        match decode(&bytes) {
+            Ok(identity) => Ok(Some(identity)),
+            Err(FrameError::WrongKind { .. }) if is_intact() => {
                 let cause = "it belongs to a node with different roles; roles cannot change";
-                new_disk_error("read", &file, cause)
+                Err(new_disk_error("read", &file, cause))
             }
-            cause => new_disk_error("read", &file, cause),
-        })
+            Err(
+                error @ (FrameError::WrongKind { .. }
+                | FrameError::Truncated { .. }
+                | FrameError::Checksum { .. }),
+            ) => {
+                tracing::error!(path = %file.display(), %error, "identity file is damaged");
+                let moved = fs::rename(&file, self.path.join(DAMAGED_IDENTITY_FILE));
+                moved.map_err(|cause| new_disk_error("rename", &file, cause))?;
+                Ok(None)
+            }
+            // The checksum is valid, so another version of Quorate wrote the file.
+            Err(cause) => Err(new_disk_error("read", &file, cause)),
+        }
     }
 
-    /// Fails if a Raft store exists. A store without an identity file indicates a partial restore
-    /// from backup, and starting as a new node would delete the store.
-    fn check_no_store(&self) -> Result<(), DiskError> {
+    /// Fails if a Raft store exists, which shows that a directory without an identity file belongs
+    /// to a core.
+    pub(crate) fn check_no_store(&self) -> Result<(), DiskError> {
         let disk_error = |cause| new_disk_error("read", &self.path, cause);
         let Some(store) = self.stores().map_err(disk_error)?.pop() else {
             return Ok(());
@@ -236,7 +261,7 @@ fn new_disk_error(operation: &'static str, path: &Path, cause: impl ToString) ->
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::{MembershipState, NodeIdentity};
+    use quorate_core::MembershipState;
     use quorate_model::cluster::node_name::NodeName;
     use quorate_model::ids::Incarnation;
 
@@ -248,7 +273,7 @@ mod tests {
             incarnation: Incarnation::new(incarnation),
             state: MembershipState::Fresh,
             pending_join: None,
-            is_superseded: false,
+            damage: None,
         }
     }
 
@@ -314,7 +339,9 @@ mod tests {
             );
         }
         fs::write(dir.identity_file(), b"garbage").unwrap();
-        assert!(dir.load_identity(NodeIdentity::decode).is_err());
+        assert!(!dir.has_earlier_data());
+        assert_eq!(dir.load_identity(NodeIdentity::decode), Ok(None));
+        assert!(dir.has_earlier_data());
     }
 
     #[test]

@@ -70,6 +70,10 @@ impl Platform for OsPlatform {
         SledEngine::exists(&self.dir.store_path(node))
     }
 
+    fn has_earlier_data(&self) -> bool {
+        self.dir.has_earlier_data()
+    }
+
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
         self.dir.discard_stores_except(node)
     }
@@ -107,6 +111,10 @@ impl Platform for OsPlatform {
 impl replicant::Platform for OsPlatform {
     fn load_identity(&self) -> Result<Option<ReplicantIdentity>, replicant::DiskError> {
         let identity = self.dir.load_identity(ReplicantIdentity::decode);
+        let identity = identity.and_then(|identity| match identity {
+            Some(identity) => Ok(Some(identity)),
+            None => self.dir.check_no_store().map(|()| None),
+        });
         identity.map_err(|error| replicant::DiskError(error.to_string()))
     }
 

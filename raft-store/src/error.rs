@@ -1,19 +1,10 @@
-//! Errors of the Raft store, and the recovery advice shown to operators when it is corrupt.
+//! Errors of the Raft store.
 
 use std::fmt::Display;
 use std::io;
 
 use quorate_model::protocol::frame::FrameError;
 use tokio::sync::watch;
-
-/// What an operator can safely do about a core whose store is unusable. The data directory is moved
-/// aside only after `force-leave`, which succeeds only if the other cores can carry on without it.
-pub const RECOVERY_ADVICE: &str = "Keep this node stopped; do not delete files from its data \
-    directory or restore an older copy. On a healthy core, run `quorate cluster force-leave NAME` \
-    with this node's name; if there is no majority, start the other cores first. Only after that \
-    succeeds, move the whole data directory aside, start this node and join it again. If this is \
-    the only core or no majority can return, keep the directory, which may be the only copy, and \
-    see \"A corrupt store\" in docs/guides/replace-a-core.md";
 
 /// A store failure. The node stops on the first one, because a Raft node that is unsure what its
 /// disk holds can violate safety.
@@ -28,7 +19,7 @@ pub enum StoreError {
         location: String,
         cause: String,
     },
-    #[error("{location} is corrupt: {detail}. {advice}", advice = RECOVERY_ADVICE)]
+    #[error("{location} is corrupt: {detail}")]
     Corrupt { location: String, detail: String },
     /// A record is encoded in a later format version than this build can read.
     #[error(
@@ -71,6 +62,12 @@ impl StoreError {
             location: location.to_string(),
             detail: detail.to_string(),
         }
+    }
+
+    /// Whether the files are damaged, so that opening them again cannot help. sled reports a
+    /// damaged settings file as an incompatible layout.
+    pub const fn is_damage(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::IncompatibleLayout { .. })
     }
 
     /// Converts a failure to decode the record at `location`.

@@ -45,7 +45,7 @@ pub use engine::memory::MemoryEngine;
 pub use engine::segments::{SegmentEngine, SegmentOptions};
 pub use engine::sled::SledEngine;
 pub use engine::{Engine, KeyValue, Tree, Write};
-pub use error::{RECOVERY_ADVICE, StoreError, StoreHealth};
+pub use error::{StoreError, StoreHealth};
 pub use format::types::{Payload, StoreTypes};
 pub use log::LogReader;
 pub use machine::{Capture, Machine, MachineError, SnapshotEncoder};

@@ -60,6 +60,17 @@ impl CoreSelector {
         }
     }
 
+    /// Treats a lagging core as failed, unless all other cores have failed too: a lagging core is
+    /// better than none. Returns whether to switch.
+    pub(crate) fn avoid(&mut self, core: NodeId, cores: &[NodeId], now: Instant) -> bool {
+        self.failed.retain(|(_, until)| now < *until);
+        let alternative = self.best(cores, |other| other != core && !self.has_failed(other));
+        if alternative.is_some() {
+            self.mark_failed(core, now);
+        }
+        alternative.is_some()
+    }
+
     /// How long to stay on a working core before moving to a preferred one. Varies by node, so that
     /// replicants that failed over together do not return together.
     fn min_stay(&self) -> Duration {
@@ -126,6 +137,19 @@ mod tests {
         assert_eq!(selector.choose(&cores, at(20)), Some(second));
         // The cooldown ends at 21 s. The minimum stay, which is under 40 s, ends before 41 s.
         assert_eq!(selector.choose(&cores, at(42)), Some(first));
+    }
+
+    #[test]
+    fn leaves_a_lagging_core_only_for_one_that_has_not_failed() {
+        let (cores, now) = (cores(&[11, 12]), Instant::now());
+        let mut selector = CoreSelector::new(NodeId::new(7));
+        let first = selector.choose(&cores, now).unwrap();
+        assert!(selector.avoid(first, &cores, now));
+        let second = selector.choose(&cores, now).unwrap();
+        assert_ne!(second, first);
+        assert!(!selector.avoid(second, &cores, now));
+        assert_eq!(selector.choose(&cores, now), Some(second));
+        assert!(selector.avoid(second, &cores, now + COOLDOWN));
     }
 
     #[test]

@@ -142,6 +142,7 @@ impl Joiner {
             replicant_secret: settings.replicant_secret.as_ref(),
             external_credentials: settings.pki.as_ref(),
             token: settings.token.as_ref(),
+            former_credentials: None,
             candidate: &candidate,
             key: &identity.key,
             own_id: Some(identity.node),

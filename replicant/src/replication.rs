@@ -193,6 +193,7 @@ impl Replication<'_> {
             *failures = 0;
             partial.reassemble(&mut update);
             let is_caught_up = update.revision >= update.core_revision;
+            let is_core_lagging = update.is_core_lagging;
             if let Err(divergence) = self.process_update(update).await {
                 self.view.count_divergence();
                 self.invalidate_view(InvalidView::Unusable);
@@ -208,6 +209,12 @@ impl Replication<'_> {
             }
             if is_caught_up {
                 backoff.reset();
+            }
+            if is_core_lagging
+                && selector.avoid(core, &self.view.cores(self.identity), Instant::now())
+            {
+                tracing::info!(%core, "the upstream core is lagging; switching to another");
+                return None;
             }
             // Only this core is sure to hold the changes that this node still lacks, so switch to a
             // preferred core only after catching up.

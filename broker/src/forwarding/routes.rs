@@ -196,7 +196,7 @@ impl Routes {
                     }
                     CachedRoute::Log => {
                         destinations.log_revision = is_for_log.then(|| view.revision());
-                        destinations.is_log_full = is_for_log && FullDisk::is_any_active(view);
+                        destinations.is_log_full = is_for_log && FullDisk::is_log_full(view);
                         continue;
                     }
                     // The group reads this message from the log, so no node delivers it directly.

@@ -36,9 +36,9 @@ section! {
         #[key(size(1..=u64::MAX).or_off(), default = "off")]
         pub max_backlog_bytes: Option<ByteSize>,
 
-        /// Free disk space that every core must have. Below it, messages that would be stored for
-        /// persistent sessions are rejected (MQTT 5 reason code 0x97; older clients are
-        /// disconnected) until space is freed. Use the same value on all cores.
+        /// Free disk space below which a core stops storing messages for persistent sessions and
+        /// hands over any leadership. Such messages are accepted only while a majority of the cores
+        /// has this much. Use the same value on all cores.
         #[key(size(1..=u64::MAX), default = "500MB")]
         pub min_free_disk: ByteSize,
     }

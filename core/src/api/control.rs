@@ -12,6 +12,7 @@ use quorate_model::protocol::control::{
 use quorate_model::session::client_id::ClientId;
 use quorate_transport::KnownPeer;
 
+use crate::health::Health;
 use crate::lease::service::LeaseService;
 use crate::local::context::NodeContext;
 use crate::membership::certificates::Certificates;
@@ -30,6 +31,7 @@ pub(crate) struct ControlService {
     pub(crate) leases: Arc<LeaseService>,
     pub(crate) removals: Arc<RemovalService>,
     pub(crate) certificates: Arc<Certificates>,
+    pub(crate) health: Arc<Health>,
 }
 
 impl ControlService {
@@ -52,6 +54,7 @@ impl ControlService {
         match request {
             ControlRequest::Leave { .. }
             | ControlRequest::ForceLeave { .. }
+            | ControlRequest::CheckReplacement { .. }
             | ControlRequest::RenewLeases { .. }
             | ControlRequest::Progress { .. }
             | ControlRequest::Watermark { .. }
@@ -107,6 +110,9 @@ impl ControlService {
             ControlRequest::Report => Ok(ControlResponse::Report(self.report())),
             ControlRequest::Leave { node } => self.removals.leave(node).await,
             ControlRequest::ForceLeave { name } => self.removals.force_leave(from, &name).await,
+            ControlRequest::CheckReplacement { node } => {
+                self.removals.check_replacement(node).await
+            }
             ControlRequest::RenewLeases { .. }
             | ControlRequest::Progress { .. }
             | ControlRequest::Watermark { .. } => self.leases.serve(request).await,
@@ -176,6 +182,7 @@ impl ControlService {
             authority: self.certificates.signing_ca_serial(),
             trusted: self.certificates.newest_trusted_ca_serial(),
             clients: (self.context.settings.client_count)(),
+            disk: Some(self.health.disk()),
         }
     }
 }

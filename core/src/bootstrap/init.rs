@@ -71,7 +71,10 @@ pub(crate) async fn form_single_node_cluster(
             .map_err(InitError::ClaimFailed)?;
         context.fault_point(FaultPoint::BootstrapClaimed);
     }
-    let update = store.update(|identity| identity.state = MembershipState::InCluster(membership));
+    let update = store.update(|identity| {
+        identity.state = MembershipState::InCluster(membership);
+        identity.damage = None;
+    });
     update.await.map_err(NodeError::from)?;
     let active = lifecycle.start_incarnation().await?;
     while !is_formed(active.core()) {

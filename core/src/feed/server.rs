@@ -16,12 +16,15 @@ use tokio::time::Instant;
 use super::log::FeedLog;
 use super::subscribers::FeedSubscribers;
 use super::transfers::Transfers;
+use crate::health::Health;
 use crate::metrics::Role;
 use crate::state::core::Core;
 
 /// How long a poll is held when there is nothing to send. Must stay well below the timeout after
 /// which a replicant switches to another core.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(300);
+/// The same on a lagging core, so that the replicant soon learns that it should switch.
+const LAGGING_POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// With this many routes, encoding a snapshot on the leader would delay commits.
 const LARGE_SNAPSHOT_ROUTES: usize = 100_000;
@@ -33,6 +36,7 @@ pub(crate) struct FeedServer {
     transfers: Transfers,
     watermark: watch::Receiver<Revision>,
     refusals: Arc<RefusalLog>,
+    health: Arc<Health>,
 }
 
 impl FeedServer {
@@ -42,6 +46,7 @@ impl FeedServer {
         subscribers: Arc<FeedSubscribers>,
         watermark: watch::Receiver<Revision>,
         refusals: Arc<RefusalLog>,
+        health: Arc<Health>,
     ) -> Self {
         Self {
             core,
@@ -50,6 +55,7 @@ impl FeedServer {
             transfers: Transfers::default(),
             watermark,
             refusals,
+            health,
         }
     }
 
@@ -136,7 +142,10 @@ impl FeedServer {
             .record_poll(from.origin(), poll.poll_seq, processed);
         // A replicant that polls no longer needs its snapshot.
         self.transfers.finish(from.node);
-        let deadline = Instant::now() + LONG_POLL_TIMEOUT;
+        let deadline = match self.health.is_lagging() {
+            true => Instant::now() + LAGGING_POLL_TIMEOUT,
+            false => Instant::now() + LONG_POLL_TIMEOUT,
+        };
         let (mut log_changed, mut watermark) = (self.log.watch(), self.watermark.clone());
         loop {
             log_changed.borrow_and_update();
@@ -160,6 +169,7 @@ impl FeedServer {
                     core_revision: self.log.last_revision().unwrap_or(poll.after),
                     watermark: visible,
                     leased_poll_seq: granted_seq,
+                    is_core_lagging: self.health.is_lagging(),
                 };
                 return FeedResponse::Update(match range {
                     None => empty_update,

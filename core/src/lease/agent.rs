@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::feed::{FeedSubscribers, SubscriberReport};
+use crate::health::Health;
 use crate::lease::service::LeaseService;
 use crate::lease::table::raise_watermark;
 use crate::peers::client::Peers;
@@ -28,6 +29,7 @@ pub(crate) struct LeaseAgent {
     /// This node's ID and incarnation, if it serves MQTT clients itself.
     local_origin: Option<Origin>,
     observer: Arc<dyn ApplyObserver>,
+    health: Arc<Health>,
     watermark: watch::Sender<Revision>,
     /// The leader's response to the latest successful renewal. It may not be in effect yet.
     latest_grant: watch::Sender<Option<Arc<LeaseGrant>>>,
@@ -73,6 +75,7 @@ impl LeaseAgent {
         subscribers: Arc<FeedSubscribers>,
         local_origin: Option<Origin>,
         observer: Arc<dyn ApplyObserver>,
+        health: Arc<Health>,
     ) -> Self {
         Self {
             peers,
@@ -80,6 +83,7 @@ impl LeaseAgent {
             subscribers,
             local_origin,
             observer,
+            health,
             watermark: watch::Sender::default(),
             latest_grant: watch::Sender::default(),
             processed_entries: watch::Sender::default(),
@@ -113,7 +117,10 @@ impl LeaseAgent {
         loop {
             let polls = self.subscribers.pending_renewals();
             let replicants = polls.iter().map(|(origin, _)| *origin);
-            let incarnations: Vec<Origin> = replicants.chain(self.local_origin).collect();
+            // A stalled node could not use its lease, but would hold back the watermark for as
+            // long as it renewed it.
+            let local_origin = self.local_origin.filter(|_| !self.health.is_stalled());
+            let incarnations: Vec<Origin> = replicants.chain(local_origin).collect();
             if !incarnations.is_empty() {
                 let requested_at = Instant::now();
                 let request = ControlRequest::RenewLeases { incarnations };

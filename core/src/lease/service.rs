@@ -16,7 +16,6 @@ use crate::state::core::Core;
 use crate::state::members::{is_live, member_name};
 
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the leader may take to confirm its leadership with a majority.
 const LEADERSHIP_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a watermark request is held open while the watermark does not advance.
@@ -110,16 +109,16 @@ impl LeaseService {
                 leases.reset_deadlines(metrics.term);
                 continue;
             }
-            // `ExpireLease` is rejected if its entry is much later than this, because another
-            // leader may have renewed the lease by then.
-            let decided_at = core.entry_time();
-            // A stale read is safe: `ExpireLease` is rejected if the node has a new incarnation.
-            let expired = core.read_local(|state| leases.expired(metrics.term, state));
+            // A stale read is safe: `ExpireLease` is rejected if the node has a new incarnation, or
+            // if another term begins after `decided_at`.
+            let (expired, decided_at) =
+                core.read_local(|state| (leases.expired(metrics.term, state), state.revision()));
             // Confirm leadership again, now that the deadlines have been read: a leader that was
             // deposed in the meantime has missed renewals.
             if expired.is_empty() || !self.confirm_leadership(metrics.term).await {
                 continue;
             }
+            leases.revoke(metrics.term, &expired);
             for Origin { node, incarnation } in expired {
                 let name = core.read_local(|state| member_name(state, node));
                 let name = name.unwrap_or_default();
@@ -132,8 +131,15 @@ impl LeaseService {
                     incarnation,
                     decided_at,
                 };
-                if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
-                    tracing::warn!(name, %error, "failed to mark the node down; will retry");
+                match core.propose(command).await {
+                    Ok(committed) => {
+                        if let Err(rejection) = committed.reply.into_result() {
+                            tracing::warn!(name, %rejection, "lease expiry was rejected");
+                        }
+                    }
+                    Err(error) => {
+                        tracing::warn!(name, %error, "failed to mark the node down; will retry");
+                    }
                 }
             }
         }

@@ -42,6 +42,9 @@ struct TermState {
     members_version: Option<u64>,
     /// When each node's lease expires, and the incarnation that holds the lease.
     deadlines: BTreeMap<NodeId, (Incarnation, Instant)>,
+    /// The incarnations that this leader has proposed to mark down. The proposal may commit at any
+    /// time during the term, so their leases are never renewed.
+    revoked: BTreeMap<NodeId, Incarnation>,
     /// The latest revision that each node has reported, and the node's incarnation at the time.
     processed: BTreeMap<NodeId, (Incarnation, Revision)>,
     /// The processed revisions of the nodes that serve clients, lowest first.
@@ -75,10 +78,21 @@ impl LeaseTable {
         origins
     }
 
-    /// Discards all deadlines, so that every node gets a fresh, full-length lease. Called when this
+    /// Makes the expiry of these leases final for the rest of `term`.
+    pub(crate) fn revoke(&self, term: u64, expired: &[Origin]) {
+        let expired = expired.iter();
+        let expired = expired.map(|origin| (origin.node, origin.incarnation));
+        self.lock_term(term).revoked.extend(expired);
+    }
+
+    /// Gives every node a fresh, full-length lease, unless its lease was revoked. Called when this
     /// leader was cut off or stalled and may have missed renewals.
     pub(crate) fn reset_deadlines(&self, term: u64) {
-        self.lock_term(term).deadlines.clear();
+        let mut term_state = self.lock_term(term);
+        let TermState {
+            deadlines, revoked, ..
+        } = &mut *term_state;
+        deadlines.retain(|node, (incarnation, _)| revoked.get(node) == Some(&*incarnation));
     }
 
     /// Records the revision that each reporting node has processed, and raises the watermark if
@@ -113,6 +127,9 @@ impl LeaseTable {
             .collect();
         term_state
             .deadlines
+            .retain(|node, _| serving.contains_key(node));
+        term_state
+            .revoked
             .retain(|node, _| serving.contains_key(node));
         term_state.sync_members(state.view());
         self.publish_watermark(&term_state, state);
@@ -265,6 +282,22 @@ mod tests {
         assert_eq!(leases.renew(1, vec![origin, next], later), [next]);
         // A new leader does not know when the lease was last renewed.
         assert_eq!(leases.renew(2, vec![origin], later), [origin]);
+    }
+
+    #[test]
+    fn revoked_lease_is_not_renewed_after_a_reset() {
+        let expiry = Duration::from_secs(6);
+        let leases = LeaseTable::new(expiry);
+        let origin = Origin {
+            node: NodeId::new(1),
+            incarnation: Incarnation::new(3),
+        };
+        let start = Instant::now();
+        leases.renew(1, vec![origin], start);
+        leases.revoke(1, &[origin]);
+        leases.reset_deadlines(1);
+        assert_eq!(leases.renew(1, vec![origin], start + expiry), []);
+        assert_eq!(leases.renew(2, vec![origin], start + expiry), [origin]);
     }
 
     #[test]

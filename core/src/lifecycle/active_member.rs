@@ -16,13 +16,14 @@ use quorate_transport::{
     Backoff, Caller, ForwardHandler, KnownPeer, OneWayReceiver, PeerDirectory, Serve, Service,
     TaskGroup, Transport, dispatch_forwarded,
 };
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::time::Instant;
 
 use crate::api::control::ControlService;
 use crate::api::queries::Queries;
 use crate::config::CoreConfig;
 use crate::feed::{FeedLog, FeedServer, FeedSubscribers};
+use crate::health::Health;
 use crate::lease::agent::LeaseAgent;
 use crate::lease::service::LeaseService;
 use crate::lifecycle::leader_logging;
@@ -47,6 +48,7 @@ use crate::peers::client::{DeferredTransport, Peers};
 use crate::peers::cluster_time::ClusterTime;
 use crate::peers::sync::PeerSync;
 use crate::raft::membership::{FormError, form};
+use crate::raft::supervisor::CoreFailure;
 use crate::runtime::new_task_group;
 use crate::sessions::wills;
 use crate::state::core::Core;
@@ -68,7 +70,26 @@ pub(crate) struct ActiveMember {
     watermark: watch::Receiver<Revision>,
     lease_deadline: watch::Receiver<Option<Instant>>,
     status: watch::Receiver<IncarnationStatus>,
+    shard_damage: Arc<SetOnce<Damage>>,
     tasks: TaskGroup,
+}
+
+/// The discovery that a store has lost data.
+#[derive(Debug, Clone)]
+pub(crate) struct Damage {
+    pub(crate) reason: String,
+    /// Whether opening the store might not reveal the damage again, so that it must be recorded.
+    /// Other damage is not recorded, because it may be temporary, like a missing mount.
+    pub(crate) is_latent: bool,
+}
+
+impl Damage {
+    pub(crate) const fn latent(reason: String) -> Self {
+        Self {
+            reason,
+            is_latent: true,
+        }
+    }
 }
 
 /// Identifies the period for which a broker's registration of its clients with the cluster is
@@ -135,6 +156,7 @@ impl ActiveMember {
 
         let peers = Peers::new(core.clone(), deferred.clone());
         let shards = Arc::<Shards>::default();
+        let health = Arc::<Health>::default();
         let platform = &context.platform;
         let leases = Arc::new(LeaseService::new(core.clone()));
         let removals = Arc::new(RemovalService {
@@ -155,6 +177,7 @@ impl ActiveMember {
             leases: Arc::clone(&leases),
             removals: Arc::clone(&removals),
             certificates: Arc::clone(&certificates),
+            health: Arc::clone(&health),
         });
         let subscribers = Arc::<FeedSubscribers>::default();
         let origin = Origin { node, incarnation };
@@ -164,6 +187,7 @@ impl ActiveMember {
             Arc::clone(&subscribers),
             membership.roles.is_replicant().then_some(origin),
             Arc::clone(&context.observer),
+            Arc::clone(&health),
         );
         let feed = FeedServer::new(
             core.clone(),
@@ -171,11 +195,13 @@ impl ActiveMember {
             subscribers,
             lease_agent.watch_watermark(),
             Arc::clone(&context.refusals),
+            Arc::clone(&health),
         );
         let admission = AdmissionService {
             context: Arc::clone(context),
             identity: Arc::clone(identity),
             core: core.clone(),
+            removals: Arc::clone(&removals),
             cluster: membership.cluster,
         };
         let log_server = Arc::new(LogServer {
@@ -224,8 +250,15 @@ impl ActiveMember {
         lease_agent.spawn(&tasks);
         tasks.spawn(leases.expire_leases());
         tasks.spawn(wills::run(core.clone()));
-        tasks.spawn(disk_space::clear_stale_flags(peers.clone()));
-        tasks.spawn(disk_space::monitor(core.clone(), Arc::clone(platform)));
+        tasks.spawn(disk_space::clear_stale_flags(core.clone()));
+        tasks.spawn(disk_space::monitor(
+            peers.clone(),
+            Arc::clone(platform),
+            Arc::clone(&shards),
+            Arc::clone(&health),
+        ));
+        let metadata_group = Arc::clone(core.replica().group());
+        tasks.spawn(Arc::clone(&health).watch(peers.clone(), metadata_group));
         tasks.spawn(backlog_quota::run(core.clone(), Arc::clone(&shards)));
         tasks.spawn(autoclean::run(
             peers.clone(),
@@ -257,15 +290,22 @@ impl ActiveMember {
             )),
             MemberStage::Member => {}
         }
-        tasks.spawn(run_shards(
+        let running_shards = run_shards(
             Arc::clone(context),
-            peers.clone(),
+            health,
             Arc::clone(&shards),
             time,
             reconciler,
             Arc::clone(&peer_sync),
             tasks.clone(),
-        ));
+        );
+        let shard_damage = Arc::new(SetOnce::new());
+        let damage_slot = Arc::clone(&shard_damage);
+        tasks.spawn(async move {
+            if let Some(damage) = running_shards.await {
+                let _ = damage_slot.set(damage);
+            }
+        });
         tasks.spawn(leader_logging::run(core.clone()));
         tasks.spawn(certificates.run(transport.clone()));
         tasks.spawn(persist_peer_hints(
@@ -293,6 +333,7 @@ impl ActiveMember {
             watermark,
             lease_deadline,
             status,
+            shard_damage,
             tasks,
         }))
     }
@@ -311,6 +352,11 @@ impl ActiveMember {
 
     pub(crate) fn watch_status(&self) -> watch::Receiver<IncarnationStatus> {
         self.status.clone()
+    }
+
+    /// Waits until a shard turns out to be damaged, which may be never.
+    pub(crate) async fn shard_damage(&self) -> Damage {
+        self.shard_damage.wait().await.clone()
     }
 
     pub(crate) fn lease_deadline(&self) -> Option<Instant> {
@@ -370,18 +416,23 @@ impl ActiveMember {
     }
 }
 
-/// Opens the shards and starts their background tasks. The failure of a shard is fatal to the whole
-/// node.
+/// Opens the shards and starts their background tasks. Returns the damage if a shard has lost data;
+/// any other failure of a shard is fatal to the whole node.
 async fn run_shards(
     context: Arc<NodeContext>,
-    peers: Peers,
+    health: Arc<Health>,
     shards: Arc<Shards>,
     time: Arc<ClusterTime>,
     reconciler: Arc<Reconciler>,
     peer_sync: Arc<PeerSync>,
     tasks: TaskGroup,
-) {
+) -> Option<Damage> {
+    let peers = reconciler.peers.clone();
     let core = peers.core();
+    let fail = |reason: String| -> Option<Damage> {
+        context.fail(reason);
+        None
+    };
     // The layout never changes, so a stale read is safe.
     let mut applied = core.watch_applied();
     let layout = loop {
@@ -390,17 +441,21 @@ async fn run_shards(
         if let Some(layout) = layout {
             break layout;
         }
-        if applied.changed().await.is_err() {
-            return;
-        }
+        applied.changed().await.ok()?;
     };
     // Spawned so that it cannot be cancelled halfway.
     let platform = Arc::clone(&context.platform);
     let open = Arc::clone(&shards).open(layout.shards, peers.clone(), platform, time);
     match crate::spawn(open).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => return context.fail(error),
-        Err(error) => return context.fail(format!("failed to open the message log: {error}")),
+        Ok(Err(error)) if error.is_damage() => {
+            return Some(Damage {
+                reason: error.to_string(),
+                is_latent: false,
+            });
+        }
+        Ok(Err(error)) => return fail(error.to_string()),
+        Err(error) => return fail(format!("failed to open the message log: {error}")),
     }
     let open_shards = shards.all();
     for shard in &open_shards {
@@ -409,22 +464,28 @@ async fn run_shards(
             let voters = BTreeSet::from([core.node()]);
             match form(shard.replica.group(), &voters).await {
                 Ok(()) | Err(FormError::AlreadyFormed) => {}
-                Err(FormError::Stopped) => return,
-                Err(error @ FormError::NotAMember { .. }) => return context.fail(error),
+                Err(FormError::Stopped) => break,
+                Err(error @ FormError::NotAMember { .. }) => return fail(error.to_string()),
             }
         }
         let group = ReconciledGroup::Shard(shard.clone());
         tasks.spawn(Arc::clone(&reconciler).run(group, peer_sync.subscribe()));
         tasks.spawn(trim::run(core.clone(), Arc::clone(&shards), shard.clone()));
         tasks.spawn(fetch::run(core.clone(), shard.clone()));
-        tasks.spawn(leader_balance::run(core.clone(), shard.clone()));
+        tasks.spawn(leader_balance::run(peers.clone(), shard.clone()));
+        let group = Arc::clone(shard.replica.group());
+        tasks.spawn(Arc::clone(&health).watch(peers.clone(), group));
     }
-    if !open_shards.is_empty() {
-        let failures = open_shards
-            .iter()
-            .map(|shard| Box::pin(shard.replica.failed()));
-        let (failure, ..) = select_all(failures).await;
-        context.fail(failure);
+    if open_shards.is_empty() {
+        return None;
+    }
+    let failures = open_shards
+        .iter()
+        .map(|shard| Box::pin(shard.replica.failed()));
+    let (failure, ..) = select_all(failures).await;
+    match failure {
+        CoreFailure::Damaged(reason) => Some(Damage::latent(reason)),
+        failure => fail(failure.to_string()),
     }
 }
 

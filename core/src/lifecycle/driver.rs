@@ -1,7 +1,7 @@
 //! Owns the current incarnation: starts and stops it, and reacts when the cluster ends it.
 //!
-//! If its lease expired, the node rejoins with the next incarnation. If the cluster already knows a
-//! later incarnation, the node's data is a stale copy and the node stops permanently.
+//! If its lease expired, the node rejoins with the next incarnation. If a store is damaged, or the
+//! cluster already knows a later incarnation, the node stops taking part and requests a repair.
 
 use std::io;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use quorate_transport::{Serve, TaskGroup, Transport};
 use tokio::sync::{Mutex, MutexGuard, Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::lifecycle::active_member::{ActiveMember, SHUTDOWN_TIMEOUT};
+use crate::lifecycle::active_member::{ActiveMember, Damage, SHUTDOWN_TIMEOUT};
 use crate::lifecycle::registration::IncarnationStatus;
 use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
@@ -26,12 +26,22 @@ use crate::local::stores::Stores;
 use crate::membership::founding::founding_membership;
 use crate::membership::join_error::JoinError;
 use crate::membership::operation::{MembershipOperation, OperationStatus};
+use crate::raft::supervisor::CoreFailure;
 use crate::runtime::new_task_group;
 
 /// How long to wait for the previous transport to release its socket. QUIC holds it for a few round
 /// trips after closing, and a partition or pause can inflate the round trip to seconds.
 const REBIND_TIMEOUT: Duration = Duration::from_secs(60);
 const REBIND_RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// A process repairs itself once. Further damage stops it, so that a disk that keeps corrupting
+/// data is not refilled from the other cores in a tight loop.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Repair {
+    NotNeeded,
+    Requested { reason: String },
+    Done,
+}
 
 pub(crate) struct Lifecycle {
     context: Arc<NodeContext>,
@@ -45,6 +55,7 @@ pub(crate) struct Lifecycle {
     membership_lock: Mutex<()>,
     /// Notified when the cluster has marked the current incarnation down.
     lease_expired: Notify,
+    repair: watch::Sender<Repair>,
     /// Whether an earlier transport may still hold the port.
     has_bound_before: AtomicBool,
     tasks: TaskGroup,
@@ -65,6 +76,7 @@ impl Lifecycle {
             bootstrap_transport: Mutex::default(),
             membership_lock: Mutex::default(),
             lease_expired: Notify::new(),
+            repair: watch::Sender::new(Repair::NotNeeded),
             has_bound_before: AtomicBool::new(false),
             tasks: new_task_group(),
         }
@@ -130,6 +142,52 @@ impl Lifecycle {
         self.tasks
             .spawn_graceful(Arc::clone(self).supervise(Arc::clone(&active)));
         Ok(active)
+    }
+
+    /// Starts the current incarnation, or requests a repair if its store is damaged.
+    pub(crate) async fn start_or_repair(self: &Arc<Self>) -> Result<(), NodeError> {
+        let reason = match self.identity.get().damage {
+            Some(reason) => reason,
+            None => match self.start_incarnation().await {
+                Err(error) if error.is_damage() => error.to_string(),
+                result => return result.map(drop),
+            },
+        };
+        self.check_repairable(&reason)?;
+        self.repair.send_replace(Repair::Requested { reason });
+        Ok(())
+    }
+
+    fn check_repairable(&self, reason: &str) -> Result<(), NodeError> {
+        let membership = self.identity.membership();
+        if membership.is_none_or(|membership| membership.peers.is_empty()) {
+            let reason = reason.to_owned();
+            return Err(NodeError::Unrepairable { reason });
+        }
+        if *self.repair.borrow() == Repair::Done {
+            return Err(NodeError::Failed(format!(
+                "{reason}; this core was already rebuilt since it started, so check its disk \
+                 before starting it again"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Whether this core has stopped taking part in its cluster and waits to be admitted again.
+    pub(crate) fn awaits_repair(&self) -> bool {
+        matches!(*self.repair.borrow(), Repair::Requested { .. })
+    }
+
+    /// Waits until a repair is requested, and returns the reason.
+    pub(crate) async fn repair_requested(&self) -> String {
+        let mut repair = self.repair.subscribe();
+        loop {
+            if let Repair::Requested { reason } = &*repair.borrow_and_update() {
+                return reason.clone();
+            }
+            // This cannot fail, because `self` holds the sender.
+            let _ = repair.changed().await;
+        }
     }
 
     /// Stops the current incarnation and the bootstrap server, if they are running.
@@ -210,21 +268,25 @@ impl Lifecycle {
         self.context.fault_point(FaultPoint::JoinStoreCreated);
         let update = self.identity.update(|identity| {
             identity.pending_join = None;
+            identity.damage = None;
             identity.state = MembershipState::InCluster(membership);
         });
         update.await?;
+        if self.awaits_repair() {
+            self.repair.send_replace(Repair::Done);
+        }
         self.context.fault_point(FaultPoint::JoinSwitched);
         self.discard_old_stores().await?;
         self.start_incarnation().await?;
         Ok(())
     }
 
-    /// Reacts when an incarnation ends unexpectedly: on a Raft failure, lease expiry, removal, or
-    /// when a later incarnation supersedes it.
+    /// Reacts when an incarnation ends unexpectedly: on a Raft failure, a damaged store, lease
+    /// expiry, removal, or when a later incarnation supersedes it.
     async fn supervise(self: Arc<Self>, active: Arc<ActiveMember>) {
         let mut status = active.watch_status();
         let mut active_rx = self.active_member.subscribe();
-        loop {
+        let damage = loop {
             tokio::select! {
                 biased;
                 // This incarnation has been stopped or replaced deliberately.
@@ -232,7 +294,11 @@ impl Lifecycle {
                     drop(result);
                     return;
                 }
-                failure = active.core().failed() => return self.context.fail(failure),
+                failure = active.core().failed() => match failure {
+                    CoreFailure::Damaged(reason) => break Damage::latent(reason),
+                    failure => return self.context.fail(failure),
+                },
+                damage = active.shard_damage() => break damage,
                 result = status.changed() => if result.is_err() { return },
             }
             let new_status = status.borrow_and_update().clone();
@@ -241,9 +307,15 @@ impl Lifecycle {
                 IncarnationStatus::LeaseExpired => return self.lease_expired.notify_one(),
                 IncarnationStatus::Removed => return self.handle_removal(&active).await,
                 IncarnationStatus::Superseded { detail } => {
-                    return self.stop_as_superseded(&detail).await;
+                    break Damage::latent(format!(
+                        "the cluster knows a later incarnation of this node, so its data \
+                         directory was copied or restored from a backup ({detail})"
+                    ));
                 }
             }
+        };
+        if let Err(error) = self.handle_damage(&active, damage).await {
+            self.context.fail(error);
         }
     }
 
@@ -282,19 +354,33 @@ impl Lifecycle {
         }
     }
 
-    /// Marks the stored identity as superseded, so that the node refuses to start again, and stops
-    /// the node.
-    async fn stop_as_superseded(&self, detail: &str) {
-        let update = self
-            .identity
-            .update(|identity| identity.is_superseded = true);
-        let reason = NodeError::Superseded;
-        self.context.fail(match update.await {
-            Ok(()) => format!("{reason}; {detail}"),
-            Err(error) => {
-                format!("{reason}; {detail}; recording this on disk also failed: {error}")
+    /// Stops the incarnation and requests a repair.
+    async fn handle_damage(
+        &self,
+        active: &Arc<ActiveMember>,
+        Damage { reason, is_latent }: Damage,
+    ) -> Result<(), NodeError> {
+        // A core without peers is not marked: it could never start again, although most of its data
+        // may be intact.
+        let update = self.identity.update(|identity| {
+            let has_peers = identity.membership().is_some_and(|membership| {
+                membership.node == active.node() && !membership.peers.is_empty()
+            });
+            if is_latent && has_peers {
+                identity.damage = Some(reason.clone());
             }
         });
+        update.await?;
+        let _membership_guard = self.lock_membership().await;
+        if !is_same(self.active_member().as_ref(), active) {
+            return Ok(());
+        }
+        self.check_repairable(&reason)?;
+        active.transfer_leadership().await;
+        active.report_down().await;
+        self.stop_incarnation().await;
+        self.repair.send_replace(Repair::Requested { reason });
+        Ok(())
     }
 
     pub(crate) async fn rejoin_on_lease_expiry(self: Arc<Self>) {
@@ -329,8 +415,7 @@ impl Lifecycle {
             .identity
             .update(|identity| identity.incarnation = identity.incarnation.next());
         update.await?;
-        self.start_incarnation().await?;
-        Ok(())
+        self.start_or_repair().await
     }
 
     /// Stops the node, and waits for its tasks and disk writes to finish.

@@ -323,6 +323,7 @@ impl Joiner {
             replicant_secret: None,
             external_credentials: settings.pki.as_ref(),
             token: token.as_ref(),
+            former_credentials: None,
             candidate: &candidate,
             key: &pending.key,
             own_id: self.identity.membership().map(|membership| membership.node),

@@ -10,6 +10,7 @@
 //! - `leader_logging`: logs leader changes and loss of the leader.
 //! - `driver`: `Lifecycle`, which owns the current incarnation and reacts to its end.
 //! - `join`, `leave`: this core's side of a join or leave.
+//! - `repair`: rejoins under a new node ID when a store is damaged.
 
 pub(crate) mod active_member;
 pub(crate) mod driver;
@@ -17,3 +18,4 @@ pub(crate) mod join;
 mod leader_logging;
 pub(crate) mod leave;
 pub(crate) mod registration;
+pub(crate) mod repair;

@@ -6,7 +6,7 @@ use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::NodeId;
-use quorate_raft_store::{RECOVERY_ADVICE, StoreError};
+use quorate_raft_store::StoreError;
 use quorate_transport::{CaError, CredentialsError, TransportError};
 
 use crate::local::platform::DiskError;
@@ -61,14 +61,26 @@ pub enum NodeError {
          configured to form one on its own"
     )]
     AlreadyPromised { founder: NodeName },
-    #[error("the Raft store of node {node} is missing. {advice}", advice = RECOVERY_ADVICE)]
+    #[error("the Raft store of node {node} is missing")]
     StoreMissing { node: NodeId },
-    /// The node's incarnation is behind the one that the cluster has recorded.
+    #[error("{reason}; this node knows no other core to rebuild it from, and has deleted nothing")]
+    Unrepairable { reason: String },
     #[error(
-        "the cluster knows a later incarnation of this node: its data directory was copied or \
-         restored from an older backup"
+        "the identity file is damaged or missing, and without discovery this node cannot find its \
+         cluster; it has deleted nothing"
     )]
-    Superseded,
+    IdentityLost,
     #[error("{0}")]
     Failed(String),
+}
+
+impl NodeError {
+    /// Whether a store has lost data, which only a rebuild from the other cores can restore.
+    pub(crate) const fn is_damage(&self) -> bool {
+        match self {
+            Self::Store(error) | Self::Start(StartError::Store(error)) => error.is_damage(),
+            Self::StoreMissing { .. } => true,
+            _ => false,
+        }
+    }
 }

@@ -24,10 +24,9 @@ pub struct NodeIdentity {
     pub state: MembershipState,
     /// A join that has started and has neither succeeded nor been refused.
     pub pending_join: Option<PendingJoin>,
-    /// Set when the cluster turned out to know a later incarnation of this node, which means that
-    /// this data is a stale copy. The node then refuses to start; otherwise repeated restarts would
-    /// eventually reach an incarnation that the cluster accepts.
-    pub is_superseded: bool,
+    /// Why the stores on disk must not be used again, if opening them would not reveal it. They are
+    /// kept until a cluster has admitted this node under a new ID.
+    pub damage: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]

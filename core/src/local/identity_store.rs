@@ -11,7 +11,7 @@ use quorate_transport::Subject;
 
 use crate::local::context::{NodeContext, NodeSettings};
 use crate::local::error::NodeError;
-use crate::local::identity::{Membership, MembershipState, NodeIdentity};
+use crate::local::identity::{Candidacy, Membership, MembershipState, NodeIdentity};
 use crate::local::platform::{DiskError, Platform, run_blocking};
 
 pub(crate) struct IdentityStore {
@@ -101,17 +101,10 @@ impl IdentityStore {
 /// next incarnation.
 fn prepare_identity(context: &NodeContext) -> Result<NodeIdentity, NodeError> {
     let settings = &context.settings;
-    let stored = context.platform.load_identity()?;
-    let mut identity = stored.unwrap_or_else(|| NodeIdentity {
-        name: settings.name.clone(),
-        incarnation: Incarnation::new(0),
-        state: MembershipState::Fresh,
-        pending_join: None,
-        is_superseded: false,
-    });
-    if identity.is_superseded {
-        return Err(NodeError::Superseded);
-    }
+    let mut identity = match context.platform.load_identity()? {
+        Some(stored) => stored,
+        None => new_identity(context)?,
+    };
     if identity.name != settings.name {
         return Err(NodeError::NameMismatch {
             stored: identity.name,
@@ -139,6 +132,33 @@ fn prepare_identity(context: &NodeContext) -> Result<NodeIdentity, NodeError> {
     check_external_certificate(settings)?;
     identity.incarnation = identity.incarnation.next();
     context.platform.save_identity(&identity)?;
+    Ok(identity)
+}
+
+/// Creates the identity of a new node, or of one that has lost its identity file. The latter may
+/// belong to a running cluster, so it only joins a cluster and never forms one.
+fn new_identity(context: &NodeContext) -> Result<NodeIdentity, NodeError> {
+    let mut identity = NodeIdentity {
+        name: context.settings.name.clone(),
+        incarnation: Incarnation::new(0),
+        state: MembershipState::Fresh,
+        pending_join: None,
+        damage: None,
+    };
+    if context.platform.has_earlier_data() {
+        if context.settings.bootstrap_mode.discovery().is_none() {
+            return Err(NodeError::IdentityLost);
+        }
+        let reason = "the identity file is damaged or missing";
+        tracing::error!(reason, "rebuilding this core from its peers");
+        identity.damage = Some(reason.to_owned());
+        identity.state = MembershipState::Bootstrapping(Candidacy {
+            node: context.new_node_id(),
+            is_join_only: true,
+            promise: None,
+            may_have_claimed: false,
+        });
+    }
     Ok(identity)
 }
 

@@ -15,7 +15,8 @@ use crate::raft::io_mode::IoMode;
 /// Stores are keyed by node ID, because a node gets a new ID and new stores whenever it joins a
 /// cluster.
 pub trait Platform: Send + Sync + 'static {
-    /// Loads the node's cluster membership and credentials. Returns `None` on the first start.
+    /// Loads the node's cluster membership and credentials. Returns `None` on the first start, and
+    /// if they are damaged.
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError>;
 
     /// Writes the identity durably and atomically: a crash leaves either the old or the new one.
@@ -29,6 +30,12 @@ pub trait Platform: Send + Sync + 'static {
     fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError>;
 
     fn has_store(&self, node: NodeId) -> bool;
+
+    /// Whether there is any store or a damaged identity, which shows that a node without an
+    /// identity is not new.
+    fn has_earlier_data(&self) -> bool {
+        false
+    }
 
     /// Deletes the stores of all node IDs other than `node`, or every store if `node` is `None`.
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError>;

@@ -3,15 +3,21 @@
 //!
 //! Callers are not members yet, so every request must carry a proof bound to its TLS session.
 //! Admission is idempotent: a node that lost the response can repeat its request.
+//!
+//! A core that joins under the name of an unreachable core replaces it. The old node ID is removed
+//! in the same entry and is never accepted again, so whatever that core has forgotten is as
+//! harmless as if it had stopped permanently.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_model::cluster::candidate::{Candidate, JoinCredential};
+use quorate_model::cluster::member::Member;
 use quorate_model::cluster::probe::ProbeResponse;
-use quorate_model::cluster::rules::TokenRefusal;
-use quorate_model::ids::{ClusterId, TokenId};
+use quorate_model::cluster::rules::{JoinRefusal, TokenRefusal};
+use quorate_model::ids::{ClusterId, Origin, TokenId};
+use quorate_model::protocol::control::{ControlRefusal, ControlRequest};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Rejection;
@@ -21,18 +27,23 @@ use quorate_transport::admission::{
 };
 use quorate_transport::{NodePublicKey, PeerIdentity, Prover, SessionBinding, verify_token_proof};
 use rustls_pki_types::CertificateDer;
+use tokio::time::Instant;
 
 use crate::local::context::NodeContext;
 use crate::local::identity_store::IdentityStore;
 use crate::local::platform::FaultPoint;
 use crate::membership::certificates::{load_authority, trusted_authorities};
+use crate::membership::removal::RemovalService;
 use crate::state::core::Core;
 use crate::state::members::core_peers;
+
+const REPLACEMENT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct AdmissionService {
     pub(crate) context: Arc<NodeContext>,
     pub(crate) identity: Arc<IdentityStore>,
     pub(crate) core: Core,
+    pub(crate) removals: Arc<RemovalService>,
     pub(crate) cluster: ClusterId,
 }
 
@@ -149,6 +160,61 @@ impl AdmissionService {
                 }
                 _ => Err(AdmissionRefusal::WrongReplicantSecret),
             },
+            Proof::MemberKey => {
+                let namesake = self.find_namesake(candidate).await?;
+                check_member_key(namesake.as_ref(), candidate)?;
+                Ok(JoinCredential::Certificate)
+            }
+        }
+    }
+
+    /// If the candidate is a core, returns the core that has its name, unless that one is leaving.
+    async fn find_namesake(
+        &self,
+        candidate: &Candidate,
+    ) -> Result<Option<Member>, AdmissionRefusal> {
+        if !candidate.roles.is_core() {
+            return Ok(None);
+        }
+        let is_namesake =
+            |member: &Member| member.name == candidate.name && member.is_staying_core();
+        let namesake = self.removals.find_member(is_namesake).await;
+        namesake.map_err(unavailable)
+    }
+
+    /// Has the leader confirm that `candidate` may replace `holder`. A candidate without the
+    /// holder's key may be a different machine that was given the same name by mistake, so the
+    /// holder must then stay unreachable for longer than a restart takes.
+    async fn check_replacement(
+        &self,
+        holder: &Member,
+        candidate: &Candidate,
+    ) -> Result<(), AdmissionRefusal> {
+        let deadline = match holder.key == candidate.key {
+            true => Instant::now(),
+            false => Instant::now() + self.core.config().timing.lease_expiry,
+        };
+        let request = ControlRequest::CheckReplacement { node: holder.id };
+        loop {
+            let leader = self.core.metrics().leader;
+            let leader = leader.ok_or_else(|| unavailable("no leader is known"))?;
+            let response = if leader == self.core.node() {
+                self.removals.check_replacement(holder.id).await
+            } else {
+                let peers = &self.removals.peers;
+                peers.request(leader, &request, self.timeout()).await
+            };
+            match response {
+                Ok(_) if Instant::now() >= deadline => return Ok(()),
+                Ok(_) => tokio::time::sleep(REPLACEMENT_CHECK_INTERVAL).await,
+                Err(ControlRefusal::NotAllowed { .. }) => {
+                    let (name, holder) = (holder.name.clone(), holder.id);
+                    let refusal = JoinRefusal::NameTaken { name, holder };
+                    return Err(AdmissionRefusal::Rejected(Rejection::Join(refusal)));
+                }
+                Err(ControlRefusal::Unavailable { detail }) => return Err(unavailable(detail)),
+                Err(refusal) => return Err(unavailable(refusal)),
+            }
         }
     }
 
@@ -204,7 +270,7 @@ impl AdmissionService {
         // Prove in return that this core knows the same secret, so that the candidate can trust the
         // list. A replicant must never get a proof of the cookie, from which it could guess it.
         let key = match application.proof {
-            Proof::Token { .. } => None,
+            Proof::Token { .. } | Proof::MemberKey => None,
             Proof::Cookie { .. } => self.context.settings.cookie.as_ref(),
             Proof::ReplicantSecret { .. } => self.context.settings.replicant_secret.as_ref(),
         };
@@ -228,11 +294,27 @@ impl AdmissionService {
         candidate: Candidate,
         credential: JoinCredential,
     ) -> Result<Admitted, AdmissionRefusal> {
-        self.context.fault_point(FaultPoint::AdmitProposing);
-        let command = Command::AddMember {
-            candidate: candidate.clone(),
-            credential,
+        let namesake = self.find_namesake(&candidate).await?;
+        if credential == JoinCredential::Certificate {
+            // The member may have changed since the candidate was authenticated.
+            check_member_key(namesake.as_ref(), &candidate)?;
+        }
+        let command = match namesake.filter(|namesake| namesake.id != candidate.id) {
+            Some(holder) => {
+                self.check_replacement(&holder, &candidate).await?;
+                let (node, incarnation) = (holder.id, holder.incarnation);
+                Command::ReplaceMember {
+                    candidate: candidate.clone(),
+                    credential,
+                    replaced: Origin { node, incarnation },
+                }
+            }
+            None => Command::AddMember {
+                candidate: candidate.clone(),
+                credential,
+            },
         };
+        self.context.fault_point(FaultPoint::AdmitProposing);
         let committed = self
             .core
             .propose_with_timeout(command, self.timeout())
@@ -273,6 +355,17 @@ impl AdmissionService {
             authorities: trusted_authorities(state),
             peers: core_peers(state, candidate.id),
         })
+    }
+}
+
+/// A core's key admits only a successor with the same name and roles.
+fn check_member_key(
+    namesake: Option<&Member>,
+    candidate: &Candidate,
+) -> Result<(), AdmissionRefusal> {
+    match namesake {
+        Some(member) if member.key == candidate.key && member.roles == candidate.roles => Ok(()),
+        _ => Err(AdmissionRefusal::InvalidProof),
     }
 }
 

@@ -158,6 +158,11 @@ impl Reconciler {
                     raft.deferred_demotions.insert(leaving_voter);
                     continue;
                 }
+                // A leader that demoted itself would leave the group to an election timeout.
+                let group = target.replica(core).group();
+                if leaving_voter == raft.leader && group.transfer_leadership().await {
+                    return RoundOutcome::Blocked;
+                }
             }
             if let ReconcileStep::Promote { voters } = &step {
                 let new_voter = voters.difference(&raft.voters).next().copied();

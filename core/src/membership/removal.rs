@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_model::cluster::member::Member;
 use quorate_model::cluster::node_name::NodeName;
-use quorate_model::cluster::rules::{VoterHealth, check_force_leave, check_leave};
+use quorate_model::cluster::rules::{LeaveRefusal, VoterHealth, check_force_leave, check_leave};
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::control::{ControlRefusal, ControlResponse};
 use quorate_model::state::command::Command;
@@ -57,17 +57,37 @@ impl RemovalService {
         };
         let is_reachable = self.peers.is_reachable(member.id).await;
         check_force_leave(&voter_health, member.id, is_reachable).map_err(not_allowed)?;
-        let leaderless_shards = match member.roles.is_core() {
-            true => self.shards.leaderless(&self.peers).await,
-            false => Vec::new(),
-        };
+        if member.roles.is_core() {
+            self.check_shard_quorums().await?;
+        }
+        self.retire(member.id, from).await
+    }
+
+    /// Applies the checks of a forced leave to a core that another wants to replace. Only a core
+    /// that still responds is refused as `NotAllowed`; a missing quorum may return.
+    pub(crate) async fn check_replacement(
+        &self,
+        node: NodeId,
+    ) -> Result<ControlResponse, ControlRefusal> {
+        let (voter_health, is_reachable) =
+            tokio::join!(self.voter_health(), self.peers.is_reachable(node));
+        if is_reachable {
+            return Err(not_allowed(LeaveRefusal::StillAlive));
+        }
+        check_force_leave(&voter_health?, node, false).map_err(unavailable)?;
+        self.check_shard_quorums().await?;
+        Ok(ControlResponse::Replaceable)
+    }
+
+    async fn check_shard_quorums(&self) -> Result<(), ControlRefusal> {
+        let leaderless_shards = self.shards.leaderless(&self.peers).await;
         if !leaderless_shards.is_empty() {
             return Err(unavailable(format_args!(
                 "message log shards {leaderless_shards:?} have no quorum among the reachable cores; \
                  start the unreachable cores first"
             )));
         }
-        self.retire(member.id, from).await
+        Ok(())
     }
 
     /// Marks `node` as retiring in the cluster state. A background task on the leader then removes

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::message_log::Shard;
 use crate::metrics::Role;
+use crate::peers::client::Peers;
 use crate::state::core::Core;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,16 +20,18 @@ const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// Transfers leadership once the preferred core and the shard's Raft log have been unchanged for
 /// the `rebalance_quiet` period. Runs until this core stops or rejoins the cluster.
-pub(crate) async fn run(core: Core, shard: Shard) {
+pub(crate) async fn run(peers: Peers, shard: Shard) {
+    let core = peers.core();
     let (mut quiet_since, mut previous) = (Instant::now(), None);
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         // `candidate` includes the last log index, so any write restarts the quiet period.
-        let candidate = transfer_target(&core, &shard);
+        let candidate = transfer_target(core, &shard);
         if candidate.is_none() || candidate != previous {
             (quiet_since, previous) = (Instant::now(), candidate);
         } else if let Some((target, _)) = candidate
             && quiet_since.elapsed() >= core.config().timing.rebalance_quiet
+            && peers.has_good_disk(target).await
         {
             shard.replica.group().transfer_leadership_to(target).await;
             // Postpones the next attempt. If the transfer worked, `candidate` becomes `None` and

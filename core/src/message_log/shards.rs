@@ -1,14 +1,18 @@
 //! The message log's shards on this core, and the reports of their leaders.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::LogLayout;
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, ShardLeaderReport};
+use quorate_model::protocol::wire;
+use quorate_model::state::command::Command;
+use quorate_raft_store::types::EntryPayload;
 use quorate_transport::Service;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
@@ -19,7 +23,11 @@ use crate::local::platform::{Platform, run_blocking};
 use crate::message_log::{Shard, split_shard_number};
 use crate::metrics::Role;
 use crate::peers::client::{Peers, REPORT_TIMEOUT};
-use crate::raft::wire::message::{PeerResponse, Refusal};
+use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
+
+/// How long an append is held before it is refused for lack of space. The leader retries at once,
+/// and each attempt reads and sends megabytes.
+const REFUSAL_DELAY: Duration = Duration::from_secs(2);
 
 /// The shards on this core, indexed by shard number. Empty until all are open.
 #[derive(Default)]
@@ -31,6 +39,8 @@ pub(crate) struct Shards {
     open_lock: Mutex<()>,
     /// Messages that this core has dropped from session backlogs to enforce retention limits.
     dropped: AtomicU64,
+    /// Set while the disk has no room for messages.
+    refuses_messages: AtomicBool,
 }
 
 impl Shards {
@@ -81,11 +91,21 @@ impl Shards {
         reports.collect()
     }
 
+    pub(crate) fn set_refuses_messages(&self, refuses: bool) {
+        self.refuses_messages.store(refuses, Relaxed);
+    }
+
     /// Routes a Raft RPC from another core to its shard.
     pub(crate) async fn handle(&self, from: NodeId, message: Bytes) -> Bytes {
         let target = split_shard_number(message)
             .and_then(|(number, request)| Some((self.get(number)?, request)));
         match target {
+            Some((_, request))
+                if self.refuses_messages.load(Relaxed) && appends_messages(&request) =>
+            {
+                tokio::time::sleep(REFUSAL_DELAY).await;
+                PeerResponse::Refused(Refusal::Overloaded).encode()
+            }
             Some((shard, request)) => shard.replica.handle(from, request).await,
             // The shard is not open on this core, or the message names no valid shard.
             None => PeerResponse::Refused(Refusal::Stopped).encode(),
@@ -200,4 +220,20 @@ impl Shards {
             shard.shutdown().await;
         }
     }
+}
+
+/// Whether the encoded Raft RPC would add messages to the shard's log.
+fn appends_messages(request: &[u8]) -> bool {
+    let Ok(PeerRequest::Append(append)) = PeerRequest::decode(request, usize::MAX) else {
+        return false;
+    };
+    append.entries.into_iter().any(|entry| {
+        let EntryPayload::Normal(payload) = entry.into_entry().payload else {
+            return false;
+        };
+        wire::decode_batch(&payload.0).is_ok_and(|batch| {
+            let mut commands = batch.requests.iter().flat_map(|request| &request.commands);
+            commands.any(|command| matches!(command, Command::Append { .. }))
+        })
+    })
 }

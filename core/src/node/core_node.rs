@@ -12,7 +12,7 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp, TokenId};
 use quorate_model::message_log::{Assignment, GroupFetch, LogLayout, LogRead, MessageBatch};
-use quorate_model::protocol::control::{ControlRequest, ControlResponse};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
@@ -30,6 +30,7 @@ use crate::lifecycle::driver::Lifecycle;
 use crate::lifecycle::join::{JoinOptions, Joiner};
 use crate::lifecycle::leave::{self, Leaver};
 use crate::lifecycle::registration::IncarnationStatus;
+use crate::lifecycle::repair::Repairer;
 use crate::local::context::{NodeContext, NodeSettings};
 use crate::local::error::NodeError;
 use crate::local::identity::{MemberStage, Membership, MembershipState, NodeIdentity};
@@ -118,14 +119,16 @@ impl CoreNode {
     /// join.
     async fn resume(&self) -> Result<(), NodeError> {
         let (stored, tasks) = (self.identity.get(), self.lifecycle.tasks());
-        self.lifecycle.discard_old_stores().await?;
+        if stored.damage.is_none() {
+            self.lifecycle.discard_old_stores().await?;
+        }
         if let Some(next) = init::initial_state(&self.context, &stored.state)? {
             self.identity
                 .update(|identity| identity.state = next)
                 .await?;
         }
         if self.identity.membership().is_some() {
-            self.lifecycle.start_incarnation().await?;
+            self.lifecycle.start_or_repair().await?;
         }
         if let Some(discovery) = self.context.settings.bootstrap_mode.discovery() {
             let bootstrapper = Bootstrapper::new(
@@ -143,6 +146,13 @@ impl CoreNode {
             self.joiner.spawn(pending.node);
         }
         tasks.spawn_graceful(Arc::clone(&self.lifecycle).rejoin_on_lease_expiry());
+        let repairer = Repairer {
+            context: Arc::clone(&self.context),
+            identity: Arc::clone(&self.identity),
+            operation: self.operation.clone(),
+            lifecycle: Arc::clone(&self.lifecycle),
+        };
+        tasks.spawn_graceful(repairer.run());
         Ok(())
     }
 
@@ -190,7 +200,9 @@ impl CoreNode {
                 stage: MemberStage::Joining,
                 ..
             }) => Phase::Joining,
-            _ if identity.pending_join.is_some() => Phase::Joining,
+            _ if identity.pending_join.is_some() || self.lifecycle.awaits_repair() => {
+                Phase::Joining
+            }
             MembershipState::InCluster(_) => Phase::Member,
             MembershipState::Fresh | MembershipState::Bootstrapping(_) => Phase::Idle,
             MembershipState::Removed { .. } => Phase::Removed,
@@ -207,6 +219,11 @@ impl CoreNode {
     pub fn is_up(&self) -> bool {
         self.active()
             .is_some_and(|active| active.status() == IncarnationStatus::Up)
+    }
+
+    /// `None` while the node is not in a cluster.
+    pub fn disk_state(&self) -> Option<DiskState> {
+        Some(self.active()?.control.health.disk())
     }
 
     /// When this node's lease to serve clients expires; `None` before its first lease.

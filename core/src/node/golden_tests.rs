@@ -12,7 +12,7 @@ use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp, TokenId};
-use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
 use quorate_transport::ProtocolRange;
 use quorate_transport::admission::{
     AdmissionRefusal, AdmissionRequest, AdmissionResponse, Admitted, JoinApplication, KnownCores,
@@ -37,7 +37,7 @@ fn sample_peer() -> PeerHint {
 
 fn sample_identity() -> NodeIdentity {
     NodeIdentity {
-        is_superseded: false,
+        damage: None,
         name: sample_name(),
         incarnation: Incarnation::new(7),
         state: MembershipState::InCluster(Membership {
@@ -119,6 +119,7 @@ fn report_response() -> ControlResponse {
         authority: 1,
         trusted: 2,
         clients: Some(12),
+        disk: Some(DiskState::Low),
     })
 }
 

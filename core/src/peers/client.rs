@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::control::{
-    ControlRefusal, ControlRequest, ControlResponse, NodeReport,
+    ControlRefusal, ControlRequest, ControlResponse, DiskState, NodeReport,
 };
 use quorate_transport::{Link, LinkError, Service, Transport};
 
@@ -125,6 +125,12 @@ impl Peers {
             Ok(ControlResponse::Report(report)) => Some(report),
             _ => None,
         }
+    }
+
+    /// Whether another core responds, and reports that its disk is neither slow nor nearly full.
+    pub(crate) async fn has_good_disk(&self, node: NodeId) -> bool {
+        let report = self.fetch_report(node).await;
+        report.is_some_and(|report| report.disk == Some(DiskState::Ok))
     }
 
     /// Whether `node` is this node or answers a request for its status report.

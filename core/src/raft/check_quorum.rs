@@ -13,10 +13,11 @@ use std::sync::{Arc, OnceLock};
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
+use quorate_model::ids::NodeId;
 
 use crate::config::millis;
 use crate::metrics::QUORUM_TIMEOUT_MS;
-use crate::raft::types::{Raft, RaftMetrics, TypeConfig};
+use crate::raft::types::{LogId, Raft, RaftMetrics, TypeConfig, Vote};
 
 const PAUSE_DURATION_MS: u64 = 4_000;
 /// Long enough for several heartbeats to be acknowledged.
@@ -42,6 +43,16 @@ impl QuorumGate {
             Some(acked_at) if is_paused(millis(acked_at.elapsed())) => Err(QuorumLost),
             _ => Ok(()),
         }
+    }
+
+    /// The last entry that `follower` has acknowledged to this node as the leader with `vote`.
+    pub(crate) fn acknowledged_by(&self, follower: NodeId, vote: Vote) -> Option<LogId> {
+        let metrics = self.0.get()?.borrow_watched();
+        if metrics.vote.leader_id != vote.leader_id {
+            return None;
+        }
+        let matched = metrics.replication.as_ref()?.get(&follower.get());
+        matched.copied().flatten()
     }
 }
 

@@ -23,6 +23,19 @@ pub(crate) struct Group {
     link: Arc<dyn Link>,
     /// Cancelled when the replica shuts down.
     pub(crate) stop: CancellationToken,
+    /// Cancelled when the leader reports that this replica has lost entries that it acknowledged.
+    pub(crate) reverted: CancellationToken,
+}
+
+/// Log indexes that show how far a replica trails its group.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LogPosition {
+    /// The last entry that the leader has reported as committed.
+    pub(crate) committed: Option<u64>,
+    /// The last committed entry that this replica has received.
+    pub(crate) received: Option<u64>,
+    /// The last entry that this replica has synced for the current leader.
+    pub(crate) synced: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -54,6 +67,7 @@ impl Group {
             raft,
             link,
             stop: CancellationToken::new(),
+            reverted: CancellationToken::new(),
         }
     }
 
@@ -119,6 +133,22 @@ impl Group {
         acked_at.map(|acked_at| acked_at.elapsed())
     }
 
+    /// Returns `None` if openraft has stopped. Waits while openraft is blocked on the disk.
+    pub(crate) async fn log_position(&self) -> Option<LogPosition> {
+        let indexes = self.raft.with_raft_state(|state| {
+            let committed = state.cluster_committed().map(|id| id.index);
+            (committed, state.local_committed().map(|id| id.index))
+        });
+        let (committed, received) = indexes.await.ok()?;
+        let synced = self.raft.watch_log_progress().get();
+        let synced = synced.and_then(|synced| synced.last_log_id);
+        Some(LogPosition {
+            committed,
+            received,
+            synced: synced.map(|id| id.index),
+        })
+    }
+
     /// Hands the leadership to `successor`, and waits for at most a leader lease until another node
     /// leads. Writes are refused meanwhile. If the transfer fails, an ordinary election follows.
     pub(crate) async fn transfer_leadership_to(&self, successor: NodeId) {
@@ -132,25 +162,36 @@ impl Group {
     /// If this node leads, hands the leadership to the responsive voter with the longest log.
     /// Returns whether there was such a voter.
     pub(crate) async fn transfer_leadership(&self) -> bool {
-        let Some(successor) = self.best_successor() else {
+        let Some((successor, _)) = self.successors().into_iter().next() else {
             return false;
         };
         self.transfer_leadership_to(successor).await;
         true
     }
 
-    fn best_successor(&self) -> Option<NodeId> {
+    /// The responsive voters, longest log first, each with the number of entries that it lacks.
+    /// Empty unless this node leads.
+    pub(crate) fn successors(&self) -> Vec<(NodeId, u64)> {
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let (matched, heartbeats) = (metrics.replication?, metrics.heartbeat?);
+        let (Some(matched), Some(heartbeats)) = (&metrics.replication, &metrics.heartbeat) else {
+            return Vec::new();
+        };
+        let last_index = metrics.last_log_index.unwrap_or(0);
         let voters = metrics.membership_config.voter_ids();
-        let responsive = voters
+        let mut responsive: Vec<_> = voters
             .filter(|voter| *voter != metrics.id)
             .filter_map(|voter| {
-                let acked_at = heartbeats.get(&voter).copied().flatten()?;
-                let is_responsive = acked_at.elapsed() < self.config.leader_lease();
-                is_responsive.then(|| (matched.get(&voter).copied(), *acked_at, voter))
-            });
-        responsive.max().map(|(_, _, voter)| NodeId::new(voter))
+                let silence = heartbeats.get(&voter).copied().flatten()?.elapsed();
+                let matched = matched.get(&voter).copied().flatten();
+                let lag = last_index.saturating_sub(matched.map_or(0, |id| id.index));
+                (silence < self.config.leader_lease()).then_some((lag, silence, voter))
+            })
+            .collect();
+        responsive.sort_unstable();
+        let successors = responsive.into_iter();
+        successors
+            .map(|(lag, _, voter)| (NodeId::new(voter), lag))
+            .collect()
     }
 
     pub(crate) fn search_leader(&self) -> LeaderSearch {

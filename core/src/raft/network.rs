@@ -109,11 +109,23 @@ impl PeerNetwork {
             self.heartbeat_interval * 3
         };
         let request = append.request.clone();
+        // Read before sending: a later acknowledgement would not contradict a conflict.
+        let acknowledged = self
+            .quorum_gate
+            .acknowledged_by(self.peer.node, append.vote);
         match self.peer.call_encoded(request, timeout).await? {
             PeerResponse::Appended => Ok(AppendEntriesResponse::Success),
             // An append to the start of the log cannot conflict; openraft would panic.
             PeerResponse::Conflict if append.prev_log_id.is_some() => {
-                Ok(AppendEntriesResponse::Conflict)
+                if append.prev_log_id > acknowledged {
+                    return Ok(AppendEntriesResponse::Conflict);
+                }
+                // The follower has lost data, and perhaps votes too, so it must rebuild itself. If
+                // this call fails, the next heartbeat repeats it.
+                let vote = WireVote::from(&append.vote);
+                let reverted = PeerRequest::LogReverted { vote };
+                self.peer.call(&reverted, timeout).await?;
+                Err(self.peer.unexpected_response().into())
             }
             PeerResponse::HigherVote(vote) if Vote::from(vote) > append.vote => {
                 Ok(AppendEntriesResponse::HigherVote(vote.into()))

@@ -99,6 +99,11 @@ impl PeerServer {
                     Err(_) => Err(Refusal::Stopped),
                 }
             }
+            PeerRequest::LogReverted { vote } => {
+                check::check_leader(from, vote)?;
+                self.group.reverted.cancel();
+                Err(Refusal::Stopped)
+            }
         }
     }
 
@@ -111,8 +116,17 @@ impl PeerServer {
             entries: entries.collect(),
             leader_commit: append.leader_commit.map(LogId::from),
         };
+        let (vote, prev_log_id) = (request.vote, request.prev_log_id);
+        let is_heartbeat = request.entries.is_empty();
         let _shared = self.log_access.read().await;
-        match self.group.raft.append_entries(request).await {
+        let response = tokio::select! {
+            biased;
+            response = self.group.raft.append_entries(request) => response,
+            () = self.confirm_heartbeat(vote, prev_log_id), if is_heartbeat => {
+                return Ok(PeerResponse::Appended);
+            }
+        };
+        match response {
             Ok(AppendEntriesResponse::Success) => Ok(PeerResponse::Appended),
             Ok(AppendEntriesResponse::Conflict) => Ok(PeerResponse::Conflict),
             Ok(AppendEntriesResponse::HigherVote(vote)) => {
@@ -120,6 +134,22 @@ impl PeerServer {
             }
             // openraft never returns `PartialSuccess` here: a follower appends all entries or none.
             Ok(AppendEntriesResponse::PartialSuccess(_)) | Err(_) => Err(Refusal::Stopped),
+        }
+    }
+
+    /// Completes if a heartbeat that openraft has not responded to promptly can be acknowledged
+    /// anyway. openraft first syncs all entries received so far, so slow disks would stall
+    /// linearizable reads and with them every lease renewal. A heartbeat confirms only that this
+    /// node still follows `vote` and has stored `prev_log_id`.
+    async fn confirm_heartbeat(&self, vote: Vote, prev_log_id: Option<LogId>) {
+        tokio::time::sleep(self.group.config.heartbeat_interval / 5).await;
+        let raft = &self.group.raft;
+        let synced = raft.watch_log_progress().get();
+        let is_stored =
+            synced.is_some_and(|synced| synced.vote == vote && synced.last_log_id >= prev_log_id);
+        let follows = raft.with_raft_state(move |state| *state.vote_ref() == vote);
+        if !is_stored || !matches!(follows.await, Ok(true)) {
+            std::future::pending::<()>().await;
         }
     }
 

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
-use quorate_raft_store::StoreHealth;
+use quorate_raft_store::{StoreError, StoreHealth};
 use tokio::sync::SetOnce;
 
 use crate::raft::group::Group;
@@ -18,10 +18,22 @@ pub enum CoreFailure {
     /// A storage error. The message names the file, the operation and the cause.
     #[error("{0}")]
     Store(String),
+    /// The store has lost data that it acknowledged, and must be rebuilt from the other cores.
+    #[error("{0}")]
+    Damaged(String),
     #[error("the Raft group failed: {0}")]
     Raft(String),
     #[error("task `{0}` exited unexpectedly")]
     Task(&'static str),
+}
+
+impl From<StoreError> for CoreFailure {
+    fn from(error: StoreError) -> Self {
+        match error.is_damage() {
+            true => Self::Damaged(error.to_string()),
+            false => Self::Store(error.to_string()),
+        }
+    }
 }
 
 /// Owns a replica's tasks: detects when one exits early and joins them all at shutdown.
@@ -72,10 +84,14 @@ impl Supervisor {
         let first_failure = tokio::select! {
             biased;
             () = stop.cancelled() => None,
-            error = health.failed() => Some(CoreFailure::Store(error.to_string())),
+            error = health.failed() => Some(CoreFailure::from(error)),
+            () = group.reverted.cancelled() => Some(CoreFailure::Damaged(String::from(
+                "the Raft log lacks entries that this node has acknowledged: its data directory \
+                 was restored from a copy, or the disk has lost writes",
+            ))),
             // A storage error also stops Raft, so prefer it as the root cause.
             fatal = wait_for_raft_failure(&group) => Some(match health.error() {
-                Some(error) => CoreFailure::Store(error.to_string()),
+                Some(error) => CoreFailure::from(error),
                 None => CoreFailure::Raft(fatal),
             }),
             Some(name) = running.next() => Some(CoreFailure::Task(name)),

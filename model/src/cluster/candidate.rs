@@ -29,7 +29,7 @@ pub enum JoinCredential {
     Token(TokenId),
     /// The cores' shared secret, which admits a node with any roles.
     Cookie,
-    /// A certificate signed by a CA that the cluster trusts.
+    /// The certified key of the core that the candidate replaces.
     Certificate,
     /// The shared secret that admits only replicants.
     ReplicantSecret,

@@ -1,6 +1,6 @@
 //! Disk-full alarms for the message log. Each core raises its own alarm by adding a key to the
-//! cluster-wide settings. Every node sees the key in its view, and stops appending messages until
-//! the alarm is cleared.
+//! cluster-wide settings. Every node sees the keys in its view, and stops appending messages while
+//! no majority of the cores has room.
 
 use crate::ids::NodeId;
 use crate::state::command::Command;
@@ -38,10 +38,13 @@ impl FullDisk {
         view.setting(&self.key).is_some()
     }
 
-    /// Whether appends are currently suspended. Alarms of cores that are down are ignored.
-    pub fn is_any_active(view: &ClusterView) -> bool {
-        let mut members = Self::raised_by(view).filter_map(|node| view.member(node));
-        members.any(|member| member.is_up())
+    /// Whether appends are suspended, because the cores without an alarm are not a majority.
+    pub fn is_log_full(view: &ClusterView) -> bool {
+        let flagged = Self::raised_by(view).filter_map(|node| view.member(node));
+        let full = flagged.filter(|member| member.is_staying_core()).count();
+        // This runs for each publish, so the members are counted only while there is an alarm.
+        let cores = || view.members().filter(|member| member.is_staying_core());
+        full > 0 && 2 * full >= cores().count()
     }
 
     /// The nodes that have raised the disk-full alarm, even if they are now down or removed.

@@ -23,6 +23,9 @@ pub enum ControlRequest {
     Leave { node: NodeId },
     /// To the leader: remove the named node, which is unreachable.
     ForceLeave { name: NodeName },
+    /// To the leader: check that the core `node` is unreachable and that every Raft group can do
+    /// without it.
+    CheckReplacement { node: NodeId },
     /// To the leader: renew the leases of these incarnations, which have just been heard from.
     RenewLeases { incarnations: Vec<Origin> },
     /// To the leader: record the revision that each of these nodes has applied and acted on. The
@@ -56,6 +59,8 @@ pub enum ControlResponse {
     Removed,
     /// The node that wants to leave is the leader and must transfer leadership first.
     MustTransferLeader,
+    /// The core may be replaced.
+    Replaceable,
     Refused(ControlRefusal),
     /// The leader has confirmed its leadership with a quorum and renewed these leases. Requested
     /// incarnations that are not listed have expired.
@@ -156,6 +161,16 @@ pub enum Role {
     Fenced,
 }
 
+/// The condition of a core's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum DiskState {
+    Ok,
+    /// Less than `sessions.min_free_disk` is free.
+    Low,
+    /// It has recently been much slower than the disks of a majority.
+    Slow,
+}
+
 /// A node's status, as reported by the node itself.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeReport {
@@ -176,6 +191,8 @@ pub struct NodeReport {
     pub trusted: u32,
     /// The number of connected clients, or `None` if the node does not serve clients.
     pub clients: Option<u64>,
+    /// `None` if the node is not a core.
+    pub disk: Option<DiskState>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]

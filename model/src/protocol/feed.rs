@@ -103,6 +103,9 @@ pub struct FeedUpdate {
     /// The `poll_seq` of the latest poll for which the leader has renewed this replicant's lease,
     /// if any.
     pub leased_poll_seq: Option<u64>,
+    /// Whether the core trails the majority in some Raft group, so that another core would serve
+    /// the replicant sooner.
+    pub is_core_lagging: bool,
 }
 
 /// Why a replicant cannot continue from its current revision.

@@ -64,6 +64,15 @@ pub enum Command {
         candidate: Candidate,
         credential: JoinCredential,
     },
+    /// Like `AddMember` for a core, but first removes `replaced`, an unreachable core of the same
+    /// name. Rejected if `replaced` has started another incarnation.
+    ReplaceMember {
+        #[rkyv(with = AsBox)]
+        candidate: Candidate,
+        #[rkyv(with = AsBox)]
+        replaced: Origin,
+        credential: JoinCredential,
+    },
     /// Registers a new incarnation of the origin and drops the routes and claims of the previous
     /// one. Must be the first command of a new incarnation.
     MemberUp {
@@ -189,12 +198,12 @@ pub enum Command {
     Kick {
         client: ClientId,
     },
-    /// Like `MemberDown`, proposed by a leader that found the lease expired at `decided_at`.
-    /// Rejected if that was too long ago, because another leader may have renewed the lease since.
+    /// Like `MemberDown`, proposed by a leader that found the lease expired when it had applied
+    /// `decided_at`. Rejected if a Raft term has begun since, whose leader may have renewed it.
     ExpireLease {
         node: NodeId,
         incarnation: Incarnation,
-        decided_at: Timestamp,
+        decided_at: Revision,
     },
 
     /// For a shard: appends messages encoded by a

@@ -32,6 +32,11 @@ fn heap_bytes(command: &Command) -> usize {
             name.as_str().len() + founders.iter().map(member_bytes).sum::<usize>()
         }
         Command::AddMember { candidate, .. } => candidate_bytes(candidate),
+        Command::ReplaceMember {
+            candidate,
+            replaced,
+            ..
+        } => candidate_bytes(candidate) + size_of_val(replaced) + SLACK_BYTES,
         Command::MemberUp {
             addresses, version, ..
         } => addresses_bytes(addresses) + version.len(),

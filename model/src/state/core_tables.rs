@@ -54,6 +54,9 @@ pub(super) struct CoreRows {
     pub(super) audit_log: Table<AuditLog>,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
+    /// The latest entry without a payload, such as the blank entry with which every leader begins
+    /// its term. All later entries belong to one term. Not covered by the digest.
+    pub(super) term_start: Revision,
 }
 
 /// A group's position in one shard of the message log.

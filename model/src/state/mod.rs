@@ -192,6 +192,7 @@ impl ClusterState {
     /// Advances past an entry that contains no batch.
     pub fn skip(&mut self, revision: Revision) {
         self.advance(revision, &[]);
+        self.core.rows.term_start = revision;
     }
 
     /// Advances past a Raft membership entry and records an event if the voters changed. The

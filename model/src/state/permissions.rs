@@ -32,6 +32,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         // Membership, credentials, users, rules, settings, maintenance and shard commands.
         Command::Form { .. }
         | Command::AddMember { .. }
+        | Command::ReplaceMember { .. }
         | Command::RetireMember { .. }
         | Command::RemoveMember { .. }
         | Command::CreateToken { .. }

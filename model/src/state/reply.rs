@@ -134,7 +134,7 @@ pub enum Rejection {
     NoSuchWill,
     #[error("no client with that ID is known to the cluster")]
     NoSuchClient,
-    /// The command was applied too long after the leader found the lease expired.
+    /// The leader that found the lease expired was replaced before the command became an entry.
     #[error("the lease expiry is stale: the node may have renewed its lease since")]
     StaleLeaseExpiry,
     #[error("malformed message at byte {position}")]

@@ -298,6 +298,7 @@ fn feed_v1() {
         core_revision: Revision::new(20),
         watermark: Revision::new(15),
         leased_poll_seq: Some(98),
+        is_core_lagging: false,
     });
     let golden = assert_golden("steps.v1.bin", &update.encode());
     assert_eq!(FeedResponse::decode(&golden), Ok(update));

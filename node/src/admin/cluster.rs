@@ -6,12 +6,12 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{
-    ClusterStatus, ForceLeaveRequest, HistoryEvent, NodeState, NodeStatus, Problem, Quorum,
-    ThisNode,
+    ClusterStatus, DiskAlarm, ForceLeaveRequest, HistoryEvent, NodeState, NodeStatus, Problem,
+    Quorum, ThisNode,
 };
 use quorate_admin::{JsonBody, PageRequest, QueryParams};
 use quorate_conf::Config;
-use quorate_core::{ClusterReport, NodeReport, Role};
+use quorate_core::{ClusterReport, DiskState, NodeReport, Role};
 use quorate_model::cluster::Cluster;
 use quorate_model::cluster::event::{Event, EventKind};
 use quorate_model::cluster::member::{Member, Roles};
@@ -230,6 +230,11 @@ fn member_status(member: &Member, report: Option<&NodeReport>, max_applied: u64)
             .map_or(&member.version, |report| &report.version)
             .clone(),
         address: member.addresses.join(", "),
+        disk_alarm: report.and_then(|report| match report.disk? {
+            DiskState::Ok => None,
+            DiskState::Low => Some(DiskAlarm::Low),
+            DiskState::Slow => Some(DiskAlarm::Slow),
+        }),
     }
 }
 

@@ -16,6 +16,7 @@ use quorate_broker::Metrics as BrokerMetrics;
 use quorate_core::{CoreMetrics, CoreNode, Role};
 use quorate_model::ids::Revision;
 use quorate_model::message_log::FullDisk;
+use quorate_model::protocol::control::DiskState;
 use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Readiness, Replicant};
 use quorate_wiring::ClusterHandle;
@@ -80,6 +81,18 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
         return;
     };
     raft_metrics(scrape, &core.metrics());
+    let disk = node.disk_state();
+    scrape.gauge(
+        "quorate_disk_low",
+        "Whether this core has less than sessions.min_free_disk free (1) or not (0).",
+        u64::from(disk == Some(DiskState::Low)),
+    );
+    scrape.gauge(
+        "quorate_disk_slow",
+        "Whether this core's disk was much slower than a majority's in the last minute (1) or \
+         not (0).",
+        u64::from(disk == Some(DiskState::Slow)),
+    );
     // The local copy of the state may miss recent writes, which is acceptable for gauges.
     core.read_stale(|state| {
         cluster_metrics(scrape, state.view());
@@ -198,9 +211,9 @@ fn replicant_metrics(scrape: &mut Scrape<'_>, node: &Replicant) {
 fn cluster_metrics(scrape: &mut Scrape<'_>, view: &ClusterView) {
     scrape.gauge(
         "quorate_message_log_disk_full",
-        "Whether messages for persistent sessions are rejected because a core's disk is \
-         nearly full (1) or not (0).",
-        u64::from(FullDisk::is_any_active(view)),
+        "Whether the message log accepts no messages because no majority of the cores has \
+         free disk space (1) or not (0).",
+        u64::from(FullDisk::is_log_full(view)),
     );
     scrape.gauge(
         "quorate_cluster_routes",

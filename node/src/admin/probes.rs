@@ -4,7 +4,7 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::{HealthCheck, QueryParams};
-use quorate_core::{CoreNode, Phase, Role};
+use quorate_core::{CoreNode, DiskState, Phase, Role};
 use quorate_replicant::{Readiness, Replicant};
 use quorate_wiring::ClusterHandle;
 use serde::Deserialize;
@@ -109,6 +109,10 @@ fn core_checks(node: &LocalNode, core: &CoreNode) -> Vec<HealthCheck> {
         check("leader", leader.is_some(), Some(leader_name)),
         check("message log", is_log_open, log_closed),
     ];
+    if core.disk_state() == Some(DiskState::Low) {
+        let detail = "less than sessions.min_free_disk is free".to_owned();
+        checks.push(check("disk", false, Some(detail)));
+    }
     // Only a core that also serves MQTT clients needs a lease.
     if node.config.node.roles.is_replicant() {
         checks.push(lease_check(core.lease_deadline()));

@@ -4,14 +4,13 @@
 use std::fmt::Display;
 
 use quorate_admin::api::{Code, Problem};
+use quorate_core::ProposeError;
 use quorate_core::{InitError, JoinError, LeaveError, NodeError, OperationError, QueryError};
-use quorate_core::{ProposeError, StartError};
 use quorate_model::access::command::AccessRejection;
 use quorate_model::admin::AdminRejection;
 use quorate_model::cluster::rules::{JoinRefusal, LeaveRefusal};
 use quorate_model::protocol::control::ControlResponse;
 use quorate_model::state::reply::Rejection;
-use quorate_raft_store::{RECOVERY_ADVICE, StoreError};
 use quorate_replicant::ReplicantError;
 use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
 use quorate_transport::{CredentialsError, JoinConnectionError};
@@ -342,16 +341,14 @@ pub(crate) fn from_node_error(error: &NodeError) -> Problem {
              while the node is running, or use a different node.data_dir"
         )),
         NodeError::AlreadyPromised { .. } => problem(Code::Configuration).with_hint(PROMISED_HINT),
-        NodeError::Superseded => problem(Code::Configuration).with_hint(RECOVERY_ADVICE),
-        NodeError::StoreMissing { .. } => problem(Code::Configuration).with_hint(
-            "if the raft-ID directory was moved or is not mounted, put it back; \
-                 otherwise see docs/guides/replace-a-core.md",
+        NodeError::Unrepairable { .. } => problem(Code::Configuration).with_hint(
+            "keep the data directory, which may be the only copy; if a part of it was moved or is \
+             not mounted, put it back; otherwise see docs/guides/replace-a-core.md",
         ),
-        NodeError::Store(StoreError::Corrupt { .. })
-        | NodeError::Start(StartError::Store(StoreError::Corrupt { .. })) => {
-            // No hint: the error message already includes `RECOVERY_ADVICE`.
-            problem(Code::Configuration)
-        }
+        NodeError::IdentityLost => problem(Code::Configuration).with_hint(
+            "if the file was moved, put it back; otherwise configure discovery, or see \
+             docs/guides/replace-a-core.md",
+        ),
         NodeError::CertificateMismatch { .. } => {
             problem(Code::Configuration).with_hint(URI_SAN_HINT)
         }

@@ -2,7 +2,7 @@
 //! responding node.
 
 use quorate_admin::AdminClient;
-use quorate_admin::api::{ClusterStatus, NodeState, NodeStatus, Phase};
+use quorate_admin::api::{ClusterStatus, DiskAlarm, NodeState, NodeStatus, Phase};
 
 use crate::terminal::{Cell, Failure, Output, Palette, Table, Tone, one_line};
 
@@ -30,11 +30,22 @@ pub(super) fn render(status: &ClusterStatus, palette: Palette) -> String {
     if !status.nodes.is_empty() {
         text.push_str(&header(status, palette));
         text.push_str(&table(&status.nodes).render(palette));
+        for alarm in status.nodes.iter().filter_map(describe_disk_alarm) {
+            text.push_str(&format!("{}\n", palette.paint(Tone::Warning, &alarm)));
+        }
     }
     if let Some(description) = describe_this_node(status) {
         text.push_str(&description);
     }
     text
+}
+
+fn describe_disk_alarm(node: &NodeStatus) -> Option<String> {
+    let description = match node.disk_alarm? {
+        DiskAlarm::Low => "disk nearly full; not storing messages",
+        DiskAlarm::Slow => "disk slow",
+    };
+    Some(format!("{}: {description}", one_line(&node.name)))
 }
 
 /// Returns a warning if the status is stale, which means that the responding node could not reach a
@@ -179,6 +190,7 @@ mod tests {
             clients: (role == "replicant").then_some(12),
             version: "0.1.0".to_owned(),
             address: "127.0.0.1:4370".to_owned(),
+            disk_alarm: None,
         }
     }
 
@@ -232,6 +244,14 @@ rep1@127.0.0.1   replicant  catching up     15910  816       12  0.1.0
 ";
         assert_eq!(render(&healthy_status(), PLAIN), expected);
         assert_eq!(stale_warning(&healthy_status()), None);
+    }
+
+    #[test]
+    fn disk_alarm_is_listed_below_the_table() {
+        let mut status = healthy_status();
+        status.nodes[1].disk_alarm = Some(DiskAlarm::Low);
+        let expected = "core2@127.0.0.1: disk nearly full; not storing messages";
+        assert_eq!(render(&status, PLAIN).lines().last(), Some(expected));
     }
 
     #[test]

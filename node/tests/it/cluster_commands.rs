@@ -31,6 +31,7 @@ fn status() -> ClusterStatus {
         clients: None,
         version: "0.1.0".to_owned(),
         address: "127.0.0.1:4370".to_owned(),
+        disk_alarm: None,
     };
     ClusterStatus {
         cluster_name: "quorate".to_owned(),

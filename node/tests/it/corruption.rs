@@ -1,11 +1,11 @@
-//! Tests that a core that has lost acknowledged data refuses to start, and that following the
-//! advice in its error message restores the cluster. The advice is to remove the core with
-//! `force-leave`, then start it again with an empty data directory.
+//! Tests that a node with damaged, missing or restored data rebuilds itself when it is started
+//! again, and that it deletes nothing if it cannot.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use quorate_model::retained::QoS;
 
@@ -13,11 +13,11 @@ use crate::support::assertions::{EXIT_CONFIG, assert_refused};
 use crate::support::client::connect_v5;
 use crate::support::cluster::Cluster;
 use crate::support::mqtt::retained_message;
-use crate::support::node::Node;
+use crate::support::node::{FAST_TIMING, Node};
 use crate::support::wait::{ensure, wait_until};
 
 const MESSAGE_COUNT: usize = 200;
-const ADVICE: &str = "quorate cluster force-leave";
+const NOTHING_DELETED: &str = "has deleted nothing";
 
 fn publish_retained(address: SocketAddr) {
     let mut publisher = connect_v5(address, "publisher");
@@ -48,13 +48,13 @@ fn flip_byte(node: &Node) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Asserts that the node refuses to start, reporting `error` and the advice. Tries twice, to show
-/// that a failed start does not hide the damage from the next one.
+/// Asserts that the node refuses to start, reporting `error`. Tries twice, to show that a
+/// failed start does not hide the damage from the next one.
 #[track_caller]
 fn assert_refuses_twice(node: &Node, error: &str) {
     for _ in 0..2 {
         let output = node.start_expecting_failure();
-        assert_refused(&output, EXIT_CONFIG, &[error, ADVICE], "");
+        assert_refused(&output, EXIT_CONFIG, &[error, NOTHING_DELETED], "");
     }
 }
 
@@ -97,50 +97,171 @@ fn deleted_message_log_is_not_recreated() {
         core.start();
         core.wait_for_exit();
         let log = core.full_log().split_off(log_offset);
-        assert!(log.contains("is corrupt") && log.contains(ADVICE), "{log}");
+        assert!(
+            log.contains("is corrupt") && log.contains(NOTHING_DELETED),
+            "{log}"
+        );
     }
 }
 
+/// Starts the stopped core at `index`, and waits until it votes under a new node ID and has deleted
+/// `old_store`.
+#[track_caller]
+fn assert_rebuilds(cluster: &mut Cluster, index: usize, old_store: &Path) {
+    cluster.cores[index].start();
+    wait_until_rebuilt(cluster, index, old_store);
+}
+
+#[track_caller]
+fn wait_until_rebuilt(cluster: &mut Cluster, index: usize, old_store: &Path) {
+    let core = &cluster.cores[index];
+    wait_until("the core has a new node ID", || {
+        let store = core
+            .dir
+            .join(format!("raft-{}", core.status()?.this_node.id));
+        let is_replaced = store != old_store && store.exists() && !old_store.exists();
+        ensure(is_replaced, core.log_tail())
+    });
+    cluster.wait_healthy();
+}
+
+/// Flips one bit in the kind, the first field of the identity file.
+fn damage_identity(node: &Node) {
+    let path = node.dir.join("identity");
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[0] ^= 1;
+    fs::write(path, bytes).unwrap();
+}
+
+/// Starts three cores that find each other through static discovery.
+fn start_with_discovery(base_dir: &Path) -> Cluster {
+    let mut cores = Vec::from(["core1", "core2", "core3"].map(|name| Node::new(base_dir, name)));
+    let seeds: Vec<String> = cores.iter().map(Node::core_address).collect();
+    for core in &mut cores {
+        core.settings.extend([
+            FAST_TIMING.to_owned(),
+            "node.cookie=a secret of all these nodes".to_owned(),
+            "cluster.bootstrap_expect=3".to_owned(),
+            "cluster.discovery_strategy=static".to_owned(),
+            format!("cluster.static.seeds={}", seeds.join(",")),
+        ]);
+        core.start();
+    }
+    let mut cluster = Cluster::new(cores);
+    cluster.wait_healthy();
+    cluster
+}
+
 #[test]
-fn following_the_advice_replaces_a_corrupt_core_without_loss() {
+fn core_without_identity_or_discovery_forms_no_cluster() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut core = Node::start_standalone(base_dir.path(), "core1");
+    core.terminate();
+    let store = raft_store_dir(&core);
+    damage_identity(&core);
+    assert_refuses_twice(&core, "the identity file is damaged");
+    assert!(store.exists());
+}
+
+#[test]
+fn core_with_a_lost_shard_rebuilds_itself() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::form(base_dir.path(), 3);
+    cluster.cores[2].kill();
+    let old_store = raft_store_dir(&cluster.cores[2]);
+    fs::remove_dir_all(old_store.join("messages/1")).unwrap();
+    assert_rebuilds(&mut cluster, 2, &old_store);
+}
+
+/// The copy is one restart old, so its incarnation does not give it away.
+#[test]
+fn core_restored_from_a_copy_rebuilds_itself() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::form(base_dir.path(), 3);
+    let index = cluster.follower_index();
+    let (dir, copy) = (
+        cluster.cores[index].dir.clone(),
+        base_dir.path().join("copy"),
+    );
+    cluster.cores[index].terminate();
+    let copied = Command::new("cp").arg("-a").args([&dir, &copy]).status();
+    assert!(copied.unwrap().success());
+    cluster.cores[index].start();
+    cluster.wait_healthy();
+    // The second write shows that the core has had time to acknowledge the first.
+    for _ in 0..2 {
+        cluster.cores[index].create_core_token();
+    }
+    cluster.cores[index].terminate();
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(&copy, &dir).unwrap();
+    let old_store = raft_store_dir(&cluster.cores[index]);
+    assert_rebuilds(&mut cluster, index, &old_store);
+}
+
+#[test]
+fn wiped_core_rejoins_through_discovery() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut cluster = start_with_discovery(base_dir.path());
+    cluster.cores[0].kill();
+    let old_store = raft_store_dir(&cluster.cores[0]);
+    fs::remove_dir_all(&cluster.cores[0].dir).unwrap();
+    assert_rebuilds(&mut cluster, 0, &old_store);
+}
+
+#[test]
+fn core_with_a_damaged_identity_rejoins_through_discovery() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut cluster = start_with_discovery(base_dir.path());
+    cluster.cores[1].kill();
+    let old_store = raft_store_dir(&cluster.cores[1]);
+    damage_identity(&cluster.cores[1]);
+    assert_rebuilds(&mut cluster, 1, &old_store);
+}
+
+#[test]
+fn replicant_with_a_damaged_identity_joins_again() {
+    let base_dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(base_dir.path(), 1, 1);
+    let replicant = &mut cluster.replicants[0];
+    replicant.terminate();
+    // Frees the name at once. Otherwise the replicant waits until its predecessor has been down
+    // for ten seconds.
+    let force_leave = ["cluster", "force-leave", replicant.name.as_str()];
+    cluster.cores[0].run_cli(&force_leave).expect_success();
+    damage_identity(replicant);
+    replicant.start();
+    replicant.wait_ready();
+}
+
+#[test]
+fn corrupt_core_waits_for_a_quorum_and_rebuilds_without_loss() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(base_dir.path(), 3, 1);
     // The last core misses the writes, so only the other two hold them.
-    let (lagging, intact) = (2, 0);
+    let (intact, corrupt, lagging) = (0, 1, 2);
     cluster.cores[lagging].terminate();
     cluster.cores[intact].wait_until_member();
     cluster.replicants[0].wait_ready();
     publish_retained(cluster.address(0));
     cluster.replicants[0].terminate();
     cluster.cores[intact].kill();
-    cluster.cores[1].kill();
-    cluster.cores[lagging].start();
-    // `remove` only takes the node out of the test's list; it remains a member of the cluster.
-    let mut corrupt = cluster.remove(1);
-    let old_store = raft_store_dir(&corrupt);
-    flip_byte(&corrupt);
-    assert_refuses_twice(&corrupt, "db is corrupt");
+    cluster.cores[corrupt].kill();
+    let old_store = raft_store_dir(&cluster.cores[corrupt]);
+    flip_byte(&cluster.cores[corrupt]);
 
-    // Only the lagging core is running, so there is no quorum and the first step of the advice
-    // (`force-leave`) is refused.
-    let force_leave = ["cluster", "force-leave", corrupt.name.as_str()];
-    // The lagging core is at index 1 now that the corrupt one has been taken out of the list.
-    let survivor = &cluster.cores[1];
-    wait_until("the lagging core responds", || survivor.status());
-    assert_ne!(survivor.run_cli(&force_leave).code, 0);
+    // These two would be a majority that lacks the writes.
+    cluster.cores[lagging].start();
+    cluster.cores[corrupt].start();
+    cluster.cores[corrupt].wait_for_detail(&["db is corrupt", "waiting for a majority"]);
+    let status = wait_until("the lagging core responds", || {
+        cluster.cores[lagging].status()
+    });
+    assert_eq!((status.leader, status.quorum.alive), (None, 1));
+    assert!(old_store.exists());
 
     cluster.cores[intact].start();
-    wait_until("the corrupt core is removed", || {
-        let output = cluster.cores[intact].run_cli(&force_leave);
-        ensure(output.code == 0, output.stderr)
-    });
-    cluster.wait_healthy();
-    // Second step: start the core with an empty data directory. It forms a cluster of its own, and
-    // `add` then joins it to the original one.
-    fs::rename(&corrupt.dir, base_dir.path().join("corrupt")).unwrap();
-    corrupt.start_as_member();
-    cluster.add(corrupt);
-    assert!(!old_store.exists(), "the old node ID was reused");
+    wait_until_rebuilt(&mut cluster, corrupt, &old_store);
 
     // A new replicant has no state of its own, so it can get the messages only from the cores.
     let replicant = cluster.new_replicant(base_dir.path(), "rep2");

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::format::record::{self, SnapshotRecord};
 use crate::format::types::Term;
 use crate::format::{keys, parts};
-use crate::{Engine, StoreError, Tree};
+use crate::{Engine, StoreError, StoreHealth, Tree};
 
 pub type Snapshot = openraft::Snapshot<Term, u64, EmptyNode, SnapshotFile>;
 
@@ -76,7 +76,12 @@ impl SnapshotFile {
                 let detail = format!("chunk index {index} is out of range for {count} chunks");
                 StoreError::corrupt("snapshot", detail)
             }),
-            Chunks::Stored(snapshot) => snapshot.chunk(index),
+            Chunks::Stored(snapshot) => snapshot.chunk(index).inspect_err(|error| {
+                // The index comes from a peer, so one that is out of range is not a store failure.
+                if index < self.chunk_count() {
+                    snapshot.health.fail(error);
+                }
+            }),
         }
     }
 
@@ -100,6 +105,7 @@ impl SnapshotFile {
 /// A complete snapshot on disk. Its chunks are not deleted while this value is alive.
 pub(crate) struct StoredSnapshot {
     pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) health: StoreHealth,
     pub(crate) record: SnapshotRecord,
 }
 

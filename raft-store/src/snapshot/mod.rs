@@ -117,7 +117,11 @@ impl<C: StoreTypes> SnapshotStore<C> {
         };
         self.jobs.send_and_wait(job).await?;
         let engine = Arc::clone(&self.engine);
-        let snapshot = Arc::new(StoredSnapshot { engine, record });
+        let snapshot = Arc::new(StoredSnapshot {
+            engine,
+            health: self.jobs.health.clone(),
+            record,
+        });
         let unused = self.state.lock().set_current(Arc::clone(&snapshot));
         for sequence in unused {
             self.delete_chunks(sequence).await?;

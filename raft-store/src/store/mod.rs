@@ -38,16 +38,19 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     let machine: SharedMachine<C> = machine;
     let recovered = recovery::recover(engine.as_ref())?;
     let meter = StoreMeter::default();
+    let health = StoreHealth::default();
     let current_snapshot = recovered.snapshot.clone().map(|record| {
-        let engine = Arc::clone(&engine);
-        Arc::new(StoredSnapshot { engine, record })
+        Arc::new(StoredSnapshot {
+            engine: Arc::clone(&engine),
+            health: health.clone(),
+            record,
+        })
     });
     if let Some(stored) = &current_snapshot {
         restore_snapshot(&Arc::clone(stored).into_raft_snapshot(), &*machine)?;
         // Nothing has been applied yet, so this only records the size of the snapshot.
         meter.record_snapshot(meter.position(), stored.record.total_bytes);
     }
-    let health = StoreHealth::default();
     let shared = Arc::new(SharedLog {
         engine: Arc::clone(&engine),
         health: health.clone(),

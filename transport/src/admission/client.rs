@@ -52,6 +52,9 @@ pub struct Applicant<'a> {
     /// Credentials issued by the operator's own CA, if configured.
     pub external_credentials: Option<&'a Credentials>,
     pub token: Option<&'a JoinToken>,
+    /// The credentials of the core that this node was before it lost its store. If set, `key` is
+    /// that core's key and takes the place of a token or secret.
+    pub former_credentials: Option<&'a Credentials>,
     /// The member record that the node asks for: its ID, roles, addresses and public key.
     pub candidate: &'a Candidate,
     /// The private key that matches the candidate's public key.
@@ -189,7 +192,8 @@ impl<'a> AdmissionClient<'a> {
         if !connection.server_identity().roles.is_core() {
             return Err(AdmissionError::NotACore { core });
         }
-        match applicant.external_credentials {
+        let trusted = applicant.external_credentials;
+        match trusted.or(applicant.former_credentials) {
             Some(credentials) => {
                 let result = connection.verify_server(credentials, applicant.now);
                 let core = core.clone();
@@ -264,7 +268,7 @@ impl<'a> AdmissionClient<'a> {
     /// that this node presented.
     fn check_cookie(&self, known: &KnownCores) -> Result<(), AdmissionError> {
         let key = match self.application.proof {
-            Proof::Token { .. } => return Ok(()),
+            Proof::Token { .. } | Proof::MemberKey => return Ok(()),
             Proof::Cookie { .. } => self.applicant.cookie,
             Proof::ReplicantSecret { .. } => self.applicant.replicant_secret,
         };
@@ -340,6 +344,7 @@ fn build_application(
         applicant.replicant_secret,
         applicant.cookie,
     ) {
+        _ if applicant.former_credentials.is_some() => Proof::MemberKey,
         (Some(token), _, _) => Proof::Token {
             id: token.id,
             signature: token.prove(connection.binding())?,

@@ -46,9 +46,19 @@ pub struct JoinApplication {
 /// Proof that the sender holds a join credential, bound to the TLS session.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Proof {
-    Token { id: TokenId, signature: Vec<u8> },
-    Cookie { tag: Vec<u8> },
-    ReplicantSecret { tag: Vec<u8> },
+    Token {
+        id: TokenId,
+        signature: Vec<u8>,
+    },
+    Cookie {
+        tag: Vec<u8>,
+    },
+    ReplicantSecret {
+        tag: Vec<u8>,
+    },
+    /// The candidate's key is that of the core of the same name, which it asks to replace.
+    /// `JoinApplication::key_proof` is then the only proof needed.
+    MemberKey,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -197,6 +207,7 @@ impl std::fmt::Debug for Proof {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Token { id, .. } => write!(f, "Token({id}, <redacted>)"),
+            Self::MemberKey => f.write_str("MemberKey"),
             Self::Cookie { .. } => f.write_str("Cookie(<redacted>)"),
             Self::ReplicantSecret { .. } => f.write_str("ReplicantSecret(<redacted>)"),
         }

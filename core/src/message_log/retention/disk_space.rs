@@ -1,89 +1,110 @@
-//! Raises a core's `FullDisk` flag in the cluster state when its free space falls below
-//! `sessions.min_free_disk`. While any flag is raised, all brokers refuse messages for persistent
-//! sessions, because a core cannot run without space for its logs.
+//! Protects a core whose free space has fallen below `sessions.min_free_disk`.
+//!
+//! The core raises its `FullDisk` flag in the cluster state, and its shards stop accepting messages
+//! from their leaders. It keeps following the metadata group, and still installs shard snapshots,
+//! which free the space of messages that the others have trimmed.
+//!
+//! If a shard has no majority without this core, it uses up to half of the reserve after all. The
+//! entries that trim the shard could otherwise never commit.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::FullDisk;
 
+use crate::health::Health;
 use crate::leader_task::leader_task;
 use crate::local::platform::Platform;
+use crate::message_log::shards::Shards;
 use crate::peers::client::Peers;
 use crate::state::core::Core;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A core is considered unreachable after this many consecutive failed probes by the leader.
-const MAX_FAILED_PROBES: u32 = 5;
-
-/// On the leader, clears the full-disk flags of unreachable cores, which would otherwise block
-/// publishers indefinitely. A core that returns raises its flag again if its disk is still full.
-pub(crate) async fn clear_stale_flags(peers: Peers) {
-    let step = |failed_probes| probe_flagged_cores(&peers, failed_probes);
-    leader_task(peers.core().replica(), CHECK_INTERVAL, step).await;
+/// On the leader, clears the flags of cores that are no longer members.
+pub(crate) async fn clear_stale_flags(core: Core) {
+    let step = |()| clear_stale_flag(&core);
+    leader_task(core.replica(), CHECK_INTERVAL, step).await;
 }
 
-async fn probe_flagged_cores(
-    peers: &Peers,
-    mut failed_probes: BTreeMap<NodeId, u32>,
-) -> BTreeMap<NodeId, u32> {
-    let core = peers.core();
-    let flagged = core.read_local(|state| FullDisk::raised_by(state.view()).collect::<Vec<_>>());
-    failed_probes.retain(|node, _| flagged.contains(node));
-    for node in flagged {
-        let is_reachable = peers.is_reachable(node).await;
-        let count = failed_probes.entry(node).or_default();
-        *count = if is_reachable { 0 } else { *count + 1 };
-        if *count < MAX_FAILED_PROBES {
-            continue;
-        }
-        let command = FullDisk::for_node(node).clear_command();
-        if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
-            tracing::debug!(%error, %node, "failed to clear the full-disk flag of an unreachable core");
-        }
+async fn clear_stale_flag(core: &Core) {
+    let removed = core.read_local(|state| {
+        let mut flagged = FullDisk::raised_by(state.view());
+        flagged.find(|node| state.has_tombstone(*node))
+    });
+    let Some(node) = removed else {
+        return;
+    };
+    let command = FullDisk::for_node(node).clear_command();
+    if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
+        tracing::debug!(%error, %node, "failed to clear the full-disk flag of a removed core");
     }
-    failed_probes
 }
 
-/// Raises and clears this core's full-disk flag.
-pub(crate) async fn monitor(core: Core, platform: Arc<dyn Platform>) {
+/// Follows this core's free space. The local measures do not depend on a quorum.
+pub(crate) async fn monitor(
+    peers: Peers,
+    platform: Arc<dyn Platform>,
+    shards: Arc<Shards>,
+    health: Arc<Health>,
+) {
+    let core = peers.core();
     let min_free_bytes = core.config().sessions.min_free_disk.bytes();
     let full_disk = FullDisk::for_node(core.node());
+    let mut is_low = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(free_bytes) = platform.free_disk_bytes() else {
             continue;
         };
-        let is_raised = core.read_local(|state| full_disk.is_raised(state.view()));
         // Hysteresis, so that the flag does not flap around the limit.
-        let threshold = if is_raised {
-            min_free_bytes + min_free_bytes / 4
-        } else {
-            min_free_bytes
-        };
-        if (free_bytes < threshold) == is_raised {
+        let margin = if is_low { min_free_bytes / 4 } else { 0 };
+        let was_low = is_low;
+        is_low = free_bytes < min_free_bytes.saturating_add(margin);
+        health.set_disk_low(is_low);
+        let is_exhausted = free_bytes < min_free_bytes / 2;
+        let refuses = is_exhausted || is_low && !is_needed(&peers, &shards).await;
+        shards.set_refuses_messages(refuses);
+        match (was_low, is_low) {
+            (false, true) => tracing::warn!(
+                free_bytes,
+                "disk nearly full; leaving messages for persistent sessions to the other cores \
+                 until free space is back above sessions.min_free_disk"
+            ),
+            (true, false) => tracing::info!(free_bytes, "disk space recovered"),
+            _ => {}
+        }
+        if core.read_local(|state| full_disk.is_raised(state.view())) == is_low {
             continue;
         }
-        let command = match is_raised {
-            true => full_disk.clear_command(),
-            false => full_disk.raise_command(),
+        let command = match is_low {
+            true => full_disk.raise_command(),
+            false => full_disk.clear_command(),
         };
-        match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
-            Ok(_) if is_raised => {
-                tracing::info!(free_bytes, "disk space recovered; full-disk flag cleared");
-            }
-            Ok(_) => tracing::warn!(
-                free_bytes,
-                "disk nearly full; refusing messages for persistent sessions until free space \
-                 is back above sessions.min_free_disk"
-            ),
-            Err(error) => {
-                tracing::warn!(%error, free_bytes, "failed to update the full-disk flag; will retry");
-            }
+        if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
+            tracing::warn!(%error, free_bytes, "failed to update the full-disk flag; will retry");
         }
     }
+}
+
+/// Whether, in any shard, the other voters that are reachable and have room are not a majority.
+async fn is_needed(peers: &Peers, shards: &Shards) -> bool {
+    let core = peers.core();
+    let shard_voters = shards.all().into_iter();
+    let shard_voters = shard_voters.map(|shard| shard.replica.metrics().voters);
+    let shard_voters: Vec<BTreeSet<NodeId>> = shard_voters.collect();
+    let voters: BTreeSet<NodeId> = shard_voters.iter().flatten().copied().collect();
+    let mut available = BTreeSet::new();
+    for voter in voters {
+        let is_full = core.read_local(|state| FullDisk::for_node(voter).is_raised(state.view()));
+        if voter != core.node() && !is_full && peers.is_reachable(voter).await {
+            available.insert(voter);
+        }
+    }
+    shard_voters.iter().any(|voters| {
+        voters.contains(&core.node()) && voters.intersection(&available).count() <= voters.len() / 2
+    })
 }

@@ -6,7 +6,7 @@
 //! - `purge`: deletes trimmed entries from the shard's Raft log.
 //! - `backlog_quota`: limits the backlog of each offline session.
 //! - `cursor_advance`: moves the cursors of offline sessions forward.
-//! - `disk_space`: makes brokers refuse new messages while a core's disk is nearly full.
+//! - `disk_space`: stops a core from storing messages while its disk is nearly full.
 
 pub(crate) mod backlog_quota;
 pub(crate) mod cursor_advance;

@@ -1,10 +1,9 @@
-//! Tests of cancelled and refused joins, lost or restored data, a changed cluster name, and
-//! shutdown.
+//! Tests of cancelled and refused joins, a changed cluster name, and shutdown.
 
 use quorate_model::cluster::member::Roles;
 
 use super::support::*;
-use crate::{JoinError, LeaveError, MembershipState, NodeError, OperationError, Phase};
+use crate::{JoinError, LeaveError, MembershipState, OperationError, Phase};
 
 /// The joiner has no record of its admission, and after its restart the seed is down, so its join
 /// stays pending.
@@ -67,44 +66,6 @@ async fn node_removed_while_joining_reports_it_and_cannot_reuse_its_token() {
     assert_contains(error, "single-use");
     assert_eq!(node.phase(), Phase::Removed);
     stop_all([node, member]).await;
-}
-
-/// The lost Raft store may have held a vote, so the node could otherwise vote twice in one term.
-#[tokio::test(flavor = "multi_thread")]
-async fn joining_node_with_lost_store_refuses_to_start() {
-    let (seed, joiner, member) = start_seed().await;
-    admit_then_fail_disk(&joiner, &seed, &member).await;
-    joiner.apply_failed_write();
-    joiner.lose_stores();
-    let error = joiner.try_start().await.unwrap_err();
-    assert!(matches!(error, NodeError::StoreMissing { .. }), "{error}");
-    member.shutdown().await;
-}
-
-/// A restored log may lack acknowledged entries. The cluster detects the restore by the outdated
-/// incarnation. The node must then refuse to start, or repeated starts would raise the counter
-/// until the cluster accepted it.
-#[tokio::test(flavor = "multi_thread")]
-async fn node_restored_from_backup_stops_permanently() {
-    let (seed, joiner, member) = start_seed().await;
-    let node = start_and_join(&joiner, &seed, &member).await;
-    node.shutdown().await;
-    let backup = joiner.stored_identity();
-    // Each start raises the incarnation. After two, the cluster knows a higher one than the
-    // restored node will have at its first start.
-    for _ in 0..2 {
-        let node = joiner.start().await;
-        wait_until("the new incarnation is up", || node.is_up()).await;
-        node.shutdown().await;
-    }
-    joiner.restore_identity(backup);
-    let node = joiner.start().await;
-    let failure = node.failed().await;
-    assert_contains(failure, "a later incarnation of this node");
-    node.shutdown().await;
-    let error = joiner.try_start().await.unwrap_err();
-    assert!(matches!(error, NodeError::Superseded), "{error}");
-    member.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

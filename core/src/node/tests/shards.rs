@@ -1,5 +1,6 @@
 //! Tests of the message log as cores join, leave, restart and run out of disk space.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_model::ids::{Epoch, NodeId, Offset, Revision, SessionId};
@@ -8,6 +9,7 @@ use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 
 use super::support::*;
+use crate::DiskState;
 use crate::membership::reconciler;
 use crate::message_log::Shard;
 use crate::metrics::Role;
@@ -87,7 +89,7 @@ async fn first_shard(node: &Node) -> Shard {
 
 fn sees_full_disk(node: &Node) -> bool {
     let core = node.core().unwrap();
-    core.read_local(|state| FullDisk::is_any_active(state.view()))
+    core.read_local(|state| FullDisk::is_log_full(state.view()))
 }
 
 /// Reads the topics in this replica from offset `from` on, skipping the topic `unwanted`. Limits of
@@ -242,21 +244,47 @@ async fn replacement_core_receives_existing_messages() {
     stop_all([node1, node2, node3]).await;
 }
 
-/// If the stopped core's low-disk flag still counted, the cluster would refuse messages for as long
-/// as that core is down.
 #[tokio::test(flavor = "multi_thread")]
-async fn full_disk_of_a_stopped_core_is_ignored() {
-    let (machines, [node1, node2, node3]) = start_three_nodes().await;
-    machines[2].set_free_bytes(99);
-    wait_until("the low-disk flag is set", || sees_full_disk(&node1)).await;
-    node3.shutdown().await;
-    wait_until("the flag is cleared", || {
-        !sees_full_disk(&node1) && !sees_full_disk(&node2)
+async fn one_full_disk_does_not_stop_the_log() {
+    let (machines, nodes) = start_three_nodes().await;
+    wait_until_settled(&nodes.each_ref()).await;
+    let [full, node2, node3] = &nodes;
+    let full_id = full.core().unwrap().node();
+    // The founder leads every group.
+    machines[0].set_free_bytes(99);
+    wait_until("the core has raised its flag and leads nothing", || {
+        let core = node2.core().unwrap();
+        let is_raised =
+            core.read_local(|state| FullDisk::for_node(full_id).is_raised(state.view()));
+        let mut groups = node2.shards().into_iter().chain([core.metrics()]);
+        is_raised && groups.all(|group| group.leader.is_some_and(|leader| leader != full_id))
     })
     .await;
-    let node3 = machines[2].start().await;
-    wait_until("the flag is set again", || sees_full_disk(&node1)).await;
-    stop_all([node1, node2, node3]).await;
+    assert_eq!(full.disk_state(), Some(DiskState::Low));
+    assert!(!sees_full_disk(node2));
+    write(&node2.open_shards()[0], &["a"]).await;
+    wait_for_topics(&[node2, node3], 0, 0, &["a"]).await;
+    let health = Arc::clone(&full.active().unwrap().control.health);
+    wait_until("the full core lags", || health.is_lagging()).await;
+    assert!(read_topics(&full.open_shards()[0], 0).is_empty());
+
+    machines[0].set_free_bytes(125);
+    wait_for_topics(&[full], 0, 0, &["a"]).await;
+    stop_all(nodes).await;
+}
+
+/// Trimming must still commit, because it is what frees the space.
+#[tokio::test(flavor = "multi_thread")]
+async fn two_full_disks_hold_publishes_but_keep_the_quorum() {
+    let (machines, nodes) = start_three_nodes().await;
+    wait_until_settled(&nodes.each_ref()).await;
+    machines[1].set_free_bytes(99);
+    machines[2].set_free_bytes(99);
+    wait_until("the log is full", || sees_full_disk(&nodes[0])).await;
+    write(&nodes[0].open_shards()[0], &["already in flight"]).await;
+    machines[1].set_free_bytes(125);
+    wait_until("the log has room", || !sees_full_disk(&nodes[0])).await;
+    stop_all(nodes).await;
 }
 
 /// Node 2 leaves while node 3 is still copying the shards. If node 2 left at once, the messages

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quinn::{AsyncUdpSocket, Runtime};
 use quorate_conf::{ByteSize, SessionsConfig};
@@ -33,6 +34,7 @@ use quorate_transport::{
 };
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::clock::{SystemClock, WallClock};
@@ -98,6 +100,8 @@ struct Disk {
     shards: BTreeMap<(NodeId, u8), Arc<MemoryEngine>>,
     blocks_shard_open: bool,
     free_bytes: Option<u64>,
+    /// Syncs wait while this is true.
+    is_hung: Option<watch::Receiver<bool>>,
 }
 
 pub(super) fn free_address() -> SocketAddr {
@@ -230,6 +234,11 @@ impl TestMachine {
         self.disk.lock().blocks_shard_open = blocks;
     }
 
+    /// Makes syncs wait while `is_hung` is true. Call this before the node starts.
+    pub(super) fn hang_disk_while(&self, is_hung: watch::Receiver<bool>) {
+        self.disk.lock().is_hung = Some(is_hung);
+    }
+
     pub(super) fn set_free_bytes(&self, bytes: u64) {
         self.disk.lock().free_bytes = Some(bytes);
     }
@@ -355,7 +364,16 @@ impl Platform for TestPlatform {
     }
 
     fn io_mode(&self) -> IoMode {
-        IoMode::Thread
+        let is_hung = self.0.disk.lock().is_hung.clone();
+        let Some(is_hung) = is_hung else {
+            return IoMode::Thread;
+        };
+        IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
+            let mut is_hung = is_hung.clone();
+            Box::pin(async move {
+                let _ = is_hung.wait_for(|is_hung| !*is_hung).await;
+            })
+        }))
     }
 
     fn free_disk_bytes(&self) -> Option<u64> {
@@ -490,10 +508,23 @@ pub(super) async fn start_seed() -> (Arc<TestMachine>, Arc<TestMachine>, Node) {
 /// Starts a cluster of three cores, founded by the first.
 pub(super) async fn start_three_nodes() -> ([Arc<TestMachine>; 3], [Node; 3]) {
     let machines = ["one", "two", "three"].map(TestMachine::new);
+    let nodes = start_cluster_on(&machines).await;
+    (machines, nodes)
+}
+
+pub(super) async fn start_cluster_on(machines: &[Arc<TestMachine>; 3]) -> [Node; 3] {
     let first = start_single_node(&machines[0]).await;
     let second = start_and_join(&machines[1], &machines[0], &first).await;
     let third = start_and_join(&machines[2], &machines[0], &first).await;
-    (machines, [first, second, third])
+    [first, second, third]
+}
+
+/// Waits until `node` votes in every Raft group under an ID other than `old_id`.
+pub(super) async fn wait_until_rebuilt(node: &Node, old_id: NodeId) {
+    wait_until("the core has been rebuilt", || {
+        node.core().is_some_and(|core| core.node() != old_id) && node.phase() == Phase::Member
+    })
+    .await;
 }
 
 pub(super) async fn stop_all(nodes: impl IntoIterator<Item = Node>) {
@@ -560,6 +591,7 @@ pub(super) enum Presented<'a> {
     Token(&'a JoinToken),
     AsCookie(&'a CookieKey),
     AsReplicantSecret(&'a CookieKey),
+    AsFormerCore(&'a Credentials),
 }
 
 /// Asks `seed` to admit `candidate`.
@@ -573,6 +605,11 @@ pub(super) async fn request_admission(
         Presented::Token(token) => (Some(token), None, None),
         Presented::AsCookie(secret) => (None, Some(secret), None),
         Presented::AsReplicantSecret(secret) => (None, None, Some(secret)),
+        Presented::AsFormerCore(_) => (None, None, None),
+    };
+    let former_credentials = match presented {
+        Presented::AsFormerCore(credentials) => Some(credentials),
+        _ => None,
     };
     let (environment, config) = (Environment::system(1), TransportConfig::default());
     let key = SecretKey::new(key.bytes().to_vec());
@@ -583,6 +620,7 @@ pub(super) async fn request_admission(
         replicant_secret,
         external_credentials: None,
         token,
+        former_credentials,
         candidate,
         key: &key,
         own_id: None,

@@ -42,6 +42,10 @@ pub enum PeerRequest {
         successor: u64,
         last_log_id: Option<WireLogId>,
     },
+    /// From the leader to a follower whose log lacks an entry that it has acknowledged.
+    LogReverted {
+        vote: WireVote,
+    },
 }
 
 /// Raft's RequestVote request.

@@ -207,7 +207,7 @@ mod tests {
         members[1].incarnation = Incarnation::new(0);
         assert_eq!(check(&members, 61_000), name_taken(2));
         assert_eq!(check(&members, 61_001), Ok(Some(NodeId::new(2))));
-        // A core holds Raft state and is never replaced automatically.
+        // A core holds Raft state, so only `Command::ReplaceMember` replaces it.
         members[1].roles = Roles::Both;
         assert_eq!(check(&members, 61_001), name_taken(2));
     }

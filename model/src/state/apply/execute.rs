@@ -20,7 +20,12 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::AddMember {
             candidate,
             credential,
-        } => membership::add_member(tx, candidate, *credential),
+        } => membership::add_member(tx, candidate, *credential, None),
+        Command::ReplaceMember {
+            candidate,
+            credential,
+            replaced,
+        } => membership::add_member(tx, candidate, *credential, Some(*replaced)),
         Command::MemberUp {
             incarnation,
             addresses,

@@ -7,13 +7,12 @@ use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::event::EventKind;
 use crate::cluster::member::{Liveness, Member, exceeded_attribute_limit};
 use crate::cluster::{Cluster, ClusterName, rules};
-use crate::ids::{ClusterId, Incarnation, NodeId, Timestamp};
+use crate::ids::{ClusterId, Incarnation, NodeId, Origin, Revision};
 use crate::limits::{MAX_CORES, MAX_MEMBERS};
 use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
 use crate::state::apply::{sessions, tokens};
 use crate::state::change::Change;
 use crate::state::reply::{Rejection, Reply};
-use crate::timing::MAX_EXPIRY_DECISION_AGE;
 
 pub(super) fn form(
     tx: &mut Transaction<'_>,
@@ -38,11 +37,13 @@ pub(super) fn form(
     Ok(Reply::Done)
 }
 
-/// Admits `candidate`. It is down until it sends its first `member_up`.
+/// Admits `candidate`, in place of the core `predecessor` if one is given. It is down until it
+/// sends its first `member_up`.
 pub(super) fn add_member(
     tx: &mut Transaction<'_>,
     candidate: &Candidate,
     credential: JoinCredential,
+    predecessor: Option<Origin>,
 ) -> CommandResult {
     let member = tx.view.member(candidate.id).cloned();
     // A member that repeats its join is identified by its key, because its credential may have
@@ -54,8 +55,16 @@ pub(super) fn add_member(
         tokens::check_credential(tx, candidate, credential)?;
     }
     let has_tombstone = tx.core.rows.tombstones.contains(&candidate.id);
-    let replaced = rules::check_join(tx.view.members(), has_tombstone, candidate, tx.time);
-    let replaced = replaced.map_err(Rejection::Join)?;
+    // A repeated request finds its predecessor already gone.
+    let predecessor = predecessor.filter(|_| member.is_none());
+    if let Some(predecessor) = predecessor {
+        check_predecessor(tx, candidate, predecessor)?;
+    }
+    let predecessor = predecessor.map(|origin| origin.node);
+    let others = tx.view.members();
+    let others = others.filter(|member| Some(member.id) != predecessor);
+    let replaced = rules::check_join(others, has_tombstone, candidate, tx.time);
+    let replaced = replaced.map_err(Rejection::Join)?.or(predecessor);
     let Candidate {
         id,
         name,
@@ -95,6 +104,22 @@ pub(super) fn add_member(
         credential,
     });
     Ok(Reply::Done)
+}
+
+/// Only a core may replace a core, and only the incarnation that was found to be unreachable.
+fn check_predecessor(
+    tx: &Transaction<'_>,
+    candidate: &Candidate,
+    Origin { node, incarnation }: Origin,
+) -> Result<(), Rejection> {
+    let member = tx.view.member(node).filter(|member| {
+        member.name == candidate.name && member.roles.is_core() && candidate.roles.is_core()
+    });
+    let current = member.ok_or(Rejection::NotAMember { node })?.incarnation;
+    if current != incarnation {
+        return Err(Rejection::IncarnationMismatch { node, current });
+    }
+    Ok(())
 }
 
 /// Marks the sender up as a new incarnation, or updates the addresses and version of its
@@ -141,16 +166,15 @@ pub(super) fn member_up(
     Ok(Reply::Done)
 }
 
-/// Marks the incarnation down because the leader found at `decided_at` that its lease had expired.
-/// Fails if that decision is so old that another leader may have renewed the lease.
+/// Marks the incarnation down because the leader found that its lease had expired. Fails unless
+/// this entry is in the same Raft term as `decided_at`: a later leader may have renewed the lease.
 pub(super) fn expire_lease(
     tx: &mut Transaction<'_>,
     node: NodeId,
     incarnation: Incarnation,
-    decided_at: Timestamp,
+    decided_at: Revision,
 ) -> CommandResult {
-    let max_age_ms = MAX_EXPIRY_DECISION_AGE.as_millis() as u64;
-    match tx.time.millis_since(decided_at) > max_age_ms {
+    match decided_at < tx.core.rows.term_start {
         true => Err(Rejection::StaleLeaseExpiry),
         false => member_down(tx, node, incarnation),
     }

@@ -41,6 +41,7 @@ pub(in crate::state) enum Chunk {
         /// `None` if the cluster has not been formed yet.
         cluster: Option<Cluster>,
         voters: Vec<NodeId>,
+        term_start: Revision,
     },
     Members(Vec<(NodeId, Member)>),
     Routes(Vec<(RouteKey, Incarnation)>),

@@ -93,9 +93,11 @@ impl Restorer {
                 time,
                 cluster,
                 voters,
+                term_start,
             } => {
                 self.view.cluster = cluster;
                 self.core.voters = voters.into_iter().collect();
+                self.core.term_start = term_start;
                 self.progress = Progress {
                     revision,
                     chain_hash,

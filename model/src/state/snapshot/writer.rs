@@ -48,6 +48,7 @@ impl StateSnapshot {
             time: progress.time,
             cluster: view.cluster.clone(),
             voters: core.voters.iter().copied().collect(),
+            term_start: core.term_start,
         };
         let routes = view.routes.clone();
         let routes = paginate(move |last_key| routes.rows_after(last_key, CHUNK_BYTES));

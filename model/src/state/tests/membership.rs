@@ -2,13 +2,14 @@
 //! the event log.
 
 use super::*;
+use crate::cluster::candidate::JoinCredential;
 use crate::limits::{MAX_CORES, MAX_EVENTS};
 
-fn expire_lease(node: u64, decided_at: u64) -> Command {
+fn expire_lease(node: u64, decided_at: Revision) -> Command {
     Command::ExpireLease {
         node: NodeId::new(node),
         incarnation: Incarnation::new(1),
-        decided_at: Timestamp::new(decided_at),
+        decided_at,
     }
 }
 
@@ -262,17 +263,41 @@ fn events_of_one_entry_keep_their_order() {
     assert_eq!(cluster.snapshot_round_trip().events().count(), 4);
 }
 
-/// An old decision that a lease has expired is unsafe to apply: the leader that made it may have
-/// lost leadership before it became an entry, and a new leader may have renewed the lease.
 #[test]
-fn stale_lease_expiry_is_rejected() {
+fn lease_expiry_is_valid_for_exactly_the_term_of_its_decision() {
     let mut cluster = TestCluster::formed();
-    let decided_at = cluster.time;
-    // A decision may be at most 500 ms old (`MAX_EXPIRY_DECISION_AGE`).
-    cluster.time += 501;
+    let decided_at = cluster.state.revision();
+    // A new leader begins its term, and may renew the lease.
+    let term_start = decided_at.next();
+    cluster.state.skip(term_start);
+    cluster.state = cluster.snapshot_round_trip();
     cluster.rejects(expire_lease(2, decided_at), &Rejection::StaleLeaseExpiry);
     assert!(cluster.member(2).is_up());
-    let now = cluster.time;
-    cluster.accepts(expire_lease(2, now));
+    // A slow commit does not invalidate the new leader's own decision.
+    cluster.time += 60_000;
+    cluster.accepts(expire_lease(2, term_start));
     assert!(!cluster.member(2).is_up());
+}
+
+#[test]
+fn core_replaces_only_the_incarnation_that_was_unreachable() {
+    let replace = |candidate, incarnation| Command::ReplaceMember {
+        candidate,
+        credential: JoinCredential::Cookie,
+        replaced: origin(2, incarnation),
+    };
+    let mut cluster = TestCluster::formed();
+    let (node, current) = (NodeId::new(2), Incarnation::new(1));
+    let successor = || named("core2@h", core(3));
+    for stranger in [core(3), named("core2@h", replicant(3))] {
+        cluster.rejects(replace(stranger, 1), &Rejection::NotAMember { node });
+    }
+    let restarted = Rejection::IncarnationMismatch { node, current };
+    cluster.rejects(replace(successor(), 0), &restarted);
+    // The second command is a retry.
+    for _ in 0..2 {
+        cluster.accepts(replace(successor(), 1));
+        assert!(cluster.state.has_tombstone(node));
+        assert_eq!(cluster.member(3).name, successor().name);
+    }
 }

@@ -58,6 +58,18 @@ pub struct NodeStatus {
     pub version: String,
     /// Transport addresses at which other nodes reach it, separated by commas.
     pub address: String,
+    /// Why a core's disk needs attention; null if it does not, or if the node did not respond.
+    pub disk_alarm: Option<DiskAlarm>,
+}
+
+/// A problem with the disk of a core.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DiskAlarm {
+    /// Less than `sessions.min_free_disk` is free, so the core has stopped storing messages.
+    Low,
+    /// Within the last minute, the disk was much slower than those of a majority.
+    Slow,
 }
 
 /// State of a member. A core is `leader`, `follower`, `learner` or `candidate`; a replicant is

@@ -1,0 +1,172 @@
+//! Detects that this core's disk is slow or nearly full, or that its replicas trail their groups,
+//! and moves the leadership away from a bad disk.
+//!
+//! Delays are measured from the time at which a majority had committed an entry. They therefore
+//! show only a core that is slower than the others, and stay small when all disks are slow. They
+//! are counted in samples, so that a pause of the whole process does not look like a slow disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_model::protocol::control::DiskState;
+use tokio::time::{Instant, timeout};
+
+use crate::peers::client::Peers;
+use crate::raft::group::Group;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// A replica that takes this long to receive a committed entry, or to respond, is lagging.
+const LAG_THRESHOLD: Duration = Duration::from_millis(200);
+/// A replica that takes this long to sync a committed entry, or to respond, has a slow disk.
+const SLOW_THRESHOLD: Duration = Duration::from_secs(1);
+/// A replica of the metadata group that lags for this long is stalled.
+const STALL_THRESHOLD: Duration = Duration::from_secs(2);
+/// How long one observation of lag counts.
+const LAG_MEMORY: Duration = Duration::from_secs(1);
+/// How long one observation of a slow disk counts. No leadership returns to the core meanwhile,
+/// which keeps it from moving back and forth.
+const SLOW_MEMORY: Duration = Duration::from_secs(60);
+/// The minimum interval between attempts to hand over a group, and the timeout of each.
+const HANDOVER_INTERVAL: Duration = Duration::from_secs(5);
+/// A successor that lacks more entries could not catch up during the transfer.
+const MAX_SUCCESSOR_LAG_ENTRIES: u64 = 32;
+
+#[derive(Debug, Default)]
+pub(crate) struct Health(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    is_disk_low: bool,
+    is_stalled: bool,
+    slow_until: Option<Instant>,
+    lagging_until: Option<Instant>,
+}
+
+impl Health {
+    pub(crate) fn disk(&self) -> DiskState {
+        let state = self.0.lock();
+        if state.is_disk_low {
+            DiskState::Low
+        } else if is_future(state.slow_until) {
+            DiskState::Slow
+        } else {
+            DiskState::Ok
+        }
+    }
+
+    pub(crate) fn set_disk_low(&self, is_low: bool) {
+        self.0.lock().is_disk_low = is_low;
+    }
+
+    /// Whether any replica on this core trails its group.
+    pub(crate) fn is_lagging(&self) -> bool {
+        is_future(self.0.lock().lagging_until)
+    }
+
+    /// Whether this core has stopped following the cluster state.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.0.lock().is_stalled
+    }
+
+    /// Samples this core's replica of `group` until it stops, and hands over its leadership while
+    /// the disk is bad.
+    pub(crate) async fn watch(self: Arc<Self>, peers: Peers, group: Arc<Group>) {
+        let is_metadata = Arc::ptr_eq(&group, peers.core().replica().group());
+        let (mut receipt, mut sync) = (Delay::default(), Delay::default());
+        // Kept across elections, during which openraft reports no synced entry.
+        let mut synced: Option<u64> = None;
+        let (mut blocked_for, mut next_handover) = (Duration::ZERO, Instant::now());
+        loop {
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            let (lag, disk_delay) = match timeout(LAG_THRESHOLD, group.log_position()).await {
+                Ok(Some(position)) => {
+                    blocked_for = Duration::ZERO;
+                    // Entries that were committed at the first sample may predate this process.
+                    synced = position.synced.max(synced.or(position.received));
+                    (
+                        receipt.sample(position.committed, position.received),
+                        sync.sample(position.received, synced),
+                    )
+                }
+                Ok(None) => return,
+                Err(_) => {
+                    blocked_for += SAMPLE_INTERVAL + LAG_THRESHOLD;
+                    (blocked_for, blocked_for)
+                }
+            };
+            let now = Instant::now();
+            self.record(lag, disk_delay, is_metadata, now);
+            let leads = group.leader() == Some(group.node());
+            if leads && now >= next_handover && self.disk() != DiskState::Ok {
+                next_handover = now + HANDOVER_INTERVAL;
+                let _ = timeout(HANDOVER_INTERVAL, hand_over(&peers, &group)).await;
+            }
+        }
+    }
+
+    fn record(&self, lag: Duration, disk_delay: Duration, is_metadata: bool, now: Instant) {
+        let mut state = self.0.lock();
+        if is_metadata {
+            state.is_stalled = lag >= STALL_THRESHOLD;
+        }
+        if lag >= LAG_THRESHOLD {
+            state.lagging_until = Some(now + LAG_MEMORY);
+        }
+        if disk_delay >= SLOW_THRESHOLD && !is_future(state.slow_until.replace(now + SLOW_MEMORY)) {
+            drop(state);
+            let delay_ms = disk_delay.as_millis() as u64;
+            tracing::warn!(delay_ms, "disk is slow; avoiding Raft leadership");
+        }
+    }
+}
+
+fn is_future(deadline: Option<Instant>) -> bool {
+    deadline.is_some_and(|deadline| Instant::now() < deadline)
+}
+
+/// Transfers the leadership to an up-to-date voter with a good disk, if there is one.
+async fn hand_over(peers: &Peers, group: &Group) {
+    for (successor, lag) in group.successors() {
+        if lag <= MAX_SUCCESSOR_LAG_ENTRIES && peers.has_good_disk(successor).await {
+            tracing::info!(%successor, "handing over Raft leadership because of the local disk");
+            return group.transfer_leadership_to(successor).await;
+        }
+    }
+}
+
+/// Measures how long one log index takes to reach another, by following one entry at a time.
+#[derive(Debug, Default)]
+struct Delay {
+    /// The index being waited for, and for how long.
+    awaited: Option<(u64, Duration)>,
+}
+
+impl Delay {
+    /// Returns how long `reached` has been below an earlier value of `target`.
+    fn sample(&mut self, target: Option<u64>, reached: Option<u64>) -> Duration {
+        self.awaited = match (self.awaited, target) {
+            (Some((index, delay)), _) if reached < Some(index) => {
+                Some((index, delay + SAMPLE_INTERVAL))
+            }
+            (_, Some(index)) if reached < target => Some((index, Duration::ZERO)),
+            _ => None,
+        };
+        self.awaited.map_or(Duration::ZERO, |(_, delay)| delay)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delay_grows_only_while_one_entry_is_awaited() {
+        let mut delay = Delay::default();
+        // A busy replica is always behind, but normally reaches each entry by the next sample.
+        let samples = [(10, 9), (20, 19), (30, 19), (40, 19), (40, 40), (40, 40)];
+        let delays =
+            samples.map(|(target, reached)| delay.sample(Some(target), Some(reached)).as_millis());
+        assert_eq!(delays, [0, 0, 100, 200, 0, 0]);
+    }
+}

@@ -1,0 +1,80 @@
+//! Tests that a core with lost or restored data rejoins under a new node ID, and only when that is
+//! safe.
+
+use quorate_model::cluster::candidate::Candidate;
+use quorate_model::cluster::member::Roles;
+use quorate_model::ids::NodeId;
+use quorate_transport::NodeKey;
+use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
+
+use super::support::*;
+use crate::Phase;
+
+/// The lost Raft store may have held a vote, so the node must not use its old ID again.
+#[tokio::test(flavor = "multi_thread")]
+async fn joining_node_with_lost_store_rejoins_under_a_new_id() {
+    let (seed, joiner, member) = start_seed().await;
+    admit_then_fail_disk(&joiner, &seed, &member).await;
+    joiner.apply_failed_write();
+    joiner.lose_stores();
+    let old_id = joiner.stored_membership().node;
+    let node = joiner.start().await;
+    wait_until_rebuilt(&node, old_id).await;
+    assert_eq!(member_names(&member).len(), 2);
+    stop_all([node, member]).await;
+}
+
+/// A restored log may lack acknowledged entries. The cluster detects the restore by the outdated
+/// incarnation.
+#[tokio::test(flavor = "multi_thread")]
+async fn node_restored_from_backup_is_rebuilt() {
+    let (machines, [node1, node2, node3]) = start_three_nodes().await;
+    node3.shutdown().await;
+    let (backup, old_id) = (
+        machines[2].stored_identity(),
+        machines[2].stored_membership().node,
+    );
+    // Each start raises the incarnation. After two, the cluster knows a higher one than the
+    // restored node will have at its first start.
+    for _ in 0..2 {
+        let node = machines[2].start().await;
+        wait_until("the new incarnation is up", || node.is_up()).await;
+        node.shutdown().await;
+    }
+    machines[2].restore_identity(backup);
+    let node3 = machines[2].start().await;
+    wait_until_rebuilt(&node3, old_id).await;
+    assert_eq!(machines[2].stored_identity().damage, None);
+    stop_all([node1, node2, node3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_of_a_running_core_does_not_displace_it() {
+    let (seed, joiner, member) = start_seed().await;
+    let node = start_and_join(&joiner, &seed, &member).await;
+    let machine = TestMachine::new("joiner");
+    machine.restore_identity(joiner.stored_identity());
+    let copy = machine.start().await;
+    assert_contains(copy.failed().await, "another process is running");
+    assert_eq!(node.phase(), Phase::Member);
+    stop_all([copy, node, member]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn name_alone_does_not_prove_membership() {
+    let (seed, joiner, member) = start_seed().await;
+    let node = start_and_join(&joiner, &seed, &member).await;
+    let credentials = joiner.stored_membership().credentials.load().unwrap();
+    let key = NodeKey::generate().unwrap();
+    let impostor = Candidate {
+        name: joiner.name(),
+        ..fake_candidate(NodeId::new(10), Roles::Core, &key)
+    };
+    let presented = Presented::AsFormerCore(&credentials);
+    let result = request_admission(&seed, &impostor, &key, presented).await;
+    let Err(AdmissionError::Refused { refusal, .. }) = result else {
+        panic!("{result:?}");
+    };
+    assert_eq!(refusal, AdmissionRefusal::InvalidProof);
+    stop_all([node, member]).await;
+}
