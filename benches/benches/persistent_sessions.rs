@@ -61,7 +61,6 @@ fn add_offline_session(fixture: &mut StateFixture, index: usize) {
         will: None,
         cursors: cursors.collect(),
         has_local_state: false,
-        force_takeover: true,
     };
     fixture.apply_commands(vec![Command::ClaimSession {
         client: client.clone(),

@@ -20,8 +20,8 @@ pub const MAX_ROUTE_BYTES: usize = 4 * 1024 * 1024 * 1024;
 
 pub const MAX_WILL_BYTES: usize = 1024 * 1024 * 1024;
 /// Maximum size of the wills and subscriptions that change hands or are deleted when a node takes
-/// ownership of client IDs in one request. Also limits the wills offered to a node for publishing
-/// at one time. In both cases the first client is exempt, so that progress is always possible.
+/// ownership of client IDs in one request. Also limits the wills offered for publishing at one
+/// time. In both cases one client may exceed it, so that progress is always possible.
 pub const MAX_CLAIM_BYTES: usize = 1024 * 1024;
 
 /// Maximum total size of all persistent sessions, including their subscriptions.

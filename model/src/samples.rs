@@ -141,7 +141,7 @@ pub(crate) fn cursor(shard: u8, next: u64, received: &[u64]) -> Cursor {
     }
 }
 
-/// Resumes a session without waiting for a handover, or creates one at offset 5 of shard 0.
+/// Resumes a session, or creates one at offset 5 of shard 0.
 pub(crate) fn session(expected: Option<Epoch>, expiry_s: u32) -> SessionRequest {
     SessionRequest {
         expected,
@@ -152,7 +152,6 @@ pub(crate) fn session(expected: Option<Epoch>, expiry_s: u32) -> SessionRequest 
         will: None,
         cursors: vec![cursor(0, 5, &[])],
         has_local_state: false,
-        force_takeover: true,
     }
 }
 

@@ -19,8 +19,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const OFFER_INTERVAL: Duration = Duration::from_millis(50);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Offers due wills to the serving nodes in round-robin order, to spread the work. Wills that a
-/// node does not publish in time are offered again.
+/// Offers due wills to the serving nodes in round-robin order, to spread the work. A will is
+/// offered again until a node has published and removed it.
 pub(crate) async fn run(core: Core) {
     leader_task(core.replica(), CHECK_INTERVAL, |round| check(&core, round)).await;
 }

@@ -23,18 +23,15 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::UserName;
 use crate::digest::RowHasher;
-use crate::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
+use crate::ids::{Epoch, Offset, Revision, SessionId, Timestamp};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
-use crate::session::will::Will;
+use crate::session::will::{PreviousWill, Will};
 use crate::topic::filter::TopicFilter;
 
 /// The session expiry interval that means "never expires".
 pub(crate) const NEVER_EXPIRES_S: u32 = u32::MAX;
-/// How long the current owner has to hand a session over (commit its final checkpoint) after its
-/// client has connected to another node.
-pub const HANDOVER_TIMEOUT_MS: u64 = 192;
 
 // Sizes charged against the cluster state's size limits. They must be equal on all replicas, so
 // they are not derived from the memory layout. Each is at least the encoded size.
@@ -90,8 +87,6 @@ pub struct SessionRequest {
     /// The claiming node served the session under the `expected` epoch and still has all of the
     /// session's state in memory.
     pub has_local_state: bool,
-    /// Do not wait for the current owner to hand the session over, because the wait has timed out.
-    pub force_takeover: bool,
 }
 
 /// A subscription of a persistent session.
@@ -137,8 +132,7 @@ pub struct SessionGrant {
     pub sent_until: Timestamp,
     /// Empty if the claiming node already has the subscriptions.
     pub subscriptions: Vec<Subscription>,
-    /// The will of the previous connection, which the claiming node must publish.
-    pub will: Option<Will>,
+    pub will: Option<PreviousWill>,
 }
 
 /// A session's row in the cluster state.
@@ -161,16 +155,6 @@ pub(crate) struct PersistentSession {
     pub awaiting_rel: Box<[u16]>,
     /// See `SessionCheckpoint::dedup_since`.
     pub dedup_since: Epoch,
-    /// Set while another node waits for the owner to hand the session over.
-    pub pending_handover: Option<Box<PendingHandover>>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub(crate) struct PendingHandover {
-    /// The node that most recently requested the handover.
-    pub requester: NodeId,
-    /// When the handover was first requested.
-    pub since: Timestamp,
 }
 
 /// A subscription's row in the cluster state: a `Subscription` without its filter, which is part of
@@ -265,7 +249,10 @@ impl SessionGrant {
         let subscriptions = subscriptions.map(|subscription| {
             PersistentSubscription::ROW_OVERHEAD_BYTES + subscription.filter.as_str().len()
         });
-        let will = self.will.as_ref().map_or(0, Will::bytes);
+        let will = self
+            .will
+            .as_ref()
+            .map_or(0, |previous| previous.will.bytes());
         subscriptions.sum::<usize>() + self.checkpoint.bytes() + will
     }
 
@@ -304,9 +291,6 @@ impl PersistentSession {
         hasher.write_str(self.user.as_ref().map_or("", UserName::as_str));
         hasher.write_u64(u64::from(self.expiry_s));
         hasher.write_option(self.expires.map(Timestamp::get));
-        let handover = self.pending_handover.as_deref();
-        hasher.write_option(handover.map(|handover| handover.requester.get()));
-        hasher.write_option(handover.map(|handover| handover.since.get()));
         self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
         hasher.write_u64(self.sent_until.get());
         hash_packet_ids(&self.awaiting_rel, hasher);

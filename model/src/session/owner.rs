@@ -14,4 +14,9 @@ pub struct Owner {
     pub epoch: Epoch,
     /// The principal that holds the client ID, or `None` for an anonymous client.
     pub user: Option<UserName>,
+    /// False once the node has reported that the client's connection is closed. The node cannot
+    /// serve the client again without a new claim, so other nodes need not wait for it.
+    pub is_connected: bool,
+    /// The nodes that wait for the owner to close the client's connection.
+    pub waiters: Box<[NodeId]>,
 }

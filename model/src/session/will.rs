@@ -1,19 +1,23 @@
 //! MQTT wills, published when a client disconnects abnormally.
 //!
 //! A will is stored in the replicated cluster state when a node claims the client ID and so becomes
-//! its *owner*. The will therefore outlives that node. Only the node that removes the will from the
-//! state publishes it. The names on the arrows are state machine commands:
+//! its *owner*. The will therefore outlives that node. A node *takes* a will before publishing it,
+//! and removes it only afterwards. The names on the arrows are state machine commands:
 //!
 //! ```text
-//! ClaimWithWill ──> stored ── connection lost: TakeWill ──────────> the owner publishes it
-//!                     |────── client claimed again ───────────────> the new owner does
-//!                     `────── owner down: OfferWills, TakeWill ───> another node does
+//! claim ──> stored ── connection lost: TakeWill ────────> taken ── RemoveWill ──> published
+//!             |────── client claimed again ─────────────> taken
+//!             |────── owner down: OfferWills, TakeWill ─> taken
+//!             `────── clean DISCONNECT: RemoveWill ─────> discarded
 //! ```
+//!
+//! A taken will is offered again until it has been removed. Another node can take it only once its
+//! publisher is down.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::WillAuthor;
-use crate::ids::{Epoch, Revision, Timestamp};
+use crate::ids::{Epoch, NodeId, Origin, Revision, Timestamp};
 use crate::retained::Message;
 use crate::session::client_id::ClientId;
 use crate::topic::name::TopicName;
@@ -43,6 +47,29 @@ pub(crate) struct StoredWill {
     pub due: Option<Timestamp>,
 }
 
+/// Identifies a will by its client and by the epoch of the claim that stored it.
+pub type WillId = (ClientId, Epoch);
+
+/// The will of a client's previous connection, which a claim has taken. The claiming node must
+/// remove it, after publishing it if it is due.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct PreviousWill {
+    /// The epoch of the claim that stored the will.
+    pub epoch: Epoch,
+    /// Its `delay_s` is 0 if the cluster knows that the delay has passed.
+    pub will: Will,
+}
+
+/// A row of the cluster state's table of the wills that are being published.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(crate) struct TakenWill {
+    pub will: Will,
+    pub publisher: Origin,
+    pub next_offer: Timestamp,
+    /// The nodes whose claim of the client ID waits until the will has been published.
+    pub waiters: Box<[NodeId]>,
+}
+
 /// Approximate size of a table row, excluding its client ID, topic and message.
 const ROW_OVERHEAD_BYTES: usize = 96;
 const AUTHOR_OVERHEAD_BYTES: usize = 48;
@@ -68,6 +95,13 @@ impl StoredWill {
 
     /// The bytes that this row counts towards `MAX_WILL_BYTES`, the cluster-wide limit on all
     /// wills.
+    pub(crate) fn size(&self, client: &ClientId) -> usize {
+        ROW_OVERHEAD_BYTES + client.as_str().len() + self.will.bytes()
+    }
+}
+
+impl TakenWill {
+    /// Like `StoredWill::size`.
     pub(crate) fn size(&self, client: &ClientId) -> usize {
         ROW_OVERHEAD_BYTES + client.as_str().len() + self.will.bytes()
     }

@@ -174,14 +174,18 @@ pub enum Command {
         will: Will,
         expected_epoch: Option<Epoch>,
     },
-    /// Removes the will registered under this epoch, to discard or publish it. Only the node whose
-    /// command succeeds may publish it.
+    /// Makes the origin the publisher of the will registered under this epoch.
     TakeWill {
         client: ClientId,
         epoch: Epoch,
     },
-    /// Notifies the node `to` of wills whose owner has gone and whose delay has passed, so that it
-    /// takes and publishes them.
+    /// Removes the will registered under this epoch, because it was published or cancelled.
+    RemoveWill {
+        client: ClientId,
+        epoch: Epoch,
+    },
+    /// Notifies the node `to` of due wills that no live node has taken, so that it takes and
+    /// publishes them. Also reminds live nodes of the wills that they have yet to remove.
     OfferWills {
         to: NodeId,
     },
@@ -242,7 +246,8 @@ pub enum Command {
         #[rkyv(with = AsBox)]
         checkpoint: SessionCheckpoint,
     },
-    /// The client has disconnected. Its session expires after `expiry_s` unless it reconnects.
+    /// The client has disconnected. Its session, if it has one, expires after `expiry_s` unless it
+    /// reconnects.
     LeaveSession {
         client: ClientId,
         epoch: Epoch,

@@ -51,6 +51,7 @@ fn heap_bytes(command: &Command) -> usize {
         Command::Claim { client, .. }
         | Command::Release { client, .. }
         | Command::TakeWill { client, .. }
+        | Command::RemoveWill { client, .. }
         | Command::Kick { client }
         | Command::LeaveSession { client, .. } => client.as_str().len(),
         Command::Retain { topic, message, .. } => topic.as_str().len() + message.bytes(),

@@ -8,14 +8,15 @@ use std::ops::Bound;
 use crate::admin::{AuditLog, Operators};
 use crate::cluster::event::Event;
 use crate::digest::RowHasher;
-use crate::ids::{Digest, NodeId, Offset, Revision, Timestamp};
+use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, Timestamp};
 use crate::limits::MAX_EVENTS;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
-use crate::session::will::StoredWill;
+use crate::session::will::{StoredWill, TakenWill, WillId};
 use crate::session::{PersistentSession, PersistentSubscription, Subscription};
 use crate::state::schema::{
-    Authorities, Events, Owners, Requests, Sessions, Subscriptions, Tokens, Tombstones, Wills,
+    Authorities, Events, Owners, Requests, Sessions, Subscriptions, TakenWills, Tokens, Tombstones,
+    Wills,
 };
 use crate::state::session_index::SessionIndex;
 use crate::table::Table;
@@ -30,9 +31,12 @@ pub(super) struct CoreTables {
     pub(super) rows: CoreRows,
     /// Index of the owners table by node.
     clients_by_node: BTreeSet<(NodeId, ClientId)>,
+    /// The size of the stored and the taken wills.
     will_bytes: usize,
     /// The wills that have a due time, earliest first.
     due_wills: BTreeSet<(Timestamp, ClientId)>,
+    /// The taken wills by the time of their next offer.
+    will_offers: BTreeSet<(Timestamp, WillId)>,
     pub(super) sessions: SessionIndex,
 }
 
@@ -48,6 +52,7 @@ pub(super) struct CoreRows {
     pub(super) authorities: Table<Authorities>,
     pub(super) events: Table<Events>,
     pub(super) wills: Table<Wills>,
+    pub(super) taken_wills: Table<TakenWills>,
     pub(super) sessions: Table<Sessions>,
     pub(super) subscriptions: Table<Subscriptions>,
     pub(super) operators: Table<Operators>,
@@ -75,6 +80,7 @@ impl CoreRows {
             self.authorities.digest(),
             self.events.digest(),
             self.wills.digest(),
+            self.taken_wills.digest(),
             self.sessions.digest(),
             self.subscriptions.digest(),
             self.operators.digest(),
@@ -92,6 +98,7 @@ impl CoreRows {
         self.authorities.validate();
         self.events.validate();
         self.wills.validate();
+        self.taken_wills.validate();
         self.sessions.validate();
         self.subscriptions.validate();
         self.operators.validate();
@@ -106,9 +113,13 @@ impl CoreTables {
         let will_size = |(client, stored): (&ClientId, &StoredWill)| stored.size(client);
         let due_entry =
             |(client, stored): (&ClientId, &StoredWill)| Some((stored.due?, client.clone()));
+        let taken_size = |(id, taken): (&WillId, &TakenWill)| taken.size(&id.0);
+        let taken_bytes: usize = rows.taken_wills.iter().map(taken_size).sum();
+        let offer_entry = |(id, taken): (&WillId, &TakenWill)| (taken.next_offer, id.clone());
         Self {
             clients_by_node: clients_by_node.collect(),
-            will_bytes: rows.wills.iter().map(will_size).sum(),
+            will_bytes: rows.wills.iter().map(will_size).sum::<usize>() + taken_bytes,
+            will_offers: rows.taken_wills.iter().map(offer_entry).collect(),
             due_wills: rows.wills.iter().filter_map(due_entry).collect(),
             sessions: SessionIndex::from_rows(&rows),
             rows,
@@ -176,6 +187,33 @@ impl CoreTables {
     pub(super) fn oldest_due_will(&self, time: Timestamp) -> Option<(ClientId, StoredWill)> {
         let (_, client) = self.due_wills.first().filter(|(due, _)| *due <= time)?;
         Some((client.clone(), self.will(client)?.clone()))
+    }
+
+    pub(super) fn set_taken_will(&mut self, id: WillId, taken: TakenWill) {
+        self.remove_taken_will(&id);
+        self.will_bytes += taken.size(&id.0);
+        self.will_offers.insert((taken.next_offer, id.clone()));
+        self.rows.taken_wills.insert(id, taken);
+    }
+
+    pub(super) fn remove_taken_will(&mut self, id: &WillId) -> Option<TakenWill> {
+        let taken = self.rows.taken_wills.remove(id)?;
+        self.will_bytes -= taken.size(&id.0);
+        self.will_offers.remove(&(taken.next_offer, id.clone()));
+        Some(taken)
+    }
+
+    /// The oldest of the client's wills that are being published.
+    pub(super) fn first_taken_will(&self, client: &ClientId) -> Option<(&WillId, &TakenWill)> {
+        let from = (client.clone(), Epoch::new(Revision::default()));
+        let first = self.rows.taken_wills.range(from..).next();
+        first.filter(|(id, _)| id.0 == *client)
+    }
+
+    /// The taken will whose next offer has been due the longest at `time`, if any.
+    pub(super) fn oldest_overdue_will(&self, time: Timestamp) -> Option<(WillId, TakenWill)> {
+        let (_, id) = self.will_offers.first().filter(|(due, _)| *due <= time)?;
+        Some((id.clone(), self.rows.taken_wills.get(id)?.clone()))
     }
 
     /// Calls `orphan_client` for every client of `node`, which has gone down or restarted.
@@ -349,6 +387,7 @@ impl CoreTables {
         let derived = Self::from_rows(self.rows.clone());
         assert_eq!(self.will_bytes, derived.will_bytes);
         assert_eq!(self.due_wills, derived.due_wills);
+        assert_eq!(self.will_offers, derived.will_offers);
         assert_eq!(self.sessions, derived.sessions);
         assert_eq!(self.clients_by_node, derived.clients_by_node);
     }

@@ -313,7 +313,7 @@ impl ClusterState {
 
     /// Whether any will is due at `now` and must be offered to a node for publishing.
     pub fn has_due_wills(&self, now: Timestamp) -> bool {
-        self.core.oldest_due_will(now).is_some()
+        self.core.oldest_due_will(now).is_some() || self.core.oldest_overdue_will(now).is_some()
     }
 
     pub fn owner_count(&self) -> usize {

@@ -4,17 +4,17 @@
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::ids::Epoch;
+use crate::ids::{Epoch, Revision};
 use crate::session::client_id::ClientId;
 use crate::session::will::Will;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Notice {
-    /// Another node now owns the client under `epoch`. The recipient must drop its connection and
-    /// session.
+    /// Another node now owns the client under `epoch`. The recipient, where the client was offline,
+    /// must drop its copy of the session.
     TakenOver { client: ClientId, epoch: Epoch },
-    /// A will is due. The recipient should try to remove it from the cluster state, and publish it
-    /// only if that succeeds. `epoch` identifies the ownership under which the will was registered.
+    /// A will is due. The recipient should try to take it, and publish it only if that succeeds.
+    /// `epoch` identifies the ownership under which the will was registered.
     WillDue {
         client: ClientId,
         #[rkyv(with = AsBox)]
@@ -24,12 +24,16 @@ pub enum Notice {
     /// The client was kicked or its session has expired. The recipient, which owns the client under
     /// `epoch`, must disconnect it.
     Kicked { client: ClientId, epoch: Epoch },
-    /// The client has connected to another node, which waits for the recipient to hand over the
-    /// persistent session: to commit its delivery progress and stop serving it. `epoch` is the
-    /// recipient's own.
+    /// The client has connected to another node, which waits for the recipient to close the old
+    /// connection and then release the client or leave its session. `epoch` is the recipient's own.
     HandoverRequested { client: ClientId, epoch: Epoch },
-    /// The previous owner has handed over the session that the recipient is waiting for.
-    HandoverComplete { client: ClientId },
+    /// The recipient's claim need not wait any longer, as of `revision`.
+    HandoverComplete {
+        client: ClientId,
+        revision: Revision,
+        /// The owner's epoch, if there is an owner.
+        current: Option<Epoch>,
+    },
 }
 
 /// Approximate size of a notice, excluding its variable-length fields.
@@ -42,7 +46,7 @@ impl Notice {
             Self::TakenOver { client, .. }
             | Self::Kicked { client, .. }
             | Self::HandoverRequested { client, .. }
-            | Self::HandoverComplete { client } => (client, 0),
+            | Self::HandoverComplete { client, .. } => (client, 0),
             Self::WillDue { client, will, .. } => (client, will.bytes()),
         };
         NOTICE_OVERHEAD_BYTES + client.as_str().len() + will_bytes

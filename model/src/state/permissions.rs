@@ -19,6 +19,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Release { .. }
         | Command::ClaimWithWill { .. }
         | Command::TakeWill { .. }
+        | Command::RemoveWill { .. }
         | Command::Kick { .. }
         | Command::Retain { .. }
         | Command::ClearRetained { .. }

@@ -9,10 +9,10 @@ use crate::access::RuleId;
 use crate::access::command::AccessRejection;
 use crate::admin::AdminRejection;
 use crate::cluster::rules::{JoinRefusal, TokenRefusal};
-use crate::ids::{Epoch, Incarnation, NodeId, Offset, Revision, Sequence, TokenId};
+use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, TokenId};
 use crate::limits::MAX_CORES;
 use crate::session::SessionGrant;
-use crate::session::will::Will;
+use crate::session::will::PreviousWill;
 use crate::state::change::Change;
 use crate::state::notice::Notice;
 
@@ -50,17 +50,19 @@ pub enum Reply {
         epoch: Epoch,
     },
     Rejected(Rejection),
-    /// Like `Claimed`, and the new owner must publish the will of the client's previous connection.
+    /// Like `Claimed`, and the new owner has taken the will of the client's previous connection.
     ClaimedWithPreviousWill {
         epoch: Epoch,
         #[rkyv(with = AsBox)]
-        will: Will,
+        will: PreviousWill,
     },
     /// The client ID and its persistent session were claimed.
     SessionClaimed(#[rkyv(with = AsBox)] SessionGrant),
-    /// Another node owns the client and was asked to hand over the session. The proposing node is
-    /// notified when the handover is complete, and must then claim again.
-    HandoverPending,
+    /// The claim must wait for `holder` to close the client's previous connection, or to publish
+    /// its will. The proposing node must claim again when it is notified, or when `holder` is down.
+    HandoverPending {
+        holder: Origin,
+    },
     /// The subscription is stored and has been in effect since revision `since`.
     Subscribed {
         since: Revision,

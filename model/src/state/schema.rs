@@ -20,7 +20,7 @@ use crate::ids::{Epoch, Incarnation, NodeId, Revision, Sequence, SessionId, Toke
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::session::publish_id::UnreleasedId;
-use crate::session::will::{StoredWill, Will};
+use crate::session::will::{PreviousWill, StoredWill, TakenWill, Will, WillId};
 use crate::session::{PersistentSession, PersistentSubscription};
 use crate::state::reply::{Rejection, Replies, Reply};
 use crate::table::Schema;
@@ -40,6 +40,7 @@ pub(crate) struct Tokens;
 pub(crate) struct Authorities;
 pub(crate) struct Events;
 pub(crate) struct Wills;
+pub(crate) struct TakenWills;
 pub(crate) struct Sessions;
 pub(crate) struct Subscriptions;
 /// In a message log shard: the IDs of QoS 2 messages that await PUBREL.
@@ -123,6 +124,8 @@ impl Schema for Owners {
         hasher.write_u64(owner.incarnation.get());
         hasher.write_u64(owner.epoch.revision().get());
         hash_user(owner.user.as_ref(), hasher);
+        hasher.write_u64(u64::from(owner.is_connected));
+        hash_waiters(&owner.waiters, hasher);
     }
 
     fn row_bytes(client: &ClientId, owner: &Owner) -> usize {
@@ -174,20 +177,24 @@ impl Schema for Requests {
                 Reply::ClaimedWithPreviousWill { epoch, will } => {
                     hasher.write_u64(3);
                     hasher.write_u64(epoch.revision().get());
-                    hash_will(will, hasher);
+                    hash_previous_will(will, hasher);
                 }
                 Reply::SessionClaimed(grant) => {
                     hasher.write_u64(4);
                     grant.hash(hasher);
                     if let Some(will) = &grant.will {
-                        hash_will(will, hasher);
+                        hash_previous_will(will, hasher);
                     }
                 }
                 Reply::RuleAdded { id } => {
                     hasher.write_u64(8);
                     hasher.write_u64(id.get());
                 }
-                Reply::HandoverPending => hasher.write_u64(5),
+                Reply::HandoverPending { holder } => {
+                    hasher.write_u64(5);
+                    hasher.write_u64(holder.node.get());
+                    hasher.write_u64(holder.incarnation.get());
+                }
                 Reply::Appended { end } => {
                     hasher.write_u64(7);
                     hasher.write_u64(end.get());
@@ -198,7 +205,7 @@ impl Schema for Requests {
 
     fn row_bytes(_: &NodeId, applied: &AppliedRequest) -> usize {
         let payload_sizes = applied.replies.replies.iter().map(|reply| match reply {
-            Reply::ClaimedWithPreviousWill { will, .. } => will.bytes(),
+            Reply::ClaimedWithPreviousWill { will, .. } => will.will.bytes(),
             Reply::SessionClaimed(grant) => grant.size(),
             _ => 0,
         });
@@ -279,6 +286,26 @@ impl Schema for Wills {
     }
 }
 
+impl Schema for TakenWills {
+    const TAG: u8 = 31;
+    type Key = WillId;
+    type Value = TakenWill;
+
+    fn hash((client, epoch): &WillId, taken: &TakenWill, hasher: &mut RowHasher) {
+        hasher.write_str(client.as_str());
+        hasher.write_u64(epoch.revision().get());
+        hasher.write_u64(taken.publisher.node.get());
+        hasher.write_u64(taken.publisher.incarnation.get());
+        hasher.write_u64(taken.next_offer.get());
+        hash_waiters(&taken.waiters, hasher);
+        hash_will(&taken.will, hasher);
+    }
+
+    fn row_bytes((client, _): &WillId, taken: &TakenWill) -> usize {
+        taken.size(client)
+    }
+}
+
 impl Schema for Sessions {
     const TAG: u8 = 16;
     type Key = ClientId;
@@ -313,6 +340,16 @@ impl Schema for Subscriptions {
     fn row_bytes((client, filter): &(ClientId, TopicFilter), _: &PersistentSubscription) -> usize {
         PersistentSubscription::size(client, filter)
     }
+}
+
+fn hash_waiters(waiters: &[NodeId], hasher: &mut RowHasher) {
+    hasher.write_u64(waiters.len() as u64);
+    waiters.iter().for_each(|node| hasher.write_u64(node.get()));
+}
+
+fn hash_previous_will(previous: &PreviousWill, hasher: &mut RowHasher) {
+    hasher.write_u64(previous.epoch.revision().get());
+    hash_will(&previous.will, hasher);
 }
 
 fn hash_will(will: &Will, hasher: &mut RowHasher) {

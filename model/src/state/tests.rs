@@ -4,6 +4,7 @@
 mod access;
 mod admin;
 mod groups;
+mod handovers;
 mod harness;
 mod isolation;
 mod membership;
@@ -128,6 +129,7 @@ fn claim_and_release_require_current_epoch() {
     }
     assert_eq!(cluster.owner_of("c"), Some((1, first)));
 
+    cluster.accepts(leave_session("c", first, Some(0)));
     let Reply::Claimed { epoch: second } = cluster.execute(2, 1, claim("c", Some(first))) else {
         panic!("the takeover should succeed");
     };

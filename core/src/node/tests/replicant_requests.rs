@@ -224,7 +224,6 @@ fn claim_session(client: &ClientId) -> Command {
             will: None,
             cursors: Vec::new(),
             has_local_state: false,
-            force_takeover: false,
         },
     }
 }

@@ -44,6 +44,8 @@ mod tests {
             node,
             incarnation,
             epoch: epoch(revision),
+            is_connected: true,
+            waiters: Box::default(),
         }
     }
 

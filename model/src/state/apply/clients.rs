@@ -1,23 +1,28 @@
 //! Command handlers for client ID ownership and wills.
 //!
+//! A client ID moves to another node only once its owner has closed the client's connection or is
+//! down. Until then, a claim waits for a *handover*.
+//!
 //! Wills are stored with the claim, so that another node can publish them if the owner fails. Such
 //! a will gets a *due* time, when its delay ends. It is then *offered* to a live node, which must
-//! *take* it out of the state before publishing it, so that only one node does.
+//! *take* it before publishing it, so that only one node does.
+
+use std::mem;
 
 use crate::access::UserName;
 use crate::cluster::rules;
-use crate::ids::{Epoch, NodeId};
+use crate::ids::{Epoch, NodeId, Origin};
 use crate::limits::{MAX_CLAIM_BYTES, MAX_WILL_BYTES};
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
-use crate::session::will::{StoredWill, Will};
+use crate::session::will::{PreviousWill, StoredWill, TakenWill, Will, WillId};
 use crate::state::apply::sessions;
 use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
 use crate::state::notice::Notice;
 use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 const MAX_WILLS_PER_OFFER: usize = 1_000;
-/// An offered will that has not been taken after this delay becomes due again.
+/// A will that is still in the state this long after it was offered or taken is offered again.
 const WILL_REOFFER_DELAY_MS: u64 = 3_000;
 
 /// Claims a client ID for an anonymous client without a persistent session, deleting any existing
@@ -29,6 +34,9 @@ pub(super) fn claim(
     will: Option<&Will>,
 ) -> CommandResult {
     check_user(tx, client, None, false)?;
+    if let Some(holder) = request_handover(tx, client, expected_epoch) {
+        return Ok(Reply::HandoverPending { holder });
+    }
     check_claim(tx, client, expected_epoch, will, true)?;
     sessions::delete_session(tx, client);
     Ok(grant_without_session(tx, client, None, will))
@@ -54,6 +62,87 @@ pub(super) fn check_user(
         None => (tx.core.owner(client)).is_none_or(|owner| owner.user.as_ref() == user),
     };
     may_claim.then_some(()).ok_or(Rejection::UserMismatch)
+}
+
+/// Returns the node that a claim must wait for, and registers the sender to be notified. A claim
+/// that expects the wrong epoch disturbs no connection, and is left for `check_claim` to reject.
+pub(super) fn request_handover(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    expected_epoch: Option<Epoch>,
+) -> Option<Origin> {
+    let (owner, requester) = (tx.core.owner(client), tx.origin.node);
+    if !rules::may_claim(owner, expected_epoch, tx.revision) {
+        return None;
+    }
+    let connected = owner.filter(|owner| owner.is_connected && owner.node != requester);
+    let Some(mut owner) = connected.cloned() else {
+        return await_will(tx, client);
+    };
+    let (node, incarnation, epoch) = (owner.node, owner.incarnation, owner.epoch);
+    add_waiter(&mut owner.waiters, requester);
+    tx.core.set_owner(client, owner);
+    let client = client.clone();
+    let notice = Notice::HandoverRequested { client, epoch };
+    tx.notices.push((node, notice));
+    Some(Origin { node, incarnation })
+}
+
+/// Makes a claim wait for a will of the client that another node has taken. Otherwise that will
+/// could follow, and as a retained message replace, the messages of the new connection.
+fn await_will(tx: &mut Transaction<'_>, client: &ClientId) -> Option<Origin> {
+    let first = tx.core.first_taken_will(client);
+    let (id, taken) = first.filter(|(_, taken)| taken.publisher != tx.origin)?;
+    let (id, mut taken) = (id.clone(), taken.clone());
+    let is_abandoned = !is_up(tx, taken.publisher);
+    // Beyond the budget, the will is left to the leader's next offer.
+    if is_abandoned && tx.claimed_bytes < MAX_CLAIM_BYTES {
+        tx.claimed_bytes += taken.size(client);
+        tx.notices.push((tx.origin.node, offer(&id, &taken.will)));
+    }
+    let holder = match is_abandoned {
+        true => tx.origin,
+        false => taken.publisher,
+    };
+    add_waiter(&mut taken.waiters, tx.origin.node);
+    tx.core.set_taken_will(id, taken);
+    Some(holder)
+}
+
+fn add_waiter(waiters: &mut Box<[NodeId]>, node: NodeId) {
+    if !waiters.contains(&node) {
+        *waiters = waiters.iter().copied().chain([node]).collect();
+    }
+}
+
+/// Tells the `waiters` to claim the client again. A node that goes down notifies none of them:
+/// they see that in their view.
+pub(super) fn complete_handover(tx: &mut Transaction<'_>, client: &ClientId, waiters: &[NodeId]) {
+    for node in waiters {
+        let notice = Notice::HandoverComplete {
+            client: client.clone(),
+            revision: tx.revision,
+            current: tx.core.owner(client).map(|owner| owner.epoch),
+        };
+        tx.notices.push((*node, notice));
+    }
+}
+
+/// Records that the owner has closed the client's connection. Returns the nodes that were waiting
+/// for that, which the caller must pass to `complete_handover`.
+pub(super) fn disconnect(tx: &mut Transaction<'_>, client: &ClientId) -> Box<[NodeId]> {
+    let Some(mut owner) = tx.core.owner(client).cloned() else {
+        return Box::default();
+    };
+    owner.is_connected = false;
+    let waiters = mem::take(&mut owner.waiters);
+    tx.core.set_owner(client, owner);
+    waiters
+}
+
+fn is_up(tx: &Transaction<'_>, origin: Origin) -> bool {
+    let member = tx.view.member(origin.node);
+    member.is_some_and(|member| member.is_up() && member.incarnation == origin.incarnation)
 }
 
 /// Grants a claim without a session. The reply carries the previous connection's will, if any.
@@ -109,15 +198,16 @@ pub(super) fn check_claim(
 }
 
 /// Makes the requesting node the client's owner and notifies the previous owner. Returns the
-/// new epoch and the will of the previous connection.
+/// new epoch and the will of the previous connection, which the requesting node thereby takes.
 pub(super) fn transfer_ownership(
     tx: &mut Transaction<'_>,
     client: &ClientId,
     user: Option<&UserName>,
     will: Option<&Will>,
-) -> (Epoch, Option<Will>) {
+) -> (Epoch, Option<PreviousWill>) {
     let epoch = Epoch::new(tx.revision);
     let current_owner = tx.core.owner(client);
+    let waiters = current_owner.map_or_else(Box::default, |owner| owner.waiters.clone());
     if let Some(previous) = current_owner.filter(|previous| previous.node != tx.origin.node) {
         let client = client.clone();
         let notice = Notice::TakenOver { client, epoch };
@@ -128,13 +218,24 @@ pub(super) fn transfer_ownership(
         incarnation: tx.origin.incarnation,
         epoch,
         user: user.cloned(),
+        is_connected: true,
+        waiters: Box::default(),
     };
     tx.core.set_owner(client, owner);
-    let previous_will = tx.core.remove_will(client);
+    // The waiters asked for the previous epoch, which the owner no longer answers for.
+    complete_handover(tx, client, &waiters);
+    let previous_will = tx.core.remove_will(client).map(|mut stored| {
+        if stored.due.is_some_and(|due| due <= tx.time) {
+            stored.will.delay_s = 0;
+        }
+        let StoredWill { epoch, will, .. } = stored;
+        assign_will(tx, (client.clone(), epoch), will.clone(), Box::default());
+        PreviousWill { epoch, will }
+    });
     if let Some(will) = will {
         tx.core.set_will(client, StoredWill::new(will, tx.revision));
     }
-    (epoch, previous_will.map(|stored| stored.will))
+    (epoch, previous_will)
 }
 
 /// Releases a claim and deletes the client's session and will. If the will is to be published,
@@ -144,20 +245,68 @@ pub(super) fn release(tx: &mut Transaction<'_>, client: &ClientId, epoch: Epoch)
     if !rules::may_release(current_owner, tx.origin, epoch) {
         return Err(claim_lost(current_owner));
     }
+    let waiters = current_owner.map_or_else(Box::default, |owner| owner.waiters.clone());
     sessions::delete_session(tx, client);
     tx.core.release(client);
     tx.core.remove_will(client);
+    complete_handover(tx, client, &waiters);
     Ok(Reply::Done)
 }
 
-/// Removes a will so that the requesting node can publish or discard it. While the client's
-/// owner is up, the will has no due time and only the owner may take it. Once the will has a
-/// due time, any node may.
+/// Makes the requesting node the will's publisher, unless another live node is.
 pub(super) fn take_will(
     tx: &mut Transaction<'_>,
     client: &ClientId,
     epoch: Epoch,
 ) -> CommandResult {
+    let id = (client.clone(), epoch);
+    let (will, waiters) = match tx.core.rows.taken_wills.get(&id).cloned() {
+        Some(taken) if taken.publisher != tx.origin && is_up(tx, taken.publisher) => {
+            return Err(Rejection::NoSuchWill);
+        }
+        Some(taken) => (taken.will, taken.waiters),
+        None => (remove_stored_will(tx, client, epoch)?.will, Box::default()),
+    };
+    assign_will(tx, id, will, waiters);
+    Ok(Reply::Done)
+}
+
+fn assign_will(tx: &mut Transaction<'_>, id: WillId, will: Will, waiters: Box<[NodeId]>) {
+    let taken = TakenWill {
+        will,
+        publisher: tx.origin,
+        next_offer: tx.time.plus_millis(WILL_REOFFER_DELAY_MS),
+        waiters,
+    };
+    tx.core.set_taken_will(id, taken);
+}
+
+/// Removes a will that was published or cancelled. A taken will can be removed only by the
+/// incarnation that took it, because a node that was marked down may have missed subscribers.
+pub(super) fn remove_will(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    epoch: Epoch,
+) -> CommandResult {
+    let id = (client.clone(), epoch);
+    let taken = tx.core.rows.taken_wills.get(&id);
+    if taken.is_some_and(|taken| taken.publisher != tx.origin) {
+        return Err(Rejection::NoSuchWill);
+    }
+    match tx.core.remove_taken_will(&id) {
+        Some(taken) => complete_handover(tx, client, &taken.waiters),
+        None => _ = remove_stored_will(tx, client, epoch)?,
+    }
+    Ok(Reply::Done)
+}
+
+/// While the client's owner is up, its will has no due time and only the owner may remove it. Once
+/// the will has a due time, any node may.
+fn remove_stored_will(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    epoch: Epoch,
+) -> Result<StoredWill, Rejection> {
     let stored = tx.core.will(client);
     let stored = stored.filter(|stored| stored.epoch == epoch);
     let owner = tx.core.owner(client);
@@ -165,36 +314,50 @@ pub(super) fn take_will(
     if !stored.is_some_and(|stored| stored.due.is_some() || is_owner) {
         return Err(Rejection::NoSuchWill);
     }
-    tx.core.remove_will(client);
-    Ok(Reply::Done)
+    tx.core.remove_will(client).ok_or(Rejection::NoSuchWill)
 }
 
-/// Notifies node `to` of a bounded number of due wills and schedules them to be offered again.
+/// Offers a bounded number of wills and schedules them to be offered again. A will whose publisher
+/// is up is offered to that node, which may have lost its reply or failed to publish it. The others
+/// go to node `to`.
 pub(super) fn offer_wills(tx: &mut Transaction<'_>, to: NodeId) -> CommandResult {
     let member = tx.view.member(to);
     if !member.is_some_and(|member| member.is_up() && member.roles.is_replicant()) {
         return Err(Rejection::NotAMember { node: to });
     }
-    let mut bytes = 0;
-    for _ in 0..MAX_WILLS_PER_OFFER {
-        let Some((client, stored)) = tx.core.oldest_due_will(tx.time) else {
-            break;
-        };
-        let size = stored.size(&client);
-        if bytes > 0 && bytes + size > MAX_CLAIM_BYTES {
+    let next_offer = tx.time.plus_millis(WILL_REOFFER_DELAY_MS);
+    let (mut count, mut bytes) = (0, 0);
+    while count < MAX_WILLS_PER_OFFER && bytes < MAX_CLAIM_BYTES {
+        if let Some((client, mut stored)) = tx.core.oldest_due_will(tx.time) {
+            bytes += stored.size(&client);
+            // From now on, `due` is the time of the next offer, and a reconnect is too late.
+            (stored.due, stored.will.delay_s) = (Some(next_offer), 0);
+            let id = (client, stored.epoch);
+            tx.notices.push((to, offer(&id, &stored.will)));
+            tx.core.set_will(&id.0, stored);
+        } else if let Some((id, mut taken)) = tx.core.oldest_overdue_will(tx.time) {
+            bytes += taken.size(&id.0);
+            let recipient = match is_up(tx, taken.publisher) {
+                true => taken.publisher.node,
+                false => to,
+            };
+            tx.notices.push((recipient, offer(&id, &taken.will)));
+            taken.next_offer = next_offer;
+            tx.core.set_taken_will(id, taken);
+        } else {
             break;
         }
-        bytes += size;
-        let notice = Notice::WillDue {
-            client: client.clone(),
-            will: stored.will.clone(),
-            epoch: stored.epoch,
-        };
-        tx.notices.push((to, notice));
-        let due = Some(tx.time.plus_millis(WILL_REOFFER_DELAY_MS));
-        tx.core.set_will(&client, StoredWill { due, ..stored });
+        count += 1;
     }
     Ok(Reply::Done)
+}
+
+fn offer((client, epoch): &WillId, will: &Will) -> Notice {
+    Notice::WillDue {
+        client: client.clone(),
+        will: will.clone(),
+        epoch: *epoch,
+    }
 }
 
 /// Tells the client's owner to disconnect it, or deletes its session if it has no owner.

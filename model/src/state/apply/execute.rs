@@ -76,6 +76,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::SetSetting { key, value } => bans_and_settings::set_setting(tx, key, value),
         Command::RemoveSetting { key } => bans_and_settings::remove_setting(tx, key),
         Command::TakeWill { client, epoch } => clients::take_will(tx, client, *epoch),
+        Command::RemoveWill { client, epoch } => clients::remove_will(tx, client, *epoch),
         Command::OfferWills { to } => clients::offer_wills(tx, *to),
         Command::Kick { client } => clients::kick(tx, client),
         Command::ClaimSession { client, request } => sessions::claim_session(tx, client, request),

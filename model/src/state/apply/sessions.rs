@@ -22,9 +22,9 @@ use crate::limits::{MAX_ROUTE_BYTES, MAX_SESSION_BYTES};
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::{
-    Cursor, HANDOVER_TIMEOUT_MS, NEVER_EXPIRES_S, PendingHandover, PersistentSession,
-    PersistentSubscription, SessionCheckpoint, SessionGrant, SessionRequest, Subscription,
-    SubscriptionRequest, is_logged, is_logged_for_group,
+    Cursor, NEVER_EXPIRES_S, PersistentSession, PersistentSubscription, SessionCheckpoint,
+    SessionGrant, SessionRequest, Subscription, SubscriptionRequest, is_logged,
+    is_logged_for_group,
 };
 use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
 use crate::state::apply::{clients, groups, routes_and_retained};
@@ -42,7 +42,7 @@ const MAX_EXPIRED_ROWS: usize = 10_000;
 const MAX_EXPIRED_BYTES: usize = 4 * 1024 * 1024;
 
 /// Claims a client ID and resumes, replaces or creates its persistent session. If the reply is
-/// `HandoverPending`, the sender must claim again once the handover has finished or timed out.
+/// `HandoverPending`, the sender must claim again once the handover has finished.
 pub(super) fn claim_session(
     tx: &mut Transaction<'_>,
     client: &ClientId,
@@ -50,6 +50,9 @@ pub(super) fn claim_session(
 ) -> CommandResult {
     let (user, will) = (request.user.as_ref(), request.will.as_ref());
     clients::check_user(tx, client, user, request.adopts_anonymous)?;
+    if let Some(holder) = clients::request_handover(tx, client, request.expected) {
+        return Ok(Reply::HandoverPending { holder });
+    }
     let existing = tx.core.rows.sessions.get(client);
     let existing = existing.filter(|s| !s.has_expired(tx.time)).cloned();
     let existing_epoch = existing.as_ref().map(|existing| existing.epoch);
@@ -71,12 +74,6 @@ pub(super) fn claim_session(
         true => tx.core.subscriptions_of(client).collect(),
         false => Vec::new(),
     };
-    if let Some(resumed) = &resumed
-        && !request.force_takeover
-        && request_handover(tx, client, resumed)
-    {
-        return Ok(Reply::HandoverPending);
-    }
     let size = PersistentSession::ROW_OVERHEAD_BYTES + client.as_str().len() + request.bytes();
     // Without a session to resume, a new one is needed only if it would outlive the connection. A
     // sender with local state is already serving the session, which is therefore created again.
@@ -101,21 +98,9 @@ pub(super) fn claim_session(
     }
     let previous_reader = tx.core.reader_node(client);
     let (epoch, previous_will) = clients::transfer_ownership(tx, client, user, will);
-    let was_connected = resumed
-        .as_ref()
-        .is_some_and(|resumed| resumed.expires.is_none());
-    // The client is still connected to another node, so the handover was skipped or timed out.
-    // Unlike `request.force_takeover`, this is false if the handover has completed.
-    let skipped_handover =
-        was_connected && previous_reader.is_some_and(|reader| reader != tx.origin.node);
     let mut session = resumed.unwrap_or_else(|| new_session(tx, &request.cursors));
     session.user = user.cloned();
-    // Without a final checkpoint, any message up to now may already have been sent.
-    if skipped_handover {
-        session.mark_owner_lost(tx.time);
-    }
     (session.epoch, session.expiry_s, session.expires) = (epoch, request.expiry_s, None);
-    session.pending_handover = None;
     let grant = SessionGrant {
         epoch,
         session: session.id,
@@ -148,36 +133,7 @@ pub(super) fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> Persi
         sent_until: tx.time,
         awaiting_rel: Box::default(),
         dedup_since: Epoch::new(tx.revision),
-        pending_handover: None,
     }
-}
-
-/// Asks the current owner to hand over a connected session (one with no expiry time), and
-/// returns whether the claim must wait for that. The timeout runs from the first request, even
-/// if other nodes claim in the meantime.
-fn request_handover(
-    tx: &mut Transaction<'_>,
-    client: &ClientId,
-    session: &PersistentSession,
-) -> bool {
-    let owner = tx.core.owner(client).cloned();
-    let owner = owner.filter(|owner| owner.node != tx.origin.node);
-    let Some(owner) = owner.filter(|_| session.expires.is_none()) else {
-        return false;
-    };
-    let (requester, now) = (tx.origin.node, tx.time);
-    let pending = session.pending_handover.as_ref();
-    let since = pending.map_or(now, |handover| handover.since);
-    if since.plus_millis(HANDOVER_TIMEOUT_MS) <= now {
-        return false;
-    }
-    let handover = Some(Box::new(PendingHandover { requester, since }));
-    tx.core
-        .update_session(client, |session| session.pending_handover = handover);
-    let (client, epoch) = (client.clone(), owner.epoch);
-    let notice = Notice::HandoverRequested { client, epoch };
-    tx.notices.push((owner.node, notice));
-    true
 }
 
 fn add_reader_routes(tx: &mut Transaction<'_>, client: &ClientId, node: NodeId) {
@@ -313,7 +269,7 @@ pub(super) fn commit_cursors(
     Ok(Reply::Done)
 }
 
-/// Handles the client's disconnect: starts the session's expiry timer and notifies any node
+/// Handles the client's disconnect: starts the expiry of any session and notifies every node
 /// that is waiting for a handover. The sender normally remains the owner. If `expiry_s` is
 /// `None`, it never accepted the connection, and gives up ownership too.
 pub(super) fn leave_session(
@@ -322,19 +278,15 @@ pub(super) fn leave_session(
     epoch: Epoch,
     expiry_s: Option<u32>,
 ) -> CommandResult {
-    check_owner(tx, client, epoch)?;
-    let time = tx.time;
-    let mut handover: Option<Box<PendingHandover>> = None;
+    let owner = tx.core.owner(client);
+    if rules::is_fenced(owner, tx.origin, epoch) {
+        return Err(clients::claim_lost(owner));
+    }
+    let (time, waiters) = (tx.time, clients::disconnect(tx, client));
     tx.core.update_session(client, |session| {
         session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
         session.start_expiry(time);
-        handover = session.pending_handover.take();
     });
-    if let Some(handover) = handover {
-        let client = client.clone();
-        let notice = Notice::HandoverComplete { client };
-        tx.notices.push((handover.requester, notice));
-    }
     if expiry_s.is_none() {
         if let Some(reader) = tx.core.reader_node(client) {
             remove_reader_routes(tx, client, reader);
@@ -342,6 +294,7 @@ pub(super) fn leave_session(
         // Leaves the client without an owner, and starts the delay of its will.
         tx.core.orphan_client(client, time);
     }
+    clients::complete_handover(tx, client, &waiters);
     Ok(Reply::Done)
 }
 

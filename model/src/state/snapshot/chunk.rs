@@ -22,7 +22,7 @@ use crate::retained::Retained;
 use crate::routing::route_table::RouteKey;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
-use crate::session::will::StoredWill;
+use crate::session::will::{StoredWill, TakenWill, WillId};
 use crate::session::{PersistentSession, PersistentSubscription};
 use crate::state::schema::AppliedRequest;
 use crate::state::snapshot::restore::RestoreError;
@@ -58,6 +58,7 @@ pub(in crate::state) enum Chunk {
         digest: Digest,
     },
     Wills(Vec<(ClientId, StoredWill)>),
+    TakenWills(Vec<(WillId, TakenWill)>),
     Sessions(Vec<(ClientId, PersistentSession)>),
     Subscriptions(Vec<((ClientId, TopicFilter), PersistentSubscription)>),
     /// Precedes the users and rules.

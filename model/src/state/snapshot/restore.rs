@@ -118,6 +118,7 @@ impl Restorer {
             Chunk::Authorities(rows) => self.core.authorities.extend(rows),
             Chunk::Events(rows) => self.core.events.extend(rows),
             Chunk::Wills(rows) => self.core.wills.extend(rows),
+            Chunk::TakenWills(rows) => self.core.taken_wills.extend(rows),
             Chunk::Sessions(rows) => self.core.sessions.extend(rows),
             Chunk::Subscriptions(rows) => {
                 for ((client, filter), subscription) in rows {
@@ -243,6 +244,8 @@ mod tests {
                     node: NodeId::new(9),
                     incarnation: Incarnation::new(1),
                     epoch: epoch(1),
+                    is_connected: true,
+                    waiters: Box::default(),
                 };
                 state.core.set_owner(&client("c"), owner);
             },

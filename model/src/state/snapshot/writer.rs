@@ -74,6 +74,7 @@ impl StateSnapshot {
             .chain(pages(&core.authorities).map(Chunk::Authorities))
             .chain(pages(&core.events).map(Chunk::Events))
             .chain(pages(&core.wills).map(Chunk::Wills))
+            .chain(pages(&core.taken_wills).map(Chunk::TakenWills))
             .chain(pages(&core.sessions).map(Chunk::Sessions))
             .chain(pages(&core.subscriptions).map(Chunk::Subscriptions))
             .chain(pages(&core.operators).map(Chunk::Operators))

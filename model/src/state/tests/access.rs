@@ -338,10 +338,16 @@ fn client_id_of_a_clean_session_belongs_to_its_user_on_all_nodes() {
         assert_eq!(reply, Reply::Rejected(Rejection::UserMismatch));
         assert_eq!(cluster.owner_of("a"), owner);
     }
+    cluster.accepts(leave_session("a", epoch.unwrap(), Some(0)));
     let reply = cluster.execute(2, 1, claim_session("a", clean_as("ann", epoch)));
-    let Reply::ClaimedWithPreviousWill { epoch, .. } = reply else {
+    let Reply::ClaimedWithPreviousWill { epoch, will } = reply else {
         panic!("{reply:?}");
     };
+    let remove_will = Command::RemoveWill {
+        client: client("a"),
+        epoch: will.epoch,
+    };
+    assert_eq!(cluster.execute(2, 1, remove_will), Reply::Done);
     assert_eq!(cluster.execute(2, 1, release("a", epoch)), Reply::Done);
     let reply = cluster.run(claim_session("a", clean_as("bob", None)));
     assert!(matches!(reply, Reply::Claimed { .. }), "{reply:?}");

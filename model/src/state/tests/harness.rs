@@ -177,6 +177,12 @@ pub(super) fn member_down(node: u64, incarnation: u64) -> Command {
     }
 }
 
+/// The reply to a claim that must wait for the first incarnation of `node`.
+pub(super) fn waits_for(node: u64) -> Reply {
+    let holder = origin(node, 1);
+    Reply::HandoverPending { holder }
+}
+
 pub(super) fn release(name: &str, epoch: Epoch) -> Command {
     let client = client(name);
     Command::Release { client, epoch }

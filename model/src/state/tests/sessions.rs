@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::session::HANDOVER_TIMEOUT_MS;
 
 #[test]
 fn session_resumes_on_another_node() {
@@ -72,50 +71,6 @@ fn session_resumes_on_another_node() {
 }
 
 #[test]
-fn takeover_waits_for_handover_by_the_owner() {
-    let mut cluster = TestCluster::formed();
-    let first = cluster.grant(1, "a", session(None, 60));
-    let epoch = first.epoch;
-    let unforced = |epoch| SessionRequest {
-        force_takeover: false,
-        ..session(Some(epoch), 60)
-    };
-    // Node 2's claim has to wait, and node 1 is asked to hand over.
-    let applied = cluster.effects(2, claim_session("a", unforced(epoch)));
-    let replies = &applied.outcomes[0].as_ref().unwrap().replies;
-    assert_eq!(*replies, [Reply::HandoverPending]);
-    let handover_requested = Notice::HandoverRequested {
-        client: client("a"),
-        epoch: first.epoch,
-    };
-    assert_eq!(applied.notices, [(NodeId::new(1), handover_requested)]);
-    // Node 1 is still the owner, and can change the session.
-    cluster.run(subscribe("a", epoch, "t", QoS::AtLeastOnce));
-    assert_eq!(cluster.targets("t"), ["Log", &reader(1)]);
-    // Node 1 completes the handover by reporting the disconnect, and node 2 is notified.
-    let applied = cluster.effects(1, leave_session("a", epoch, Some(60)));
-    let handover_done = Notice::HandoverComplete {
-        client: client("a"),
-    };
-    assert_eq!(applied.notices, [(NodeId::new(2), handover_done)]);
-    // Node 1 keeps its reader route until another node claims the session.
-    assert_eq!(cluster.targets("t"), ["Log", &reader(1)]);
-    cluster.snapshot_round_trip();
-    let second = cluster.grant(2, "a", unforced(epoch));
-    assert_eq!(second.checkpoint.cursors, [cursor(0, 5, &[])]);
-    // A forced takeover does not wait for the owner, so it is unknown how far the owner had sent.
-    let forced_request = session(Some(second.epoch), 60);
-    let third = cluster.grant(1, "a", forced_request);
-    assert_eq!(third.checkpoint.cursors[0].sent, Offset::MAX);
-    // Once the handover timeout has passed, an unforced claim succeeds too.
-    let reply = cluster.execute(2, 1, claim_session("a", unforced(third.epoch)));
-    assert_eq!(reply, Reply::HandoverPending);
-    cluster.time += HANDOVER_TIMEOUT_MS;
-    let fourth = cluster.grant(2, "a", unforced(third.epoch));
-    assert_eq!(fourth.checkpoint.cursors[0].sent, Offset::MAX);
-}
-
-#[test]
 fn session_ends_on_expiry_clean_start_or_plain_claim() {
     let mut cluster = TestCluster::formed();
     let claim_and_subscribe = |cluster: &mut TestCluster| {
@@ -157,11 +112,11 @@ fn session_ends_on_expiry_clean_start_or_plain_claim() {
     assert_eq!(cluster.owner_of("a"), None);
 
     // A claim with expiry 0 still resumes the existing session. That session then ends with its
-    // connection, so node 2's claim gets a new, empty one.
+    // connection, so the next claim gets a new, empty one.
     let epoch = claim_and_subscribe(&mut cluster);
     let grant = cluster.grant(1, "a", session(Some(epoch), 0));
     assert_eq!(grant.subscriptions.len(), 1);
-    let grant = cluster.grant(2, "a", session(Some(grant.epoch), 60));
+    let grant = cluster.grant(1, "a", session(Some(grant.epoch), 60));
     assert_eq!((grant.previous_epoch, grant.subscriptions.len()), (None, 0));
     // With expiry 0 and no session to resume, no session is created.
     let claimed = cluster.execute(2, 1, claim_session("b", session(None, 0)));
@@ -247,6 +202,13 @@ proptest! {
         let mut has_group = false;
         for (action, name, node) in steps {
             let current = cluster.epoch_of(name);
+            // Another node's claim succeeds only after the owner has handed the client over.
+            if matches!(action, Action::ClaimSession { .. } | Action::Claim)
+                && let Some((owner, epoch)) = cluster.owner_of(name)
+                && owner != node
+            {
+                send(&mut cluster, owner, leave_session(name, epoch, Some(60)));
+            }
             match (action, cluster.owner_of(name)) {
                 (Action::ClaimSession { clean_start }, _) => {
                     let request = SessionRequest { clean_start, ..session(current, 60) };

@@ -218,6 +218,7 @@ fn command() -> impl Strategy<Value = Command> {
             |(client, expected_epoch, will)| Command::ClaimWithWill { client, will, expected_epoch }
         ),
         2 => (client(), epoch()).prop_map(|(client, epoch)| Command::TakeWill { client, epoch }),
+        1 => (client(), epoch()).prop_map(|(client, epoch)| Command::RemoveWill { client, epoch }),
         8 => (client(), prop::option::weighted(0.3, epoch()), prop::option::weighted(0.3, will()))
             .prop_map(|(client, expected_epoch, will)| Command::ClaimSession {
                 client,
@@ -427,7 +428,6 @@ fn session_request(expected: Option<Epoch>, will: Option<Will>) -> SessionReques
         will,
         cursors: Vec::new(),
         has_local_state: false,
-        force_takeover: true,
     }
 }
 

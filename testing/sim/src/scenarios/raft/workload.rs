@@ -208,10 +208,10 @@ impl Client {
             Reply::Rejected(Rejection::ClaimLost { current }) => {
                 Response::ClaimLost(current.map(|epoch| epoch.revision().get()))
             }
-            // The history has no response for these two replies, so the outcome is unknown:
-            // - `Rejected`: for these commands, it means that the incarnation was superseded.
-            // - `HandoverPending`: another node was asked to hand over the client's session.
-            Reply::Rejected(_) | Reply::HandoverPending => return Err(FailureEffect::Unknown),
+            // The claim was not granted: the owner, which is up, was only asked to hand over.
+            Reply::HandoverPending { .. } => return Err(FailureEffect::None),
+            // The incarnation was superseded. The history has no response for that.
+            Reply::Rejected(_) => return Err(FailureEffect::Unknown),
         };
         Ok((committed.revision, response))
     }
