@@ -25,7 +25,6 @@ pub(crate) use lease::Lease;
 pub use lease::ServingLease;
 pub(crate) use live_policy::LivePolicy;
 pub(crate) use log_client::LogClient;
-pub(crate) use peers::NOTICE_TIMEOUT;
 pub use peers::Peers;
 pub(crate) use pending_retained::PendingRetained;
 pub(crate) use proposer::Proposer;

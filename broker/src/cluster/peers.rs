@@ -34,7 +34,7 @@ use crate::peers::{BatchKey, PeerEvents, PeerReceiver, PeerSender};
 
 /// How long to wait for the reactors to handle takeovers. The wait is limited because a reactor
 /// that is shutting down never handles them.
-pub(crate) const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A cheaply cloneable handle to the links to other nodes. It is created before the broker and
 /// outlives it.
@@ -93,6 +93,9 @@ impl Peers {
             .lock()
             .retain(|node, _| view.member(*node).is_some());
         self.reconcile_links();
+        if let Some(broker) = self.inner.broker() {
+            broker.mailboxes.broadcast(|| ReactorEvent::MembersChanged);
+        }
     }
 
     /// Passes each notice to that client's reactor. The future completes when all takeovers among
@@ -107,7 +110,7 @@ impl Peers {
             | Notice::WillDue { client, .. }
             | Notice::Kicked { client, .. }
             | Notice::HandoverRequested { client, .. }
-            | Notice::HandoverComplete { client }) = &notice;
+            | Notice::HandoverComplete { client, .. }) = &notice;
             let mailbox = broker.mailboxes.for_client(client);
             let done = matches!(notice, Notice::TakenOver { .. }).then(|| done.clone());
             mailbox.push(ReactorEvent::Notice(notice, done));

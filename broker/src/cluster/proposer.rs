@@ -139,13 +139,8 @@ impl Proposer {
         for waiter in waiters {
             let (reactor, continuation) = (waiter.reactor, waiter.continuation);
             let reply = replies.next();
-            // Only a command that took effect has a change to wait for. `HandoverPending` means
-            // that a claim of a client's session has not taken effect yet, because another node
-            // must first hand the session over.
-            let is_granted = !matches!(
-                reply,
-                None | Some(Reply::Rejected(_) | Reply::HandoverPending)
-            );
+            // Only a command that took effect has a change to wait for.
+            let is_granted = !matches!(reply, None | Some(Reply::Rejected(_)));
             let needs_visibility = has_peers && is_granted;
             let visibility_wait = continuation.visibility_wait().filter(|_| needs_visibility);
             let barrier = visibility_wait

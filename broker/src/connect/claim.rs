@@ -8,20 +8,22 @@
 //! The reactor takes these steps, and runs the effects of each before the next:
 //!
 //! 1. `admit` checks bans and limits. The reactor reads the client's previous connection.
-//! 2. `claim` proposes the claim. If the client is connected to another node, that node first gets
-//!    `HANDOVER_TIMEOUT_MS` for a *handover*: it saves the session's progress as a checkpoint.
+//! 2. `claim` proposes the claim. If the client is connected to another node, the claim is repeated
+//!    after a *handover*: once that node has closed the connection, or has been marked down.
 //! 3. `on_reply` closes the previous connection.
 //! 4. `attach` sends the CONNACK.
 
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::atomic::Ordering;
 
-use quorate_model::ids::Epoch;
+use quorate_model::ids::{Epoch, Origin, Revision};
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::will::Will;
-use quorate_model::session::{HANDOVER_TIMEOUT_MS, SessionGrant, SessionRequest};
+use quorate_model::session::will::PreviousWill;
+use quorate_model::session::{SessionGrant, SessionRequest};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
+use quorate_model::timing::Timing;
 use quorate_mqtt::packet::Packet;
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
@@ -40,13 +42,18 @@ use crate::turn::{Effect, Timer, Turn};
 use crate::util::handler;
 use crate::{authorization, delivery, publish, subscribe};
 
+/// How long a CONNECT waits for a handover: long enough for a silent node to be marked down, even
+/// if the leader changes meanwhile.
+const MAX_HANDOVER_WAIT_MS: u64 = Timing::DEFAULT.failover_timeout.as_millis() as u64;
+
 /// The connections whose claim cannot be proposed yet.
 #[derive(Debug, Default)]
 pub(crate) struct WaitingClaims {
     /// A new session starts at the end of each shard, so those offsets must be known.
     for_log_ends: Vec<ConnectionKey>,
-    /// Another node is handing over the client's session.
-    for_handover: Vec<(ClientId, ConnectionKey)>,
+    /// Each client's newest connection that waits for a handover, and the node that it waits for.
+    /// An entry stays until the handover ends, even if its connection closes.
+    for_handover: BTreeMap<ClientId, (ConnectionKey, Origin)>,
 }
 
 /// The result of a successful claim.
@@ -54,7 +61,7 @@ struct ClaimGrant {
     epoch: Epoch,
     /// The will of the client's previous connection on any node, which this node must now publish
     /// or discard.
-    previous_will: Option<Will>,
+    previous_will: Option<PreviousWill>,
     /// Present if the session is persistent.
     session_grant: Option<SessionGrant>,
 }
@@ -253,11 +260,9 @@ impl ClaimHandler<'_> {
             }
         };
         self.connections.set_phase(key, Phase::Claiming(pending));
-        // If another node may own the client ID, the reply waits briefly for all nodes to apply the
-        // claim.
+        self.ownership.begin_claim(&client);
         let continuation = Continuation::Claim {
             connection: key,
-            takes_over: expected_epoch.is_some() && self.sessions.find(&client).is_none(),
             client,
         };
         self.turn.propose(command, continuation);
@@ -295,18 +300,19 @@ impl ClaimHandler<'_> {
                 // The starting position in each shard, used only if the claim creates the session.
                 cursors: self.shared.log.end_cursors().unwrap_or_default(),
                 has_local_state: pending.has_local_session,
-                force_takeover: pending.is_forced,
             },
         }
     }
 
     /// Retries or refuses a connect according to the reply to its claim, or returns what `attach`
-    /// needs to complete it. `reply` is `None` if the outcome is unknown.
+    /// needs to complete it. `reply` is `None` if the outcome is unknown. `revision` is that of the
+    /// claim's Raft entry.
     pub(crate) fn on_reply(
         &mut self,
         key: ConnectionKey,
         client: ClientId,
         reply: Option<Reply>,
+        revision: Revision,
     ) -> Option<Granted> {
         // `None` if the client has disconnected or been refused since the claim was proposed.
         let pending = self.connections.take_pending_connect(key);
@@ -314,6 +320,10 @@ impl ClaimHandler<'_> {
             Some(Reply::Claimed { epoch }) => (epoch, None, None),
             Some(Reply::ClaimedWithPreviousWill { epoch, will }) => (epoch, Some(will), None),
             Some(Reply::SessionClaimed(mut grant)) => (grant.epoch, grant.will.take(), Some(grant)),
+            Some(Reply::HandoverPending { holder }) => {
+                self.await_handover(key, pending?, holder, revision);
+                return None;
+            }
             // If the client is gone as well, there is nothing to undo.
             reply => {
                 self.on_not_granted(key, pending?, reply);
@@ -335,7 +345,7 @@ impl ClaimHandler<'_> {
     fn on_not_granted(
         &mut self,
         key: ConnectionKey,
-        mut pending: Box<PendingConnect>,
+        pending: Box<PendingConnect>,
         reply: Option<Reply>,
     ) {
         match reply {
@@ -343,38 +353,9 @@ impl ClaimHandler<'_> {
             Some(Reply::Rejected(Rejection::UserMismatch)) => {
                 self.refuse_user_mismatch(key, &pending);
             }
-            Some(Reply::HandoverPending) => {
-                self.claims
-                    .for_handover
-                    .push((pending.params.client_id.clone(), key));
-                self.connections.set_phase(key, Phase::Claiming(pending));
-                self.turn
-                    .set_timer_in(HANDOVER_TIMEOUT_MS, Timer::SessionHandover(key));
-            }
-            Some(Reply::Rejected(Rejection::ClaimLost {
-                current: current_epoch,
-            })) => {
-                // The expected epoch was wrong. Retry with the current one, if the client still
-                // needs this connection.
-                if self.has_newer_connection(&pending) {
-                    tracing::debug!("connect refused: superseded by a newer connection");
-                    self.connections.close(key, self.turn);
-                    return;
-                }
-                if self
-                    .connections
-                    .get(key)
-                    .is_none_or(Connection::has_hung_up)
-                {
-                    // Retrying would take the session from wherever the client has reconnected.
-                    tracing::debug!("client disconnected before CONNACK");
-                    self.connections.remove(key);
-                    return;
-                }
-                // A handover timeout sets `is_forced`, which takes the session without a handover.
-                // The session now has a different owner, so wait for that owner's handover first.
-                pending.is_forced = false;
-                self.propose_claim(key, pending, current_epoch);
+            // The expected epoch was wrong.
+            Some(Reply::Rejected(Rejection::ClaimLost { current })) => {
+                self.retry(key, pending, current);
             }
             Some(reply) => {
                 tracing::warn!(?reply, "client claim rejected");
@@ -385,6 +366,25 @@ impl ClaimHandler<'_> {
                 self.refuse(key, &pending, reason);
             }
         }
+    }
+
+    /// Claims again, if the client still needs this connection.
+    fn retry(&mut self, key: ConnectionKey, pending: Box<PendingConnect>, expected: Option<Epoch>) {
+        let connection = self.connections.get(key);
+        if self.has_newer_connection(&pending) {
+            self.close_superseded(key);
+        } else if connection.is_none_or(Connection::has_hung_up) {
+            // Retrying would take the session from wherever the client has reconnected.
+            tracing::debug!("client disconnected before CONNACK");
+            self.connections.remove(key);
+        } else {
+            self.propose_claim(key, pending, expected);
+        }
+    }
+
+    fn close_superseded(&mut self, key: ConnectionKey) {
+        tracing::debug!("connect refused: superseded by a newer connection");
+        self.connections.close(key, self.turn);
     }
 
     /// Whether a later CONNECT of the same client has already succeeded.
@@ -398,27 +398,77 @@ impl ClaimHandler<'_> {
         has_later_connection && !self.belongs_to_other_user(pending)
     }
 
-    /// Retries the claims that waited for another node to hand over this client's session. If
-    /// several connections wait, all of them claim, and the newest supersedes the others.
-    pub(crate) fn on_handover_done(&mut self, client: &ClientId) {
-        self.claim_after_handover(|waiting, _| waiting == client);
-    }
-
-    pub(crate) fn on_handover_timer(&mut self, key: ConnectionKey) {
-        self.claim_after_handover(|_, waiting| waiting == key);
-    }
-
-    fn claim_after_handover(&mut self, is_over: impl Fn(&ClientId, ConnectionKey) -> bool) {
-        let waiting = &mut self.claims.for_handover;
-        let ended = waiting.extract_if(.., |(client, key)| is_over(client, *key));
-        let ended: Vec<ConnectionKey> = ended.map(|(_, key)| key).collect();
-        for key in ended {
-            if let Some(mut pending) = self.connections.take_pending_connect(key) {
-                // Take the session even if its owner has not handed it over.
-                pending.is_forced = true;
-                let expected_epoch = pending.expected_epoch;
-                self.propose_claim(key, pending, expected_epoch);
+    /// Parks a connection whose claim at `revision` must wait for `holder`. Nothing is proposed
+    /// until a notice or the view shows that the wait is over.
+    fn await_handover(
+        &mut self,
+        key: ConnectionKey,
+        mut pending: Box<PendingConnect>,
+        holder: Origin,
+        revision: Revision,
+    ) {
+        let client = pending.params.client_id.clone();
+        if self.ownership.is_handed_over(&client, revision) || self.is_down(holder) {
+            let expected_epoch = pending.expected_epoch;
+            return self.retry(key, pending, expected_epoch);
+        }
+        // Only the client's newest connection waits, because it would supersede the others.
+        if let Some(&(rival, _)) = self.claims.for_handover.get(&client)
+            && let Some(rival_pending) = self.connections.pending_connect(rival)
+        {
+            if rival_pending.connect_seq > pending.connect_seq {
+                return self.close_superseded(key);
             }
+            self.close_superseded(rival);
+        }
+        if !mem::replace(&mut pending.has_waited, true) {
+            let deadline = self.turn.now().plus_millis(MAX_HANDOVER_WAIT_MS);
+            pending.deadline = pending.deadline.max(deadline);
+            self.turn.set_timer(pending.deadline, Timer::Connect(key));
+        }
+        self.claims.for_handover.insert(client, (key, holder));
+        self.connections.set_phase(key, Phase::Claiming(pending));
+    }
+
+    fn is_down(&self, origin: Origin) -> bool {
+        let mut is_down = false;
+        self.shared.control.view(&mut |view| {
+            let member = view.member(origin.node);
+            is_down = member
+                .is_none_or(|member| !member.is_up() || member.incarnation != origin.incarnation);
+        });
+        is_down
+    }
+
+    /// Repeats the claim that waited for the client's handover, which completed at `revision` and
+    /// left an owner with the epoch `current`.
+    pub(crate) fn on_handover_done(
+        &mut self,
+        client: &ClientId,
+        revision: Revision,
+        current: Option<Epoch>,
+    ) {
+        self.ownership.record_handover(client, revision);
+        if let Some((key, _)) = self.claims.for_handover.remove(client) {
+            self.resume_claim(key, current);
+        }
+    }
+
+    /// Repeats the claims that wait for a node that is now down, or all of them if this node
+    /// `has_missed_notices`.
+    pub(crate) fn review_handovers(&mut self, has_missed_notices: bool) {
+        for (client, (key, holder)) in mem::take(&mut self.claims.for_handover) {
+            if has_missed_notices || self.is_down(holder) {
+                self.resume_claim(key, None);
+            } else {
+                self.claims.for_handover.insert(client, (key, holder));
+            }
+        }
+    }
+
+    fn resume_claim(&mut self, key: ConnectionKey, expected_epoch: Option<Epoch>) {
+        if let Some(pending) = self.connections.take_pending_connect(key) {
+            self.retry(key, pending, expected_epoch);
         }
     }
 
@@ -435,23 +485,16 @@ impl ClaimHandler<'_> {
         let local_session = self.sessions.find(&client);
         let is_superseded =
             local_session.is_some_and(|session| self.sessions[session].epoch > epoch);
-        if is_superseded || self.ownership.has_newer_remote_claim(&client, epoch) {
+        if is_superseded {
             tracing::debug!("connect refused: superseded by a newer connection");
             self.refuse(key, &pending, ReasonCode::ServerUnavailable);
             if let Some(session_grant) = &grant.session_grant {
                 // The claim made other nodes forward the session's messages here; undo that.
                 subscribe::drop_unused_routes(session_grant, self.shared, self.turn);
             }
-            // The claim has made this node responsible for the previous connection's will. A
-            // delayed will is cancelled if a newer local connection shows that the client is back
-            // in time.
-            let is_cancelled = |will: &&Will| is_superseded && will.delay_s > 0;
-            if let Some(will) = grant
-                .previous_will
-                .as_ref()
-                .filter(|will| !is_cancelled(will))
-            {
-                publish_previous_will(&client, will, self.turn);
+            // The newer connection shows that the client is back in time to cancel a delayed will.
+            if let Some(previous) = &grant.previous_will {
+                self.settle_will(&client, previous, previous.will.delay_s == 0);
             }
         } else if self.belongs_to_other_user(&pending) {
             self.on_unused_grant(client, &grant);
@@ -475,6 +518,14 @@ impl ClaimHandler<'_> {
             });
         }
         None
+    }
+
+    /// Publishes or discards the will that a claim has taken.
+    fn settle_will(&mut self, client: &ClientId, previous: &PreviousWill, is_due: bool) {
+        match is_due {
+            true => publish_previous_will(client, previous, self.turn),
+            false => self.turn.remove_will((client.clone(), previous.epoch)),
+        }
     }
 
     /// Whether the grant omits the session's state because this node had a copy when it proposed
@@ -522,13 +573,15 @@ impl ClaimHandler<'_> {
         if let Some(session_grant) = &grant.session_grant {
             subscribe::drop_unused_routes(session_grant, self.shared, self.turn);
         }
-        let id = client.clone();
+        let (id, mut is_will_due) = (client.clone(), true);
         match self.sessions.find(&client) {
             Some(session) if self.sessions[session].epoch < epoch => {
                 // The claim has replaced this session's stored will with that of the failed
                 // connection. Claim again to restore the session's will.
-                self.sessions[session].set_epoch(epoch);
-                return self.ownership_handler().reclaim(session, Some(epoch), None);
+                let entry = &mut self.sessions[session];
+                is_will_due = !mem::take(&mut entry.has_stored_will);
+                entry.set_epoch(epoch);
+                self.ownership_handler().reclaim(session, Some(epoch), None);
             }
             // A newer local claim has superseded this one.
             Some(_) => {}
@@ -536,14 +589,16 @@ impl ClaimHandler<'_> {
             // as offline again. Otherwise release the client ID: on its next connect, the client
             // could mistake a session that this claim created for its earlier one.
             None if grant.previous_epoch().is_some() => {
-                self.ownership_handler().mark_session_offline(client, epoch);
+                // The will of a connection that was never accepted is not published.
+                self.turn.remove_will((client.clone(), epoch));
+                self.ownership_handler().abandon_claim(client, epoch);
             }
             None => self
                 .turn
                 .propose(Command::Release { client, epoch }, Continuation::Nothing),
         }
-        if let Some(will) = &grant.previous_will {
-            publish_previous_will(&id, will, self.turn);
+        if let Some(previous) = &grant.previous_will {
+            self.settle_will(&id, previous, is_will_due);
         }
     }
 
@@ -593,10 +648,9 @@ impl ClaimHandler<'_> {
         let (client, has_will) = (params.client_id.clone(), params.will.is_some());
         let expires = identity.expires(&self.shared.clock);
         // A delayed will is cancelled if the client resumes its session in time.
-        let is_cancelled = |will: &Will| will.delay_s > 0 && !params.clean_start;
         let mut is_will_due = previous_will
             .as_ref()
-            .is_some_and(|will| !is_cancelled(will));
+            .is_some_and(|previous| previous.will.delay_s == 0 || !session_present);
         let limits = &self.shared.limits;
         let connack = params.connack(session_present, final_auth_data.as_deref(), limits);
         self.connections
@@ -641,8 +695,8 @@ impl ClaimHandler<'_> {
             self.shared,
             self.turn,
         );
-        if let Some(will) = previous_will.filter(|_| is_will_due) {
-            publish_previous_will(&client, &will, self.turn);
+        if let Some(previous) = &previous_will {
+            self.settle_will(&client, previous, is_will_due);
         }
         Some((session, session_present))
     }
@@ -737,7 +791,8 @@ mod tests {
             generation: 0,
         };
         let reply = Some(Reply::Claimed { epoch: epoch(2) });
-        assert!(handler.on_reply(closed, client.clone(), reply).is_none());
+        let granted = handler.on_reply(closed, client.clone(), reply, Revision::new(2));
+        assert!(granted.is_none());
         fixture.proposed()
     }
 

@@ -78,6 +78,8 @@ pub(crate) struct Connection {
     /// The socket was reset or a write failed. Nothing more is written, but input that has
     /// already arrived is still read.
     has_failed: bool,
+    /// The connection is closing, but the client must not see that yet.
+    is_close_held: bool,
 }
 
 /// Why a connection is not read. The first reason holds until it ends; any other that applies by
@@ -151,6 +153,7 @@ impl Connection {
             sequencer: Sequencer::default(),
             is_half_closed: false,
             has_failed: false,
+            is_close_held: false,
         }
     }
 
@@ -167,9 +170,9 @@ impl Connection {
         matches!(self.phase, Phase::Closing { .. })
     }
 
-    /// Whether input is held up by the handling of CONNECT or by backpressure.
+    /// Whether input is held up by the handling of CONNECT or DISCONNECT, or by backpressure.
     pub(crate) fn is_input_blocked(&self) -> bool {
-        self.phase.blocks_input() || self.is_paused()
+        self.phase.blocks_input() || self.is_paused() || self.is_close_held
     }
 
     /// Whether a packet is waiting, either in the packet queue or because it could not be queued.

@@ -62,10 +62,8 @@ pub(crate) struct PendingConnect {
     /// The epoch of the owner that this claim expects to replace; `None` if there is no owner. An
     /// owner's epoch is the Raft index at which its own claim committed.
     pub(crate) expected_epoch: Option<Epoch>,
-    /// The claim takes the session even if the current owner has not yet handed it over by saving
-    /// its state to the cluster. Set once this node has stopped waiting for that owner, and cleared
-    /// if the owner changes.
-    pub(crate) is_forced: bool,
+    /// The claim has had to wait for a handover, which extends `deadline` once.
+    pub(crate) has_waited: bool,
     /// This node already holds the persistent session, so the cluster need not return its state.
     pub(crate) has_local_session: bool,
 }
@@ -100,7 +98,7 @@ impl PendingConnect {
             charge: None,
             final_auth_data: None,
             expected_epoch: None,
-            is_forced: false,
+            has_waited: false,
             has_local_session: false,
         }
     }

@@ -47,6 +47,8 @@ const EARLY_FLUSH_BYTES: usize = 64 * 1024;
 const SMALL_REMAINDER_BYTES: usize = READ_BUFFER_BYTES / 4;
 /// How long a closing connection stays open for the client to read its final packets.
 const LINGER_MS: u64 = 2_000;
+/// The longest time that `hold_close` keeps a socket open. Covers an election.
+const MAX_CLOSE_HOLD_MS: u64 = 2_000;
 /// How long backpressure or a rate limit may delay the remaining input of a failed socket.
 const FAILED_SOCKET_GRACE_MS: u64 = 2_000;
 /// How long a packet queue may outlive its client. Longer than a SUBACK takes while there is a
@@ -337,6 +339,7 @@ impl Connections {
             is_write_shut_down: false,
             deadline,
         };
+        connection.is_close_held = false;
         connection.sequencer.clear(&mut self.queue_budget);
         connection.input = Vec::new();
         // Protocol layers such as TLS and WebSocket may have closing messages of their own to send.
@@ -353,6 +356,24 @@ impl Connections {
             self.remove(key);
         }
         session
+    }
+
+    /// Ends the connection's use, but keeps its socket open until `close` is called or
+    /// `MAX_CLOSE_HOLD_MS` has passed. The caller must detach the connection's session at once.
+    pub(crate) fn hold_close(&mut self, key: ConnectionKey, turn: &mut Turn) {
+        let Some(connection) = lookup(&mut self.slots, key) else {
+            return;
+        };
+        let deadline = turn.now().plus_millis(MAX_CLOSE_HOLD_MS);
+        connection.phase = Phase::Closing {
+            is_write_shut_down: false,
+            deadline,
+        };
+        connection.is_close_held = true;
+        connection.sequencer.clear(&mut self.queue_budget);
+        connection.input = Vec::new();
+        self.charge_partial_packet(key, (0, 0));
+        turn.set_timer(deadline, Timer::Linger(key));
     }
 
     pub(crate) fn on_linger_timer(&mut self, key: ConnectionKey, now: MonotonicTime) {
@@ -877,6 +898,7 @@ impl Connections {
         let is_flushed = status == WriteStatus::Complete;
         // A closing connection is removed when the client closes its side or the linger time ends.
         if is_flushed
+            && !connection.is_close_held
             && let Phase::Closing {
                 is_write_shut_down, ..
             } = &mut connection.phase

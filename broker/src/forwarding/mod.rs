@@ -181,9 +181,9 @@ impl ForwardHandler<'_> {
         for (node, groups) in &nodes {
             let load = self.forwarder.peer_load(*node);
             // QoS 0 messages are dropped if the peer is both congested and unreachable, or if its
-            // send queue is full.
+            // send queue is full. A will is exempt: its `ack_id` waits for the peer at any QoS.
             let drops_qos0 = matches!(load, Load::CongestedUnreachable | Load::Full);
-            if drops_qos0 && message.meta.qos == QoS::AtMostOnce {
+            if drops_qos0 && message.meta.qos == QoS::AtMostOnce && ack_id.is_none() {
                 let not_forwarded = &self.shared.metrics.not_forwarded;
                 not_forwarded.fetch_add(1, Ordering::Relaxed);
                 continue;

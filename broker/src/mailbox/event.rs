@@ -80,6 +80,8 @@ pub(crate) enum ReactorEvent {
     /// An event from the cluster about one client. For a takeover, dropping the sender signals that
     /// it has been handled.
     Notice(Notice, Option<mpsc::Sender<()>>),
+    /// A node may have gone down, which ends the wait for its handovers.
+    MembersChanged,
     /// An admin request for the state of a client.
     Describe {
         client: ClientId,

@@ -8,6 +8,7 @@ use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_model::state::command::Command;
 use quorate_mqtt::message::Message;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{DisconnectReason, Input, Output};
@@ -16,7 +17,7 @@ use super::releases::Releases;
 use crate::connection::Connections;
 use crate::ids::{ConnectionKey, SessionKey};
 use crate::persistent::LogReader;
-use crate::proposals::release_cost;
+use crate::proposals::{Continuation, release_cost};
 use crate::session::Sessions;
 use crate::shared::Shared;
 use crate::turn::{Effect, Turn};
@@ -34,7 +35,12 @@ pub(crate) struct LifecycleHandler<'a> {
 impl LifecycleHandler<'_> {
     /// Does nothing if the connection is already closing.
     pub(crate) fn close(&mut self, key: ConnectionKey) {
-        if self
+        if let Some(session) = self.connections.session(key)
+            && self.await_will_removal(session, key)
+        {
+            self.connections.hold_close(key, self.turn);
+            self.detach(session);
+        } else if self
             .connections
             .get(key)
             .is_some_and(|connection| !connection.is_closing())
@@ -42,6 +48,23 @@ impl LifecycleHandler<'_> {
         {
             self.detach(session);
         }
+    }
+
+    /// Returns whether a DISCONNECT has cancelled a will that the cluster still stores. The socket
+    /// then closes when the removal has committed, so that the close confirms it to the client.
+    fn await_will_removal(&mut self, session: SessionKey, key: ConnectionKey) -> bool {
+        let entry = &mut self.sessions[session];
+        if entry.is_reclaiming || entry.session.will().is_some() {
+            return false;
+        }
+        let id = (entry.session.client_id().clone(), entry.epoch);
+        // A DISCONNECT that had to queue has proposed the removal already.
+        let must_wait = entry.has_stored_will || self.releases.is_will_active(&id);
+        if must_wait {
+            entry.drop_cancelled_will(self.turn);
+            self.releases.close_after_removal(id, key);
+        }
+        must_wait
     }
 
     /// If the connection has queued packets, it is closed only after they have been handled.
@@ -99,6 +122,10 @@ impl LifecycleHandler<'_> {
     /// Runs the session's due timeouts and schedules its next timer.
     pub(crate) fn tick(&mut self, session: SessionKey) {
         let (handle, entry) = (self.sessions.handle(session), &self.sessions[session]);
+        if entry.connection.is_none() && self.turn.is_draining() {
+            // The cluster handles the session's will and expiry once this node is down.
+            return;
+        }
         if entry.connection.is_some() && entry.access.expires() <= self.turn.now() {
             let client = entry.session.client_id();
             tracing::debug!(%client, "disconnecting client: its credentials have expired");
@@ -180,10 +207,18 @@ impl LifecycleHandler<'_> {
         let mut entry = self.sessions.remove(session);
         self.shared.metrics.sessions.fetch_sub(1, Ordering::Relaxed);
         let will = will.filter(|_| entry.has_stored_will);
-        // A node that is shutting down may stop before it could publish the will. It keeps the
-        // claim, so that another node publishes the will once this one is marked down.
         if will.is_none() || !self.turn.is_draining() {
             self.releases.release(&entry, will, Some(cost), self.turn);
+        } else if let Some(epoch) = entry.stable_epoch() {
+            // This node may stop before it could publish the will. It keeps the claim and reports
+            // only the disconnect, so the will goes to the client's next owner without a wait, or
+            // to any node once this one is down.
+            let leave = Command::LeaveSession {
+                client: entry.session.client_id().clone(),
+                epoch,
+                expiry_s: Some(0),
+            };
+            self.turn.propose(leave, Continuation::Nothing);
         }
         for (_, continuation) in entry.take_deferred_commands() {
             self.turn.emit(Effect::Abandon(continuation));
@@ -193,11 +228,8 @@ impl LifecycleHandler<'_> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::state::command::Command;
-
     use super::*;
     use crate::fixture::{Fixture, epoch};
-    use crate::proposals::Continuation;
 
     fn run(fixture: &mut Fixture, operation: impl FnOnce(&mut LifecycleHandler<'_>)) {
         operation(&mut LifecycleHandler {

@@ -1,7 +1,7 @@
 //! Keeps the clients of a reactor consistent with the ownership recorded in the cluster state.
 //!
 //! A node owns a client through a *claim*, and the claim with the highest epoch wins. This module
-//! ends the sessions that another node has claimed, and performs *resync*: claiming all local
+//! hands over the clients that another node asks for, and performs *resync*: claiming all local
 //! clients and adding all routes again after the node rejoined or restored its view from a
 //! snapshot. Claiming the client of an existing session again is a *reclaim*. A successful reclaim
 //! gives the session a new epoch, so commands that must carry the epoch are deferred until the
@@ -12,14 +12,14 @@
 mod lifecycle;
 mod releases;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 pub(crate) use lifecycle::LifecycleHandler;
 use quorate_model::access::UserName;
-use quorate_model::ids::Epoch;
+use quorate_model::ids::{Epoch, Revision};
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::will::Will;
+use quorate_model::session::will::{PreviousWill, Will, WillId};
 use quorate_model::session::{SessionGrant, SessionRequest};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
@@ -39,16 +39,21 @@ use crate::subscribe;
 use crate::turn::{Effect, Timer, Turn};
 use crate::util::handler;
 
-/// Number of takeovers remembered for comparison with local claims that are still in flight.
-const MAX_RECENT_TAKEOVERS: usize = 1_024;
-
 #[derive(Debug, Default)]
 pub(crate) struct Ownership {
-    /// Clients recently claimed by other nodes, each with the epoch of that claim. Used to detect
-    /// that one of this node's claims was superseded before its reply arrived.
-    recent_takeovers: VecDeque<(ClientId, Epoch)>,
+    /// The clients with a claim or reclaim in flight.
+    claims: BTreeMap<ClientId, ClaimsInFlight>,
     /// Commands to propose again when the retry timer fires.
     retries: Vec<Retry>,
+}
+
+/// Notices and replies take different paths, so a notice can overtake the reply to the claim that
+/// it concerns. It is then kept here until that reply has been handled.
+#[derive(Debug, Default)]
+struct ClaimsInFlight {
+    count: usize,
+    handover_requested: Option<Epoch>,
+    handover_completed: Option<Revision>,
 }
 
 /// A command that was rejected or got no reply. Its guard keeps the resync unfinished.
@@ -57,22 +62,36 @@ enum Retry {
     Client(SessionHandle, Option<ResyncGuard>),
     Route(TopicFilter, Option<ResyncGuard>),
     Will(DueWill),
+    WillRemoval(WillId),
 }
 
 impl Ownership {
-    fn record_takeover(&mut self, client: ClientId, epoch: Epoch) {
-        if self.recent_takeovers.len() >= MAX_RECENT_TAKEOVERS {
-            self.recent_takeovers.pop_front();
-        }
-        self.recent_takeovers.push_back((client, epoch));
+    pub(crate) fn begin_claim(&mut self, client: &ClientId) {
+        self.claims.entry(client.clone()).or_default().count += 1;
     }
 
-    /// Whether another node has claimed the client after `epoch`.
-    pub(crate) fn has_newer_remote_claim(&self, client: &ClientId, epoch: Epoch) -> bool {
-        let is_newer_claim = |(claimed_client, claim_epoch): &(ClientId, Epoch)| {
-            claimed_client == client && epoch < *claim_epoch
-        };
-        self.recent_takeovers.iter().any(is_newer_claim)
+    /// Records that the reply to a claim has been handled. Returns the epoch of a handover request
+    /// that waited for it, which the caller must handle again.
+    pub(crate) fn end_claim(&mut self, client: &ClientId) -> Option<Epoch> {
+        let claims = self.claims.get_mut(client)?;
+        let requested = claims.handover_requested.take();
+        claims.count -= 1;
+        if claims.count == 0 {
+            self.claims.remove(client);
+        }
+        requested
+    }
+
+    pub(crate) fn record_handover(&mut self, client: &ClientId, revision: Revision) {
+        if let Some(claims) = self.claims.get_mut(client) {
+            claims.handover_completed = Some(revision);
+        }
+    }
+
+    /// Whether the handover that a claim requested at `revision` has already completed.
+    pub(crate) fn is_handed_over(&self, client: &ClientId, revision: Revision) -> bool {
+        let claims = self.claims.get(client);
+        claims.is_some_and(|claims| claims.handover_completed >= Some(revision))
     }
 }
 
@@ -93,27 +112,44 @@ impl OwnershipHandler<'_> {
         })
     }
 
-    /// Handles another node's claim of `client` at `epoch`.
-    pub(crate) fn on_takeover(&mut self, client: ClientId, epoch: Epoch) {
-        if let Some(session) = self.sessions.find(&client) {
-            // This node's own claim is at least as new, so the notice is stale.
-            if self.sessions[session].epoch >= epoch {
-                return;
-            }
+    /// Handles another node's claim of `client` at `epoch`. The notice is stale if this node's own
+    /// claim is at least as new.
+    pub(crate) fn on_takeover(&mut self, client: &ClientId, epoch: Epoch) {
+        if let Some(session) = self.sessions.find(client)
+            && self.sessions[session].epoch < epoch
+        {
             self.lifecycle_handler().end_taken_over_session(session);
         }
-        // Remember the takeover: an older claim by this node may still be awaiting its reply.
-        self.ownership.record_takeover(client, epoch);
     }
 
-    /// Disconnects a client that has connected to another node, which now waits for the session.
-    /// The request is stale, and ignored, if this node has claimed the session again since `epoch`.
-    pub(crate) fn on_handover_requested(&mut self, client: &ClientId, epoch: Epoch) {
-        if let Some(session) = self.sessions.find(client)
-            && self.sessions[session].epoch <= epoch
-        {
-            let reason = DisconnectReason::new(ReasonCode::SessionTakenOver);
-            self.lifecycle_handler().disconnect(session, reason);
+    /// Gives up this node's claim at `epoch`, because the client has connected to another node.
+    /// That node waits without a timeout for a `Release`, a `LeaveSession` or a newer claim.
+    pub(crate) fn on_handover_requested(&mut self, client: ClientId, epoch: Epoch) {
+        let session = self.sessions.find(&client);
+        if let Some(session) = session.filter(|session| self.sessions[*session].epoch >= epoch) {
+            if self.sessions[session].epoch == epoch {
+                self.hand_over(session);
+            }
+        } else if let Some(claims) = self.ownership.claims.get_mut(&client) {
+            claims.handover_requested = claims.handover_requested.max(Some(epoch));
+        } else {
+            // No connection uses the claim. Its release is under way, or a reply was lost.
+            self.on_takeover(&client, epoch);
+            self.abandon_claim(client, epoch);
+        }
+    }
+
+    fn hand_over(&mut self, session: SessionKey) {
+        let (entry, reason) = (&self.sessions[session], ReasonCode::SessionTakenOver);
+        if entry.persistent.is_none() {
+            self.lifecycle_handler().end_session(session, reason);
+        } else if entry.connection.is_some() {
+            self.lifecycle_handler()
+                .disconnect(session, DisconnectReason::new(reason));
+        } else {
+            // The first report of the disconnect may have failed.
+            self.log_reader
+                .go_offline(session, self.sessions, self.turn);
         }
     }
 
@@ -132,11 +168,12 @@ impl OwnershipHandler<'_> {
     /// Claims all local clients and adds all routes again, because the cluster may have dropped
     /// them or given the clients to other nodes.
     pub(crate) fn resync(&mut self, guard: &ResyncGuard) {
-        // Retry the queued requests to publish wills first. Each names the epoch that stored the
-        // will, and a new claim of the same client would discard that will.
+        // Retry the queued commands for wills first. Each names the epoch that stored the will, and
+        // a new claim of the same client would replace that will.
         for retry in mem::take(&mut self.ownership.retries) {
             match retry {
                 Retry::Will(will) => request_will(will, self.turn),
+                Retry::WillRemoval(id) => self.turn.remove_will(id),
                 other => self.ownership.retries.push(other),
             }
         }
@@ -172,7 +209,7 @@ impl OwnershipHandler<'_> {
         let had_stored_will = mem::replace(&mut entry.has_stored_will, will.is_some());
         let command = match entry.persistent {
             Some(_) => Command::ClaimSession {
-                client,
+                client: client.clone(),
                 request: SessionRequest {
                     expected: expected_epoch,
                     clean_start: false,
@@ -182,14 +219,16 @@ impl OwnershipHandler<'_> {
                     will,
                     cursors: self.shared.log.end_cursors().unwrap_or_default(),
                     has_local_state: true,
-                    force_takeover: true,
                 },
             },
-            None => claim_command(client, user, false, will, expected_epoch),
+            None => claim_command(client.clone(), user, false, will, expected_epoch),
         };
         let was_lost = expected_epoch.is_none();
+        self.ownership.begin_claim(&client);
         let reclaim = Reclaim {
             session,
+            client,
+            epoch: entry.epoch,
             had_stored_will,
             was_lost,
             guard,
@@ -209,6 +248,7 @@ impl OwnershipHandler<'_> {
         let granted_epoch = granted_epoch(&reply);
         let Some(entry) = self.sessions.resolve_mut(reclaim.session) else {
             // The session ended during the reclaim.
+            settle_replaced_will(&reclaim, &reply, self.turn);
             return self.releases.finish(number, granted_epoch, self.turn);
         };
         entry.is_reclaiming = false;
@@ -249,8 +289,11 @@ impl OwnershipHandler<'_> {
                     self.releases.finish(number, granted_epoch, self.turn);
                     self.on_reclaimed(&reclaim, &reply);
                 }
-                // Any other rejection: this node no longer owns the client.
-                None => self.lifecycle_handler().end_taken_over_session(session),
+                // Another node owns the client or is publishing its will.
+                None => {
+                    self.releases.finish(number, None, self.turn);
+                    self.lifecycle_handler().end_taken_over_session(session);
+                }
             },
         }
     }
@@ -258,6 +301,7 @@ impl OwnershipHandler<'_> {
     /// Continues a session under the epoch of its reclaim.
     fn on_reclaimed(&mut self, reclaim: &Reclaim, reply: &Reply) {
         let session = reclaim.session.key;
+        settle_replaced_will(reclaim, reply, self.turn);
         // Every claim marks the client as connected; correct that if it is not.
         self.log_reader
             .go_offline(session, self.sessions, self.turn);
@@ -266,16 +310,9 @@ impl OwnershipHandler<'_> {
         let entry = &mut self.sessions[session];
         // A normal DISCONNECT may have cancelled the will in the meantime.
         entry.drop_cancelled_will(self.turn);
-        // A claim returns the will that it replaced, normally for the new owner to publish. Do not
-        // publish it here: a reclaim continues the session and ends no connection.
-        let will_was_returned = match reply {
-            Reply::ClaimedWithPreviousWill { .. } => true,
-            Reply::SessionClaimed(grant) => grant.will.is_some(),
-            _ => false,
-        };
         // This node had stored a will, but the claim found none to replace: the cluster
         // has published it.
-        let will_was_published = reclaim.had_stored_will && !will_was_returned;
+        let will_was_published = reclaim.had_stored_will && previous_will(reply).is_none();
         if will_was_published {
             // The reclaim stored the will again. Remove it, so that it is not published
             // twice.
@@ -325,19 +362,15 @@ impl OwnershipHandler<'_> {
                 .turn
                 .propose(Command::Release { client, epoch }, Continuation::Nothing),
             Some(_) => {
-                let take_will = Command::TakeWill {
-                    client: client.clone(),
-                    epoch,
-                };
-                self.turn.propose(take_will, Continuation::Nothing);
+                self.turn.remove_will((client.clone(), epoch));
                 // The claim marked the client as connected, which it is not.
-                self.mark_session_offline(client, epoch);
+                self.abandon_claim(client, epoch);
             }
         }
     }
 
-    /// Marks a claimed session as offline again because no connection will use it.
-    pub(crate) fn mark_session_offline(&mut self, client: ClientId, epoch: Epoch) {
+    /// Gives up a claim that no connection will use, and leaves any session offline.
+    pub(crate) fn abandon_claim(&mut self, client: ClientId, epoch: Epoch) {
         let leave = Command::LeaveSession {
             client,
             epoch,
@@ -373,8 +406,18 @@ impl OwnershipHandler<'_> {
                 let client = &will.will.client;
                 tracing::debug!(%client, %rejection, "will not published: request rejected");
             }
-            Some(_) => self.turn.emit(Effect::PublishWill(will.will)),
+            Some(_) => self.turn.emit(Effect::PublishWill(will)),
             None => self.retry_later(Retry::Will(will)),
+        }
+    }
+
+    /// Closes the connection, if any, that waited for a will's removal. `reply` is `None` if the
+    /// outcome is unknown, and the removal is then retried later.
+    pub(crate) fn on_will_removed(&mut self, id: WillId, reply: Option<&Reply>) {
+        if reply.is_none() {
+            self.retry_later(Retry::WillRemoval(id));
+        } else if let Some(connection) = self.releases.end_will(&id) {
+            self.connections.close(connection, self.turn);
         }
     }
 
@@ -388,7 +431,11 @@ impl OwnershipHandler<'_> {
             match retry {
                 Retry::Client(session, guard) => {
                     match self.sessions.resolve(session).map(|entry| entry.epoch) {
-                        Some(epoch) => self.reclaim(session.key, Some(epoch), guard),
+                        Some(epoch) => {
+                            // Take a will that has fallen due, or the reclaim would replace it.
+                            self.releases.finish(session.number, Some(epoch), self.turn);
+                            self.reclaim(session.key, Some(epoch), guard);
+                        }
                         None => self.releases.finish(session.number, None, self.turn),
                     }
                 }
@@ -396,8 +443,29 @@ impl OwnershipHandler<'_> {
                     subscribe::resync_route(filter, guard, self.shared, self.turn);
                 }
                 Retry::Will(will) => request_will(will, self.turn),
+                Retry::WillRemoval(id) => self.turn.remove_will(id),
             }
         }
+    }
+}
+
+/// Disposes of the will that a reclaim has taken. The session's own will is discarded, because the
+/// reclaim has stored it again. Any other belongs to a connection that has ended.
+fn settle_replaced_will(reclaim: &Reclaim, reply: &Reply, turn: &mut Turn) {
+    match previous_will(reply) {
+        Some(will) if will.epoch == reclaim.epoch => {
+            turn.remove_will((reclaim.client.clone(), will.epoch));
+        }
+        Some(will) => publish_previous_will(&reclaim.client, will, turn),
+        None => {}
+    }
+}
+
+fn previous_will(reply: &Reply) -> Option<&PreviousWill> {
+    match reply {
+        Reply::ClaimedWithPreviousWill { will, .. } => Some(will),
+        Reply::SessionClaimed(grant) => grant.will.as_ref(),
+        _ => None,
     }
 }
 
@@ -431,7 +499,6 @@ pub(crate) fn claim_command(
                 will,
                 cursors: Vec::new(),
                 has_local_state: false,
-                force_takeover: false,
             },
         },
         Some(will) => Command::ClaimWithWill {
@@ -451,29 +518,67 @@ mod tests {
     use super::*;
     use crate::fixture::{Fixture, epoch};
 
+    fn run(
+        fixture: &mut Fixture,
+        ownership: &mut Ownership,
+        operation: impl FnOnce(&mut OwnershipHandler<'_>),
+    ) {
+        operation(&mut OwnershipHandler {
+            shared: &fixture.shared,
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+            log_reader: &mut LogReader::default(),
+            releases: &mut Releases::default(),
+            ownership,
+        });
+    }
+
     #[test]
-    fn only_a_newer_remote_claim_ends_the_session_and_is_remembered() {
+    fn only_a_newer_remote_claim_ends_the_session() {
         let (mut fixture, mut ownership) = (Fixture::new(), Ownership::default());
         let session = fixture.session("a");
         let client = fixture.sessions[session].session.client_id().clone();
         for (remote, is_newer) in [(epoch(1), false), (epoch(2), true)] {
-            OwnershipHandler {
-                shared: &fixture.shared,
-                turn: &mut fixture.turn,
-                connections: &mut fixture.connections,
-                sessions: &mut fixture.sessions,
-                log_reader: &mut LogReader::default(),
-                releases: &mut Releases::default(),
-                ownership: &mut ownership,
-            }
-            .on_takeover(client.clone(), remote);
+            run(&mut fixture, &mut ownership, |handler| {
+                handler.on_takeover(&client, remote);
+            });
             assert_eq!(fixture.sessions.find(&client).is_none(), is_newer);
-            assert_eq!(
-                ownership.has_newer_remote_claim(&client, epoch(1)),
-                is_newer
-            );
         }
         let epoch = epoch(1);
         assert_eq!(fixture.proposed(), [Command::Release { client, epoch }]);
+    }
+
+    #[test]
+    fn handover_request_waits_for_the_reply_that_it_overtook() {
+        let (mut fixture, mut ownership) = (Fixture::new(), Ownership::default());
+        let (client, epoch) = (ClientId::new("a").unwrap(), epoch(2));
+        ownership.begin_claim(&client);
+        run(&mut fixture, &mut ownership, |handler| {
+            handler.on_handover_requested(client.clone(), epoch);
+        });
+        assert!(fixture.proposed().is_empty());
+        assert_eq!(ownership.end_claim(&client), Some(epoch));
+
+        // The reply has left no session, so the claim is abandoned.
+        run(&mut fixture, &mut ownership, |handler| {
+            handler.on_handover_requested(client.clone(), epoch);
+        });
+        let leave = Command::LeaveSession {
+            client,
+            epoch,
+            expiry_s: None,
+        };
+        assert_eq!(fixture.proposed(), [leave]);
+    }
+
+    #[test]
+    fn early_completion_answers_only_earlier_claims() {
+        let (mut ownership, client) = (Ownership::default(), ClientId::new("a").unwrap());
+        ownership.begin_claim(&client);
+        assert!(!ownership.is_handed_over(&client, Revision::new(4)));
+        ownership.record_handover(&client, Revision::new(5));
+        assert!(ownership.is_handed_over(&client, Revision::new(4)));
+        assert!(!ownership.is_handed_over(&client, Revision::new(6)));
     }
 }

@@ -1,27 +1,33 @@
 //! Gives up claims, and obtains the right to publish wills.
 //!
 //! A will is stored in the cluster state with the claim of its client ID, in case its node fails.
-//! Before publishing a will, a node must remove it with `TakeWill` or receive it with a later
-//! claim. The cluster grants each will to one node, so it is not published twice.
+//! Before publishing a will, a node must take it, with `TakeWill` or with a later claim. The
+//! cluster lets one live node take each will, and offers it again until that node has removed it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_model::ids::Epoch;
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::will::Will as StoredWill;
+use quorate_model::session::will::{PreviousWill, Will as StoredWill, WillId};
 use quorate_model::state::command::Command;
 use quorate_mqtt::message::{Message, SessionNumber};
 use quorate_mqtt::session::Will;
 
+use crate::ids::ConnectionKey;
 use crate::proposals::{ClientWill, Continuation, DueWill};
 use crate::session::SessionEntry;
 use crate::turn::{Effect, Turn};
 
-/// The releases that are held back during a reclaim (a repeated claim of a session's client ID),
-/// because they must carry the new claim's epoch.
 #[derive(Debug, Default)]
 pub(crate) struct Releases {
+    /// The releases that are held back during a reclaim (a repeated claim of a session's client
+    /// ID), because they must carry the new claim's epoch.
     deferred: Vec<Release>,
+    /// The wills that are being published or removed, each with the connection whose close waits
+    /// for the removal. The cluster may grant such a will again, which must have no effect. It
+    /// does not once the removal has committed, and replies arrive in commit order.
+    active_wills: BTreeMap<WillId, Option<ConnectionKey>>,
 }
 
 /// A will to publish, a claim to give up, or both.
@@ -36,6 +42,30 @@ struct Release {
 }
 
 impl Releases {
+    /// Records that a will is being published or removed. Returns false if it already was.
+    pub(crate) fn begin_will(&mut self, id: WillId) -> bool {
+        let is_new = !self.is_will_active(&id);
+        self.active_wills.entry(id).or_default();
+        is_new
+    }
+
+    /// Forgets a will that has been removed or has failed. Returns the connection to close.
+    pub(crate) fn end_will(&mut self, id: &WillId) -> Option<ConnectionKey> {
+        self.active_wills.remove(id).flatten()
+    }
+
+    pub(super) fn close_after_removal(&mut self, id: WillId, connection: ConnectionKey) {
+        self.active_wills.insert(id, Some(connection));
+    }
+
+    pub(super) fn is_will_active(&self, id: &WillId) -> bool {
+        self.active_wills.contains_key(id)
+    }
+
+    pub(crate) fn has_active_wills(&self) -> bool {
+        !self.active_wills.is_empty()
+    }
+
     /// Requests the right to publish `will` and, if `release_cost` is set, gives up the claim.
     pub(super) fn release(
         &mut self,
@@ -101,20 +131,24 @@ pub(super) fn request_will(will: DueWill, turn: &mut Turn) {
 }
 
 /// Requests the right to publish a will that the cluster has offered to this node, because it
-/// is due and no live node has published it.
+/// is due and has not been published. A node that is shutting down leaves it to another.
 pub(crate) fn request_orphaned_will(
     client: ClientId,
     epoch: Epoch,
     will: &StoredWill,
     turn: &mut Turn,
 ) {
-    let will = from_stored(client, will, turn);
-    request_will(DueWill { epoch, will }, turn);
+    if !turn.is_draining() {
+        let will = from_stored(client, will, turn);
+        request_will(DueWill { epoch, will }, turn);
+    }
 }
 
 /// Publishes the will of a client's previous connection, which this node received with a claim.
-pub(crate) fn publish_previous_will(client: &ClientId, will: &StoredWill, turn: &mut Turn) {
-    turn.emit(Effect::PublishWill(from_stored(client.clone(), will, turn)));
+pub(crate) fn publish_previous_will(client: &ClientId, previous: &PreviousWill, turn: &mut Turn) {
+    let will = from_stored(client.clone(), &previous.will, turn);
+    let epoch = previous.epoch;
+    turn.emit(Effect::PublishWill(DueWill { epoch, will }));
 }
 
 fn from_stored(client: ClientId, will: &StoredWill, turn: &Turn) -> ClientWill {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_model::access::WillAuthor;
 use quorate_model::ids::{Epoch, NodeId, Revision};
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::WillId;
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
@@ -27,15 +28,15 @@ pub(crate) enum Continuation {
     Claim {
         connection: ConnectionKey,
         client: ClientId,
-        /// The claim expects to replace another node as the owner of the client ID.
-        takes_over: bool,
     },
     /// The client ID of an existing local session is claimed again: during a resync, or because the
     /// claim of a failed connection attempt with the same ID has replaced the session's claim.
     Reclaim(Reclaim),
-    /// A will that is due is removed from the cluster state. Only the node whose command removes
-    /// the will may publish it, so that it is not published twice.
+    /// A will that is due is taken. Only the node whose command succeeds may publish it, so that it
+    /// is not published twice.
     Will(Box<DueWill>),
+    /// A will that was published or cancelled is removed from the cluster state.
+    WillRemoval(WillId),
     /// The route of an existing or restored subscription, which is retried until it commits.
     ResyncRoute {
         filter: TopicFilter,
@@ -70,6 +71,8 @@ pub(crate) enum Continuation {
         append_slot: Option<AppendSlot>,
         /// Present if the publisher waits for an acknowledgement.
         publisher: Option<Publisher>,
+        /// Present if the message is a will.
+        will_ack: Option<PendingAckId>,
         /// `None` if there are no other nodes.
         forwarded_to: Option<Box<ForwardedTo>>,
     },
@@ -78,6 +81,9 @@ pub(crate) enum Continuation {
 #[derive(Debug)]
 pub(crate) struct Reclaim {
     pub(crate) session: SessionHandle,
+    pub(crate) client: ClientId,
+    /// The session's epoch before this claim.
+    pub(crate) epoch: Epoch,
     /// Whether this node had stored a will for the client in the cluster before this claim. If that
     /// will turns out to be gone, the cluster has published it.
     pub(crate) had_stored_will: bool,
@@ -94,6 +100,12 @@ pub(crate) struct DueWill {
     /// Epoch of the claim that stored the will.
     pub(crate) epoch: Epoch,
     pub(crate) will: ClientWill,
+}
+
+impl DueWill {
+    pub(crate) fn id(&self) -> WillId {
+        (self.will.client.clone(), self.epoch)
+    }
 }
 
 /// A will with what is needed to authorise it.
@@ -162,14 +174,14 @@ impl Continuation {
                 is_logged: true, ..
             } => Some(VisibilityWait::UntilLeaseExpiry),
             Self::Route(_) | Self::Subscription { .. } => Some(VisibilityWait::Brief),
-            // Give the previous owner time to disconnect its client before the CONNACK is sent.
-            Self::Claim { takes_over, .. } => takes_over.then_some(VisibilityWait::Brief),
             // After the acknowledgement, a new subscriber on any node must not get the topic's
             // previous retained message.
             Self::Retain { publisher, .. } => publisher.is_some().then_some(VisibilityWait::Brief),
             Self::Nothing
+            | Self::Claim { .. }
             | Self::Reclaim(_)
             | Self::Will(_)
+            | Self::WillRemoval(_)
             | Self::ResyncRoute { .. }
             | Self::Unsubscription(_)
             | Self::Checkpoint { .. } => None,

@@ -9,6 +9,7 @@
 mod pending_acks;
 mod plan;
 mod release;
+mod will;
 
 use std::mem;
 use std::sync::atomic::Ordering;
@@ -19,6 +20,7 @@ use plan::{Plan, Refusal, RetainAction};
 use quorate_conf::DenyAction;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::WillId;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
@@ -37,12 +39,12 @@ use crate::ids::{PendingAckId, SessionHandle, SessionKey};
 use crate::message_log::LogWaiter;
 use crate::peers::Transmission;
 use crate::persistent::{AppendHandler, Appender, LogReader};
-use crate::proposals::{AppendSlot, ClientWill, Continuation, ForwardedTo, Publisher};
+use crate::proposals::{AppendSlot, Continuation, ForwardedTo, Publisher};
 use crate::retained;
 use crate::routing::{GroupSelection, Router};
 use crate::session::Sessions;
 use crate::shared::Shared;
-use crate::turn::Turn;
+use crate::turn::{Effect, Turn};
 use crate::util::handler;
 
 /// The publishes in progress on one reactor.
@@ -52,11 +54,12 @@ pub(crate) struct Publishes {
     properties: Vec<u8>,
 }
 
-/// A packet whose response waits for confirmations.
-#[derive(Clone, Copy, Debug)]
+/// A packet whose response waits for confirmations, or a will whose removal does.
+#[derive(Debug)]
 enum Waiter {
     Publish(Publisher),
     Release(SessionHandle, PacketId),
+    Will(Box<WillId>),
 }
 
 impl Publishes {
@@ -93,7 +96,7 @@ pub(crate) fn admit(
     Ok(())
 }
 
-/// Where a message comes from. The default describes a will.
+/// Where a message comes from.
 #[derive(Clone, Copy, Default)]
 struct Origin {
     session: Option<SessionKey>,
@@ -103,6 +106,8 @@ struct Origin {
     is_delivered: bool,
     /// Identifies a persistent session's QoS 2 message, so that nodes can discard a second copy.
     transmission: Option<Transmission>,
+    /// Collects the confirmations of a will, which has no `publisher`.
+    will_ack: Option<PendingAckId>,
 }
 
 pub(crate) struct PublishHandler<'a> {
@@ -175,25 +180,10 @@ impl PublishHandler<'_> {
             publisher: self.publisher(session, inbound),
             is_delivered: inbound.already_delivered,
             transmission: self.transmission(session, inbound),
+            will_ack: None,
         };
         self.publish(&message, &origin);
         self.publishes.properties = properties;
-    }
-
-    /// Publishes a will, unless the client that registered it is no longer authorised to publish
-    /// it.
-    pub(crate) fn publish_will(&mut self, will: &ClientWill) {
-        let (shared, client) = (self.shared, &will.client);
-        let message = MessageRef::from_shared(&will.message);
-        let (topic, policy) = (message.topic, shared.policy.get());
-        let request = (topic, message.meta.qos, message.meta.retain);
-        if let Some(author) = &will.author
-            && (!policy.allows_will(author, client.as_str(), request)
-                || authorization::is_banned(shared, client, author.user.as_ref(), author.address))
-        {
-            return authorization::report(shared, Denied::Publish, client, topic, self.turn);
-        }
-        self.publish(&message, &Origin::default());
     }
 
     /// Rejects a publish, with an error ack at QoS 1 and 2. For `NotAuthorized`, `auth.deny_action`
@@ -312,11 +302,15 @@ impl PublishHandler<'_> {
             .publisher
             .map(|publisher| self.expect_confirmations(publisher, plan, is_matched));
         let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
+        let ack_id = ack_id.or(origin.will_ack);
+        if let Some(will_ack) = origin.will_ack {
+            self.expect_will_confirmations(will_ack, plan);
+        }
         if let Some(command) = retain.filter(|_| plan.retain_action == RetainAction::Propose) {
             // Propose while holding the router lock. A client that subscribes later misses the live
             // message, but its subscription then commits after this command, so it finds the
             // retained message.
-            self.propose_retain(message, plan, command, publisher);
+            self.propose_retain(message, plan, command, publisher, origin.will_ack);
         }
         drop(router);
         // `route` left the local recipients in `self.delivery`, and `plan` left the peers in
@@ -420,6 +414,7 @@ impl PublishHandler<'_> {
         plan: &Plan,
         command: Command,
         publisher: Option<Publisher>,
+        will_ack: Option<PendingAckId>,
     ) {
         let mut forwarded_to = None;
         if plan.is_live {
@@ -432,12 +427,14 @@ impl PublishHandler<'_> {
             forwarded_to = self.forwarder.routes().forwarded_to(&command);
         }
         let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
+        let ack_id = ack_id.or(will_ack);
         let append_slot = plan
             .append
             .map(|source| self.appender.queue_retained(message, source, ack_id));
         let continuation = Continuation::Retain {
             append_slot,
             publisher,
+            will_ack,
             forwarded_to,
         };
         self.turn.propose(command, continuation);
@@ -547,6 +544,7 @@ impl PublishHandler<'_> {
             Some(Waiter::Release(session, packet_id)) => {
                 self.on_released_by_peers(session, packet_id, ack_id);
             }
+            Some(Waiter::Will(id)) => self.turn.remove_will(*id),
             None => {}
         }
     }
@@ -566,9 +564,13 @@ impl PublishHandler<'_> {
 
     /// Answers a publish with an error because its delivery cannot be confirmed.
     pub(crate) fn fail(&mut self, ack_id: PendingAckId) {
-        if let Some(Waiter::Publish(publisher)) = self.publishes.pending_acks.remove(ack_id) {
-            let error = Err(ReasonCode::UnspecifiedError);
-            self.answer(&publisher, Input::PublishResult(publisher.ack_token, error));
+        match self.publishes.pending_acks.remove(ack_id) {
+            Some(Waiter::Publish(publisher)) => {
+                let error = Err(ReasonCode::UnspecifiedError);
+                self.answer(&publisher, Input::PublishResult(publisher.ack_token, error));
+            }
+            Some(Waiter::Will(id)) => self.turn.emit(Effect::WillFailed(*id)),
+            Some(Waiter::Release(..)) | None => {}
         }
     }
 

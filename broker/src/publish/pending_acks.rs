@@ -66,6 +66,13 @@ impl<P> PendingAcks<P> {
         (pending.remaining == 0).then(|| self.entries.remove(ack_id.index).publisher)
     }
 
+    /// Requires `count` further confirmations.
+    pub(super) fn require(&mut self, ack_id: PendingAckId, count: usize) {
+        if let Some(pending) = self.find(ack_id) {
+            pending.remaining += count;
+        }
+    }
+
     /// Stops tracking a publish so that the caller can answer it. Returns `None` if it has already
     /// been answered.
     pub(super) fn remove(&mut self, ack_id: PendingAckId) -> Option<P> {

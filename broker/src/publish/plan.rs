@@ -59,7 +59,7 @@ impl Plan {
             .then(source)
             .flatten();
         // A QoS 1 or 2 message without an ack is a will. It is appended even if the log is full,
-        // because it is published once and no client can retry it.
+        // because a retry would duplicate it for the live subscribers.
         let is_will = !has_ack && message.meta.qos != QoS::AtMostOnce;
         let is_unloggable =
             append.is_some() && (destinations.is_log_full && !is_will || !fits_into_log(message));

@@ -34,7 +34,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{DisconnectReason, Input, Output, Redispatch};
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::cluster::{DeliveredQos2, NOTICE_TIMEOUT};
+use crate::cluster::DeliveredQos2;
 use crate::connect::{ClaimHandler, HandshakeHandler, Handshakes, WaitingClaims};
 use crate::connection::{Connections, PauseReason, Received, key_for_token};
 use crate::delivery::{self, DeliveryHandler, LocalDelivery};
@@ -68,6 +68,8 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a reactor without connections waits for the other conditions in `is_finished`, counted
 /// from when all reactors have drained.
 const MAX_DRAIN_WAIT_MS: u64 = 1_000;
+/// Bounds the search of a client's old connection for a DISCONNECT, in reads of up to 64 KiB.
+const MAX_READS_BEFORE_TAKEOVER: usize = 16;
 
 /// The components are listed from the lowest layer up.
 pub(crate) struct Reactor {
@@ -256,14 +258,15 @@ impl Reactor {
     }
 
     /// Whether the event loop can exit: all connections are closed, persistent sessions have been
-    /// marked offline, and the other reactors have stopped choosing this one's sessions for shared
-    /// subscription messages that a peer could take.
+    /// marked offline, published wills have been removed, and the other reactors have stopped
+    /// choosing this one's sessions for shared subscription messages that a peer could take.
     fn is_finished(&self) -> bool {
         if self.all_drained_at == MonotonicTime::NEVER || !self.connections.is_empty() {
             return false;
         }
         let is_idle = self.shared.mailboxes[self.turn.reactor().index()].is_empty()
             && self.postponed_redispatches.is_empty()
+            && !self.releases.has_active_wills()
             && !self.sessions.is_any_going_offline();
         // The timeout is needed because the reactor may never become idle: peers can keep filling
         // the mailbox, and marking a session offline requires a quorum.
@@ -271,19 +274,12 @@ impl Reactor {
     }
 
     fn handle_events(&mut self, events: &Events) {
-        let (previous_poll, now) = (self.turn.now(), self.shared.clock.now());
+        let now = self.shared.clock.now();
         self.turn.set_now(now);
         if !self.turn.is_fenced() && !self.shared.lease.is_valid_at(now) {
             self.set_fenced(true);
         }
         self.check_policy_freshness();
-        if previous_poll.plus_millis(NOTICE_TIMEOUT.as_millis() as u64) <= now {
-            // When another node claims a client, a notice in the mailbox tells this reactor to end
-            // the session, and the takeover waits at most `NOTICE_TIMEOUT` for that. The thread may
-            // have stalled for that long, so its clients may be on other nodes by now. Handle the
-            // mailbox before any socket.
-            self.drain_mailbox();
-        }
         for event in events {
             if event.token() == WAKER {
                 self.drain_mailbox();
@@ -302,17 +298,21 @@ impl Reactor {
 
     // From the socket to the handler of a packet.
 
-    /// Reads once from the connection and handles all complete packets.
-    fn read(&mut self, key: ConnectionKey) {
+    /// Reads once from the connection and handles all complete packets. Returns whether there was
+    /// any input.
+    fn read(&mut self, key: ConnectionKey) -> bool {
         if self.packet_handler().pause_if_full(key) {
-            return;
+            return false;
         }
         let mut buffers = self.connections.take_read_buffers();
-        if let Some(received) = self.connections.read(key, &mut buffers, &mut self.turn) {
+        let received = self.connections.read(key, &mut buffers, &mut self.turn);
+        let has_input = received.is_some();
+        if let Some(received) = received {
             self.handle_input(key, received);
         }
         self.connections.recycle_read_buffers(buffers);
         self.settle();
+        has_input
     }
 
     fn resume_reads(&mut self, key: ConnectionKey) {
@@ -451,7 +451,7 @@ impl Reactor {
         }
     }
 
-    /// Flushes the packet queue of `client`'s current connection before a newer one takes over.
+    /// Handles the input of `client`'s current connection before a newer one takes over.
     /// `is_superseded` is given the local session's epoch, and returns false if the takeover is
     /// outdated.
     fn flush_before_takeover(
@@ -463,9 +463,15 @@ impl Reactor {
             && is_superseded(self.sessions[session].epoch)
             && let Some(key) = self.sessions[session].connection
         {
+            let is_persistent = self.sessions[session].persistent.is_some();
+            // The unread input may end in a DISCONNECT, which cancels the will.
+            for _ in 0..MAX_READS_BEFORE_TAKEOVER {
+                if !self.read(key) {
+                    break;
+                }
+            }
             // A client with a persistent session retransmits its queued QoS 2 messages to the new
             // owner, so flushing them here would duplicate them.
-            let is_persistent = self.sessions[session].persistent.is_some();
             if !(is_persistent && self.connections.has_queued_qos2(key)) {
                 self.flush_packet_queue(key);
             }
@@ -554,7 +560,13 @@ impl Reactor {
                 self.unpause(PauseReason::DestinationCongested);
             }
             Effect::Redispatch(undelivered) => self.redispatch(undelivered),
-            Effect::PublishWill(will) => self.publish_handler().publish_will(&will),
+            Effect::PublishWill(will) => {
+                if self.releases.begin_will(will.id()) {
+                    self.publish_handler().publish_will(&will);
+                }
+            }
+            Effect::WillSettled(id) => _ = self.releases.begin_will(id),
+            Effect::WillFailed(id) => _ = self.releases.end_will(&id),
             Effect::ReviewSubscriptions(session) => self.revocation_handler().review(session),
             Effect::ConfirmPublish {
                 ack_id,
@@ -598,7 +610,6 @@ impl Reactor {
         match timer {
             Timer::Listener(listener) => self.accept_handler().on_timer(usize::from(listener)),
             Timer::Connect(key) => self.handshake_handler().on_timer(key),
-            Timer::SessionHandover(key) => self.claim_handler().on_handover_timer(key),
             Timer::RateLimit(key) => {
                 self.connections.end_throttle(key);
                 self.resume_reads(key);
@@ -704,6 +715,7 @@ impl Reactor {
                 self.group_handler().on_member_connected(&group);
             }
             ReactorEvent::Notice(notice, _guard) => self.on_notice(notice),
+            ReactorEvent::MembersChanged => self.claim_handler().review_handovers(false),
             ReactorEvent::AccessChanged => {
                 self.sweep.restart(self.sessions.slot_count());
                 self.advance_sweep();
@@ -728,6 +740,7 @@ impl Reactor {
                     self.run_effects();
                 }
                 self.ownership_handler().resync(&guard);
+                self.claim_handler().review_handovers(true);
             }
             // The event may be stale, so check the lease against the current time.
             ReactorEvent::LeaseChanged => {
@@ -745,15 +758,21 @@ impl Reactor {
             // `epoch` is that of the new owner.
             Notice::TakenOver { client, epoch } => {
                 self.flush_before_takeover(&client, |local_epoch| local_epoch < epoch);
-                self.ownership_handler().on_takeover(client, epoch);
+                self.ownership_handler().on_takeover(&client, epoch);
             }
-            // Here `epoch` is this node's own, hence `<=`.
+            // Here `epoch` is this node's own.
             Notice::HandoverRequested { client, epoch } => {
-                self.flush_before_takeover(&client, |local_epoch| local_epoch <= epoch);
+                self.flush_before_takeover(&client, |local_epoch| local_epoch == epoch);
                 self.ownership_handler()
-                    .on_handover_requested(&client, epoch);
+                    .on_handover_requested(client, epoch);
             }
-            Notice::HandoverComplete { client } => self.claim_handler().on_handover_done(&client),
+            Notice::HandoverComplete {
+                client,
+                revision,
+                current,
+            } => self
+                .claim_handler()
+                .on_handover_done(&client, revision, current),
             Notice::WillDue {
                 client,
                 epoch,
@@ -774,11 +793,17 @@ impl Reactor {
         let is_granted = !matches!(reply, None | Some(Reply::Rejected(_)));
         match continuation {
             Continuation::Nothing => {}
-            Continuation::Claim {
-                connection, client, ..
-            } => self.on_claim_reply(connection, client, reply),
+            Continuation::Claim { connection, client } => {
+                self.on_claim_reply(connection, client.clone(), reply, revision);
+                self.end_claim(client);
+            }
             Continuation::Reclaim(reclaim) => {
+                let client = reclaim.client.clone();
                 self.ownership_handler().on_reclaim_result(reclaim, reply);
+                self.end_claim(client);
+            }
+            Continuation::WillRemoval(id) => {
+                self.ownership_handler().on_will_removed(id, reply.as_ref());
             }
             Continuation::Will(will) => self
                 .ownership_handler()
@@ -812,6 +837,7 @@ impl Reactor {
             Continuation::Retain {
                 append_slot,
                 publisher,
+                will_ack,
                 forwarded_to,
             } => {
                 if let Some(slot) = append_slot {
@@ -820,6 +846,10 @@ impl Reactor {
                 }
                 self.publish_handler()
                     .on_retain_result(publisher, forwarded_to, reply.as_ref());
+                if let Some(ack_id) = will_ack {
+                    self.publish_handler()
+                        .on_will_retained(ack_id, reply.as_ref());
+                }
             }
         }
         self.run_effects();
@@ -905,13 +935,27 @@ impl Reactor {
         self.claim_handler().claim(key);
     }
 
-    fn on_claim_reply(&mut self, key: ConnectionKey, client: ClientId, reply: Option<Reply>) {
+    /// Handles a handover request that arrived before the reply to the client's claim.
+    fn end_claim(&mut self, client: ClientId) {
+        self.run_effects();
+        if let Some(epoch) = self.ownership.end_claim(&client) {
+            self.on_notice(Notice::HandoverRequested { client, epoch });
+        }
+    }
+
+    fn on_claim_reply(
+        &mut self,
+        key: ConnectionKey,
+        client: ClientId,
+        reply: Option<Reply>,
+        revision: Revision,
+    ) {
         if let Some(epoch) = reply.as_ref().and_then(ownership::granted_epoch)
             && self.connections.pending_connect(key).is_some()
         {
             self.flush_before_takeover(&client, |local_epoch| local_epoch < epoch);
         }
-        let Some(granted) = self.claim_handler().on_reply(key, client, reply) else {
+        let Some(granted) = self.claim_handler().on_reply(key, client, reply, revision) else {
             return;
         };
         // The previous connection's messages go to other members while the client is offline.

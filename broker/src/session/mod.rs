@@ -111,7 +111,7 @@ impl SessionEntry {
 
     /// Removes the stored will if the session no longer has one, as after a normal DISCONNECT.
     pub(crate) fn drop_cancelled_will(&mut self, turn: &mut Turn) {
-        // During a reclaim, the epoch that `TakeWill` must carry is not known yet.
+        // During a reclaim, the epoch that `RemoveWill` must carry is not known yet.
         if !self.is_reclaiming && self.has_stored_will && self.session.will().is_none() {
             self.drop_stored_will(turn);
         }
@@ -120,8 +120,7 @@ impl SessionEntry {
     /// Removes the will from the cluster state without publishing it.
     pub(crate) fn drop_stored_will(&mut self, turn: &mut Turn) {
         self.has_stored_will = false;
-        let (client, epoch) = (self.session.client_id().clone(), self.epoch);
-        turn.propose(Command::TakeWill { client, epoch }, Continuation::Nothing);
+        turn.remove_will((self.session.client_id().clone(), self.epoch));
     }
 
     /// Proposes a command that carries the session's epoch. While the session is being reclaimed,

@@ -1,9 +1,10 @@
 //! Calls from a component to a higher layer.
 
+use quorate_model::session::will::WillId;
 use quorate_mqtt::session::Redispatch;
 
 use crate::ids::{ConnectionKey, PendingAckId, SessionHandle};
-use crate::proposals::{ClientWill, Continuation};
+use crate::proposals::{Continuation, DueWill};
 
 /// Work that a component cannot do itself, because it belongs to a higher layer.
 ///
@@ -27,8 +28,12 @@ pub(crate) enum Effect {
     ResumePublishers,
     /// Pass the messages that a departing group member had not acknowledged to other members.
     Redispatch(Vec<Redispatch>),
-    /// Publish a will that the cluster has granted to this node.
-    PublishWill(ClientWill),
+    /// Publish a will that this node has taken, unless it is already being published or removed.
+    PublishWill(DueWill),
+    /// The will's removal has been proposed, so it must not be published from now on.
+    WillSettled(WillId),
+    /// The will may not have reached every destination. Publish it again when it is next offered.
+    WillFailed(WillId),
     /// The session's permissions have changed: check its subscriptions and its queue.
     ReviewSubscriptions(SessionHandle),
     /// One destination of a publish is settled. If it was a peer that went down, the publish now

@@ -8,6 +8,7 @@ use std::mem;
 use std::sync::Arc;
 
 pub(crate) use effect::Effect;
+use quorate_model::session::will::WillId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::time::MonotonicTime;
 use timer::Deadlines;
@@ -158,6 +159,14 @@ impl Turn {
         self.has_proposed = true;
         self.proposals
             .add_with_cost(command, cost, self.reactor, Continuation::Nothing);
+    }
+
+    /// Queues the removal of a will that has been published or cancelled.
+    pub(crate) fn remove_will(&mut self, id: WillId) {
+        let (client, epoch) = id.clone();
+        self.emit(Effect::WillSettled(id.clone()));
+        let continuation = Continuation::WillRemoval(id);
+        self.propose(Command::RemoveWill { client, epoch }, continuation);
     }
 
     /// Whether a command has been queued since the previous call.

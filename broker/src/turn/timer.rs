@@ -34,8 +34,6 @@ pub(crate) enum Timer {
     /// Resumes accepting on a listener that exceeded its connection rate. Holds the listener's
     /// index in this reactor.
     Listener(u16),
-    /// Ends a connecting client's wait for another node to hand over its session.
-    SessionHandover(ConnectionKey),
     /// Retries registering this node's clients and subscribed filters, where the cluster has not
     /// confirmed them.
     ResyncRetry,

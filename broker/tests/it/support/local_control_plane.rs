@@ -16,6 +16,7 @@ use quorate_broker::{
     Unavailable, VisibilityWait,
 };
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::candidate::{Candidate, JoinCredential};
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
@@ -88,6 +89,38 @@ impl LocalControlPlane {
     /// Commits a command that does not come from the broker, even while commits are paused.
     pub(crate) fn commit(&self, command: Command) {
         assert_eq!(self.apply(vec![command]).replies, [Reply::Done]);
+    }
+
+    /// Admits node 2, which has no broker, and marks it up.
+    pub(crate) fn add_remote_node(&self) {
+        let candidate = Candidate {
+            id: NodeId::new(2),
+            name: NodeName::new("remote@127.0.0.1").unwrap(),
+            roles: Roles::Replicant,
+            key: [2; 32],
+            addresses: vec!["127.0.0.1:4371".to_owned()],
+            version: "0.1.0".to_owned(),
+        };
+        let member_up = Command::MemberUp {
+            incarnation: Incarnation::new(1),
+            addresses: candidate.addresses.clone(),
+            version: candidate.version.clone(),
+        };
+        self.commit(Command::AddMember {
+            candidate,
+            credential: JoinCredential::Cookie,
+        });
+        assert_eq!(self.commit_as_remote(member_up), Reply::Done);
+    }
+
+    /// Commits a command from node 2, even while commits are paused.
+    pub(crate) fn commit_as_remote(&self, command: Command) -> Reply {
+        let mut applied = self.apply_as(2, 1, vec![command]);
+        applied.outcomes.remove(0).unwrap().replies.remove(0)
+    }
+
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&ClusterState) -> T) -> T {
+        read(&self.state.lock().unwrap().0)
     }
 
     /// Returns the number of persistent sessions and the number of messages in the log.
@@ -220,13 +253,11 @@ impl LocalControlPlane {
         };
         let offer = Command::OfferWills { to: node };
         // The state machine emits one notice for each will that it offers.
-        self.apply_as_incarnation(2, vec![member_up, offer])
-            .notices
-            .len()
+        self.apply_as(1, 2, vec![member_up, offer]).notices.len()
     }
 
     fn apply(&self, commands: Vec<Command>) -> Committed {
-        let applied = self.apply_as_incarnation(1, commands);
+        let applied = self.apply_as(1, 1, commands);
         let outcome = applied.outcomes.into_iter().next().unwrap();
         Committed {
             revision: applied.revision,
@@ -234,17 +265,26 @@ impl LocalControlPlane {
         }
     }
 
-    /// Applies `commands` as the next Raft entry, on behalf of node 1 in the given incarnation.
-    fn apply_as_incarnation(&self, incarnation: u64, commands: Vec<Command>) -> Applied {
+    /// Applies `commands` as the next Raft entry, on behalf of `node` in the given incarnation.
+    fn apply_as(&self, node: u64, incarnation: u64, commands: Vec<Command>) -> Applied {
         let mut state = self.state.lock().unwrap();
         let (state, sequence) = &mut *state;
         *sequence += 1;
-        let batch = single_request(incarnation, *sequence, commands);
+        let mut batch = single_request(incarnation, *sequence, commands);
+        batch.requests[0].origin.node = NodeId::new(node);
         let entry = wire::encode_batch(&batch);
         let revision = state.revision().next();
         let applied = state.apply(revision, &batch, &entry);
         if applied.changes.iter().any(Change::affects_access) {
             self.peers.access_changed(state.view());
+        }
+        if node == 2 && applied.changes.iter().any(Change::affects_members) {
+            self.peers.members_changed(state.view());
+        }
+        for (recipient, notice) in &applied.notices {
+            if *recipient == NodeId::new(1) {
+                drop(self.peers.apply_notices(vec![notice.clone()]));
+            }
         }
         applied
     }

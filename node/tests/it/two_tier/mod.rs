@@ -9,6 +9,7 @@ mod admin_api;
 mod exactly_once;
 mod failover_clients;
 mod faults;
+mod ownership;
 mod partitions;
 mod rejected_replicants;
 mod routing;

@@ -1,0 +1,170 @@
+//! Takeovers between the broker and a scripted second node, and wills that must outlast a failure.
+
+use std::num::NonZeroU16;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_model::ids::{Epoch, Incarnation, NodeId, Timestamp};
+use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::owner::Owner;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use quorate_mqtt::packet::{Connect, LastWill};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use crate::support::{Client, TestBroker, last_will, persistent_connect, wait_until};
+
+const ID: &str = "device";
+
+fn client_id() -> ClientId {
+    ClientId::new(ID).unwrap()
+}
+
+fn broker() -> TestBroker {
+    let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(1));
+    broker.control_plane.add_remote_node();
+    broker
+}
+
+fn with_will(connect: Connect<'_>) -> Connect<'_> {
+    let will = LastWill {
+        retain: true,
+        ..last_will("will", QoS::AtMostOnce, b"gone")
+    };
+    Connect {
+        will: Some(will),
+        ..connect
+    }
+}
+
+fn owner(broker: &TestBroker) -> Option<Owner> {
+    let control_plane = &broker.control_plane;
+    control_plane.read(|state| state.owner(&client_id()).cloned())
+}
+
+fn has_unfinished_wills(broker: &TestBroker) -> bool {
+    let control_plane = &broker.control_plane;
+    control_plane.read(|state| state.has_due_wills(Timestamp::new(u64::MAX)))
+}
+
+fn claim_remotely(broker: &TestBroker) -> Reply {
+    let claim = Command::Claim {
+        client: client_id(),
+        expected_epoch: owner(broker).map(|owner| owner.epoch),
+    };
+    broker.control_plane.commit_as_remote(claim)
+}
+
+/// Whether the connection is open and has received nothing.
+fn is_silent(client: &mut Client) -> bool {
+    let timeout = client.socket.as_ref().unwrap().read_timeout().unwrap();
+    let received = client.receive_within(Duration::from_millis(1));
+    let socket = client.socket.as_ref().unwrap();
+    socket.set_read_timeout(timeout).unwrap();
+    matches!(received, Ok(None))
+}
+
+/// Returns a connection that waits for the remote node, and the epoch of that node's claim.
+fn waiting_connection(broker: &TestBroker) -> (Client, Epoch) {
+    claim_remotely(broker);
+    let mut client = broker.send_connect(&Connect::new(Version::V5, ID));
+    wait_until(|| !owner(broker).unwrap().waiters.is_empty());
+    // Another client's claim is not held up, and its reply follows that of the waiting claim.
+    let _other = broker.client(Version::V5, "other");
+    assert!(is_silent(&mut client));
+    (client, owner(broker).unwrap().epoch)
+}
+
+#[test]
+fn connack_waits_until_the_previous_owner_has_released_the_client() {
+    let broker = broker();
+    let (mut connection, epoch) = waiting_connection(&broker);
+    let client = client_id();
+    let release = Command::Release { client, epoch };
+    broker.control_plane.commit_as_remote(release);
+    connection.expect_accepted();
+}
+
+#[test]
+fn connack_waits_until_the_previous_owner_is_down() {
+    let broker = broker();
+    let (mut older, _) = waiting_connection(&broker);
+    let mut newer = broker.send_connect(&Connect::new(Version::V5, ID));
+    older.expect_closed();
+    broker.control_plane.commit_as_remote(Command::MemberDown {
+        node: NodeId::new(2),
+        incarnation: Incarnation::new(1),
+    });
+    newer.expect_accepted();
+}
+
+#[test]
+fn reconnect_to_another_node_does_not_publish_a_cancelled_will() {
+    let broker = broker();
+    let mut watcher = broker.watcher("will");
+    let mut client = broker.connect(&with_will(Connect::new(Version::V5, ID)));
+    broker.control_plane.pause_commits();
+    client.send_disconnect();
+    broker.control_plane.wait_for_pending_proposals(1);
+    let reply = claim_remotely(&broker);
+    assert!(matches!(reply, Reply::HandoverPending { .. }), "{reply:?}");
+    // The socket stays open until the will's removal has committed.
+    watcher.expect_nothing_pending();
+    assert!(is_silent(&mut client));
+    broker.control_plane.resume_commits();
+    client.expect_closed();
+    wait_until(|| owner(&broker).is_none());
+    assert!(matches!(claim_remotely(&broker), Reply::Claimed { .. }));
+    watcher.expect_nothing_pending();
+}
+
+#[test]
+fn handover_closes_the_connection_and_publishes_its_will_once() {
+    let broker = broker();
+    let mut watcher = broker.watcher("will");
+    let mut client = broker.connect(&with_will(Connect::new(Version::V5, ID)));
+    claim_remotely(&broker);
+    client.expect_disconnect(ReasonCode::SessionTakenOver);
+    watcher.expect_message("will", b"gone");
+    wait_until(|| matches!(claim_remotely(&broker), Reply::Claimed { .. }));
+    assert!(!has_unfinished_wills(&broker));
+    watcher.expect_nothing_pending();
+}
+
+#[test]
+fn will_stays_in_the_cluster_until_it_has_been_stored() {
+    let broker = broker();
+    let mut watcher = broker.watcher("will");
+    let client = broker.connect(&with_will(Connect::new(Version::V5, ID)));
+    broker.control_plane.pause_commits();
+    client.close_without_disconnect();
+    broker.control_plane.wait_for_pending_proposals(1);
+    broker.control_plane.commit_next();
+    watcher.expect_message("will", b"gone");
+    // The command that retains the will has not committed.
+    assert!(has_unfinished_wills(&broker));
+    broker.control_plane.resume_commits();
+    wait_until(|| !has_unfinished_wills(&broker));
+}
+
+#[test]
+fn shutdown_leaves_the_wills_of_persistent_sessions_to_the_cluster() {
+    let mut broker = broker();
+    let control_plane = Arc::clone(&broker.control_plane);
+    control_plane.enable_message_log();
+    let _client = broker.connect(&with_will(persistent_connect(Version::V3_1_1, ID)));
+    broker.drain();
+    assert_eq!(control_plane.restart_and_count_wills(), 1);
+}
+
+#[test]
+fn shutdown_lets_another_node_claim_a_client_and_its_will_at_once() {
+    let mut broker = broker();
+    let _client = broker.connect(&with_will(Connect::new(Version::V3_1_1, ID)));
+    broker.drain();
+    let reply = claim_remotely(&broker);
+    let has_will = matches!(reply, Reply::ClaimedWithPreviousWill { .. });
+    assert!(has_will, "{reply:?}");
+}
