@@ -42,7 +42,7 @@ impl Hints {
 pub(crate) struct HintsByNode;
 
 impl Schema for HintsByNode {
-    const TAG: u8 = 31;
+    const TAG: u8 = 25;
     type Key = NodeId;
     type Value = Hints;
 

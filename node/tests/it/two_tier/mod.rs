@@ -10,6 +10,7 @@ mod exactly_once;
 mod failover_clients;
 mod faults;
 mod hints;
+mod ownership;
 mod partitions;
 mod rejected_replicants;
 mod routing;
