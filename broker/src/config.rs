@@ -6,9 +6,9 @@ use std::time::Duration;
 use quorate_auth::{Authenticator, SetupError};
 use quorate_conf::{
     AuthConfig, Config, HttpAuthConfig, JwtConfig, Listener, MqttConfig, SessionsConfig,
-    SubscribeConfig,
 };
 use quorate_model::retained::RetainedQuota;
+use quorate_model::timing::Timing;
 use quorate_mqtt::limits::Limits;
 
 /// The default has no listeners and a predictable hash seed.
@@ -18,7 +18,7 @@ pub struct BrokerConfig {
     /// The enabled listeners.
     pub listeners: Vec<Listener>,
     pub mqtt: MqttConfig,
-    pub subscribe: SubscribeConfig,
+    pub timing: Timing,
     pub sessions: SessionsConfig,
     pub auth: AuthConfig,
     pub auth_jwt: JwtConfig,
@@ -33,7 +33,7 @@ impl BrokerConfig {
             broker: config.broker.clone(),
             listeners: config.listeners.enabled.clone(),
             mqtt: config.mqtt.clone(),
-            subscribe: config.subscribe.clone(),
+            timing: config.cluster.timing.values(),
             sessions: config.sessions.clone(),
             auth: config.auth.clone(),
             auth_jwt: config.auth_jwt.clone(),

@@ -1,6 +1,8 @@
 //! The broker's interface to the cluster: proposing commands, reading the replicated state and
 //! accessing the message log. Both cores and replicants implement it.
 
+use std::time::Duration;
+
 use quorate_model::ids::Revision;
 use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
 use quorate_model::state::command::Command;
@@ -8,26 +10,29 @@ use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
 use thiserror::Error;
 
+/// How long to wait for nodes that lag behind, where no guarantee depends on them.
+pub const BRIEF_VISIBILITY_WAIT: Duration = Duration::from_millis(250);
+
 /// Access to the replicated cluster state and the message log. The log methods fail by default,
 /// which suits an implementation without a message log.
 pub trait ControlPlane: Send + Sync + 'static {
     /// Commits and applies `commands` in order, after everything the same caller proposed before,
-    /// then calls `done` from any thread. `done` is called exactly once per call, in call order.
-    /// There is no timeout: without a quorum, the call stays pending.
+    /// then calls `done` from any thread. `done` is called exactly once per call, in call order,
+    /// and after a commit only once the view includes it. There is no timeout: without a quorum,
+    /// the call stays pending.
     fn propose(&self, commands: Vec<Command>, done: ProposalCallback);
 
     /// Calls `read` with the view, this node's local copy of the cluster state. A lock is held
     /// meanwhile, so `read` must be quick.
     fn view(&self, read: &mut dyn FnMut(&ClusterView));
 
-    /// Calls `done`, from any thread, with `true` once every node that serves clients has applied
-    /// `revision`, or with `false` if `wait` runs out first.
-    fn when_visible(
-        &self,
-        revision: Revision,
-        wait: VisibilityWait,
-        done: Box<dyn FnOnce(bool) + Send>,
-    );
+    /// The visibility watermark: a revision that every node has applied, unless it is marked down
+    /// or serves no clients.
+    fn watermark(&self) -> Revision;
+
+    /// Calls `done`, from any thread, once the watermark has reached `revision` or
+    /// [`BRIEF_VISIBILITY_WAIT`] has passed.
+    fn when_visible(&self, revision: Revision, done: Box<dyn FnOnce() + Send>);
 
     /// Commits `commands` to a shard of the message log, then calls `done` from any thread. At most
     /// one call per shard may be in flight. Must not be called until the view shows that the log
@@ -46,16 +51,6 @@ pub trait ControlPlane: Send + Sync + 'static {
     fn fetch_for_group(&self, _fetch: GroupFetch, done: AssignmentCallback) {
         done(Err(no_log_error()));
     }
-}
-
-/// How long to wait for nodes that have not yet applied a revision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VisibilityWait {
-    /// Up to a short, configured timeout.
-    Brief,
-    /// Until the leader marks them down, which it does when their leases (the time for which they
-    /// may serve clients) expire.
-    UntilLeaseExpiry,
 }
 
 fn no_log_error() -> Unavailable {

@@ -20,7 +20,7 @@ use quorate_mqtt::version::Version;
 use crate::cluster::Peers;
 use crate::config::BrokerConfig;
 use crate::connection::{Connections, Identity, Listener};
-use crate::control_plane::{ControlPlane, ProposalCallback, VisibilityWait};
+use crate::control_plane::{ControlPlane, ProposalCallback};
 use crate::ids::{ReactorNumber, SessionKey};
 use crate::mailbox::Mailbox;
 use crate::session::{PersistentSession, Sessions};
@@ -38,8 +38,12 @@ impl ControlPlane for NoCluster {
 
     fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
 
-    fn when_visible(&self, _: Revision, _: VisibilityWait, done: Box<dyn FnOnce(bool) + Send>) {
-        done(true);
+    fn watermark(&self) -> Revision {
+        Revision::new(u64::MAX)
+    }
+
+    fn when_visible(&self, _: Revision, done: Box<dyn FnOnce() + Send>) {
+        done();
     }
 }
 

@@ -66,8 +66,8 @@ pub use cluster::{Peers, ServingLease};
 pub use config::BrokerConfig;
 pub use connection::ListenerError;
 pub use control_plane::{
-    AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, Unavailable,
-    VisibilityWait,
+    AssignmentCallback, BRIEF_VISIBILITY_WAIT, Committed, ControlPlane, ProposalCallback,
+    ReadCallback, Unavailable,
 };
 pub use metrics::Metrics;
 pub use tls::CertificateError;

@@ -45,8 +45,8 @@ pub struct Metrics {
     pub rejected_frames: AtomicU64,
     /// QoS 0 messages dropped because the destination node was unreachable or its queue was full.
     pub not_forwarded: AtomicU64,
-    /// Changes, such as subscriptions, that were acknowledged to clients before all nodes had
-    /// applied them, because the wait timed out.
+    /// SUBSCRIBE packets that were answered before all nodes had applied their subscriptions,
+    /// because the wait timed out.
     pub visibility_timeouts: AtomicU64,
 }
 

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use quorate_auth::Authenticator;
+use quorate_model::ids::Revision;
 use quorate_mqtt::limits::Limits;
 
 use crate::cluster::{
     DeliveredQos2, Inbox, Lease, LivePolicy, LogClient, Peers, PendingRetained, Proposer,
+    RecentRoutes,
 };
 use crate::config::BrokerConfig;
 use crate::connection::{Listener, PartialPacketTotals};
@@ -43,6 +45,7 @@ pub(crate) struct Shared {
     pub(crate) lease: Arc<Lease>,
     pub(crate) policy: Arc<LivePolicy>,
     pub(crate) pending_retained: PendingRetained,
+    pub(crate) recent_routes: RecentRoutes,
     pub(crate) delivered_qos2: Mutex<DeliveredQos2>,
     pub(crate) not_retained_warning: LogThrottle,
     pub(crate) max_sessions_warning: LogThrottle,
@@ -65,7 +68,7 @@ impl Shared {
         });
         let mailboxes = Arc::new(Mailboxes::new(mailboxes, config.hash_seed));
         let proposals = Arc::new(Proposals::default());
-        let proposer = Proposer::new(&proposals, &control, &mailboxes, &peers, &metrics);
+        let proposer = Proposer::new(&proposals, &control, &mailboxes, &peers);
         let log = Arc::new(LogClient::new(&control, &mailboxes));
         let lease = Arc::new(Lease::new(clock, &mailboxes));
         let policy = Arc::new(LivePolicy::new());
@@ -92,10 +95,20 @@ impl Shared {
             lease,
             policy,
             pending_retained: PendingRetained::default(),
+            recent_routes: RecentRoutes::default(),
             delivered_qos2: Mutex::default(),
             not_retained_warning: LogThrottle::default(),
             max_sessions_warning: LogThrottle::default(),
             denial_notice: LogThrottle::default(),
+        }
+    }
+
+    /// The visibility watermark, for comparison with revisions that the view includes. If the view
+    /// has no other serving node, those are all visible: a node applies them before it serves.
+    pub(crate) fn watermark(&self) -> Revision {
+        match self.peers.has_peers() {
+            true => self.control.watermark(),
+            false => Revision::new(u64::MAX),
         }
     }
 }

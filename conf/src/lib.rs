@@ -32,7 +32,7 @@ pub use sections::admin::AdminConfig;
 pub use sections::auth::{
     AuthConfig, AuthMethod, DenyAction, HttpAuthConfig, HttpMethod, JwtConfig, TokenField,
 };
-pub use sections::broker::{BrokerConfig, SubscribeConfig};
+pub use sections::broker::BrokerConfig;
 pub use sections::cluster::{ClusterConfig, DiscoveryStrategy, Isolation};
 pub use sections::discovery::{
     Discovery, DnsConfig, DnsRecord, EtcdConfig, K8sConfig, McastConfig, PodAddress, StaticConfig,

@@ -2,7 +2,8 @@
 //!
 //! The lower half of the ID space is allocated sequentially and wraps around. The upper half is for
 //! messages from the message log, whose IDs are derived from their shard and offset, so that every
-//! node retransmits a message under the same ID.
+//! node retransmits a message under the same ID. The highest IDs serve the same purpose for the
+//! retained messages that a persistent session gets after a SUBSCRIBE.
 
 use std::num::NonZeroU16;
 
@@ -10,7 +11,8 @@ use quorate_model::ids::Offset;
 
 /// Highest sequentially allocated ID. Higher IDs are reserved for messages from the message log.
 const MAX_SEQUENTIAL_ID: u16 = i16::MAX as u16;
-const LOG_ID_COUNT: u16 = u16::MAX - MAX_SEQUENTIAL_ID;
+const REPLAY_ID_COUNT: u16 = 256;
+const LOG_ID_COUNT: u16 = u16::MAX - MAX_SEQUENTIAL_ID - REPLAY_ID_COUNT;
 
 /// A non-zero MQTT packet identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,6 +42,12 @@ impl PacketId {
         let base = MAX_SEQUENTIAL_ID + 1 + ids_per_shard * (u16::from(shard) % shard_count);
         let index = offset.get() % u64::from(ids_per_shard);
         Self::new(base + index as u16).unwrap_or(Self::FIRST)
+    }
+
+    /// Derives the ID of a persistent session's retained message from its number in the replay.
+    pub fn for_replayed_message(offset: Offset) -> Self {
+        let index = offset.get() % u64::from(REPLAY_ID_COUNT);
+        Self::new(MAX_SEQUENTIAL_ID + 1 + LOG_ID_COUNT + index as u16).unwrap_or(Self::FIRST)
     }
 
     /// Whether the ID is in the sequentially allocated range.
@@ -90,16 +98,20 @@ mod tests {
     }
 
     #[test]
-    fn consecutive_log_offsets_get_distinct_ids() {
+    fn consecutive_log_and_replay_offsets_get_distinct_ids() {
         for shard_count in [1, 4, 255] {
-            let mut ids = std::collections::BTreeSet::new();
+            let replayed = (0..256).map(Offset::new);
+            let replayed = replayed.map(PacketId::for_replayed_message);
+            let mut ids: std::collections::BTreeSet<_> = replayed.collect();
+            let ids_per_shard = LOG_ID_COUNT / u16::from(shard_count);
             for shard in 0..shard_count {
-                let offsets = (1_000..1_128).map(Offset::new);
+                let offsets = (1_000..).take(ids_per_shard.into()).map(Offset::new);
                 ids.extend(
                     offsets.map(|offset| PacketId::for_log_message(shard, shard_count, offset)),
                 );
             }
-            assert_eq!(ids.len(), 128 * usize::from(shard_count));
+            let log_ids = usize::from(ids_per_shard) * usize::from(shard_count);
+            assert_eq!(ids.len(), 256 + log_ids);
             assert!(!ids.iter().any(|id| id.is_sequential()));
         }
     }

@@ -194,6 +194,11 @@ impl Replicant {
         self.view.wait_until_visible(revision).await;
     }
 
+    /// The visibility watermark, as far as this node knows it.
+    pub fn watermark(&self) -> Revision {
+        self.view.watermark()
+    }
+
     pub fn report(&self) -> NodeReport {
         self.services.report()
     }

@@ -213,6 +213,10 @@ impl View {
         while !condition() && applied.changed().await.is_ok() {}
     }
 
+    pub(crate) fn watermark(&self) -> Revision {
+        *self.watermark.borrow()
+    }
+
     /// Waits until the visibility watermark reaches `revision`.
     pub(crate) async fn wait_until_visible(&self, revision: Revision) {
         let mut watermark = self.watermark.subscribe();

@@ -6,6 +6,7 @@
 //! - `peers` keeps the links to other brokers, and `peer_driver` does their I/O.
 //! - `lease` says whether this node may serve clients.
 //! - `pending_retained` tracks the retained messages that the view does not show yet.
+//! - `recent_routes` tracks the routes of this node that other nodes may not have applied yet.
 //! - `delivered_qos2` recognises the QoS 2 messages that this node has already delivered.
 //! - `inbox` is what `Peers` reaches of a running broker.
 
@@ -18,6 +19,7 @@ mod peer_driver;
 mod peers;
 mod pending_retained;
 mod proposer;
+mod recent_routes;
 
 pub(crate) use delivered_qos2::{DeliveredQos2, Fingerprint};
 pub(crate) use inbox::Inbox;
@@ -29,3 +31,4 @@ pub(crate) use peers::NOTICE_TIMEOUT;
 pub use peers::Peers;
 pub(crate) use pending_retained::PendingRetained;
 pub(crate) use proposer::Proposer;
+pub(crate) use recent_routes::RecentRoutes;

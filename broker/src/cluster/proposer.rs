@@ -1,27 +1,21 @@
 //! Submits the reactors' queued commands to the cluster in batches, and routes the replies back.
-//!
-//! Some replies, such as the one that leads to a SUBACK, are held until the change is *visible*:
-//! every node has applied its revision.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use quorate_model::ids::Revision;
 use quorate_model::state::reply::Reply;
 
 use super::Peers;
-use crate::control_plane::{Committed, ControlPlane, Unavailable, VisibilityWait};
+use crate::control_plane::{Committed, ControlPlane, Unavailable};
 use crate::ids::ReactorNumber;
 use crate::mailbox::{Mailbox, Mailboxes, ReactorEvent};
-use crate::metrics::Metrics;
-use crate::proposals::{ProposalResult, Proposals, Waiter};
+use crate::proposals::{Continuation, ProposalResult, Proposals, Waiter};
 
 pub(crate) struct Proposer {
     proposals: Arc<Proposals>,
     control: Arc<dyn ControlPlane>,
     mailboxes: Arc<Mailboxes>,
     peers: Peers,
-    metrics: Arc<Metrics>,
 }
 
 /// Command outcomes, grouped by the reactor that proposed them.
@@ -51,49 +45,18 @@ impl ResultsByReactor {
     }
 }
 
-/// A cluster state revision that all nodes must have applied before a client gets its response.
-#[derive(Clone, Copy, Debug)]
-struct VisibilityBarrier {
-    /// How long to wait for nodes that lag behind.
-    wait: VisibilityWait,
-    required_revision: Revision,
-    /// `required_revision` is the one that this proposal has just committed, rather than an older
-    /// one that most nodes will already have applied.
-    is_new: bool,
-}
-
-impl VisibilityBarrier {
-    /// `commit_revision` is the revision at which the proposal committed.
-    fn new(wait: VisibilityWait, required_revision: Revision, commit_revision: Revision) -> Self {
-        Self {
-            wait,
-            required_revision,
-            is_new: required_revision >= commit_revision,
-        }
-    }
-
-    /// Whether the two barriers can share one wait. Newly committed and older revisions are kept
-    /// apart, so that a client that repeats an existing subscription does not wait for another
-    /// client's new one.
-    fn can_merge_with(self, other: Self) -> bool {
-        (self.wait, self.is_new) == (other.wait, other.is_new)
-    }
-}
-
 impl Proposer {
     pub(crate) fn new(
         proposals: &Arc<Proposals>,
         control: &Arc<dyn ControlPlane>,
         mailboxes: &Arc<Mailboxes>,
         peers: &Peers,
-        metrics: &Arc<Metrics>,
     ) -> Self {
         Self {
             proposals: Arc::clone(proposals),
             control: Arc::clone(control),
             mailboxes: Arc::clone(mailboxes),
             peers: peers.clone(),
-            metrics: Arc::clone(metrics),
         }
     }
 
@@ -110,13 +73,8 @@ impl Proposer {
     }
 
     /// Sends the results of a proposal to the reactors that wait for them. `waiters` has one entry
-    /// per command. Results that must be visible first are held back until they are, or until the
-    /// wait times out.
-    fn on_proposal_done(
-        self: &Arc<Self>,
-        waiters: Vec<Waiter>,
-        outcome: Result<Committed, Unavailable>,
-    ) {
+    /// per command.
+    fn on_proposal_done(&self, waiters: Vec<Waiter>, outcome: Result<Committed, Unavailable>) {
         self.proposals.complete(&waiters);
         let (revision, mut replies) = match outcome {
             Ok(committed) if committed.replies.len() != waiters.len() => {
@@ -127,77 +85,49 @@ impl Proposer {
                     replies: committed.replies.len(),
                 });
             }
-            Ok(committed) => (Some(committed.revision), committed.replies.into_iter()),
+            Ok(committed) => (committed.revision, committed.replies.into_iter()),
             Err(unavailable) => {
                 tracing::warn!(%unavailable, commands = waiters.len(), "proposal failed; outcome unknown");
-                (None, Vec::new().into_iter())
+                (Revision::default(), Vec::new().into_iter())
             }
         };
-        let has_peers = self.peers.has_peers();
-        let mut immediate = ResultsByReactor::new(self.mailboxes.len());
-        let mut deferred: Vec<(VisibilityBarrier, ResultsByReactor)> = Vec::new();
+        let mut results = ResultsByReactor::new(self.mailboxes.len());
+        let mut takeovers = ResultsByReactor::new(self.mailboxes.len());
         for waiter in waiters {
-            let (reactor, continuation) = (waiter.reactor, waiter.continuation);
-            let reply = replies.next();
-            // Only a command that took effect has a change to wait for. `HandoverPending` means
-            // that a claim of a client's session has not taken effect yet, because another node
-            // must first hand the session over.
-            let is_granted = !matches!(
-                reply,
-                None | Some(Reply::Rejected(_) | Reply::HandoverPending)
-            );
-            let needs_visibility = has_peers && is_granted;
-            let visibility_wait = continuation.visibility_wait().filter(|_| needs_visibility);
-            let barrier = visibility_wait
-                .zip(revision)
-                .map(|(wait, revision)| match reply {
-                    // A repeated subscription has been in effect since an earlier revision, and
-                    // only that one needs to be visible.
-                    Some(Reply::Subscribed { since }) => {
-                        VisibilityBarrier::new(wait, since, revision)
-                    }
-                    _ => VisibilityBarrier::new(wait, revision, revision),
-                });
             let result = ProposalResult {
-                continuation,
-                reply,
-                revision: revision.unwrap_or_default(),
+                continuation: waiter.continuation,
+                reply: replies.next(),
+                revision,
             };
-            // A result without a barrier is sent at once. The others are grouped so that each group
-            // shares one wait, for the highest revision that any of its results requires.
-            let Some(barrier) = barrier else {
-                immediate.add(reactor, result);
-                continue;
-            };
-            let is_mergeable =
-                |(other, _): &(VisibilityBarrier, ResultsByReactor)| other.can_merge_with(barrier);
-            let index = deferred.iter().position(is_mergeable).unwrap_or_else(|| {
-                deferred.push((barrier, ResultsByReactor::new(self.mailboxes.len())));
-                deferred.len() - 1
-            });
-            let (merged, results) = &mut deferred[index];
-            merged.required_revision = merged.required_revision.max(barrier.required_revision);
-            results.add(reactor, result);
+            match is_takeover(&result) && self.peers.has_peers() {
+                true => takeovers.add(waiter.reactor, result),
+                false => results.add(waiter.reactor, result),
+            }
         }
-        if immediate.is_empty() && !deferred.is_empty() {
-            // No result will wake a reactor now, so send an empty list: a reactor has to propose
-            // the commands queued in the meantime.
+        if !takeovers.is_empty() {
+            // A reactor has to propose the commands queued in the meantime, so wake one now.
             self.mailboxes[0].push(ReactorEvent::ProposalResults(Vec::new()));
-        }
-        for (barrier, results) in deferred {
-            let proposer = Arc::clone(self);
-            let on_visible = move |is_visible: bool| {
-                if !is_visible {
-                    // The wait timed out. Count that, and respond to the clients anyway.
-                    let timeouts = &proposer.metrics.visibility_timeouts;
-                    timeouts.fetch_add(1, Ordering::Relaxed);
-                }
-                results.send_to(&proposer.mailboxes);
-            };
-            let (revision, wait) = (barrier.required_revision, barrier.wait);
+            // Give the previous owners time to disconnect their clients before the CONNACKs.
+            let mailboxes = Arc::clone(&self.mailboxes);
             self.control
-                .when_visible(revision, wait, Box::new(on_visible));
+                .when_visible(revision, Box::new(move || takeovers.send_to(&mailboxes)));
         }
-        immediate.send_to(&self.mailboxes);
+        results.send_to(&self.mailboxes);
     }
+}
+
+/// Whether the command has taken a client ID from another node.
+fn is_takeover(result: &ProposalResult) -> bool {
+    let is_granted = !matches!(
+        result.reply,
+        None | Some(Reply::Rejected(_) | Reply::HandoverPending)
+    );
+    is_granted
+        && matches!(
+            result.continuation,
+            Continuation::Claim {
+                takes_over: true,
+                ..
+            }
+        )
 }

@@ -670,6 +670,7 @@ impl ClaimHandler<'_> {
         for subscription in grant.subscriptions {
             subscribe::restore_subscription(session, entry, subscription, self.shared, self.turn);
         }
+        entry.restore_replays();
     }
 
     /// Refuses all clients whose claim is in flight, so that they can try another node. Called when

@@ -14,7 +14,8 @@
 //! are those that the broker has yet to send. No wait depends on further input from the client, so
 //! pausing reads cannot deadlock.
 //!
-//! A *change* is a SUBSCRIBE or UNSUBSCRIBE.
+//! A *change* is a SUBSCRIBE or UNSUBSCRIBE. A SUBACK that has to wait for an unresponsive node
+//! holds back publishes only briefly.
 
 use std::collections::VecDeque;
 
@@ -141,6 +142,10 @@ impl Sequencer {
 
     pub(crate) const fn has_queued_packets(&self) -> bool {
         self.queue.is_some()
+    }
+
+    pub(crate) const fn has_pending_changes(&self) -> bool {
+        self.pending_changes > 0
     }
 
     /// Records that a SUBSCRIBE or UNSUBSCRIBE has started and awaits its acknowledgement.

@@ -47,10 +47,10 @@ const EARLY_FLUSH_BYTES: usize = 64 * 1024;
 const SMALL_REMAINDER_BYTES: usize = READ_BUFFER_BYTES / 4;
 /// How long a closing connection stays open for the client to read its final packets.
 const LINGER_MS: u64 = 2_000;
-/// How long backpressure or a rate limit may delay the remaining input of a failed socket.
+/// How long a rate limit may delay the remaining input of a failed socket.
 const FAILED_SOCKET_GRACE_MS: u64 = 2_000;
-/// How long a packet queue may outlive its client. Longer than a SUBACK takes while there is a
-/// quorum.
+/// How long a packet queue, or input that backpressure delays, may outlive its client. Longer than
+/// a SUBACK takes.
 const CLOSE_TIMEOUT_MS: u64 = 20_000;
 
 pub(crate) struct Connections {
@@ -389,8 +389,8 @@ impl Connections {
     }
 
     /// Handles a reset or a failed write. Input that has already arrived may end in a DISCONNECT,
-    /// so the socket of a client with a session is read until EOF or [`FAILED_SOCKET_GRACE_MS`] has
-    /// passed. Repeated calls do not extend that time.
+    /// so the socket of a client with a session is read until EOF or a timeout. Repeated calls do
+    /// not extend that time.
     fn on_socket_error(&mut self, key: ConnectionKey, turn: &mut Turn) {
         let connection = lookup(&mut self.slots, key);
         let Some(connection) = connection.filter(|connection| connection.session().is_some())
@@ -404,7 +404,16 @@ impl Connections {
             // Schedule a read, and end the connection once the socket has no more input.
             connection.is_half_closed = true;
             self.readable.push(key);
-            turn.set_timer_in(FAILED_SOCKET_GRACE_MS, Timer::FailedSocket(key));
+            let config = &self.listeners[usize::from(connection.listener)]
+                .config
+                .common;
+            let has_rate_limit =
+                config.max_bytes_rate.is_some() || config.max_messages_rate.is_some();
+            let timeout_ms = match has_rate_limit {
+                true => FAILED_SOCKET_GRACE_MS,
+                false => CLOSE_TIMEOUT_MS,
+            };
+            turn.set_timer_in(timeout_ms, Timer::FailedSocket(key));
         }
         self.unblock_failed_socket(key, turn);
     }
@@ -705,7 +714,7 @@ impl Connections {
             .retain(&mut self.queue_budget, keep);
     }
 
-    /// Holds back the connection's later publishes until a SUBSCRIBE or UNSUBSCRIBE is answered.
+    /// Holds back the connection's later publishes until `end_subscription_change` is called.
     pub(crate) fn begin_subscription_change(&mut self, key: ConnectionKey) {
         if let Some(connection) = lookup(&mut self.slots, key) {
             connection.sequencer.begin_change();

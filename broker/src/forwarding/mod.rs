@@ -16,7 +16,7 @@ use std::mem;
 use std::slice::from_ref;
 use std::sync::atomic::Ordering;
 
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::PublishId;
 use quorate_model::retained::QoS;
 use quorate_model::state::view::ClusterView;
@@ -51,6 +51,8 @@ pub(crate) struct Forwarder {
     routes: Routes,
     /// Batches of the current turn, one per peer.
     batches: Vec<PeerBatch>,
+    /// The revision that peers must have applied before they deliver a new batch.
+    required_revision: Option<Revision>,
     /// Peers with too much unacknowledged data, each with its `Load`.
     congested: Vec<(NodeId, Load)>,
     /// Retained messages committed to the cluster state in this turn, with the peers that each was
@@ -73,6 +75,7 @@ impl Forwarder {
         Self {
             routes: Routes::new(),
             batches: Vec::new(),
+            required_revision: None,
             congested: Vec::new(),
             committed_retains: BTreeMap::new(),
         }
@@ -137,14 +140,16 @@ impl Forwarder {
     }
 
     fn batch_mut(&mut self, node: NodeId) -> &mut PeerBatch {
-        let batches = &mut self.batches;
+        let (batches, required_revision) = (&mut self.batches, self.required_revision);
         let index = batches
             .iter()
             .position(|peer_batch| peer_batch.node == node);
         let index = index.unwrap_or_else(|| {
             batches.push(PeerBatch {
                 node,
-                writer: BatchWriter::default(),
+                writer: required_revision
+                    .map(BatchWriter::after_revision)
+                    .unwrap_or_default(),
                 ack_ids: Vec::new(),
             });
             batches.len() - 1
@@ -233,6 +238,13 @@ impl ForwardHandler<'_> {
             // The peer gives a copy with a non-zero hop count only to the named groups, so its
             // ordinary subscribers do not get the message twice.
             (groups, hops) = (remaining, hops.max(1));
+        }
+    }
+
+    /// Makes peers defer the messages forwarded from now on until they have applied `revision`.
+    pub(crate) fn require_revision(&mut self, revision: Option<Revision>) {
+        if mem::replace(&mut self.forwarder.required_revision, revision) != revision {
+            self.send_batches();
         }
     }
 

@@ -195,17 +195,22 @@ impl PacketHandler<'_> {
         loop {
             let connection = self.connections.get(key)?;
             let session = connection.session().filter(|_| !connection.is_paused())?;
+            // A flushed PUBLISH would overtake the unanswered SUBSCRIBE, whose session outlives the
+            // connection. The client retransmits a QoS 1 or 2 message when it resumes the session.
+            let state = &self.sessions[session].session;
+            let (version, expiry_s) = (state.negotiated().version, state.session_expiry_s());
+            let would_overtake = connection.sequencer.has_pending_changes() && expiry_s > 0;
             if self.pause_if_full(key) {
                 return None;
             }
             let barriers = self.barriers(session);
             let packet = self.connections.dequeue(key, barriers)?;
-            if !barriers.refuses(packet.frame()) {
+            let is_retransmitted = would_overtake && is_reliable_publish(version, packet.frame());
+            if !barriers.refuses(packet.frame()) && !is_retransmitted {
                 return Some(packet);
             }
             // Only a flush gets here. Drop this message, and all queued publishes except plain
             // QoS 0 ones that may overtake it. None of the dropped messages has been acknowledged.
-            let version = self.sessions[session].session.negotiated().version;
             self.connections.retain_queued(key, |frame| {
                 !frame.is_publish() || !barriers.awaits_policy && is_plain_qos_0(version, frame)
             });
@@ -238,6 +243,10 @@ impl PacketHandler<'_> {
         }
         evicted
     }
+}
+
+fn is_reliable_publish(version: Version, frame: Frame<'_>) -> bool {
+    matches!(decode(version, frame), Ok(Packet::Publish(publish)) if publish.qos != QoS::AtMostOnce)
 }
 
 /// Whether the frame is a QoS 0 PUBLISH that touches neither topic aliases nor retained messages.

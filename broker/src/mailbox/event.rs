@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quorate_auth::Verdict;
+use quorate_model::ids::Revision;
 use quorate_model::message_log::{Assignment, MessageBatch};
 use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
@@ -26,6 +27,8 @@ pub(crate) enum ReactorEvent {
     ProposalResults(Vec<ProposalResult>),
     /// The cluster did not return exactly one reply per proposed command. The reactor panics.
     ReplyCountMismatch { commands: usize, replies: usize },
+    /// The visibility watermark has reached this revision, or the wait for it has timed out.
+    VisibilityWaitEnded(Revision),
     /// Messages from another reactor, for sessions on this one.
     Dispatches(Vec<Dispatch>),
     /// A connection moved here because its client ID hashes to this reactor.

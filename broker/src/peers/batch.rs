@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! open     0 | link ID: 8 | incarnation: 8
-//! batch    1 | lane: 1 | seq: 8 | (message | tracked | release)*
+//! batch    1 | lane: 1 | seq: 8 | revision? | (message | tracked | release)*
 //! acks     2 | link ID: 8 | (lane: 1 | seq: 8)*
 //!
 //! message  flags: 1 | topic: 2+n | properties: 4+n | payload: 4+n
@@ -16,6 +16,7 @@
 //!          | group count: 2 | (group filter: 2+n)* | publisher hash: 8, if it has groups
 //! tracked  3 | publish ID | epoch of the earliest possible transmission: 8 | message
 //! release  7 | publish ID
+//! revision 11 | revision that the receiver's view must reach before delivery: 8
 //!
 //! publish ID  session ID: 8 | packet ID: 2 | epoch: 8
 //! ```
@@ -46,9 +47,10 @@ pub(super) const HEADER_BYTES: usize = 10;
 /// The position of the sequence number in that header.
 const SEQ_OFFSET: usize = 2;
 
-// Neither tag is valid as a message's flags, because there is no QoS 3.
+// No tag is valid as a message's flags, because there is no QoS 3.
 const TAG_TRACKED: u8 = 0b011;
 const TAG_RELEASE: u8 = 0b111;
+const TAG_REVISION: u8 = 0b1011;
 
 const QOS_MASK: u8 = 0b0011;
 const FLAG_RETAIN: u8 = 0b0100;
@@ -150,6 +152,15 @@ impl BatchAcks {
 }
 
 impl BatchWriter {
+    /// Starts a batch that the receiver defers until its view has reached `revision`.
+    pub(crate) fn after_revision(revision: Revision) -> Self {
+        let mut writer = Self::default();
+        writer.reserve_header();
+        writer.0.push(TAG_REVISION);
+        writer.0.extend(revision.get().to_le_bytes());
+        writer
+    }
+
     /// The size of the frame so far in bytes, or 0 if no message has been added.
     pub(crate) const fn len(&self) -> usize {
         self.0.len()
@@ -287,6 +298,16 @@ impl Frame {
     }
 }
 
+/// Splits a batch into the revision that it requires, if any, and its entries.
+pub(crate) fn split_revision(bytes: &[u8]) -> (Option<Revision>, &[u8]) {
+    if let Some((&TAG_REVISION, rest)) = bytes.split_first()
+        && let Some((revision, entries)) = rest.split_first_chunk::<8>()
+    {
+        return (Some(Revision::new(u64::from_le_bytes(*revision))), entries);
+    }
+    (None, bytes)
+}
+
 /// Decodes the entries of a batch and calls `on_entry` with each. Expiry times are counted from
 /// `now`.
 pub(crate) fn read_entries(
@@ -294,7 +315,7 @@ pub(crate) fn read_entries(
     now: MonotonicTime,
     mut on_entry: impl FnMut(BatchEntry<'_>),
 ) -> Result<(), BatchError> {
-    let mut reader = Reader(bytes);
+    let mut reader = Reader(split_revision(bytes).1);
     while !reader.0.is_empty() {
         on_entry(reader.read_entry(now)?);
     }

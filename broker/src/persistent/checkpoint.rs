@@ -65,10 +65,16 @@ impl Checkpoints {
         }
     }
 
-    /// Checkpoints the session in this turn. Its client has sent PUBREC for a message from the log,
-    /// and the PUBREL waits for a checkpoint to record that, so that no node resends the PUBLISH.
+    /// Checkpoints the session in this turn, because a packet waits for that: a PUBREL, so that no
+    /// node resends the PUBLISH, or a retained message, so that every node uses its packet ID.
     pub(crate) fn schedule_urgent(&mut self, session: SessionHandle) {
-        self.urgent.push(session);
+        if self.urgent.last() != Some(&session) {
+            self.urgent.push(session);
+        }
+    }
+
+    pub(crate) const fn has_urgent(&self) -> bool {
+        !self.urgent.is_empty()
     }
 }
 
@@ -181,6 +187,9 @@ impl CheckpointHandler<'_> {
             return Vec::new();
         }
         persistent.forwarded.on_checkpoint_committed(dedup_since);
+        if let Some(window) = &mut persistent.replay {
+            window.on_checkpoint_committed(checkpoint_seq);
+        }
         let is_committed = |release: &mut PendingPubcomp| {
             release
                 .checkpoint_seq
@@ -287,6 +296,7 @@ fn propose(
 ) -> bool {
     let (session, entry) = (sessions.handle(session), &mut sessions[session]);
     let (client, epoch) = (entry.session.client_id().clone(), entry.epoch);
+    let replay = entry.replay_checkpoint();
     let Some(persistent) = &mut entry.persistent else {
         return false;
     };
@@ -307,8 +317,11 @@ fn propose(
         cursors,
         awaiting_rel: awaiting_rel.into_iter().map(PacketId::get).collect(),
         dedup_since,
+        replay,
     };
-    if checkpoint != persistent.last_checkpoint {
+    let window = persistent.replay.as_mut();
+    let is_awaited = window.is_some_and(|window| window.on_checkpoint_built(checkpoint_seq));
+    if is_awaited || checkpoint != persistent.last_checkpoint {
         persistent.last_checkpoint.clone_from(&checkpoint);
         persistent.last_checkpoint_seq = checkpoint_seq;
         let command = Command::CommitCursors {

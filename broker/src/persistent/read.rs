@@ -150,6 +150,9 @@ impl LogReader {
         turn: &mut Turn,
     ) {
         self.rewind(session, deferred, sessions);
+        if let Some(window) = sessions[session].replay_window() {
+            window.rewind(deferred);
+        }
         checkpoint::checkpoint(session, sessions, &self.dispatched, turn);
         self.go_offline(session, sessions, turn);
     }

@@ -12,7 +12,6 @@ use quorate_mqtt::message::Message;
 use quorate_mqtt::session::AckToken;
 use tokio::sync::mpsc;
 
-use crate::control_plane::VisibilityWait;
 use crate::ids::{ConnectionKey, PendingAckId, SessionHandle};
 
 /// Held by each unfinished step of a resync. Nothing is sent on the channel: the task that
@@ -45,11 +44,9 @@ pub(crate) enum Continuation {
     /// The route for one filter of a pending SUBSCRIBE.
     Route(FilterSlot),
     /// One filter of a pending SUBSCRIBE from a persistent session.
-    Subscription {
-        slot: FilterSlot,
-        /// Whether the subscription's messages are stored in the message log.
-        is_logged: bool,
-    },
+    Subscription(FilterSlot),
+    /// The barrier that the pending SUBSCRIBEs in these slots wait for.
+    Barrier(Vec<u32>),
     /// A persistent session removes a subscription.
     Unsubscription(Box<Unsubscription>),
     /// A persistent session commits a *checkpoint*, from which another node can resume it: its
@@ -148,33 +145,6 @@ pub(crate) struct Publisher {
     pub(crate) is_matched: bool,
     /// Present if other nodes must also acknowledge the message.
     pub(crate) pending_ack: Option<PendingAckId>,
-}
-
-impl Continuation {
-    /// Returns how long to wait for all nodes to apply the command before responding to the client,
-    /// or `None` if there is no need to wait. `Brief` gives up after a short, configured timeout.
-    pub(crate) fn visibility_wait(&self) -> Option<VisibilityWait> {
-        match self {
-            // A node that does not know the subscription yet would acknowledge messages without
-            // storing them in the message log. So wait until every node has applied it or has lost
-            // its lease.
-            Self::Subscription {
-                is_logged: true, ..
-            } => Some(VisibilityWait::UntilLeaseExpiry),
-            Self::Route(_) | Self::Subscription { .. } => Some(VisibilityWait::Brief),
-            // Give the previous owner time to disconnect its client before the CONNACK is sent.
-            Self::Claim { takes_over, .. } => takes_over.then_some(VisibilityWait::Brief),
-            // After the acknowledgement, a new subscriber on any node must not get the topic's
-            // previous retained message.
-            Self::Retain { publisher, .. } => publisher.is_some().then_some(VisibilityWait::Brief),
-            Self::Nothing
-            | Self::Reclaim(_)
-            | Self::Will(_)
-            | Self::ResyncRoute { .. }
-            | Self::Unsubscription(_)
-            | Self::Checkpoint { .. } => None,
-        }
-    }
 }
 
 /// The outcome of one proposed command.

@@ -54,7 +54,7 @@ use crate::retained::{ReplayHandler, Replays};
 use crate::revocation::{RevocationHandler, Sweep};
 use crate::session::Sessions;
 use crate::shared::Shared;
-use crate::subscribe::{SubscribeHandler, Subscriptions};
+use crate::subscribe::{self, DeferredBatches, SubscribeHandler, Subscriptions};
 use crate::turn::{Effect, Timer, Turn};
 use crate::util::handler;
 
@@ -85,6 +85,7 @@ pub(crate) struct Reactor {
     groups: GroupConsumers,
     publishes: Publishes,
     subscriptions: Subscriptions,
+    deferred_batches: DeferredBatches,
     releases: Releases,
     ownership: Ownership,
     handshakes: Handshakes,
@@ -138,6 +139,7 @@ impl Reactor {
             groups: GroupConsumers::default(),
             publishes: Publishes::new(),
             subscriptions: Subscriptions::default(),
+            deferred_batches: DeferredBatches::default(),
             releases: Releases::default(),
             ownership: Ownership::default(),
             handshakes: Handshakes::default(),
@@ -205,6 +207,8 @@ impl Reactor {
         let overflowed = self.delivery.take_overflowed();
         self.disconnect_each(overflowed, DisconnectReason::new(ReasonCode::QuotaExceeded));
         self.checkpoint_handler().run_urgent();
+        // After the checkpoints, because some SUBACKs rely on the barrier to wait for one.
+        self.subscriptions.propose_barrier(&mut self.turn);
         self.send_queued();
         // A connection is *dirty* if it has output to write. A write can let its session send more,
         // which makes it dirty again.
@@ -238,6 +242,8 @@ impl Reactor {
     fn poll_timeout(&self) -> Option<Duration> {
         if self.connections.has_pending_input()
             || self.replays.has_scheduled()
+            || self.checkpoints.has_urgent()
+            || self.subscriptions.needs_barrier()
             || self.sweep.is_active()
             || !self.postponed_redispatches.is_empty()
         {
@@ -417,7 +423,7 @@ impl Reactor {
         if let Some(entry) = self.sessions.get_mut(session) {
             let acked_at = has_acked.then_some(self.turn.now());
             delivery::report_queue(&self.shared, self.turn.addr(session), entry, acked_at);
-            if entry.retained_cursors.is_some() {
+            if entry.is_replaying() {
                 self.replay_handler().advance(session);
                 self.run_effects();
             }
@@ -549,6 +555,7 @@ impl Reactor {
                         .resume(session.key, &mut self.sessions, &self.shared);
                 }
             }
+            Effect::Checkpoint(session) => self.checkpoints.schedule_urgent(session),
             Effect::ResumePublishers => {
                 self.forwarder.forget_congestion();
                 self.unpause(PauseReason::DestinationCongested);
@@ -612,6 +619,15 @@ impl Reactor {
                 }
             }
             Timer::ResyncRetry => self.ownership_handler().on_retry_timer(),
+            Timer::Subscribe => {
+                self.subscribe_handler().on_timer();
+                self.order_after_subscribes();
+            }
+            Timer::DeferredBatches => {
+                for batch in self.deferred_batches.on_timer(&self.shared, &mut self.turn) {
+                    self.on_peer_batch(&batch);
+                }
+            }
             Timer::UnsubscribeRetry => self.subscribe_handler().on_retry_timer(),
             Timer::ResumeMerge(session, _) => self.read_handler().on_merge_timer(session, timer),
             Timer::Checkpoint => self.checkpoint_handler().on_timer(),
@@ -619,6 +635,12 @@ impl Reactor {
             Timer::GroupFetch => self.group_handler().on_timer(),
         }
         self.run_effects();
+    }
+
+    /// Keeps the publishes that overtake a SUBACK behind its subscription on the other nodes.
+    fn order_after_subscribes(&mut self) {
+        let revision = self.subscriptions.overtaken_revision();
+        self.forward_handler().require_revision(revision);
     }
 
     fn drain_mailbox(&mut self) {
@@ -670,8 +692,17 @@ impl Reactor {
                      a reply for each command"
                 )
             }
+            ReactorEvent::VisibilityWaitEnded(revision) => {
+                self.subscribe_handler().on_visibility_wait_ended(revision);
+                self.order_after_subscribes();
+            }
             ReactorEvent::Dispatches(dispatches) => self.on_dispatches(dispatches),
-            ReactorEvent::PeerBatch(batch) => self.on_peer_batch(&batch),
+            ReactorEvent::PeerBatch(batch) => {
+                let deferred = &mut self.deferred_batches;
+                if let Some(batch) = deferred.admit(batch, &self.shared, &mut self.turn) {
+                    self.on_peer_batch(&batch);
+                }
+            }
             ReactorEvent::PeerAcked(ack_ids) => {
                 let mut handler = self.publish_handler();
                 ack_ids.into_iter().for_each(|id| handler.confirm(id));
@@ -783,13 +814,23 @@ impl Reactor {
             Continuation::Will(will) => self
                 .ownership_handler()
                 .on_will_result(*will, reply.as_ref()),
-            Continuation::ResyncRoute { filter, guard } => self
-                .ownership_handler()
-                .on_route_result(filter, guard, reply.as_ref()),
-            Continuation::Route(slot) => self.subscribe_handler().on_route_result(slot, is_granted),
-            Continuation::Subscription { slot, .. } => self
+            Continuation::ResyncRoute { filter, guard } => {
+                if is_granted {
+                    subscribe::record_route(&filter, revision, &self.shared);
+                }
+                self.ownership_handler()
+                    .on_route_result(filter, guard, reply.as_ref());
+            }
+            Continuation::Route(slot) => self
                 .subscribe_handler()
-                .on_subscription_result(slot, is_granted.then_some(revision)),
+                .on_route_result(slot, is_granted.then_some(revision)),
+            Continuation::Subscription(slot) => {
+                self.subscribe_handler()
+                    .on_subscription_result(slot, reply.as_ref(), revision)
+            }
+            Continuation::Barrier(slots) => self
+                .subscribe_handler()
+                .on_barrier_result(slots, is_granted),
             Continuation::Unsubscription(removal) => self
                 .subscribe_handler()
                 .on_unsubscribe_result(*removal, is_granted),
@@ -807,6 +848,9 @@ impl Reactor {
                 for pubcomp in released {
                     self.publish_handler()
                         .release(session.key, pubcomp.ack_token, pubcomp.reason);
+                }
+                if self.sessions.contains(session) {
+                    self.replay_handler().advance(session.key);
                 }
             }
             Continuation::Retain {

@@ -16,29 +16,37 @@
 //! In both phases, the cursor's `wait_for_seq` is the highest message number to wait for. A replay
 //! skips messages that the client has meanwhile received *live*, that is, by normal routing;
 //! `DeliveredLive` records those.
+//!
+//! A persistent session's QoS 1 and 2 messages pass through its `ReplayWindow`, so that another
+//! node can resend them.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU32;
 
 use quorate_model::ids::Timestamp;
-use quorate_model::retained::Retained;
 use quorate_model::retained::scan::ScanResult;
+use quorate_model::retained::{QoS, Retained};
+use quorate_model::session::replay::ReplayedMessage;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::session::{DeliveryOutcome, Input};
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::connection::{Connection, Connections};
 use crate::delivery::{DeliveryHandler, LocalDelivery};
 use crate::ids::{SessionHandle, SessionKey};
-use crate::session::{DeliveredLive, RetainedCursor, Sessions, Target};
+use crate::session::{DeliveredLive, LogStamp, ReplayWindow, RetainedCursor, Sessions, Target};
 use crate::shared::Shared;
-use crate::turn::Turn;
+use crate::turn::{Effect, Turn};
 use crate::util::handler;
 
 /// Limits how long one scan holds the lock on the cluster view.
 const MAX_TOPICS_PER_SCAN: usize = 64;
 /// Fixed cost of a scan, charged to the turn's budget as this many topics.
 const SCAN_OVERHEAD_TOPICS: usize = 4;
+/// Number of topics to visit before assuming that a filter matches some retained message.
+const MAX_TOPICS_PER_PROBE: usize = 4;
 /// Scan budget of one turn, shared by all replays so that they do not starve other work.
 const MAX_SCANNED_TOPICS_PER_TURN: usize = 4_096;
 /// Number of pending retained messages that one turn checks against the view.
@@ -116,24 +124,67 @@ pub(crate) struct ReplayHandler<'a> {
 }
 
 impl ReplayHandler<'_> {
-    /// Adds a replay for each of the session's new subscriptions. A session runs its replays one at
-    /// a time.
+    /// Has a persistent session's QoS 1 and 2 replays checkpointed before they start. `slot`
+    /// identifies their SUBSCRIBE. Returns false if none of them needs that.
+    pub(crate) fn reserve(
+        &mut self,
+        session: SessionKey,
+        slot: u32,
+        replays: &[(TopicFilter, RetainedCursor)],
+    ) -> bool {
+        let mut is_reserved = false;
+        for (filter, cursor) in replays {
+            if cursor.qos != QoS::AtMostOnce
+                && self.may_match_retained(filter)
+                && let Some(persistent) = &mut self.sessions[session].persistent
+            {
+                let window = persistent.replay.get_or_insert_default();
+                if !window.reserve(slot, cursor.to_scan(filter)) {
+                    break;
+                }
+                is_reserved = true;
+            }
+        }
+        if is_reserved {
+            self.turn
+                .emit(Effect::Checkpoint(self.sessions.handle(session)));
+        }
+        is_reserved
+    }
+
+    fn may_match_retained(&self, filter: &TopicFilter) -> bool {
+        let mut may_match = false;
+        self.shared.control.view(&mut |view| {
+            // The scan stops early at the first match, or at the limit.
+            let scan = view.for_each_retained(filter, None, MAX_TOPICS_PER_PROBE, |_, _| false);
+            may_match = scan.stopped_at.is_some();
+        });
+        may_match
+    }
+
+    /// Adds a replay for each subscription of the SUBSCRIBE in `slot`. A session runs its replays
+    /// one at a time.
     pub(crate) fn start(
         &mut self,
         session: SessionKey,
+        slot: u32,
         replays: Vec<(TopicFilter, RetainedCursor)>,
     ) {
+        if let Some(window) = self.sessions[session].replay_window() {
+            window.cancel_reservations(slot);
+        }
         // Avoid allocating replay state needlessly, which matters in a burst of subscriptions.
-        if replays.is_empty() || !self.is_anything_retained() {
-            return;
+        if !replays.is_empty() && self.is_anything_retained() {
+            let session_replays = self.sessions[session]
+                .retained_cursors
+                .get_or_insert_default();
+            for (filter, cursor) in replays {
+                session_replays.insert(filter, cursor);
+            }
         }
-        let session_replays = self.sessions[session]
-            .retained_cursors
-            .get_or_insert_default();
-        for (filter, cursor) in replays {
-            session_replays.insert(filter, cursor);
+        if self.sessions[session].is_replaying() {
+            self.advance(session);
         }
-        self.advance(session);
     }
 
     fn is_anything_retained(&self) -> bool {
@@ -169,12 +220,82 @@ impl ReplayHandler<'_> {
 
     /// Advances the session's replays until its output is full, the turn's budget is spent or a
     /// pending message blocks them. A full output needs no scheduling: this is called again after
-    /// the reactor has written to the client or handled a packet from it.
+    /// the reactor has written to the client, handled a packet from it or committed its checkpoint.
     pub(crate) fn advance(&mut self, session: SessionKey) {
+        self.send_window(session);
+        self.advance_scans(session);
+        let (handle, entry) = (self.sessions.handle(session), &mut self.sessions[session]);
+        let Some(persistent) = &mut entry.persistent else {
+            return;
+        };
+        persistent.replay.take_if(|window| window.is_empty());
+        let needs_checkpoint = match &persistent.replay {
+            Some(window) => window.needs_checkpoint(),
+            // The replays have finished, and must not be resumed.
+            None => entry.retained_cursors.is_none() && persistent.last_checkpoint.replay.is_some(),
+        };
+        if needs_checkpoint {
+            self.turn.emit(Effect::Checkpoint(handle));
+        }
+    }
+
+    /// Passes the stored messages of a persistent session's window to the session, and removes the
+    /// acknowledged ones.
+    fn send_window(&mut self, session: SessionKey) {
+        let (shared, control) = (self.shared, &*self.shared.control);
+        while self.can_send_now(session)
+            && let Some(window) = self.sessions[session].replay_window()
+            && let Some((position, message)) = window.next_message()
+        {
+            let (topic, mut current) = (&message.topic, None);
+            control.view(&mut |view| current = Some(view.retained(topic).cloned()));
+            let Some(current) = current else {
+                // This node briefly has no view.
+                break;
+            };
+            // A message that has been replaced, or is about to be, must not follow its successor,
+            // which the session gets as it is published.
+            let (pending, now) = (&shared.pending_retained, self.turn.now());
+            let retained = current.filter(|retained| {
+                retained.revision == message.revision
+                    && !shared.proposals.is_retain_pending(topic)
+                    && !pending.has_newer_pending(topic, 0, control, now)
+            });
+            let time = Timestamp::default();
+            if let Some(retained) = retained {
+                let subscription_id = NonZeroU32::new(message.subscription_id);
+                let target = Target::new(session, message.qos, true, subscription_id);
+                let (stamp, wall_now) = (LogStamp { position, time }, shared.clock.wall_now());
+                let outcome = self.deliver(target, topic, &retained, wall_now, Some(stamp));
+                if outcome == DeliveryOutcome::Deferred {
+                    break;
+                }
+            } else if message.qos == QoS::ExactlyOnce
+                && let Some(persistent) = &self.sessions[session].persistent
+                && persistent.may_have_been_sent(position, time)
+            {
+                // The client may hold the packet ID, and would take its next use for a duplicate.
+                self.sessions[session].session.release_unsent(position);
+                self.sessions
+                    .notify(session, Input::Writable, self.connections, self.turn);
+            }
+            if let Some(window) = self.sessions[session].replay_window() {
+                window.mark_sent();
+            }
+        }
+        let entry = &mut self.sessions[session];
+        if let Some(persistent) = &mut entry.persistent
+            && let Some(window) = &mut persistent.replay
+        {
+            window.trim(&mut entry.session);
+        }
+    }
+
+    fn advance_scans(&mut self, session: SessionKey) {
         let Some(mut cursors) = self.sessions[session].retained_cursors.take() else {
             return;
         };
-        while self.can_send_now(session)
+        while self.can_scan(session)
             && let Some((filter, cursor, delivered_live)) = cursors.current()
         {
             let shared = self.shared;
@@ -231,12 +352,12 @@ impl ReplayHandler<'_> {
                 // it subscribed before the publish, it received the message live. A later
                 // subscription commits after the message, so its replay finds that in the view.
                 if shared.proposals.is_retain_pending(topic) {
-                    return self.can_send_now(session);
+                    return self.can_scan(session);
                 }
                 // A persistent session gets QoS 1 and 2 messages published after it subscribed from
                 // the message log.
                 if cursor.is_delivered_by_log(retained) {
-                    return self.can_send_now(session);
+                    return self.can_scan(session);
                 }
                 if cursor.deferred_topics.len() < MAX_DEFERRED_TOPICS
                     && shared.pending_retained.contains_topic(topic)
@@ -247,7 +368,7 @@ impl ReplayHandler<'_> {
                 } else if !delivered_live.contains(topic, &retained.message.payload, cursor) {
                     self.send_retained(session, cursor, topic, retained, wall_now);
                 }
-                self.can_send_now(session)
+                self.can_scan(session)
             });
         });
         self.replays.charge(scan.visited + SCAN_OVERHEAD_TOPICS);
@@ -271,7 +392,7 @@ impl ReplayHandler<'_> {
     ) -> bool {
         let control = &*self.shared.control;
         let wall_now = self.shared.clock.wall_now();
-        while self.can_send_now(session)
+        while self.can_scan(session)
             && let Some(topic) = cursor.deferred_topics.pop()
         {
             let pending_retained = &self.shared.pending_retained;
@@ -304,6 +425,13 @@ impl ReplayHandler<'_> {
         cursor.deferred_topics.is_empty()
     }
 
+    /// Whether the session can take the next message that a scan finds.
+    fn can_scan(&self, session: SessionKey) -> bool {
+        let persistent = self.sessions[session].persistent.as_ref();
+        let window = persistent.and_then(|persistent| persistent.replay.as_deref());
+        self.can_send_now(session) && window.is_none_or(ReplayWindow::has_room)
+    }
+
     /// Whether a message would be sent at once rather than queued.
     fn can_send_now(&self, session: SessionKey) -> bool {
         let entry = &self.sessions[session];
@@ -321,6 +449,32 @@ impl ReplayHandler<'_> {
         retained: &Retained,
         wall_now: Timestamp,
     ) {
+        let qos = cursor.qos.min(retained.message.qos);
+        match &mut self.sessions[session].persistent {
+            Some(persistent) if qos != QoS::AtMostOnce => {
+                let window = persistent.replay.get_or_insert_default();
+                window.push(ReplayedMessage {
+                    topic: topic.clone(),
+                    revision: retained.revision,
+                    qos,
+                    subscription_id: cursor.subscription_id.map_or(0, NonZeroU32::get),
+                });
+            }
+            _ => {
+                let target = Target::new(session, qos, true, cursor.subscription_id);
+                self.deliver(target, topic, retained, wall_now, None);
+            }
+        }
+    }
+
+    fn deliver(
+        &mut self,
+        mut target: Target,
+        topic: &TopicName,
+        retained: &Retained,
+        wall_now: Timestamp,
+        stamp: Option<LogStamp>,
+    ) -> DeliveryOutcome {
         let message = &retained.message;
         // The view stores the expiry as wall-clock time, but sessions use the monotonic clock.
         let expires = match message.expires {
@@ -335,12 +489,12 @@ impl ReplayHandler<'_> {
         };
         let topic = topic.as_str();
         let message_ref = MessageRef::new(meta, topic, &message.properties, &message.payload);
-        let mut target = Target::new(session, cursor.qos, true, cursor.subscription_id);
         let mut delivery = handler!(self => DeliveryHandler {
             shared, turn, connections, sessions, delivery
         });
-        let outcome = delivery.deliver_to_session(&message_ref, &mut target, None);
+        let outcome = delivery.deliver_to_session(&message_ref, &mut target, stamp);
         delivery.count_dropped(outcome);
+        outcome
     }
 }
 

@@ -7,6 +7,7 @@ mod access;
 mod filter_set;
 mod forwarded_qos2;
 mod persistent;
+mod replay_window;
 mod resume_merge;
 mod retained_cursor;
 mod target;
@@ -26,12 +27,14 @@ use quorate_auth::scram::Exchange;
 use quorate_model::ids::Epoch;
 use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::replay::ReplayCheckpoint;
 use quorate_model::state::command::Command;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Context, DisconnectReason, Input, Output, Session};
 use quorate_mqtt::time::MonotonicTime;
+pub(crate) use replay_window::ReplayWindow;
 pub(crate) use resume_merge::{LogStamp, ResumeMerge};
 use retained_cursor::RetainedCursors;
 pub(crate) use retained_cursor::{DeliveredLive, RetainedCursor};
@@ -145,6 +148,44 @@ impl SessionEntry {
         persistent.map_or_else(Vec::new, |persistent| {
             std::mem::take(&mut persistent.deferred_commands)
         })
+    }
+
+    /// Whether retained messages have yet to be sent or, in a persistent session, acknowledged.
+    pub(crate) fn is_replaying(&self) -> bool {
+        let persistent = self.persistent.as_ref();
+        self.retained_cursors.is_some() || persistent.is_some_and(|state| state.replay.is_some())
+    }
+
+    pub(crate) fn replay_window(&mut self) -> Option<&mut ReplayWindow> {
+        self.persistent.as_mut()?.replay.as_deref_mut()
+    }
+
+    /// The progress of a persistent session's replays, for a checkpoint.
+    pub(crate) fn replay_checkpoint(&mut self) -> Option<Box<ReplayCheckpoint>> {
+        let (session, cursors) = (&mut self.session, self.retained_cursors.as_deref());
+        match &mut self.persistent.as_mut()?.replay {
+            Some(window) => window.checkpoint(session, cursors),
+            None => ReplayWindow::default().checkpoint(session, Some(cursors?)),
+        }
+    }
+
+    /// Resumes the replays in the checkpoint from which the session was restored. Its subscriptions
+    /// must have been restored first.
+    pub(crate) fn restore_replays(&mut self) {
+        let Some(persistent) = &mut self.persistent else {
+            return;
+        };
+        let Some(checkpoint) = persistent.last_checkpoint.replay.clone() else {
+            return;
+        };
+        let window = ReplayWindow::restore(&checkpoint, &mut self.session);
+        persistent.replay = Some(Box::new(window));
+        for scan in &checkpoint.scans {
+            if self.filters.contains(&scan.filter) {
+                let cursors = self.retained_cursors.get_or_insert_default();
+                cursors.insert(scan.filter.clone(), RetainedCursor::from_scan(scan));
+            }
+        }
     }
 
     /// Returns the deadline of a timer that the caller must set for the session's next timeout,

@@ -18,6 +18,7 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{AckToken, LogPosition};
 
 use super::forwarded_qos2::ForwardedQos2;
+use super::replay_window::ReplayWindow;
 use super::resume_merge::ResumeMerge;
 use crate::proposals::Continuation;
 
@@ -48,6 +49,8 @@ pub(crate) struct PersistentSession {
     /// Present after a reconnect, while the messages that arrived when the client was offline are
     /// collected from the shards, so that they can be delivered in timestamp order.
     pub(crate) resume_merge: Option<Box<ResumeMerge>>,
+    /// Present while retained messages for new subscriptions are unsent or unacknowledged.
+    pub(crate) replay: Option<Box<ReplayWindow>>,
     /// The client has disconnected, but the cluster has not been notified yet.
     pub(crate) is_going_offline: bool,
     /// The session is on its reactor's list of sessions to checkpoint.
@@ -129,6 +132,7 @@ impl PersistentSession {
             unreleased: awaiting_pubrel(&checkpoint).collect(),
             forwarded: ForwardedQos2::new(checkpoint.dedup_since),
             resume_merge: None,
+            replay: None,
             is_going_offline: false,
             is_checkpoint_scheduled: false,
             last_checkpoint: checkpoint,
@@ -145,6 +149,10 @@ impl PersistentSession {
         position: LogPosition,
         published_at: Timestamp,
     ) -> bool {
+        if position.shard == LogPosition::REPLAY_SHARD {
+            let window = self.replay.as_ref();
+            return window.is_some_and(|window| window.may_have_been_sent(position.offset));
+        }
         let is_before = |maybe_sent: &[Offset]| {
             let maybe_sent = maybe_sent.get(usize::from(position.shard));
             maybe_sent.is_some_and(|maybe_sent| position.offset < *maybe_sent)

@@ -12,6 +12,7 @@ use std::num::NonZeroU32;
 
 use quorate_model::ids::Revision;
 use quorate_model::retained::{QoS, Retained};
+use quorate_model::session::replay::ReplayScan;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
@@ -45,6 +46,43 @@ pub(crate) struct RetainedCursor {
 }
 
 impl RetainedCursor {
+    pub(crate) const fn new(
+        qos: QoS,
+        subscription_id: Option<NonZeroU32>,
+        logged_since: Revision,
+    ) -> Self {
+        Self {
+            qos,
+            subscription_id,
+            last_topic: None,
+            wait_for_seq: 0,
+            logged_since,
+            deferred_topics: Vec::new(),
+            is_scan_done: false,
+            live_seq_at_start: 0,
+        }
+    }
+
+    pub(super) fn from_scan(scan: &ReplayScan) -> Self {
+        let subscription_id = NonZeroU32::new(scan.subscription_id);
+        Self {
+            last_topic: scan.last_topic.clone(),
+            ..Self::new(scan.qos, subscription_id, scan.logged_since)
+        }
+    }
+
+    /// The form in which a checkpoint stores the cursor. It omits the deferred topics, whose newer
+    /// messages a persistent session gets from the message log.
+    pub(crate) fn to_scan(&self, filter: &TopicFilter) -> ReplayScan {
+        ReplayScan {
+            filter: filter.clone(),
+            qos: self.qos,
+            subscription_id: self.subscription_id.map_or(0, NonZeroU32::get),
+            logged_since: self.logged_since,
+            last_topic: self.last_topic.clone(),
+        }
+    }
+
     /// Returns whether the session gets this message from the message log, so the scan skips it.
     pub(crate) fn is_delivered_by_log(&self, retained: &Retained) -> bool {
         let is_logged = self.logged_since > Revision::default();
@@ -150,6 +188,14 @@ impl RetainedCursors {
         Some((filter, cursor, &self.delivered_live))
     }
 
+    /// The scans that have not reached their end, in the order in which they run.
+    pub(super) fn scans(&self) -> impl Iterator<Item = ReplayScan> {
+        let current = self.current.iter().map(|(filter, cursor)| (filter, cursor));
+        let cursors = current.chain(&self.queued);
+        let unfinished = cursors.filter(|(_, cursor)| !cursor.is_scan_done);
+        unfinished.map(|(filter, cursor)| cursor.to_scan(filter))
+    }
+
     pub(crate) fn finish_current(&mut self) {
         self.current = self.queued.pop_first();
     }
@@ -179,16 +225,7 @@ mod tests {
     }
 
     fn cursor(id: u32) -> RetainedCursor {
-        RetainedCursor {
-            qos: QoS::AtMostOnce,
-            subscription_id: NonZeroU32::new(id),
-            last_topic: None,
-            wait_for_seq: 0,
-            logged_since: Revision::default(),
-            deferred_topics: Vec::new(),
-            is_scan_done: false,
-            live_seq_at_start: 0,
-        }
+        RetainedCursor::new(QoS::AtMostOnce, NonZeroU32::new(id), Revision::default())
     }
 
     #[test]

@@ -1,45 +1,60 @@
 //! Handles SUBSCRIBE and UNSUBSCRIBE.
 //!
 //! A subscription enters the router at once. Its SUBACK waits until the cluster has committed the
-//! route and, for a persistent session, the subscription itself. The matching retained messages are
-//! replayed after the SUBACK. Likewise, a subscription is removed from this node at once, and a
-//! persistent session's UNSUBACK waits until it has been removed from the cluster state.
+//! route and, for a persistent session, the subscription itself, and then until these are
+//! *visible*: every serving node has applied them or is marked down. At QoS 0 that last wait is
+//! brief. A subscription that is still waiting after `Timing::failover_timeout` is refused.
+//!
+//! The matching retained messages are replayed from the view after the SUBACK. The view must
+//! include every retained message that was committed before the SUBSCRIBE, so a subscription that
+//! needs no command of its own waits for a *barrier*, a command that changes nothing.
+//!
+//! A subscription is removed from this node at once, and a persistent session's UNSUBACK waits
+//! until it has been removed from the cluster state.
 //!
 //! A persistent session's unshared QoS 1 and 2 subscriptions are *logged*: they get their messages
 //! from the message log instead of *live*, as they are published.
 
 mod admission;
+mod deferred_batches;
 mod pending;
 mod routes;
 
 use std::mem;
 use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+pub(crate) use deferred_batches::DeferredBatches;
 use pending::{
-    PendingFilter, PendingSubscribe, PendingSubscribes, PendingUnsubscribe, RepeatedRequests,
-    RouteRequest,
+    OpenRequests, PendingFilter, PendingSubscribe, PendingSubscribes, PendingUnsubscribe, Stage,
+    Wait,
 };
 use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
 use quorate_model::session::SubscriptionRequest;
 use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::{
     Diagnostics, FilterRequest, Packet, ReasonCodes, SubAck, Subscribe, UnsubAck, Unsubscribe,
 };
 use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::time::MonotonicTime;
 pub(crate) use routes::{
-    drop_unused_routes, remove_from_router, restore_subscription, resync_route,
+    drop_unused_routes, record_route, remove_from_router, restore_subscription, resync_route,
 };
 
 use crate::authorization::{self, Denied};
 use crate::connection::Connections;
+use crate::control_plane::BRIEF_VISIBILITY_WAIT;
 use crate::delivery::LocalDelivery;
 use crate::ids::{ConnectionKey, SessionHandle, SessionKey};
+use crate::mailbox::ReactorEvent;
 use crate::proposals::{Continuation, FilterSlot, Unsubscription};
 use crate::retained::{ReplayHandler, Replays};
 use crate::routing::Subscriber;
-use crate::session::{RetainedCursor, Sessions};
+use crate::session::Sessions;
 use crate::shared::Shared;
 use crate::turn::{Timer, Turn};
 use crate::util::{Slab, handler};
@@ -49,9 +64,36 @@ use crate::util::{Slab, handler};
 pub(crate) struct Subscriptions {
     subscribes: PendingSubscribes,
     unsubscribes: Slab<PendingUnsubscribe>,
-    repeated_requests: RepeatedRequests,
+    open_requests: OpenRequests,
+    /// The SUBSCRIBEs that share the barrier proposed at the end of this turn.
+    barrier_waiters: Vec<u32>,
+    /// The deadline of the earliest `Timer::Subscribe` that has not fired.
+    timer_deadline: Option<MonotonicTime>,
+    /// The lowest revision for which a `VisibilityWaitEnded` event is due.
+    awaited_revision: Option<Revision>,
+    /// The highest revision of the SUBSCRIBEs that publishes may have overtaken.
+    overtaken_revision: Option<Revision>,
     /// Removals to propose again when the retry timer fires.
     retries: Vec<Unsubscription>,
+}
+
+impl Subscriptions {
+    pub(crate) const fn needs_barrier(&self) -> bool {
+        !self.barrier_waiters.is_empty()
+    }
+
+    /// Proposes one barrier for all the SUBSCRIBEs of this turn that need one.
+    pub(crate) fn propose_barrier(&mut self, turn: &mut Turn) {
+        if self.needs_barrier() {
+            let waiters = mem::take(&mut self.barrier_waiters);
+            turn.propose(Command::Barrier, Continuation::Barrier(waiters));
+        }
+    }
+
+    /// The revision that a peer must have applied before it delivers this reactor's messages.
+    pub(crate) const fn overtaken_revision(&self) -> Option<Revision> {
+        self.overtaken_revision
+    }
 }
 
 pub(crate) struct SubscribeHandler<'a> {
@@ -82,6 +124,7 @@ impl SubscribeHandler<'_> {
         }
         self.connections.begin_subscription_change(connection);
         let subscribe_slot = self.subscriptions.subscribes.next_slot();
+        let handle = self.sessions.handle(session);
         let mut filters = Vec::new();
         let mut pending_commands = 0;
         for request in subscribe.requests.iter() {
@@ -90,21 +133,48 @@ impl SubscribeHandler<'_> {
                 subscribe: subscribe_slot,
                 filter: filters.len(),
             };
-            let filter = self.add_subscription(session, &request, subscription_id, slot);
+            let mut filter = self.add_subscription(session, &request, subscription_id, slot);
+            if filter.is_granted() {
+                filter.is_open = true;
+                let open_requests = &mut self.subscriptions.open_requests;
+                open_requests.open((handle, filter.filter.clone()), filter.survives_rejection);
+            }
             pending_commands += filter.pending_commands;
             filters.push(filter);
         }
+        let lacks_barrier =
+            |filter: &PendingFilter| filter.wants_retained() && !filter.has_own_barrier;
+        let awaits_barrier = filters.iter().any(lacks_barrier) && self.may_miss_retained();
+        if awaits_barrier {
+            self.subscriptions.barrier_waiters.push(subscribe_slot);
+        }
+        let timeout_ms = self.shared.config.timing.failover_timeout.as_millis() as u64;
         self.subscriptions.subscribes.insert(PendingSubscribe {
-            session: self.sessions.handle(session),
+            session: handle,
+            is_persistent: self.sessions[session].persistent.is_some(),
             connection,
             packet_id: subscribe.packet_id,
             subscription_id: subscribe.subscription_id,
             filters,
             pending_commands,
+            awaits_barrier,
+            stage: Stage::Committing,
+            deadline: self.turn.now().plus_millis(timeout_ms),
+            wait: None,
         });
-        if pending_commands == 0 {
-            self.send_suback(subscribe_slot);
+        self.advance(subscribe_slot);
+    }
+
+    /// Whether the view may lack a retained message that was published before now. The cluster's
+    /// only member has applied every commit, so it lacks only those that it has yet to commit.
+    fn may_miss_retained(&self) -> bool {
+        if self.shared.proposals.has_pending_retains() || self.shared.peers.has_peers() {
+            return true;
         }
+        let mut is_only_member = false;
+        let control = &self.shared.control;
+        control.view(&mut |view| is_only_member = view.members().nth(1).is_none());
+        !is_only_member
     }
 
     /// Adds one subscription and proposes the commands that it needs.
@@ -168,11 +238,9 @@ impl SubscribeHandler<'_> {
         let handle = self.sessions.handle(session);
         // A persistent session's live subscriptions are stored in the cluster state too. A shared
         // one above QoS 0 is not logged for this session, but its messages are logged for the group
-        // as a whole. The continuation's `is_logged` covers that case too: it makes the SUBACK wait
-        // until every serving node knows that it must log these messages.
+        // as a whole.
         if is_persistent && !is_logged {
-            let is_for_group = filter.share_group().is_some() && options.qos != QoS::AtMostOnce;
-            self.store_subscription(&filter, &subscriber, slot, is_for_group);
+            self.store_subscription(&filter, &subscriber, slot);
         }
         let mut router = self.shared.router.write();
         let outcome = router.subscribe(subscriber, handle.number, &filter);
@@ -189,7 +257,7 @@ impl SubscribeHandler<'_> {
         }
         if is_logged {
             drop(router);
-            self.store_subscription(&filter, &subscriber, slot, is_logged);
+            self.store_subscription(&filter, &subscriber, slot);
             self.sessions[session].filters.insert(filter.clone());
             return PendingFilter {
                 existed: outcome.existed,
@@ -197,21 +265,21 @@ impl SubscribeHandler<'_> {
                 // A previous non-logged subscription has already been replaced, so it ends if the
                 // cluster rejects this one.
                 survives_rejection: was_logged,
+                has_own_barrier: true,
                 is_logged,
                 ..PendingFilter::new(filter, options, options.qos as u8)
             };
         }
-        let proposals = &self.shared.proposals;
-        // The request is *repeated* if an `AddRoute` for this filter is already in flight. That
-        // command may still be rejected, so this subscription cannot rely on it.
-        let is_repeated = proposals.is_route_pending(&filter);
-        // `is_first` means that this is the filter's first live subscription on this node.
-        let is_route_unconfirmed = outcome.is_first || is_repeated;
-        // Two other cases need an `AddRoute` even if the route exists. If a change to a retained
-        // message is in flight, the `AddRoute` commits after it, so the replay sees that change. If
-        // the node is fenced, the cluster may have dropped its routes.
-        let needs_route_command =
-            is_route_unconfirmed || proposals.has_pending_retains() || self.turn.is_fenced();
+        // `is_first` means that this is the filter's first live subscription on this node. An
+        // `AddRoute` that is in flight may still be rejected, so no subscription can rely on it.
+        let is_route_unconfirmed =
+            outcome.is_first || self.shared.proposals.is_route_pending(&filter);
+        // If the node is fenced, the cluster may have dropped its routes.
+        let existing_route = match is_route_unconfirmed || self.turn.is_fenced() {
+            true => None,
+            false => routes::existing_route(&filter, self.shared),
+        };
+        let needs_route_command = existing_route.is_none();
         if needs_route_command {
             // Propose under the router lock, so that a filter's `AddRoute` and `RemoveRoute`
             // commands are ordered like its first subscribe and last unsubscribe.
@@ -220,12 +288,6 @@ impl SubscribeHandler<'_> {
                 .propose(Command::AddRoute { filter }, Continuation::Route(slot));
         }
         drop(router);
-        if is_repeated {
-            // Keeps a rejection of the earlier `AddRoute` from removing this subscription.
-            self.subscriptions
-                .repeated_requests
-                .add((handle, filter.clone()));
-        }
         if !outcome.existed {
             self.sessions[session].filters.insert(filter.clone());
         }
@@ -233,11 +295,15 @@ impl SubscribeHandler<'_> {
             // The log may hold messages for the group that the new member can take.
             self.shared.mailboxes.notify_group_member_joined(&filter);
         }
+        let route_revision = existing_route.unwrap_or_default();
         PendingFilter {
             existed: outcome.existed,
             pending_commands: usize::from(needs_route_command) + usize::from(is_persistent),
-            is_repeated,
-            survives_rejection: outcome.existed && !is_route_unconfirmed,
+            survives_rejection: outcome.existed
+                && !is_route_unconfirmed
+                && route_revision <= self.shared.watermark(),
+            has_own_barrier: needs_route_command,
+            route_revision,
             ..PendingFilter::new(filter, options, options.qos as u8)
         }
     }
@@ -255,7 +321,6 @@ impl SubscribeHandler<'_> {
         filter: &TopicFilter,
         subscriber: &Subscriber,
         slot: FilterSlot,
-        is_logged: bool,
     ) {
         let entry = &mut self.sessions[subscriber.addr.session];
         let command = Command::Subscribe {
@@ -265,131 +330,250 @@ impl SubscribeHandler<'_> {
                 subscription: subscriber.to_subscription(filter),
             },
         };
-        let continuation = Continuation::Subscription { slot, is_logged };
-        entry.propose(command, continuation, self.turn);
+        entry.propose(command, Continuation::Subscription(slot), self.turn);
     }
 
     /// Handles the result of the `AddRoute` command for one filter of a pending SUBSCRIBE.
-    pub(crate) fn on_route_result(&mut self, slot: FilterSlot, is_granted: bool) {
+    /// `committed_at` is `None` if the command failed.
+    pub(crate) fn on_route_result(&mut self, slot: FilterSlot, committed_at: Option<Revision>) {
         let pending = self.subscriptions.subscribes.get_mut(slot.subscribe);
         let pending_filter = &mut pending.filters[slot.filter];
-        let request = (pending.session, pending_filter.filter.clone());
-        if pending_filter.is_repeated {
-            self.subscriptions.repeated_requests.remove(&request);
-        }
-        if !is_granted {
-            pending_filter.reason_code = ReasonCode::UnspecifiedError.byte();
-            if !pending_filter.survives_rejection {
-                self.roll_back_subscription(&request);
+        let filter = pending_filter.filter.clone();
+        match committed_at {
+            Some(revision) => {
+                pending_filter.route_revision = revision;
+                record_route(&filter, revision, self.shared);
             }
+            None => pending_filter.refuse(),
         }
-        self.shared.proposals.clear_pending_route(&request.1);
         self.finish_command(slot);
+        self.shared.proposals.clear_pending_route(&filter);
     }
 
-    /// Handles the result of storing a persistent session's subscription. `committed_at` is `None`
-    /// if the command failed.
+    /// Handles the result of storing a persistent session's subscription. `reply` is `None` if the
+    /// outcome is unknown.
     pub(crate) fn on_subscription_result(
         &mut self,
         slot: FilterSlot,
-        committed_at: Option<Revision>,
+        reply: Option<&Reply>,
+        revision: Revision,
     ) {
         let pending = self.subscriptions.subscribes.get_mut(slot.subscribe);
         let pending_filter = &mut pending.filters[slot.filter];
-        let request = (pending.session, pending_filter.filter.clone());
-        // Roll back only on the same connection: a newer one may have subscribed again.
-        let entry = self.sessions.resolve(pending.session);
-        let is_same_connection =
-            entry.is_some_and(|entry| entry.connection == Some(pending.connection));
-        let should_roll_back =
-            committed_at.is_none() && !pending_filter.survives_rejection && is_same_connection;
-        match committed_at {
-            Some(committed_at) if pending_filter.is_logged => {
-                pending_filter.logged_since = committed_at;
+        match reply {
+            Some(Reply::Subscribed { since }) => {
+                // For a repeated subscription, `since` is older than `revision`.
+                pending_filter.stored_since = *since;
+                if pending_filter.is_logged {
+                    pending_filter.logged_since = revision;
+                }
             }
-            Some(_) => {}
-            None => pending_filter.reason_code = ReasonCode::UnspecifiedError.byte(),
-        }
-        if should_roll_back {
-            self.roll_back_subscription(&request);
+            _ => pending_filter.refuse(),
         }
         self.finish_command(slot);
     }
 
     fn finish_command(&mut self, slot: FilterSlot) {
         let pending = self.subscriptions.subscribes.get_mut(slot.subscribe);
+        pending.filters[slot.filter].pending_commands -= 1;
         pending.pending_commands -= 1;
         if pending.pending_commands == 0 {
-            self.send_suback(slot.subscribe);
+            self.advance(slot.subscribe);
         }
     }
 
-    /// Removes a subscription whose command failed, unless the client has requested it again.
-    fn roll_back_subscription(&mut self, request: &RouteRequest) {
-        let (session, filter) = request;
-        if self.sessions.contains(*session)
-            && !self.subscriptions.repeated_requests.contains(request)
+    pub(crate) fn on_barrier_result(&mut self, slots: Vec<u32>, is_committed: bool) {
+        for slot in slots {
+            let pending = self.subscriptions.subscribes.get_mut(slot);
+            pending.awaits_barrier = false;
+            for filter in &mut pending.filters {
+                if !is_committed && filter.wants_retained() {
+                    filter.refuse();
+                }
+            }
+            self.advance(slot);
+        }
+    }
+
+    pub(crate) fn on_timer(&mut self) {
+        let now = self.turn.now();
+        let timer_deadline = &mut self.subscriptions.timer_deadline;
+        timer_deadline.take_if(|deadline| *deadline <= now);
+        self.advance_all(self.subscriptions.subscribes.timed_out(now));
+    }
+
+    pub(crate) fn on_visibility_wait_ended(&mut self, revision: Revision) {
+        let awaited = &mut self.subscriptions.awaited_revision;
+        awaited.take_if(|awaited| *awaited == revision);
+        let watermark = self.shared.watermark();
+        self.shared.recent_routes.forget_visible(watermark);
+        self.advance_all(self.subscriptions.subscribes.visible(watermark));
+    }
+
+    fn advance_all(&mut self, slots: Vec<u32>) {
+        for slot in slots {
+            self.advance_one(slot);
+        }
+        if self.subscriptions.subscribes.next_revision().is_none() {
+            self.subscriptions.overtaken_revision = None;
+        }
+        self.request_wake_ups();
+    }
+
+    fn advance(&mut self, slot: u32) {
+        self.advance_one(slot);
+        self.request_wake_ups();
+    }
+
+    /// Answers the SUBSCRIBE if it has nothing left to wait for, or has waited too long.
+    fn advance_one(&mut self, slot: u32) {
+        let wait = self.next_wait(slot);
+        self.subscriptions.subscribes.set_wait(slot, wait);
+        if wait.is_some() {
+            return;
+        }
+        if self.subscriptions.subscribes.get_mut(slot).stage != Stage::Answered {
+            self.send_suback(slot);
+        }
+        if !self.subscriptions.subscribes.get_mut(slot).is_committing() {
+            self.subscriptions.subscribes.remove(slot);
+        }
+    }
+
+    /// Moves the SUBSCRIBE through its stages, and returns what it must wait for, if anything.
+    fn next_wait(&mut self, slot: u32) -> Option<Wait> {
+        let now = self.turn.now();
+        loop {
+            let pending = self.subscriptions.subscribes.get_mut(slot);
+            let deadline = pending.deadline;
+            let brief_deadline = now.plus_millis(BRIEF_VISIBILITY_WAIT.as_millis() as u64);
+            let (deadline, revision) = match pending.stage {
+                Stage::Answered => return None,
+                _ if deadline <= now => return None,
+                _ if pending.is_committing() => {
+                    let revision = None;
+                    return Some(Wait { deadline, revision });
+                }
+                Stage::Committing if pending.is_persistent => {
+                    pending.stage = Stage::StoringReplays;
+                    self.store_replays(slot);
+                    continue;
+                }
+                Stage::Committing | Stage::StoringReplays => {
+                    pending.stage = Stage::Propagating(brief_deadline.min(deadline));
+                    continue;
+                }
+                Stage::Propagating(until) if now < until => (until, pending.effective_revision()),
+                Stage::Propagating(_) | Stage::Overtaken => (deadline, pending.required_revision()),
+            };
+            if revision <= self.shared.watermark() {
+                return None;
+            }
+            if matches!(pending.stage, Stage::Propagating(until) if until <= now) {
+                // A node has probably failed, and the client's publishes must not wait for its
+                // lease. `DeferredBatches` keeps them in order on a node that merely lags.
+                pending.stage = Stage::Overtaken;
+                self.connections.end_subscription_change(pending.connection);
+                let effective = Some(pending.effective_revision());
+                let overtaken = &mut self.subscriptions.overtaken_revision;
+                *overtaken = effective.max(*overtaken);
+            }
+            let revision = Some(revision);
+            return Some(Wait { deadline, revision });
+        }
+    }
+
+    /// Checkpoints the replays of a persistent session before its SUBACK, so that they continue on
+    /// another node if this one fails. The barrier commits after the checkpoint.
+    fn store_replays(&mut self, slot: u32) {
+        let pending = self.subscriptions.subscribes.get_mut(slot);
+        let (session, replays) = (pending.session, pending.replays(0));
+        if self.sessions.contains(session)
+            && self.replay_handler().reserve(session.key, slot, &replays)
         {
-            self.remove_subscription(session.key, filter, None);
+            self.subscriptions.subscribes.get_mut(slot).awaits_barrier = true;
+            self.subscriptions.barrier_waiters.push(slot);
         }
     }
 
-    /// Sends the SUBACK, if the connection is still open, and starts replaying retained messages.
-    fn send_suback(&mut self, subscribe_slot: u32) {
-        let pending = self.subscriptions.subscribes.remove(subscribe_slot);
-        let codes: Vec<u8> = pending
-            .filters
-            .iter()
-            .map(|filter| filter.reason_code)
-            .collect();
+    /// Ensures that the earliest wait is ended. However many SUBSCRIBEs are waiting, this takes one
+    /// timer and one request to the cluster.
+    fn request_wake_ups(&mut self) {
+        let state = &mut *self.subscriptions;
+        if let Some(deadline) = state.subscribes.next_deadline()
+            && state.timer_deadline.is_none_or(|armed| deadline < armed)
+        {
+            state.timer_deadline = Some(deadline);
+            self.turn.set_timer(deadline, Timer::Subscribe);
+        }
+        if let Some(revision) = state.subscribes.next_revision()
+            && state
+                .awaited_revision
+                .is_none_or(|awaited| revision < awaited)
+        {
+            state.awaited_revision = Some(revision);
+            let (mailboxes, reactor) = (Arc::clone(&self.shared.mailboxes), self.turn.reactor());
+            let event = ReactorEvent::VisibilityWaitEnded(revision);
+            let wake = move || mailboxes[reactor.index()].push(event);
+            self.shared.control.when_visible(revision, Box::new(wake));
+        }
+    }
+
+    fn replay_handler(&mut self) -> ReplayHandler<'_> {
+        handler!(self => ReplayHandler { shared, turn, connections, sessions, delivery, replays })
+    }
+
+    /// Refuses and undoes the subscriptions that are not confirmed, sends the SUBACK if the
+    /// connection is still open, and starts replaying retained messages.
+    fn send_suback(&mut self, slot: u32) {
+        let (shared, watermark) = (self.shared, self.shared.watermark());
+        let pending = self.subscriptions.subscribes.get_mut(slot);
+        let (session, connection) = (pending.session, pending.connection);
+        if mem::replace(&mut pending.stage, Stage::Answered) != Stage::Overtaken {
+            self.connections.end_subscription_change(connection);
+        }
+        if pending.effective_revision() > watermark {
+            let timeouts = &shared.metrics.visibility_timeouts;
+            timeouts.fetch_add(1, Ordering::Relaxed);
+        }
+        pending.refuse_unconfirmed(watermark);
+        let (mut codes, mut undone) = (Vec::new(), Vec::new());
+        for filter in &pending.filters {
+            codes.push(filter.reason_code);
+            let request = (session, filter.filter.clone());
+            let open_requests = &mut self.subscriptions.open_requests;
+            if filter.is_open && open_requests.close(&request, filter.is_granted()) {
+                undone.push(request.1);
+            }
+        }
         let suback = SubAck {
             packet_id: pending.packet_id,
             reasons: reason_codes(&codes),
             diagnostics: Diagnostics::default(),
         };
-        if !self.acknowledge(pending.session, pending.connection, &Packet::SubAck(suback)) {
+        // Retained messages that other nodes have forwarded may not be in this node's view yet.
+        // They are numbered on arrival, and a replay first waits for all up to this number.
+        let mut replays = pending.replays(shared.pending_retained.last_seq());
+        if !self.sessions.contains(session) {
             return;
         }
+        for filter in undone {
+            self.remove_subscription(session.key, &filter, None);
+        }
+        self.acknowledge(session, connection, &Packet::SubAck(suback));
         // The client may have unsubscribed from a filter while the SUBSCRIBE was pending.
-        let subscribed = &self.sessions[pending.session.key].filters;
-        // Retained messages that other nodes have forwarded may not be in this node's view yet.
-        // They are numbered on arrival, and the replay first waits for all up to this number.
-        let last_pending_retained = self.shared.pending_retained.last_seq();
-        let replays = pending.filters.into_iter().filter_map(|filter| {
-            let is_wanted = filter.wants_retained() && subscribed.contains(&filter.filter);
-            let cursor = RetainedCursor {
-                qos: filter.options.qos,
-                subscription_id: pending.subscription_id,
-                wait_for_seq: last_pending_retained,
-                logged_since: filter.logged_since,
-                last_topic: None,
-                deferred_topics: Vec::new(),
-                is_scan_done: false,
-                // A placeholder, set when the cursor is added to the session.
-                live_seq_at_start: 0,
-            };
-            is_wanted.then_some((filter.filter, cursor))
-        });
-        let replays: Vec<_> = replays.collect();
-        handler!(self => ReplayHandler { shared, turn, connections, sessions, delivery, replays })
-            .start(pending.session.key, replays);
+        let subscribed = &self.sessions[session.key].filters;
+        replays.retain(|(filter, _)| subscribed.contains(filter));
+        self.replay_handler().start(session.key, slot, replays);
     }
 
-    /// Ends a subscription change. Returns false if the connection that requested it has closed.
-    fn acknowledge(
-        &mut self,
-        session: SessionHandle,
-        connection: ConnectionKey,
-        ack: &Packet<'_>,
-    ) -> bool {
-        self.connections.end_subscription_change(connection);
+    /// Sends a SUBACK or UNSUBACK, unless the connection that requested it has closed.
+    fn acknowledge(&mut self, session: SessionHandle, connection: ConnectionKey, ack: &Packet<'_>) {
         let entry = self.sessions.resolve(session);
-        let Some(entry) = entry.filter(|entry| entry.connection == Some(connection)) else {
-            return false;
-        };
-        self.connections
-            .send(connection, entry.session.negotiated(), ack);
-        true
+        if let Some(entry) = entry.filter(|entry| entry.connection == Some(connection)) {
+            self.connections
+                .send(connection, entry.session.negotiated(), ack);
+        }
     }
 
     pub(crate) fn on_unsubscribe(
@@ -505,6 +689,7 @@ impl SubscribeHandler<'_> {
 
     fn send_unsuback(&mut self, unsubscribe_slot: u32) {
         let pending = self.subscriptions.unsubscribes.remove(unsubscribe_slot);
+        self.connections.end_subscription_change(pending.connection);
         let unsuback = UnsubAck {
             packet_id: pending.packet_id,
             reasons: reason_codes(&pending.reason_codes),

@@ -5,6 +5,7 @@
 
 use std::num::NonZeroU32;
 
+use quorate_model::ids::Revision;
 use quorate_model::session::{SessionGrant, Subscription};
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -76,6 +77,27 @@ fn add_route(filter: TopicFilter, guard: Option<ResyncGuard>, turn: &mut Turn) {
         guard,
     };
     turn.propose(Command::AddRoute { filter }, continuation);
+}
+
+/// Records that an `AddRoute` has committed. Must precede `Proposals::clear_pending_route`, after
+/// which other subscriptions rely on the route.
+pub(crate) fn record_route(filter: &TopicFilter, revision: Revision, shared: &Shared) {
+    let watermark = shared.watermark();
+    if revision > watermark {
+        shared.recent_routes.record(filter, revision, watermark);
+    }
+}
+
+/// Returns a revision from which this node has had the route, or `None` if the view lacks it.
+pub(super) fn existing_route(filter: &TopicFilter, shared: &Shared) -> Option<Revision> {
+    let mut view_revision = None;
+    shared.control.view(&mut |view| {
+        let local_node = view.local_node();
+        let has_route = local_node.is_none_or(|node| view.has_route(node, filter));
+        view_revision = has_route.then(|| view.revision());
+    });
+    // The recorded revision is the higher one only if this node has moved to another cluster.
+    Some(view_revision?.min(shared.recent_routes.revision(filter)))
 }
 
 /// Removes a subscription from the router. If it was the filter's last live subscription on

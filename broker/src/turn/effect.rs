@@ -23,6 +23,8 @@ pub(crate) enum Effect {
     Claim(ConnectionKey),
     /// The session's queue has room again for messages from the log.
     ResumeLogReads(SessionHandle),
+    /// Checkpoint the persistent session at the end of the turn.
+    Checkpoint(SessionHandle),
     /// An append queue is no longer full.
     ResumePublishers,
     /// Pass the messages that a departing group member had not acknowledged to other members.

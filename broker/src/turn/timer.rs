@@ -39,6 +39,10 @@ pub(crate) enum Timer {
     /// Retries registering this node's clients and subscribed filters, where the cluster has not
     /// confirmed them.
     ResyncRetry,
+    /// Continues the pending SUBSCRIBEs whose wait has timed out.
+    Subscribe,
+    /// Checks whether the view has caught up with the batches that peers have forwarded.
+    DeferredBatches,
     /// Retries removing subscriptions from the cluster state.
     UnsubscribeRetry,
     /// Commits the message log cursors of persistent sessions that have received messages.

@@ -4,7 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use quorate_broker::{Broker, Committed, ControlPlane, ProposalCallback, VisibilityWait};
+use quorate_broker::{Broker, Committed, ControlPlane, ProposalCallback};
 use quorate_model::ids::Revision;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
@@ -37,9 +37,12 @@ impl ControlPlane for FaultyControlPlane {
 
     fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
 
-    /// Reports at once that all nodes have applied the revision.
-    fn when_visible(&self, _: Revision, _: VisibilityWait, done: Box<dyn FnOnce(bool) + Send>) {
-        done(true);
+    fn watermark(&self) -> Revision {
+        Revision::new(u64::MAX)
+    }
+
+    fn when_visible(&self, _: Revision, done: Box<dyn FnOnce() + Send>) {
+        done();
     }
 }
 

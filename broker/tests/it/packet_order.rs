@@ -242,6 +242,22 @@ fn reconnect_flushes_packets_of_the_closed_connection() {
     responder.expect_nothing_pending();
 }
 
+/// The client has no PUBACK, so it retransmits the message, by when it is subscribed.
+#[test]
+fn flushed_qos_1_publish_does_not_overtake_a_persistent_subscribe() {
+    let broker = broker();
+    let mut client = broker.connect(&requester_connect(true));
+    let mut responder = block_request(&broker, &mut client, QoS::AtLeastOnce);
+    client.send_disconnect();
+    broker.control_plane.wait_for_pending_proposals(2);
+    let mut reconnecting = broker.send_connect(&requester_connect(true));
+    // The reconnect has flushed the queue once the old connection is closed.
+    assert!(client.try_receive().is_none());
+    responder.expect_nothing_pending();
+    broker.control_plane.resume_commits();
+    reconnecting.expect_accepted();
+}
+
 #[test]
 fn full_backlog_loses_nothing_and_suspends_keep_alive() {
     const MESSAGES: u16 = BACKLOG_PACKETS + 500;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quorate_broker::{Broker, ControlPlane, Peers, ServingLease, VisibilityWait};
+use quorate_broker::{Broker, BrokerConfig, ControlPlane, Peers, ServingLease};
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::retained::{Message, QoS, RetainedQuota};
@@ -18,6 +18,7 @@ use quorate_model::state::view::ClusterView;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::{Packet, SubscriptionOptions};
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use quorate_test_support::transport::{Node, NodeBuilder, SECOND, new_ca, node_name};
 use quorate_transport::{
@@ -28,7 +29,7 @@ use tokio::time::Instant;
 
 use crate::support::{
     Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, clean_start_connect, connect_client,
-    message, numbered_message, open_client,
+    message, numbered_message, open_client, retained_message,
 };
 
 /// Passes incoming one-way streams from the cluster transport to the broker.
@@ -96,8 +97,11 @@ fn batch_frame(sequence: u64, topic: &str, payload: &[u8]) -> Vec<u8> {
 
 /// Starts a broker whose lease and fellow members the test sets through the returned `Peers`.
 fn start_member() -> (Broker, Arc<LocalControlPlane>, Peers) {
+    start_member_with(TestBroker::default_config())
+}
+
+fn start_member_with(config: BrokerConfig) -> (Broker, Arc<LocalControlPlane>, Peers) {
     let (peers, control_plane) = (Peers::default(), Arc::new(LocalControlPlane::new()));
-    let config = TestBroker::default_config();
     let broker = Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
     (broker, control_plane, peers)
 }
@@ -184,27 +188,112 @@ fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
     broker.drain().unwrap();
 }
 
-/// The SUBACK waits until every other node has seen the subscription or lost its lease. A node that
-/// has not seen it would acknowledge matching messages without storing them in the message log.
+fn send_subscribe(client: &mut Client, filter: &str) {
+    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+    client.send_subscribe(1, &[(filter, options)]);
+}
+
+/// Checks that the client's SUBSCRIBE outlasts the brief wait, which a later PUBLISH does not.
+fn expect_suback_to_wait(client: &mut Client) {
+    client.publish(&message("unsubscribed", QoS::AtLeastOnce, b"x"));
+    client.expect_nothing_pending();
+}
+
+fn expect_suback(client: &mut Client, code: u8) {
+    let suback = client.expect_response(0x90, 1);
+    assert_eq!(suback.body.last(), Some(&code));
+}
+
+/// A node that has not applied the subscription would acknowledge messages that it misses.
 #[tokio::test(flavor = "multi_thread")]
-async fn persistent_subscription_waits_until_visible_on_all_nodes() {
+async fn qos_1_suback_waits_until_visible_on_all_nodes() {
+    for is_persistent in [false, true] {
+        for filter in ["t", "$share/g/t"] {
+            let cluster = TestCluster::start();
+            let mut client = cluster.client("client", is_persistent);
+            cluster.control_plane.hold_watermark();
+            send_subscribe(&mut client, filter);
+            expect_suback_to_wait(&mut client);
+            cluster.control_plane.release_watermark();
+            expect_suback(&mut client, 1);
+            // A repeated SUBSCRIBE depends only on the revision of the original one.
+            cluster.control_plane.hold_watermark();
+            client.subscribe_to(filter, QoS::AtLeastOnce);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subscription_to_an_existing_route_waits_only_for_that_route() {
     let cluster = TestCluster::start();
-    cluster.control_plane.enable_message_log();
-    let mut client = open_client(cluster.broker.addresses()[0], Version::V5);
-    client.connect(&clean_start_connect(Version::V5, "persistent"));
-    // Discard the waits recorded so far.
-    cluster.control_plane.take_visibility_waits();
-    client.subscribe_to("t", QoS::AtLeastOnce);
-    let waits = cluster.control_plane.take_visibility_waits();
-    assert!(
-        matches!(waits[..], [(_, VisibilityWait::UntilLeaseExpiry)]),
-        "{waits:?}"
-    );
-    client.subscribe_to("u", QoS::AtMostOnce);
-    cluster.control_plane.take_visibility_waits();
-    // A repeated SUBSCRIBE waits for the same cluster state revision as the original one.
-    client.subscribe_to("t", QoS::ExactlyOnce);
-    assert_eq!(cluster.control_plane.take_visibility_waits(), waits);
+    let [mut first, mut second] = ["first", "second"].map(|id| cluster.client(id, false));
+    first.subscribe_to("visible", QoS::AtLeastOnce);
+    cluster.control_plane.hold_watermark();
+    // QoS 0 is granted although the route is not visible.
+    first.subscribe_to("new", QoS::AtMostOnce);
+    second.subscribe_to("visible", QoS::AtLeastOnce);
+    for client in [&mut first, &mut second] {
+        send_subscribe(client, "new");
+        expect_suback_to_wait(client);
+    }
+    cluster.control_plane.release_watermark();
+    for client in [&mut first, &mut second] {
+        expect_suback(client, 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subscribe_that_cannot_complete_is_refused_and_undone() {
+    let mut config = TestBroker::default_config();
+    config.timing.failover_timeout = SECOND;
+    for has_quorum in [true, false] {
+        let cluster = TestCluster::with_config(config.clone());
+        let [mut client, mut watcher] = ["client", "watcher"].map(|id| cluster.client(id, false));
+        watcher.subscribe_to("later", QoS::AtMostOnce);
+        match has_quorum {
+            true => cluster.control_plane.hold_watermark(),
+            false => cluster.control_plane.pause_commits(),
+        }
+        send_subscribe(&mut client, "t");
+        client.send_publish(&message("later", QoS::AtMostOnce, b"x"));
+        expect_suback(&mut client, ReasonCode::UnspecifiedError.byte());
+        watcher.expect_message("later", b"x");
+        cluster.control_plane.resume_commits();
+        client.publish_and_ping(&message("t", QoS::AtMostOnce, b"x"));
+    }
+}
+
+/// The write waits for no other node, so the read must wait for a commit even if its route exists.
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_read_waits_for_a_barrier_and_write_for_no_node() {
+    let cluster = TestCluster::start();
+    let [mut first, mut second] = ["first", "second"].map(|id| cluster.client(id, false));
+    first.subscribe_to("t", QoS::AtLeastOnce);
+    cluster.control_plane.hold_watermark();
+    second.publish(&retained_message("t", QoS::AtLeastOnce, b"old"));
+    cluster.control_plane.pause_commits();
+    send_subscribe(&mut second, "t");
+    cluster.control_plane.wait_for_pending_proposals(1);
+    second.expect_nothing_pending();
+    // Another node has acknowledged this message, and it reaches the view only now.
+    cluster.control_plane.commit(retain_command(b"new"));
+    cluster.control_plane.resume_commits();
+    expect_suback(&mut second, 1);
+    second.expect_and_ack("t", b"new");
+}
+
+/// A command that retains a QoS 0 message on the topic `t`.
+fn retain_command(payload: &[u8]) -> Command {
+    Command::Retain {
+        topic: TopicName::new("t").unwrap(),
+        message: Message {
+            qos: QoS::AtMostOnce,
+            payload: payload.to_vec(),
+            properties: Vec::new(),
+            expires: None,
+        },
+        quota: RetainedQuota::UNLIMITED,
+    }
 }
 
 /// The broker under test, running as node 1 with a cluster transport that peers can send to.
@@ -217,7 +306,11 @@ struct TestCluster {
 
 impl TestCluster {
     fn start() -> Self {
-        let (broker, control_plane, peers) = start_member();
+        Self::with_config(TestBroker::default_config())
+    }
+
+    fn with_config(config: BrokerConfig) -> Self {
+        let (broker, control_plane, peers) = start_member_with(config);
         // The certificate authority of the cluster with ID 1.
         let ca = new_ca(1);
         let node = NodeBuilder {
@@ -247,6 +340,16 @@ impl TestCluster {
         peer
     }
 
+    fn client(&self, id: &str, is_persistent: bool) -> Client {
+        if !is_persistent {
+            return connect_client(self.broker.addresses()[0], id);
+        }
+        self.control_plane.enable_message_log();
+        let mut client = open_client(self.broker.addresses()[0], Version::V5);
+        client.connect(&clean_start_connect(Version::V5, id));
+        client
+    }
+
     async fn subscriber(&self, id: &'static str) -> Client {
         let address = self.broker.addresses()[0];
         let subscribing = tokio::task::spawn_blocking(move || {
@@ -263,6 +366,42 @@ async fn open_forward_stream(peer: &Node) -> OneWaySender {
         .transport
         .open_one_way(NodeId::new(1), Service::Messages, TEST_TIMEOUT);
     stream.await.unwrap()
+}
+
+/// The batch's publisher has subscribed at a revision that this node lacks, so a response from here
+/// would not find the route.
+#[tokio::test(flavor = "multi_thread")]
+async fn forwarded_batch_waits_for_the_revision_that_it_names() {
+    let cluster = TestCluster::start();
+    let mut subscriber = cluster.subscriber("responder").await;
+    let mut stream = open_forward_stream(&cluster.start_peer(2, 2)).await;
+    let revision = cluster.control_plane.watermark().next();
+    let mut request = batch_frame(2, "t", b"request");
+    // Insert the revision entry (tag 11) after the frame header.
+    let messages = request.split_off(10);
+    let request = [
+        request,
+        vec![11],
+        revision.get().to_le_bytes().to_vec(),
+        messages,
+    ]
+    .concat();
+    let frames = [
+        opening_frame().into(),
+        batch_frame(1, "t", b"earlier").into(),
+        request.into(),
+        batch_frame(3, "t", b"later").into(),
+    ];
+    stream.send(&frames).await.unwrap();
+    let control_plane = Arc::clone(&cluster.control_plane);
+    let checks = tokio::task::spawn_blocking(move || {
+        subscriber.expect_message("t", b"earlier");
+        subscriber.expect_nothing_pending();
+        control_plane.commit(Command::Barrier);
+        subscriber.expect_message("t", b"request");
+        subscriber.expect_message("t", b"later");
+    });
+    checks.await.unwrap();
 }
 
 /// A forwarded retained message can arrive before the commit that stores it. A client that
@@ -285,19 +424,7 @@ async fn subscriber_between_forward_and_commit_gets_retained_message() {
     });
     let _early_subscriber = early_subscriber.await.unwrap();
     let mut late_subscriber = cluster.subscriber("after").await;
-    let command = Command::Retain {
-        topic: TopicName::new("t").unwrap(),
-        message: Message {
-            qos: QoS::AtMostOnce,
-            payload: b"new".to_vec(),
-            properties: Vec::new(),
-            expires: None,
-        },
-        quota: RetainedQuota {
-            messages: 1,
-            bytes: 1_000,
-        },
-    };
+    let command = retain_command(b"new");
     cluster
         .control_plane
         .propose(vec![command], Box::new(|_| {}));

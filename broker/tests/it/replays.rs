@@ -1,11 +1,14 @@
 //! Tests of replays: bulk deliveries that the broker spreads over time. These are the retained
 //! messages after a SUBSCRIBE, and the retransmissions after a reconnect.
 
+use quorate_broker::Broker;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, message, persistent_connect, retained_message};
+use crate::support::{
+    Client, TestBroker, message, open_client, persistent_connect, retained_message,
+};
 
 fn publish_many_retained(broker: &TestBroker, count: usize) {
     let mut publisher = broker.client(Version::V5, "publisher");
@@ -98,6 +101,48 @@ fn retained_replay_resumes_after_reconnect() {
         topics.dedup();
         assert_eq!(topics.len(), RETAINED);
     }
+}
+
+/// A second broker has no copy of the session, so it resumes from the checkpoint. A message that
+/// has been replaced meanwhile is not resent, because its successor comes from the message log.
+#[test]
+fn retained_replay_resumes_from_the_checkpoint() {
+    const RETAINED: usize = 100;
+    let mut broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    publish_many_retained(&broker, RETAINED);
+    let connect = persistent_connect(Version::V5, "client");
+    let mut client = broker.subscriber_with(&connect, "many/+", QoS::AtLeastOnce);
+    // The default in-flight window.
+    let unacknowledged: Vec<_> = (0..32).map(|_| client.receive()).collect();
+    client.close_without_disconnect();
+    broker.control_plane.wait_for_offline_session("client");
+    let replaced = unacknowledged[0].as_publish().topic;
+    let successor = retained_message(replaced, QoS::AtLeastOnce, b"successor");
+    broker.publish(Version::V5, &successor);
+    broker.drain();
+
+    let second = Broker::start(TestBroker::default_config(), broker.control_plane.clone()).unwrap();
+    let mut client = open_client(second.addresses()[0], Version::V5);
+    client.connect(&connect);
+    let mut topics = Vec::new();
+    for _ in 0..RETAINED {
+        let received = client.receive_and_ack();
+        let publish = received.as_publish();
+        topics.push(publish.topic.to_owned());
+        let mut sent = unacknowledged.iter().map(|sent| sent.as_publish());
+        match sent.find(|sent| sent.topic == publish.topic) {
+            Some(_) if publish.topic == replaced => assert_eq!(publish.payload, b"successor"),
+            Some(sent) => assert!(publish.duplicate && publish.packet_id == sent.packet_id),
+            None => assert!(!publish.duplicate),
+        }
+    }
+    client.expect_nothing_pending();
+    topics.sort_unstable();
+    topics.dedup();
+    assert_eq!(topics.len(), RETAINED);
+    drop(client);
+    second.drain().unwrap();
 }
 
 /// The retransmissions are more than the broker writes at once. It must send the rest without

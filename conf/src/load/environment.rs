@@ -85,7 +85,7 @@ mod tests {
     #[test]
     fn unknown_variables_get_suggestions() {
         let generic_hint = "variables are named QUORATE_SECTION__KEY, with two underscores; the \
-             sections are node, cluster, transport, broker, listeners, mqtt, subscribe, sessions, \
+             sections are node, cluster, transport, broker, listeners, mqtt, sessions, \
              auth, admin, log";
         let admin_keys = schema::children(&["admin"]).into_iter();
         let admin_variables =

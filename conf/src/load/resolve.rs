@@ -135,7 +135,6 @@ pub(super) fn extract(layers: &mut Layers) -> Result<Config, Problem> {
         broker: layers.extract("broker")?,
         listeners: extract_listeners(layers)?,
         mqtt: layers.extract("mqtt")?,
-        subscribe: layers.extract("subscribe")?,
         sessions: layers.extract("sessions")?,
         auth: layers.extract("auth")?,
         auth_jwt: layers.extract("auth.jwt")?,

@@ -1,4 +1,4 @@
-//! The `[broker]` and `[subscribe]` sections.
+//! The `[broker]` section.
 
 use std::num::NonZeroU16;
 
@@ -6,8 +6,7 @@ use toml::Value;
 
 use super::declare::section;
 use crate::diagnostics::ConfigError;
-use crate::value::human_duration::HumanDuration;
-use crate::value::syntax::{Syntax, ValueType, duration, parse_integer, text_of};
+use crate::value::syntax::{Syntax, ValueType, parse_integer, text_of};
 
 section! {
     /// The threads that serve MQTT clients.
@@ -15,16 +14,6 @@ section! {
         /// Number of threads that serve MQTT clients (1 to 64), or "auto" for one per CPU.
         #[key(Syntax::new(ValueType::Number, threads), default = "auto")]
         pub threads: Option<NonZeroU16>,
-    }
-}
-
-section! {
-    /// The propagation of subscriptions between nodes.
-    pub struct SubscribeConfig {
-        /// Maximum time that a SUBACK is delayed while the subscription propagates to all nodes. It
-        /// also bounds the equivalent wait for retained messages and for client takeovers.
-        #[key(duration(), default = "250ms")]
-        pub visibility_wait: HumanDuration,
     }
 }
 

@@ -27,7 +27,6 @@ pub struct Config {
     /// Has no enabled listeners on a core-only node.
     pub listeners: listeners::ListenersConfig,
     pub mqtt: mqtt::MqttConfig,
-    pub subscribe: broker::SubscribeConfig,
     pub sessions: sessions::SessionsConfig,
     pub auth: auth::AuthConfig,
     pub auth_jwt: auth::JwtConfig,

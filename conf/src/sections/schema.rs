@@ -28,7 +28,6 @@ pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
         Section::of_listener(ListenerKind::Wss),
         Section::of_listener(ListenerKind::Quic),
         Section::of::<mqtt::MqttConfig>("mqtt", Roles::Replicant),
-        Section::of::<broker::SubscribeConfig>("subscribe", Roles::Replicant),
         Section::of::<sessions::SessionsConfig>("sessions", Roles::Core),
         Section::of::<auth::AuthConfig>("auth", Roles::Replicant),
         Section::of::<auth::JwtConfig>("auth.jwt", Roles::Replicant),

@@ -31,7 +31,7 @@ fn examples_load_without_warnings() {
 
 #[test]
 fn examples_show_every_key_of_their_roles() {
-    const CLIENT_SECTIONS: [&str; 5] = ["broker", "listeners", "mqtt", "subscribe", "auth"];
+    const CLIENT_SECTIONS: [&str; 4] = ["broker", "listeners", "mqtt", "auth"];
     for (kind, roles) in KINDS {
         // Parsing also rejects duplicate keys.
         let table: toml::Table = uncommented(kind).parse().unwrap();

@@ -45,7 +45,6 @@ fn unset_keys_have_expected_defaults() {
     };
     assert_eq!(config.mqtt, expected);
     assert_eq!(config.broker.threads, None);
-    assert_eq!(config.subscribe.visibility_wait, duration("250ms"));
     assert!(config.auth.allow_anonymous.is_none() && config.auth.file.is_none());
 }
 

@@ -94,9 +94,6 @@ server_keepalive = "60s"  # FILE:10
 max_qos = 2  # default
 shared_subscription_strategy = "round_robin"  # default
 
-[subscribe]
-visibility_wait = "250ms"  # default
-
 [sessions]
 max_log_bytes = "4GB"  # default
 max_backlog_messages = "off"  # default

@@ -317,6 +317,10 @@ impl ActiveMember {
         *self.lease_deadline.borrow()
     }
 
+    pub(crate) fn watermark(&self) -> Revision {
+        *self.watermark.borrow()
+    }
+
     /// Waits until the visibility watermark reaches `revision`. Returns false if this incarnation
     /// stops first.
     pub(crate) async fn wait_until_visible(&self, revision: Revision) -> bool {

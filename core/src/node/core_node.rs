@@ -228,6 +228,12 @@ impl CoreNode {
         }
     }
 
+    /// The visibility watermark, as far as this node knows it.
+    pub fn watermark(&self) -> Revision {
+        let active = self.active();
+        active.map_or(Revision::default(), |active| active.watermark())
+    }
+
     pub fn refusal_count(&self) -> u64 {
         self.context.refusals.count()
     }

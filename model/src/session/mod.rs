@@ -10,12 +10,14 @@
 //! ```
 //!
 //! `client_id`, `owner` and `will` hold the per-client types that also apply to non-persistent
-//! sessions. `cursors` is the compact encoding of a session's cursors.
+//! sessions. `cursors` is the compact encoding of a session's cursors, and `replay` is its progress
+//! through the retained messages of new subscriptions.
 
 pub mod client_id;
 pub(crate) mod cursors;
 pub mod owner;
 pub mod publish_id;
+pub mod replay;
 pub mod report;
 pub mod will;
 
@@ -27,6 +29,7 @@ use crate::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
+use crate::session::replay::ReplayCheckpoint;
 use crate::session::will::Will;
 use crate::topic::filter::TopicFilter;
 
@@ -67,6 +70,8 @@ pub struct SessionCheckpoint {
     /// else the session's first epoch. Nodes may remember older messages whose IDs are in use again,
     /// and must not take a retransmission for one of those.
     pub dedup_since: Epoch,
+    /// Present while retained messages for new subscriptions are unsent or unacknowledged.
+    pub replay: Option<Box<ReplayCheckpoint>>,
 }
 
 /// The parameters of a claim: a node's request to own a client ID and its persistent session.
@@ -161,6 +166,8 @@ pub(crate) struct PersistentSession {
     pub awaiting_rel: Box<[u16]>,
     /// See `SessionCheckpoint::dedup_since`.
     pub dedup_since: Epoch,
+    /// See `SessionCheckpoint::replay`.
+    pub replay: Option<Box<ReplayCheckpoint>>,
     /// Set while another node waits for the owner to hand the session over.
     pub pending_handover: Option<Box<PendingHandover>>,
 }
@@ -184,13 +191,17 @@ pub(crate) struct PersistentSubscription {
 impl SessionCheckpoint {
     pub(crate) fn bytes(&self) -> usize {
         let cursors = self.cursors.iter().map(Cursor::bytes);
-        cursors.sum::<usize>() + self.awaiting_rel.len() * PACKET_ID_BYTES
+        let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
+        cursors.sum::<usize>() + self.awaiting_rel.len() * PACKET_ID_BYTES + replay
     }
 
     fn hash(&self, hasher: &mut RowHasher) {
         self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
         hash_packet_ids(&self.awaiting_rel, hasher);
         hasher.write_u64(self.dedup_since.revision().get());
+        if let Some(replay) = &self.replay {
+            replay.hash(hasher);
+        }
     }
 }
 
@@ -287,7 +298,8 @@ impl PersistentSession {
     pub(crate) fn size(&self, client: &ClientId) -> usize {
         let user = self.user.as_ref().map_or(0, |user| user.as_str().len());
         let checkpoint_bytes = self.cursors.bytes() + self.awaiting_rel.len() * PACKET_ID_BYTES;
-        Self::ROW_OVERHEAD_BYTES + client.as_str().len() + user + checkpoint_bytes
+        let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
+        Self::ROW_OVERHEAD_BYTES + client.as_str().len() + user + checkpoint_bytes + replay
     }
 
     pub(crate) fn checkpoint(&self) -> SessionCheckpoint {
@@ -295,6 +307,7 @@ impl PersistentSession {
             cursors: self.cursors.iter().collect(),
             awaiting_rel: self.awaiting_rel.to_vec(),
             dedup_since: self.dedup_since,
+            replay: self.replay.clone(),
         }
     }
 
@@ -311,6 +324,9 @@ impl PersistentSession {
         hasher.write_u64(self.sent_until.get());
         hash_packet_ids(&self.awaiting_rel, hasher);
         hasher.write_u64(self.dedup_since.revision().get());
+        if let Some(replay) = &self.replay {
+            replay.hash(hasher);
+        }
     }
 
     /// Starts the expiry interval for a client that disconnected at `time`.
@@ -339,6 +355,7 @@ impl PersistentSession {
         self.sent_until = time;
         self.awaiting_rel = checkpoint.awaiting_rel.as_slice().into();
         self.dedup_since = checkpoint.dedup_since;
+        self.replay.clone_from(&checkpoint.replay);
     }
 
     /// Moves an offline session's cursor for `shard` forward to `next`. If that drops messages that
@@ -374,6 +391,9 @@ impl PersistentSession {
     /// have been sent to the client.
     pub(crate) fn mark_owner_lost(&mut self, time: Timestamp) {
         self.sent_until = time;
+        if let Some(replay) = &mut self.replay {
+            replay.cursor.sent = Offset::MAX;
+        }
         self.cursors.update(|cursors| {
             for cursor in cursors {
                 cursor.sent = Offset::MAX;

@@ -146,6 +146,9 @@ pub enum Command {
     ClearRetained {
         topic: TopicName,
     },
+    /// Changes nothing. Once the origin has applied it, its view includes every entry that was
+    /// committed before it was proposed.
+    Barrier,
 
     Ban {
         #[rkyv(with = AsBox)]

@@ -40,6 +40,7 @@ fn heap_bytes(command: &Command) -> usize {
         | Command::RetireMember { .. }
         | Command::RemoveMember { .. }
         | Command::OfferWills { .. }
+        | Command::Barrier
         | Command::ExpireSessions
         | Command::RevokeToken { .. } => 0,
         Command::RemoveAuthority { renewed, .. } => size_of_val(renewed.as_slice()),
@@ -134,6 +135,7 @@ mod tests {
     use crate::protocol::wire;
     use crate::retained::{Message, QoS, RetainedQuota};
     use crate::samples::*;
+    use crate::session::replay::{ReplayCheckpoint, ReplayScan, ReplayedMessage};
     use crate::session::will::Will;
 
     /// Copies of a command per encoded request, so that a small underestimate adds up.
@@ -141,6 +143,27 @@ mod tests {
 
     fn encoded_bytes(commands: Vec<Command>) -> usize {
         wire::encode_request(&request(origin(1, 1), 1, commands)).len()
+    }
+
+    fn replay(text: &str) -> ReplayCheckpoint {
+        let message = ReplayedMessage {
+            topic: topic(text),
+            revision: Revision::new(1),
+            qos: QoS::AtLeastOnce,
+            subscription_id: 1,
+        };
+        let scan = ReplayScan {
+            filter: filter(text),
+            qos: QoS::AtLeastOnce,
+            subscription_id: 1,
+            logged_since: message.revision,
+            last_topic: Some(topic(text)),
+        };
+        ReplayCheckpoint {
+            messages: vec![message; 3],
+            scans: vec![scan; 3],
+            ..ReplayCheckpoint::default()
+        }
     }
 
     /// Sample commands whose variable-length fields scale with `text`. Only their size matters, so
@@ -232,6 +255,7 @@ mod tests {
             subscribe(text, epoch, text, QoS::AtLeastOnce),
             unsubscribe(text, epoch, text),
             leave_session(text, epoch, Some(1)),
+            Command::Barrier,
             Command::ExpireSessions,
             Command::MemberUp {
                 incarnation: Incarnation::new(1),
@@ -289,6 +313,7 @@ mod tests {
                 checkpoint: SessionCheckpoint {
                     cursors,
                     awaiting_rel: vec![1; len],
+                    replay: Some(Box::new(replay(text))),
                     ..SessionCheckpoint::default()
                 },
             },

@@ -22,6 +22,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Kick { .. }
         | Command::Retain { .. }
         | Command::ClearRetained { .. }
+        | Command::Barrier
         | Command::Ban { .. }
         | Command::Unban { .. }
         | Command::ClaimSession { .. }

@@ -3,6 +3,9 @@
 //! A node that resumes the session resends unacknowledged messages under the same packet IDs, which
 //! are derived from their offsets and repeat periodically. For a QoS 2 message that the checkpoint
 //! lists as *received* (the client has sent PUBREC), it sends only the PUBREL.
+//!
+//! The retained messages for the session's new subscriptions are tracked in the same way, as if
+//! they were one more shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +21,20 @@ pub struct LogPosition {
     pub offset: Offset,
     /// Derived from the shard and offset by [`PacketId::for_log_message`].
     pub packet_id: PacketId,
+}
+
+impl LogPosition {
+    /// Stands for the session's replay of retained messages. No shard of the log has this number.
+    pub const REPLAY_SHARD: u8 = u8::MAX;
+
+    /// The position of the retained message that has the number `offset` in the session's replay.
+    pub fn replayed(offset: Offset) -> Self {
+        Self {
+            shard: Self::REPLAY_SHARD,
+            offset,
+            packet_id: PacketId::for_replayed_message(offset),
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -76,28 +93,10 @@ impl LogProgress {
     /// Builds one cursor per shard for the checkpoint with sequence number `seq`. `end_offsets`
     /// holds the offset up to which each shard has been read for this session.
     pub(super) fn checkpoint(&mut self, seq: u32, end_offsets: &[Offset]) -> Vec<Cursor> {
-        let mut cursors = Vec::with_capacity(end_offsets.len());
-        for (shard, end_offset) in (0..).zip(end_offsets) {
-            let in_shard = |position: &&LogPosition| position.shard == shard;
-            let oldest = self
-                .outstanding
-                .iter()
-                .find(in_shard)
-                .map(|position| position.offset);
-            // The session would resume at its oldest outstanding message, or else where reading
-            // stopped.
-            let next = oldest.map_or(*end_offset, |oldest| oldest.min(*end_offset));
-            self.received
-                .retain(|position| position.shard != shard || position.offset >= next);
-            let received = self.received.iter().filter(in_shard);
-            cursors.push(Cursor {
-                shard,
-                next,
-                // Any matching message before this offset may have been sent to the client.
-                sent: *end_offset,
-                received: received.map(|position| position.offset).collect(),
-            });
-        }
+        let shards = (0..).zip(end_offsets);
+        let cursors: Vec<Cursor> = shards
+            .map(|(shard, end_offset)| self.cursor(shard, *end_offset))
+            .collect();
         // An unchanged checkpoint is not sent to the cluster, so keep the sequence number of the
         // first one with this content.
         if self.last_reported != self.received {
@@ -106,6 +105,31 @@ impl LogProgress {
         }
         self.maybe_committed.extend(&self.last_reported);
         cursors
+    }
+
+    /// Builds the cursor of a shard that has been read up to `end_offset`, and forgets the received
+    /// messages before it.
+    pub(super) fn cursor(&mut self, shard: u8, end_offset: Offset) -> Cursor {
+        let in_shard = |position: &&LogPosition| position.shard == shard;
+        let start = LogPosition {
+            shard,
+            offset: Offset::default(),
+            packet_id: PacketId::FIRST,
+        };
+        let oldest = self.outstanding.range(start..).next().filter(in_shard);
+        // The session would resume at its oldest outstanding message, or else where reading
+        // stopped.
+        let next = oldest.map_or(end_offset, |oldest| oldest.offset.min(end_offset));
+        self.received
+            .retain(|position| position.shard != shard || position.offset >= next);
+        let received = self.received.iter().filter(in_shard);
+        Cursor {
+            shard,
+            next,
+            // Any matching message before this offset may have been sent to the client.
+            sent: end_offset,
+            received: received.map(|position| position.offset).collect(),
+        }
     }
 
     /// Handles the commit of checkpoint `seq`. If it contained `last_reported`, the cluster no

@@ -229,6 +229,15 @@ impl Session {
         (self.checkpoint_seq, cursors)
     }
 
+    /// The progress through the replayed retained messages, of which those before `end_offset` have
+    /// been passed to this session. For a checkpoint, call this before [`Self::checkpoint`].
+    pub fn replay_cursor(&mut self, end_offset: Offset) -> Cursor {
+        match &mut self.outbound {
+            Some(outbound) => outbound.replay_cursor(end_offset),
+            None => LogProgress::default().cursor(LogPosition::REPLAY_SHARD, end_offset),
+        }
+    }
+
     /// Removes the unsent messages on topics that the client may no longer receive. Returns their
     /// number, and the ones that another member of a shared subscription must get. Follow with
     /// [`Input::Writable`].

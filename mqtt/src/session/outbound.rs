@@ -204,6 +204,11 @@ impl Outbound {
         self.log_progress.checkpoint(seq, end_offsets)
     }
 
+    pub(super) fn replay_cursor(&mut self, end_offset: Offset) -> Cursor {
+        self.log_progress
+            .cursor(LogPosition::REPLAY_SHARD, end_offset)
+    }
+
     /// Returns the packet IDs whose PUBREL was waiting for this checkpoint.
     pub(super) fn on_checkpoint_committed(&mut self, seq: u32) -> Vec<PacketId> {
         self.log_progress.on_checkpoint_committed(seq);

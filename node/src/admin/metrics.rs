@@ -286,8 +286,8 @@ fn broker_metrics(scrape: &mut Scrape<'_>, broker: &BrokerMetrics) {
     );
     scrape.counter(
         "quorate_visibility_timeouts_total",
-        "Total changes acknowledged to clients after the wait for all nodes to apply them \
-         timed out.",
+        "Total SUBSCRIBE packets answered before every node had applied their subscriptions. \
+         Those at QoS 0 were granted, and the others refused.",
         broker.visibility_timeouts.load(Relaxed),
     );
     scrape.counter(

@@ -50,8 +50,7 @@ pub(crate) async fn serve(
         }
     }
     let broker_config = BrokerConfig::new(&config, random_seed());
-    let visibility_wait = config.subscribe.visibility_wait.get();
-    let (control_plane, proposer) = ClusterControlPlane::new(cluster, visibility_wait);
+    let (control_plane, proposer) = ClusterControlPlane::new(cluster);
     let mut proposer = tokio::spawn(proposer);
     let broker = Broker::start_with_peers(broker_config, control_plane, peers);
     let broker = broker.map_err(|error| start_problem(&error))?;

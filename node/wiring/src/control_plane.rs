@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_broker::{
-    AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, VisibilityWait,
+    AssignmentCallback, BRIEF_VISIBILITY_WAIT, Committed, ControlPlane, ProposalCallback,
+    ReadCallback,
 };
 use quorate_model::ids::Revision;
 use quorate_model::message_log::{GroupFetch, LogRead};
@@ -43,8 +43,6 @@ pub struct ClusterControlPlane {
     read_backoff: ShardBackoff,
     fetch_backoff: ShardBackoff,
     fetch_permits: Arc<Semaphore>,
-    /// The configured time to wait for a revision to become visible.
-    visibility_wait: Duration,
 }
 
 /// Retry backoff per shard. The broker repeats a request as soon as it learns of the failure, so
@@ -70,10 +68,7 @@ impl ShardBackoff {
 impl ClusterControlPlane {
     /// Returns the control plane and its proposer task, which the caller must spawn. The task ends
     /// when the control plane is dropped.
-    pub fn new(
-        cluster: ClusterHandle,
-        visibility_wait: Duration,
-    ) -> (Arc<Self>, BoxFuture<'static, ()>) {
+    pub fn new(cluster: ClusterHandle) -> (Arc<Self>, BoxFuture<'static, ()>) {
         let (proposals, receiver) = mpsc::channel(PROPOSAL_QUEUE_CAPACITY);
         // An unboxed future would be compiled as part of the crate that spawns it. Release builds
         // do not optimise the server binary's crate, so box the future to have it compiled here.
@@ -85,7 +80,6 @@ impl ClusterControlPlane {
             read_backoff: ShardBackoff::default(),
             fetch_backoff: ShardBackoff::default(),
             fetch_permits: Arc::new(Semaphore::new(MAX_GROUP_FETCHES)),
-            visibility_wait,
         };
         (Arc::new(plane), task)
     }
@@ -114,25 +108,23 @@ impl ControlPlane for ClusterControlPlane {
         self.cluster.view(read);
     }
 
-    /// `UntilLeaseExpiry` outlasts an unresponsive node: within `failover_timeout`, the leader has
-    /// marked that node down, after which visibility no longer depends on it.
-    fn when_visible(
-        &self,
-        revision: Revision,
-        wait_mode: VisibilityWait,
-        callback: Box<dyn FnOnce(bool) + Send>,
-    ) {
+    fn watermark(&self) -> Revision {
+        self.cluster.watermark()
+    }
+
+    fn when_visible(&self, revision: Revision, callback: Box<dyn FnOnce() + Send>) {
         let cluster = self.cluster.clone();
-        let wait = match wait_mode {
-            VisibilityWait::Brief => self.visibility_wait,
-            VisibilityWait::UntilLeaseExpiry => self
-                .visibility_wait
-                .max(self.cluster.timing().failover_timeout),
-        };
         // Detached: the timeout bounds the task.
         self.spawn(async move {
-            let visible = cluster.wait_until_visible(revision);
-            callback(tokio::time::timeout(wait, visible).await.is_ok());
+            let visible = async {
+                if !cluster.wait_until_visible(revision).await {
+                    // The caller asks again at once, so a core that is restarting must not return
+                    // early.
+                    std::future::pending::<()>().await;
+                }
+            };
+            let _ = tokio::time::timeout(BRIEF_VISIBILITY_WAIT, visible).await;
+            callback();
         });
     }
 

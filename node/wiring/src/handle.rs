@@ -11,7 +11,6 @@ use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
-use quorate_model::timing::Timing;
 use quorate_replicant::Replicant;
 
 /// The most nodes that `probe_peers` asks for their status. This many are enough to tell an
@@ -35,13 +34,6 @@ pub enum ClusterHandle {
 }
 
 impl ClusterHandle {
-    pub(crate) fn timing(&self) -> &Timing {
-        match self {
-            Self::Core(node) => node.timing(),
-            Self::Replicant(node) => node.timing(),
-        }
-    }
-
     /// Commits the commands in order and waits until this node has applied them, retrying without a
     /// time limit. Fails if the node has not joined the cluster yet, or if its incarnation ends
     /// because it stops or loses its lease.
@@ -174,6 +166,13 @@ impl ClusterHandle {
             PeerStatus::AllFenced
         } else {
             PeerStatus::Unknown
+        }
+    }
+
+    pub(crate) fn watermark(&self) -> Revision {
+        match self {
+            Self::Core(node) => node.watermark(),
+            Self::Replicant(node) => node.watermark(),
         }
     }
 

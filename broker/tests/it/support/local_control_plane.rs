@@ -12,8 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_broker::{
-    AssignmentCallback, Committed, ControlPlane, Peers, ProposalCallback, ReadCallback,
-    Unavailable, VisibilityWait,
+    AssignmentCallback, Committed, ControlPlane, Peers, ProposalCallback, ReadCallback, Unavailable,
 };
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
@@ -47,8 +46,8 @@ pub(crate) struct LocalControlPlane {
     /// The queued proposals while commits are paused; `None` otherwise.
     paused_queue: Mutex<Option<VecDeque<PendingProposal>>>,
     proposal_count: AtomicUsize,
-    /// The broker's requests to wait until a revision is visible on all nodes.
-    visibility_waits: Mutex<Vec<(Revision, VisibilityWait)>>,
+    /// The visibility watermark while another node lags behind; `None` otherwise.
+    held_watermark: Mutex<Option<Revision>>,
     pub(crate) log: Arc<LocalLog>,
     /// Start the broker with these, so that it learns of changes to users, rules and bans.
     pub(crate) peers: Peers,
@@ -63,7 +62,7 @@ impl LocalControlPlane {
             is_view_hidden: AtomicBool::new(false),
             paused_queue: Mutex::default(),
             proposal_count: AtomicUsize::new(0),
-            visibility_waits: Mutex::default(),
+            held_watermark: Mutex::default(),
             log: Arc::default(),
             peers: Peers::default(),
         };
@@ -121,9 +120,14 @@ impl LocalControlPlane {
         self.is_view_hidden.store(is_view_hidden, Ordering::SeqCst);
     }
 
-    /// Returns the visibility waits requested since the last call.
-    pub(crate) fn take_visibility_waits(&self) -> Vec<(Revision, VisibilityWait)> {
-        std::mem::take(&mut self.visibility_waits.lock().unwrap())
+    /// Simulates another node that applies no further entries, until `release_watermark`.
+    pub(crate) fn hold_watermark(&self) {
+        let watermark = self.watermark();
+        *self.held_watermark.lock().unwrap() = Some(watermark);
+    }
+
+    pub(crate) fn release_watermark(&self) {
+        *self.held_watermark.lock().unwrap() = None;
     }
 
     /// Queues further proposals instead of committing them.
@@ -300,15 +304,17 @@ impl ControlPlane for LocalControlPlane {
         }
     }
 
-    fn when_visible(
-        &self,
-        revision: Revision,
-        wait: VisibilityWait,
-        done: Box<dyn FnOnce(bool) + Send>,
-    ) {
-        self.visibility_waits.lock().unwrap().push((revision, wait));
-        // There is no other node to wait for, so the revision is visible at once.
-        done(true);
+    fn watermark(&self) -> Revision {
+        let held = *self.held_watermark.lock().unwrap();
+        held.unwrap_or_else(|| self.state.lock().unwrap().0.revision())
+    }
+
+    fn when_visible(&self, _: Revision, done: Box<dyn FnOnce() + Send>) {
+        // The broker asks again if the watermark is held; the delay prevents a busy loop.
+        thread::spawn(move || {
+            thread::sleep(Duration::from_millis(5));
+            done();
+        });
     }
 
     /// Ignores the shard number, because there is only one shard.

@@ -71,6 +71,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             quota,
         } => routes_and_retained::retain(tx, topic, message, *quota),
         Command::ClearRetained { topic } => routes_and_retained::clear_retained(tx, topic),
+        Command::Barrier => Ok(Reply::Done),
         Command::Ban { subject, ban } => bans_and_settings::ban(tx, subject, ban),
         Command::Unban { subject } => bans_and_settings::unban(tx, subject),
         Command::SetSetting { key, value } => bans_and_settings::set_setting(tx, key, value),

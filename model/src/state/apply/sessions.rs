@@ -148,6 +148,7 @@ pub(super) fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> Persi
         sent_until: tx.time,
         awaiting_rel: Box::default(),
         dedup_since: Epoch::new(tx.revision),
+        replay: None,
         pending_handover: None,
     }
 }

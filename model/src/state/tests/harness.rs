@@ -199,6 +199,7 @@ pub(super) fn commit_cursors(name: &str, epoch: Epoch, cursors: Vec<Cursor>) -> 
             cursors,
             awaiting_rel: vec![3],
             dedup_since: Epoch::new(Revision::new(1_000)),
+            replay: None,
         },
     }
 }

@@ -9,7 +9,7 @@ use crate::packet_id::PacketId;
 use crate::session::{Input, LogPosition};
 use crate::time::MonotonicTime;
 
-/// These tests use only shard 0, whose packet IDs repeat every 8,192 offsets.
+/// These tests use only shard 0, whose packet IDs repeat every 8,128 offsets.
 const SHARD_COUNT: u8 = 4;
 
 pub(super) fn log_position(offset: u64) -> LogPosition {
@@ -167,7 +167,7 @@ fn session_resumes_from_another_nodes_checkpoint() {
 #[test]
 fn packet_id_is_not_reused_until_checkpoint_frees_it() {
     let mut client = persistent_client(v5());
-    let same_id_offset = 7 + 8_192;
+    let same_id_offset = 7 + 8_128;
     assert_eq!(packet_id_for(7), packet_id_for(same_id_offset));
     client.deliver_from_log(7, 2);
     client.pubrec(packet_id_for(7));
@@ -216,7 +216,7 @@ fn earlier_commit_covers_unchanged_later_checkpoint() {
     let (seq, progress) = client.checkpoint(8);
     assert_eq!(client.checkpoint(8).1, progress);
     client.commit(seq);
-    let same_id_offset = 7 + 8_192;
+    let same_id_offset = 7 + 8_128;
     let sent = format!("PUBLISH t q2 #{}", packet_id_for(same_id_offset));
     assert_eq!(client.deliver_from_log(same_id_offset, 2), sent);
 }

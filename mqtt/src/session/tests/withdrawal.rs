@@ -116,8 +116,8 @@ fn queued_qos_2_message_is_released_only_if_it_may_have_been_sent() {
 fn unsent_message_is_released_once() {
     let mut client = persistent_client(v5());
     client.deliver_from_log(6, 2);
-    // Offset 6 is in flight, and the packet IDs repeat after 8,192 offsets.
-    for offset in [6, 6 + 8_192, 7, 7] {
+    // Offset 6 is in flight, and the packet IDs repeat after 8,128 offsets.
+    for offset in [6, 6 + 8_128, 7, 7] {
         client.session_mut().release_unsent(log_position(offset));
     }
     let id = packet_id_for(7);

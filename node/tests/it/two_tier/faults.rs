@@ -320,11 +320,11 @@ pub(crate) fn wait_fenced(cluster: &Cluster) {
     }
 }
 
-/// Pauses a replicant. A SUBACK normally waits until every node has the new route, but gives up on
-/// the paused node after 250 ms. Publishers to the paused node's clients get backpressure; other
-/// publishers are unaffected.
+/// Pauses a replicant. A subscription whose route it already has does not wait for it. Publishers
+/// to the paused node's clients get backpressure; other publishers are unaffected.
 pub(crate) fn replicant_pause(cluster: &Cluster) {
     let mut paused_subscriber = subscribed(cluster.address(2), "slow", "slow");
+    let _route_holder = subscribed(cluster.address(0), "route-holder", "unaffected");
     let mut flood_publisher = connect_v5(cluster.address(0), "flood");
     cluster.replicants[2].pause();
     let flood_thread = std::thread::spawn(move || {

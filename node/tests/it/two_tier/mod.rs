@@ -3,7 +3,7 @@
 //! - `failover_clients`, `udp_proxy`: the clients and network under test.
 //! - `shim`: an `LD_PRELOAD` library that injects disk faults.
 //! - `routing`, `sessions`, `faults`, `admin_api`: scenarios that this file runs.
-//! - `partitions`, `rejected_replicants`, `shared_strategies`: self-contained tests.
+//! - `partitions`, `rejected_replicants`, `shared_strategies`, `visibility`: self-contained tests.
 
 mod admin_api;
 mod exactly_once;
@@ -18,6 +18,7 @@ mod shared_strategies;
 #[allow(dead_code, unreachable_pub)]
 mod shim;
 mod udp_proxy;
+mod visibility;
 
 use std::time::Duration;
 

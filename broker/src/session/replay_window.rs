@@ -1,0 +1,197 @@
+//! Lets a persistent session's retained messages be resent by another node.
+//!
+//! A replay does not send a QoS 1 or 2 message to such a session at once. It adds the message to
+//! the session's *window*, where it gets the next offset and thus its packet ID. The message is
+//! sent once a checkpoint has stored the window, and leaves the window when it has been
+//! acknowledged. The session tracks these offsets like those of a shard of the message log.
+//!
+//! ```text
+//! first            next_unsent             end
+//!   | passed to the session | not passed yet |
+//! ```
+
+use std::collections::VecDeque;
+
+use quorate_model::ids::Offset;
+use quorate_model::session::Cursor;
+use quorate_model::session::replay::{ReplayCheckpoint, ReplayScan, ReplayedMessage};
+use quorate_mqtt::session::{LogPosition, Session};
+
+use super::retained_cursor::RetainedCursors;
+
+/// Twice the default `mqtt.max_inflight`, and fewer than there are packet IDs for replays.
+const MAX_MESSAGES: usize = 64;
+/// The window takes no further message once it has this size.
+const MAX_MESSAGE_BYTES: usize = 8 * 1024;
+/// A checkpoint takes no further scan once its scans have this size. The others continue only as
+/// long as the session stays on this node.
+const MAX_SCAN_BYTES: usize = 16 * 1024;
+/// More than fit into `MAX_SCAN_BYTES`.
+const MAX_RESERVED_SCANS: usize = 256;
+
+#[derive(Debug, Default)]
+pub(crate) struct ReplayWindow {
+    messages: VecDeque<ReplayedMessage>,
+    /// The total size of `messages`.
+    bytes: usize,
+    /// The offset of the first of `messages`.
+    first: Offset,
+    next_unsent: Offset,
+    /// A previous node may have sent the messages before this offset.
+    maybe_sent: Offset,
+    durability: Durability,
+    /// The scans that start after a SUBACK, each with the slot of its pending SUBSCRIBE.
+    reserved: Vec<(u32, ReplayScan)>,
+}
+
+/// Whether the cluster has all the messages of a window.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Durability {
+    #[default]
+    Committed,
+    /// Messages have been added since the last checkpoint.
+    Changed,
+    /// The checkpoint with this sequence number is the first to have them.
+    Proposed(u32),
+}
+
+impl ReplayWindow {
+    /// Resumes from a checkpoint, including the QoS 2 messages that need only their PUBREL.
+    pub(super) fn restore(checkpoint: &ReplayCheckpoint, session: &mut Session) -> Self {
+        let cursor = &checkpoint.cursor;
+        let received = cursor.received.iter().copied().map(LogPosition::replayed);
+        session.make_persistent(&received.collect::<Vec<_>>(), &[]);
+        let messages = &checkpoint.messages;
+        let end = Offset::new(cursor.next.get() + messages.len() as u64);
+        Self {
+            messages: messages.iter().cloned().collect(),
+            bytes: messages.iter().map(ReplayedMessage::bytes).sum(),
+            first: cursor.next,
+            next_unsent: cursor.next,
+            maybe_sent: cursor.sent.min(end),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.messages.is_empty() && self.reserved.is_empty()
+    }
+
+    /// Whether a message may be added. The window is refilled only once it is half empty, so that
+    /// many messages share a checkpoint.
+    pub(crate) fn has_room(&self) -> bool {
+        let (count, bytes) = (self.messages.len(), self.bytes);
+        match self.durability {
+            Durability::Committed => {
+                self.unsent_index() == count
+                    && count <= MAX_MESSAGES / 2
+                    && bytes <= MAX_MESSAGE_BYTES / 2
+            }
+            Durability::Changed => count < MAX_MESSAGES && bytes < MAX_MESSAGE_BYTES,
+            Durability::Proposed(_) => false,
+        }
+    }
+
+    pub(crate) fn push(&mut self, message: ReplayedMessage) {
+        self.bytes += message.bytes();
+        self.messages.push_back(message);
+        self.durability = Durability::Changed;
+    }
+
+    pub(crate) fn needs_checkpoint(&self) -> bool {
+        self.durability == Durability::Changed
+    }
+
+    /// Returns whether the checkpoint must be proposed, because messages wait for its result.
+    pub(crate) fn on_checkpoint_built(&mut self, seq: u32) -> bool {
+        let is_needed = self.needs_checkpoint();
+        if is_needed {
+            self.durability = Durability::Proposed(seq);
+        }
+        is_needed
+    }
+
+    pub(crate) fn on_checkpoint_committed(&mut self, seq: u32) {
+        if matches!(self.durability, Durability::Proposed(first) if first <= seq) {
+            self.durability = Durability::Committed;
+        }
+    }
+
+    fn unsent_index(&self) -> usize {
+        (self.next_unsent.get() - self.first.get()) as usize
+    }
+
+    /// The next message to pass to the session, if the cluster has stored it.
+    pub(crate) fn next_message(&self) -> Option<(LogPosition, ReplayedMessage)> {
+        let message = self.messages.get(self.unsent_index())?;
+        let position = LogPosition::replayed(self.next_unsent);
+        (self.durability == Durability::Committed).then(|| (position, message.clone()))
+    }
+
+    pub(crate) fn mark_sent(&mut self) {
+        self.next_unsent = self.next_unsent.next();
+    }
+
+    /// Arranges to pass on again the messages that a disconnect took from the session's queue.
+    pub(crate) fn rewind(&mut self, deferred: &[LogPosition]) {
+        for position in deferred {
+            if position.shard == LogPosition::REPLAY_SHARD {
+                self.next_unsent = self.next_unsent.min(position.offset);
+            }
+        }
+    }
+
+    pub(super) fn may_have_been_sent(&self, offset: Offset) -> bool {
+        offset < self.maybe_sent
+    }
+
+    /// Removes the acknowledged messages from the front, and returns the resulting cursor.
+    pub(crate) fn trim(&mut self, session: &mut Session) -> Cursor {
+        let mut cursor = session.replay_cursor(self.next_unsent);
+        while self.first < cursor.next
+            && let Some(message) = self.messages.pop_front()
+        {
+            self.bytes -= message.bytes();
+            self.first = self.first.next();
+        }
+        cursor.sent = cursor.sent.max(self.maybe_sent);
+        cursor
+    }
+
+    /// Includes a scan in checkpoints before it starts. Returns false if there are too many.
+    pub(crate) fn reserve(&mut self, slot: u32, scan: ReplayScan) -> bool {
+        let has_room = self.reserved.len() < MAX_RESERVED_SCANS;
+        if has_room {
+            self.reserved.push((slot, scan));
+        }
+        has_room
+    }
+
+    pub(crate) fn cancel_reservations(&mut self, slot: u32) {
+        self.reserved.retain(|(reserved, _)| *reserved != slot);
+    }
+
+    /// Returns `None` if there is nothing to resume.
+    pub(super) fn checkpoint(
+        &mut self,
+        session: &mut Session,
+        cursors: Option<&RetainedCursors>,
+    ) -> Option<Box<ReplayCheckpoint>> {
+        let cursor = self.trim(session);
+        let running = cursors.into_iter().flat_map(RetainedCursors::scans);
+        let reserved = self.reserved.iter().map(|(_, scan)| scan.clone());
+        let mut bytes = 0;
+        let scans = running.chain(reserved).take_while(|scan| {
+            let has_room = bytes < MAX_SCAN_BYTES;
+            bytes += scan.bytes();
+            has_room
+        });
+        let checkpoint = ReplayCheckpoint {
+            cursor,
+            messages: self.messages.iter().cloned().collect(),
+            scans: scans.collect(),
+        };
+        let is_finished = checkpoint.messages.is_empty() && checkpoint.scans.is_empty();
+        (!is_finished).then(|| Box::new(checkpoint))
+    }
+}
