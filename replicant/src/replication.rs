@@ -136,7 +136,11 @@ impl Replication<'_> {
                     }
                     failures += 1;
                     selector.mark_failed(core, Instant::now());
-                    backoff.wait().await;
+                    // New subscriptions on all nodes wait for this one, so it tries the first
+                    // alternative without delay.
+                    if failures > 1 {
+                        backoff.wait().await;
+                    }
                 }
                 Some(Interruption::Diverged(divergence)) => {
                     if divergence_log.is_due(Instant::now()) {

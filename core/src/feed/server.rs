@@ -139,6 +139,11 @@ impl FeedServer {
         let deadline = Instant::now() + LONG_POLL_TIMEOUT;
         let (mut log_changed, mut watermark) = (self.log.watch(), self.watermark.clone());
         loop {
+            // The lease agent stops first when the core shuts down. The replicant's progress then
+            // no longer reaches the leader, so it must switch to another core.
+            if watermark.has_changed().is_err() {
+                return FeedResponse::Refused(FeedRefusal::unavailable("this core is stopping"));
+            }
             log_changed.borrow_and_update();
             let visible = *watermark.borrow_and_update();
             // Read before the log, so that `core_revision` covers every entry that the lease
@@ -175,10 +180,8 @@ impl FeedServer {
                 });
             }
             tokio::select! {
-                // These channels close when the core's incarnation ends; the timeout then ends the
-                // poll.
                 Ok(()) = log_changed.changed() => {}
-                Ok(()) = watermark.changed() => {}
+                _ = watermark.changed() => {}
                 () = tokio::time::sleep_until(deadline) => {}
             }
         }

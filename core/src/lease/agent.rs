@@ -19,6 +19,10 @@ use crate::state::observer::ApplyObserver;
 /// Limits the rate of renewal requests when many replicants arrive at once.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Retries of progress reports and watermark polls are frequent, because their delay adds to that
+/// of a SUBACK after an election.
+const WATERMARK_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(10), Duration::from_millis(50));
 
 pub(crate) struct LeaseAgent {
     peers: Peers,
@@ -102,6 +106,7 @@ impl LeaseAgent {
         tasks.spawn(Arc::clone(&agent).grant_replicant_leases());
         tasks.spawn(Arc::clone(&agent).extend_local_lease());
         tasks.spawn(Arc::clone(&agent).report_progress());
+        tasks.spawn(Arc::clone(&agent.service).advance_watermark());
         tasks.spawn(agent.poll_watermark());
     }
 
@@ -172,7 +177,7 @@ impl LeaseAgent {
     /// change.
     async fn report_progress(self: Arc<Self>) {
         let mut applied = self.peers.core().watch_applied();
-        let mut backoff = Backoff::default();
+        let mut backoff = WATERMARK_BACKOFF;
         loop {
             let mut progress = self.subscribers.take_progress();
             if let Some(local_origin) = self.local_origin {
@@ -204,7 +209,7 @@ impl LeaseAgent {
     }
 
     async fn poll_watermark(self: Arc<Self>) {
-        let mut backoff = Backoff::default();
+        let mut backoff = WATERMARK_BACKOFF;
         loop {
             let known = *self.watermark.borrow();
             match self.call_leader(ControlRequest::Watermark { known }).await {
@@ -222,17 +227,25 @@ impl LeaseAgent {
         }
     }
 
-    /// Returns `None` if there is no leader or the call fails.
+    /// Returns `None` if there is no leader, the call fails or another leader is elected meanwhile.
     async fn call_leader(&self, request: ControlRequest) -> Option<ControlResponse> {
         let core = self.peers.core();
         let leader = core.metrics().leader?;
-        if leader == core.node() {
-            return self.service.serve(request).await.ok();
+        let call = async {
+            match leader == core.node() {
+                true => self.service.serve(request).await.ok(),
+                false => self
+                    .peers
+                    .call(leader, &request, REQUEST_TIMEOUT)
+                    .await
+                    .ok(),
+            }
+        };
+        tokio::select! {
+            biased;
+            response = call => response,
+            () = core.replica().group().wait_for_other_leader(leader) => None,
         }
-        self.peers
-            .call(leader, &request, REQUEST_TIMEOUT)
-            .await
-            .ok()
     }
 }
 

@@ -89,6 +89,19 @@ impl LeaseService {
         })
     }
 
+    /// While this core is the leader, re-evaluates the watermark after each applied entry. The
+    /// watermark never passes this core's own revision, and other nodes can report an entry before
+    /// this core has applied it.
+    pub(crate) async fn advance_watermark(self: Arc<Self>) {
+        let mut applied = self.core.watch_applied();
+        while applied.changed().await.is_ok() {
+            if let Ok(term) = self.leader_term() {
+                self.core
+                    .read_local(|state| self.leases.record_progress(term, &[], state));
+            }
+        }
+    }
+
     /// While this core is the leader, marks nodes down whose leases have expired.
     pub(crate) async fn expire_leases(self: Arc<Self>) {
         let core = &self.core;
