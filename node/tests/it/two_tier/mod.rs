@@ -3,7 +3,7 @@
 //! - `failover_clients`, `udp_proxy`: the clients and network under test.
 //! - `shim`: an `LD_PRELOAD` library that injects disk faults.
 //! - `routing`, `sessions`, `faults`, `admin_api`: scenarios that this file runs.
-//! - `hints`, `partitions`, `rejected_replicants`, `shared_strategies`: self-contained tests.
+//! - The other modules: self-contained tests.
 
 mod admin_api;
 mod exactly_once;
@@ -20,6 +20,7 @@ mod shared_strategies;
 #[allow(dead_code, unreachable_pub)]
 mod shim;
 mod udp_proxy;
+mod visibility;
 
 use std::time::Duration;
 
