@@ -194,7 +194,8 @@ pub struct ReceivedMessage {
 pub enum FaultStage {
     Injected {
         description: String,
-        /// The affected nodes. All other nodes are expected to keep serving normally.
+        /// The nodes that fail, or the side of a partition that lacks a majority of the cores.
+        /// Checkers derive the effect on other nodes, including that of a lost majority.
         nodes: Vec<String>,
         effect: FaultEffect,
     },
@@ -211,9 +212,13 @@ pub enum FaultStage {
 pub enum FaultEffect {
     /// The process exits and loses its in-memory state.
     Crash,
+    /// The process is asked to stop, and hands its work over first.
+    Stop,
     /// The node cannot communicate with other nodes, in one or both directions.
     Unreachable,
-    /// The node keeps working, but more slowly.
+    /// The core keeps running, but its disk is slow.
+    SlowDisk,
+    /// The network loses or delays packets, or some links are cut, but no node is cut off.
     Delay,
     /// The fault must have no visible effect.
     None,

@@ -54,6 +54,13 @@ impl Script {
         })
     }
 
+    /// Records the success of the most recently invoked operation, whatever its kind.
+    pub(crate) fn answer(self) -> Self {
+        self.complete(Response::Connected {
+            session_present: false,
+        })
+    }
+
     pub(crate) fn wait(mut self, duration: Micros) -> Self {
         self.now += duration;
         self

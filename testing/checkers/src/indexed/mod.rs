@@ -5,20 +5,20 @@
 //! to UNSUBSCRIBE, when messages *must* arrive. The one in `requested_filters` lasts from SUBSCRIBE
 //! to UNSUBACK, when messages *may* arrive.
 
+mod by_topic;
 mod records;
 mod rights;
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
+pub(crate) use self::by_topic::MessagesByTopic;
 pub use self::records::{
     CloseReason, Connection, Fault, RequestedFilter, RetainedRead, SentMessage, Session,
     SubscribeRequest, Subscription, View,
 };
 pub use self::rights::Rights;
 use crate::history::{
-    Action, Entry, Event, FaultEffect, FaultStage, Message, Micros, Phase, Response, RightChange,
-    StateDump,
+    Action, Entry, Event, FaultStage, Message, Micros, Phase, Response, RightChange, StateDump,
 };
 
 /// The history of a run, grouped by subject.
@@ -51,6 +51,8 @@ pub struct IndexedHistory {
     last_unsubscribe: BTreeMap<(u32, String), u64>,
     /// For each client ID, the index of the session that its next connection may resume.
     resumable_sessions: BTreeMap<String, usize>,
+    /// The ID of each client's latest connection attempt.
+    latest_attempts: BTreeMap<String, u32>,
     /// Maps a fault ID to its index in `faults`.
     fault_indices: BTreeMap<u32, usize>,
 }
@@ -60,11 +62,8 @@ pub struct IndexedHistory {
 enum Operation {
     /// Contains the connection ID.
     Connect(u32),
-    Subscribe {
-        /// Index in `subscribe_requests`.
-        request: usize,
-        qos: u8,
-    },
+    /// Contains the index in `subscribe_requests`.
+    Subscribe(usize),
     Unsubscribe {
         connection: u32,
         filter: String,
@@ -129,9 +128,6 @@ impl IndexedHistory {
                 if let Some(Operation::Publish(id)) = self.operations.get(operation)
                     && let Some(sent) = self.messages.get_mut(id)
                 {
-                    let node_of =
-                        |id: &u32| self.connections.get(id).map(|connection| &connection.node);
-                    sent.changed_node |= node_of(&sent.connection) != node_of(connection);
                     sent.first_retransmitted_at.get_or_insert(at);
                     sent.retransmitted_at = Some(at);
                     sent.connection = *connection;
@@ -174,12 +170,26 @@ impl IndexedHistory {
                 {
                     sent.rejected_at = Some(at);
                 }
+                self.abandon(at, *operation);
             }
+            Event::Info { operation, .. } => self.abandon(at, *operation),
             Event::Started { .. }
-            | Event::Info { .. }
             | Event::Up { .. }
             | Event::Down { .. }
             | Event::Leader { .. } => {}
+        }
+    }
+
+    /// Records that the client no longer waits for a response.
+    fn abandon(&mut self, at: Micros, operation_id: u64) {
+        match self.operations.get(&operation_id) {
+            Some(&Operation::Connect(connection)) => {
+                self.close_connection(at, connection, CloseReason::Aborted);
+            }
+            Some(&Operation::Subscribe(request)) => {
+                self.subscribe_requests[request].failed_at = Some(at);
+            }
+            _ => {}
         }
     }
 
@@ -194,6 +204,10 @@ impl IndexedHistory {
                 is_persistent,
                 will,
             } => {
+                let previous = self.latest_attempts.insert(client.clone(), *connection);
+                if let Some(replaced) = previous.and_then(|id| self.connections.get_mut(&id)) {
+                    replaced.replaced_at = Some(at);
+                }
                 self.connections.insert(
                     *connection,
                     Connection {
@@ -202,6 +216,7 @@ impl IndexedHistory {
                         node: node.clone(),
                         is_persistent: *is_persistent,
                         connect_sent_at: at,
+                        previous,
                         ..Connection::default()
                     },
                 );
@@ -219,17 +234,16 @@ impl IndexedHistory {
                 filter,
                 qos,
             } => {
-                self.add_requested_filter(at, *connection, filter);
+                self.add_requested_filter(at, *connection, filter, *qos);
                 self.subscribe_requests.push(SubscribeRequest {
                     connection: *connection,
                     filter: filter.clone(),
+                    qos: *qos,
                     sent_at: at,
                     granted_at: None,
+                    failed_at: None,
                 });
-                Operation::Subscribe {
-                    request: self.subscribe_requests.len() - 1,
-                    qos: *qos,
-                }
+                Operation::Subscribe(self.subscribe_requests.len() - 1)
             }
             Action::Unsubscribe { connection, filter } => {
                 // Messages are no longer required, but stay allowed until the UNSUBACK.
@@ -255,7 +269,7 @@ impl IndexedHistory {
                 let session = self.session_mut(*connection);
                 // A topic may be read repeatedly; one open filter covers all of those reads.
                 if !session.is_some_and(|session| session.has_requested(topic)) {
-                    self.add_requested_filter(at, *connection, topic);
+                    self.add_requested_filter(at, *connection, topic, 1);
                 }
                 self.reads.push(RetainedRead {
                     connection: *connection,
@@ -287,19 +301,20 @@ impl IndexedHistory {
             sequence: self.messages.len(),
             sent_at: at,
             acknowledged_at: None,
+            acknowledgement_sequence: 0,
             rejected_at: None,
             is_will,
             first_retransmitted_at: None,
             retransmitted_at: None,
-            changed_node: false,
         };
         self.messages.insert(message.id.clone(), sent);
     }
 
-    fn add_requested_filter(&mut self, at: Micros, connection: u32, filter: &str) {
+    fn add_requested_filter(&mut self, at: Micros, connection: u32, filter: &str, qos: u8) {
         if let Some(session) = self.session_mut(connection) {
             session.requested_filters.push(RequestedFilter {
                 filter: filter.to_owned(),
+                qos,
                 since: at,
                 until: None,
             });
@@ -316,8 +331,9 @@ impl IndexedHistory {
             (Operation::Connect(connection), Response::Connected { session_present }) => {
                 self.on_connack(at, *connection, *session_present);
             }
-            (Operation::Subscribe { request, qos }, _) => {
-                let (request, qos) = (&mut self.subscribe_requests[*request], *qos);
+            (Operation::Subscribe(request), _) => {
+                let request = &mut self.subscribe_requests[*request];
+                let qos = request.qos;
                 request.granted_at = Some(at);
                 let (connection, filter) = (request.connection, request.filter.clone());
                 // If the client has sent an UNSUBSCRIBE since this SUBSCRIBE, the subscription was
@@ -326,8 +342,11 @@ impl IndexedHistory {
                 if unsubscribe_id.is_some_and(|unsubscribe_id| *unsubscribe_id > operation_id) {
                     return;
                 }
-                if let Some(session) = self.session_mut(connection) {
-                    // Subscribing to the same filter again replaces the existing subscription.
+                let is_equal = |active: &Subscription| active.filter == filter && active.qos == qos;
+                if let Some(session) = self.session_mut(connection)
+                    && !session.active_subscriptions().any(is_equal)
+                {
+                    // Subscribing again with another QoS replaces the existing subscription.
                     session.unsubscribe(at, &filter);
                     session.subscriptions.push(Subscription {
                         filter,
@@ -359,6 +378,7 @@ impl IndexedHistory {
                 if let Some(sent) = self.messages.get_mut(id) {
                     // A QoS 0 publish completes without an acknowledgement from the broker.
                     sent.acknowledged_at = Some(at).filter(|_| sent.message.qos > 0);
+                    sent.acknowledgement_sequence = self.operations_succeeded;
                 }
             }
             (Operation::Read(read), Response::Retained { message_id }) => {
@@ -474,19 +494,32 @@ impl IndexedHistory {
         }
     }
 
-    /// The connections that the client of `connection` started after that one and by `until`.
-    /// Connection IDs increase in the order of the attempts.
-    pub fn reconnections(
+    pub fn client_count(&self) -> usize {
+        self.latest_attempts.len()
+    }
+
+    /// The client's attempts before `connection`, latest first, back to one that succeeded.
+    pub(crate) fn earlier_attempts(
         &self,
-        connection: u32,
-        until: Micros,
+        connection: &Connection,
     ) -> impl Iterator<Item = &Connection> {
-        let (client, _) = self.client_and_node(connection);
-        let later = self.connections.range(connection + 1..);
-        later
-            .map(|(_, later)| later)
-            .take_while(move |later| later.connect_sent_at <= until)
-            .filter(move |later| later.client == client)
+        let latest = connection.previous.and_then(|id| self.connections.get(&id));
+        std::iter::successors(latest, move |attempt| {
+            let previous = attempt.previous.filter(|_| attempt.connected_at.is_none());
+            self.connections.get(&previous?)
+        })
+    }
+
+    /// The session's latest connection whose CONNACK had arrived by `at`.
+    pub(crate) fn connection_at(&self, session: &Session, at: Micros) -> Option<&Connection> {
+        let ids = &session.connections;
+        let count = ids.partition_point(|id| self.connections[id].connected_at <= Some(at));
+        self.connections.get(ids[..count].last()?)
+    }
+
+    /// Whether the session was connected when the run finished, so that every delivery was due.
+    pub(crate) fn has_drained(&self, session: &Session) -> bool {
+        self.is_connected(session) && self.phase(Phase::Finished).is_some()
     }
 
     /// Whether the session is still connected at the end of the history.
@@ -500,44 +533,6 @@ impl IndexedHistory {
         self.sessions
             .iter()
             .filter(|session| self.is_connected(session))
-    }
-
-    /// The faults that affect any of `nodes` during `window`, including those that only cause
-    /// delay. Each fault counts as active until `grace` after it was healed.
-    pub fn faults_affecting<'a>(
-        &'a self,
-        nodes: &'a [&'a str],
-        window: Range<Micros>,
-        grace: Micros,
-    ) -> impl Iterator<Item = &'a Fault> {
-        self.faults.iter().filter(move |fault| {
-            let overlaps = fault.span.start < window.end
-                && window.start < fault.span.end.saturating_add(grace);
-            overlaps
-                && fault.effect != FaultEffect::None
-                && fault
-                    .nodes
-                    .iter()
-                    .any(|node| nodes.contains(&node.as_str()))
-        })
-    }
-
-    /// Whether any node's disk is full at time `at`, or was within the preceding `grace`.
-    ///
-    /// Such faults are recognised by their description, which must end with "is full".
-    pub fn has_full_disk(&self, at: Micros, grace: Micros) -> bool {
-        let mut faults = self
-            .faults
-            .iter()
-            .filter(|fault| fault.description.ends_with("is full"));
-        faults.any(|fault| fault.span.start <= at && at < fault.span.end.saturating_add(grace))
-    }
-
-    /// Whether any of `nodes` was crashed or unreachable during `window`, counting each fault as
-    /// active until `grace` after it was healed.
-    pub fn is_disrupted(&self, nodes: &[&str], window: Range<Micros>, grace: Micros) -> bool {
-        let mut faults = self.faults_affecting(nodes, window, grace);
-        faults.any(|fault| fault.effect != FaultEffect::Delay)
     }
 }
 

@@ -2,6 +2,7 @@
 //! messages and faults. All times are as observed by the clients, and connections are referred to
 //! by a `u32` ID.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::history::{FaultEffect, Message, Micros, ReceivedMessage};
@@ -22,6 +23,12 @@ pub struct Connection {
     pub session: Option<usize>,
     /// The Session Present flag of the CONNACK.
     pub session_present: bool,
+    /// The ID of the client's previous attempt.
+    pub previous: Option<u32>,
+    /// When the client sent its next CONNECT.
+    pub replaced_at: Option<Micros>,
+    /// How long the session certainly outlives the connection. `None` if it outlasts the run.
+    pub min_session_expiry: Option<Micros>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +74,7 @@ pub struct Subscription {
 #[derive(Debug, Clone)]
 pub struct RequestedFilter {
     pub filter: String,
+    pub qos: u8,
     /// When the SUBSCRIBE was sent.
     pub since: Micros,
     /// When the UNSUBACK arrived.
@@ -85,14 +93,14 @@ pub struct SentMessage {
     pub sent_at: Micros,
     /// Always `None` for QoS 0.
     pub acknowledged_at: Option<Micros>,
+    /// Orders the acknowledgements of the run, whose times may be equal.
+    pub acknowledgement_sequence: usize,
     /// When the cluster rejected the message.
     pub rejected_at: Option<Micros>,
     pub is_will: bool,
     pub first_retransmitted_at: Option<Micros>,
     /// When the client last retransmitted the message.
     pub retransmitted_at: Option<Micros>,
-    /// Whether a retransmission went to a different node.
-    pub changed_node: bool,
 }
 
 /// A SUBSCRIBE for one filter, and when its SUBACK granted it.
@@ -100,8 +108,11 @@ pub struct SentMessage {
 pub struct SubscribeRequest {
     pub connection: u32,
     pub filter: String,
+    pub qos: u8,
     pub sent_at: Micros,
     pub granted_at: Option<Micros>,
+    /// When the request was refused, or its outcome became unknown.
+    pub failed_at: Option<Micros>,
 }
 
 /// A subscription made in order to read a topic's retained message.
@@ -134,18 +145,22 @@ pub struct View {
 }
 
 impl Connection {
-    /// Whether the connection had not been closed by `at`.
-    pub fn outlives(&self, at: Micros) -> bool {
-        self.closed.is_none_or(|(closed_at, _)| at < closed_at)
+    /// When the connection was closed or replaced. `Micros::MAX` if it is still in use.
+    pub fn ended_at(&self) -> Micros {
+        let closed_at = self.closed.map_or(Micros::MAX, |(at, _)| at);
+        closed_at.min(self.replaced_at.unwrap_or(Micros::MAX))
     }
 }
 
 impl Session {
-    /// Whether the session has had a shared subscription that matches `topic`.
-    pub fn is_group_member_for(&self, topic: &str) -> bool {
-        let mut subscriptions = self.subscriptions.iter();
-        subscriptions
-            .any(|subscription| subscription.group().is_some() && subscription.matches(topic))
+    /// The shared subscriptions that the session has requested. A member may be sent messages even
+    /// if its SUBACK never arrives.
+    pub(crate) fn shared_filters(&self) -> BTreeSet<&str> {
+        let filters = self.requested_filters.iter();
+        let filters = filters.map(|requested| requested.filter.as_str());
+        filters
+            .filter(|filter| topics::split_shared(filter).is_some())
+            .collect()
     }
 
     /// The received messages, except those sent as retained messages for a new subscription.

@@ -3,10 +3,9 @@
 use super::{CheckResult, Tolerance, missing_deliveries};
 use crate::indexed::IndexedHistory;
 
-pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
-    missing_deliveries::check(history, tolerance, |sent, session, subscription| {
-        sent.acknowledged_at
-            .filter(|_| subscription.qos > 0 || tolerance.is_reachable(sent, session, subscription))
+pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
+    missing_deliveries::check(history, tolerance, |sent, _, subscription| {
+        sent.acknowledged_at.filter(|_| subscription.qos > 0)
     })
 }
 
@@ -40,13 +39,37 @@ mod tests {
         for (last_received, expected) in [("m1", 0), ("m3", 1)] {
             let script = Script::new()
                 .connect(1, "subscriber", "rep1")
-                .subscribe(1, "t", 1)
+                .subscribe(1, "t", 2)
                 .connect(2, "publisher", "rep2");
             let script = ["m1", "m2", "m3"].iter().fold(script, |script, id| {
                 script.publish(2, id, "t", 2).acknowledge(id)
             });
             let script = script.receive(1, "m1").receive(1, last_received).abort(1);
             assert_eq!(script.finish().violations(check), expected);
+        }
+    }
+
+    #[test]
+    fn subscriber_that_leaves_is_excused_only_while_the_message_may_be_on_its_way() {
+        for (faulty_node, stays_for, expected) in [
+            ("core1", 0, 0),
+            ("core1", 2 * SECOND, 1),
+            ("rep1", 2 * SECOND, 0),
+            ("rep2", 2 * SECOND, 0),
+            ("rep2", 10 * SECOND, 1),
+        ] {
+            let script = Script::new()
+                .connect(1, "subscriber", "rep1")
+                .subscribe(1, "t", 1)
+                .connect(2, "publisher", "rep2")
+                .inject_fault("partition", &[faulty_node], FaultEffect::Unreachable)
+                .publish(2, "m1", "t", 1)
+                .acknowledge("m1")
+                .heal()
+                .wait(stays_for)
+                .abort(1);
+            let violations = script.finish().violations(check);
+            assert_eq!(violations, expected, "{faulty_node} {stays_for}");
         }
     }
 

@@ -4,7 +4,7 @@
 use super::{CheckResult, Tolerance, format_seconds};
 use crate::indexed::IndexedHistory;
 
-pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     for (at, command, error) in &history.admin_commands {
         result.checked += 1;

@@ -1,55 +1,70 @@
-//! Checks that clients of healthy nodes are unaffected by faults elsewhere: they stay connected,
-//! and their CONNECT, SUBSCRIBE and PUBLISH packets are answered in time.
-//!
-//! A node is *disrupted*, and so excused, while it is crashed or unreachable and for
-//! `DISCONNECT_GRACE` afterwards, the time it may take to notice what it missed.
+//! Checks that clients of healthy nodes stay connected, and that their CONNECT, SUBSCRIBE and
+//! PUBLISH packets are answered within the limits of the availability table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
-use super::{CheckResult, DISCONNECT_GRACE, SECOND, Tolerance, format_seconds};
-use crate::history::{Access, Micros};
+use serde::{Deserialize, Serialize};
+
+use super::limits::{Limit, ONE_LEASE, Operation, Row, UNAFFECTED};
+use super::requests::{self, Request};
+use super::{CheckResult, Tolerance, format_seconds};
+use crate::history::Micros;
 use crate::indexed::{CloseReason, Connection, IndexedHistory};
 
-/// Longest acceptable wait for a CONNACK, SUBACK or publish acknowledgement. It leaves time for the
-/// cluster to mark an unreachable node down.
-const RESPONSE_TIMEOUT: Micros = 15 * SECOND;
-
-/// How long nodes may keep rejecting messages after a full disk has space again.
-const DISK_FULL_GRACE: Micros = 5 * SECOND;
-
-/// A PUBLISH or SUBSCRIBE that the client's node must answer.
-struct ClientRequest<'a> {
-    connection: u32,
-    /// What the node was asked to do, as worded in the violation message.
-    verb: &'static str,
-    /// The message ID or topic filter.
-    object: &'a str,
-    /// The right that the request needs, and its topic or topic filter.
-    needs: (Access, &'a str),
-    sent_at: Micros,
-    answered_at: Option<Micros>,
+/// The delays of the operations of one kind that had the same faults and the same limit.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Stall {
+    pub faults: String,
+    pub operation: Operation,
+    /// `None` if the operations may wait until the cluster has recovered.
+    pub limit: Option<Micros>,
+    pub longest: Micros,
+    pub count: u64,
+    pub over_limit: u64,
 }
 
-pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
+impl Stall {
+    pub fn describe_limit(&self) -> String {
+        self.limit
+            .map_or_else(|| "until recovery".to_owned(), format_seconds)
+    }
+}
+
+impl fmt::Display for Stall {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "{}: {}, limit {}, longest {}, {} of {} over the limit",
+            self.faults,
+            self.operation,
+            self.describe_limit(),
+            format_seconds(self.longest),
+            self.over_limit,
+            self.count
+        )
+    }
+}
+
+/// The longest delay that the table allows for one request.
+struct Allowance {
+    limit: Micros,
+    /// Whether `limit` includes a wait for the cluster to recover.
+    waits: bool,
+    /// Indices in `Tolerance::outages`.
+    outages: Vec<usize>,
+}
+
+pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
-    for (connection_id, connection) in &history.connections {
+    for connection in history.connections.values() {
         let Some(connected_at) = connection.connected_at else {
             continue;
         };
         result.checked += 1;
-        let Some((closed_at, CloseReason::Lost)) = connection.closed else {
-            continue;
-        };
-        let is_disrupted = history.is_disrupted(
-            &[&connection.node],
-            closed_at..closed_at + 1,
-            DISCONNECT_GRACE,
-        );
-        // MQTT requires the old connection to be closed when the client starts a new one.
-        let mut takeovers = history.reconnections(*connection_id, closed_at);
-        let user = connection.user.as_deref();
-        let is_removed = history.rights.may_be_removed(user, closed_at);
-        if !is_disrupted && !is_removed && takeovers.next().is_none() {
+        if let Some((closed_at, CloseReason::Lost)) = connection.closed
+            && !is_disconnect_excused(history, tolerance, connection, closed_at)
+        {
             let Connection { client, node, .. } = connection;
             let at = format_seconds(closed_at);
             let description = format!(
@@ -59,172 +74,285 @@ pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult 
             result.add_violation(connected_at..closed_at, &[client, node], description);
         }
     }
-    for request in client_requests(history) {
-        check_response_time(&mut result, history, &request);
-    }
-    check_connect_time(&mut result, history);
-    result
-}
-
-/// The subscribes, and the QoS 1 and 2 publishes that were sent only once. Wills are not
-/// acknowledged, so they are left out.
-fn client_requests(history: &IndexedHistory) -> impl Iterator<Item = ClientRequest<'_>> {
-    let messages = history.messages.values();
-    let messages = messages
-        .filter(|sent| sent.message.qos > 0 && !sent.is_will && sent.retransmitted_at.is_none())
-        .map(|sent| ClientRequest {
-            connection: sent.connection,
-            verb: "acknowledge",
-            object: &sent.message.id,
-            needs: (Access::Publish, &sent.message.topic),
-            sent_at: sent.sent_at,
-            // A rejection counts as an answer only while a disk is full.
-            answered_at: sent.acknowledged_at.or_else(|| {
-                let is_excused = |time: &Micros| history.has_full_disk(*time, DISK_FULL_GRACE);
-                sent.rejected_at.filter(is_excused)
-            }),
-        });
-    let subscribes = history
-        .subscribe_requests
-        .iter()
-        .map(|request| ClientRequest {
-            connection: request.connection,
-            verb: "grant a subscription to",
-            object: &request.filter,
-            needs: (Access::Subscribe, &request.filter),
-            sent_at: request.sent_at,
-            answered_at: request.granted_at,
-        });
-    messages.chain(subscribes)
-}
-
-fn check_response_time(
-    result: &mut CheckResult,
-    history: &IndexedHistory,
-    request: &ClientRequest<'_>,
-) {
-    let deadline = request.sent_at + RESPONSE_TIMEOUT;
-    let Some(connection) = history.connections.get(&request.connection) else {
-        return;
-    };
-    let outlives_deadline = connection.outlives(deadline) && deadline < history.end;
-    let (user, (access, topic)) = (connection.user.as_deref(), request.needs);
-    let held = history.rights.held(user, access, topic);
-    let may_be_denied = request.sent_at < held.start || held.end < deadline;
-    // No answer is required if the connection or the run ended before the deadline, or if the node
-    // was disrupted. Nor is one required if the user may have lacked the right, because the history
-    // does not record a denial as an answer.
-    if !outlives_deadline
-        || may_be_denied
-        || history.is_disrupted(
-            &[&connection.node],
-            request.sent_at..deadline,
-            DISCONNECT_GRACE,
-        )
-    {
-        return;
-    }
-    result.checked += 1;
-    if request.answered_at.is_none_or(|time| time > deadline) {
-        let (client, node) = (&connection.client, &connection.node);
-        let ClientRequest { verb, object, .. } = request;
-        let outcome = match request.answered_at {
-            Some(time) => format!("did so only at {}", format_seconds(time)),
-            None => "never did".to_owned(),
-        };
-        let sent_at = format_seconds(request.sent_at);
-        let description = format!(
-            "{client} asked {node} at {sent_at} to {verb} {object}. Although no fault affected \
-             that node, it {outcome}."
-        );
-        result.add_violation(request.sent_at..deadline, &[object, client], description);
-    }
-}
-
-/// Checks how long each client took to connect, counting all its retries on any node.
-fn check_connect_time(result: &mut CheckResult, history: &IndexedHistory) {
-    // For each client that is still trying: the time of its first attempt and the nodes it tried.
-    let mut connecting = BTreeMap::<&str, (Micros, Vec<&str>)>::new();
-    for connection in history.connections.values() {
-        let client = connection.client.as_str();
-        let (first_attempt_at, nodes) = connecting
-            .entry(client)
-            .or_insert_with(|| (connection.connect_sent_at, Vec::new()));
-        nodes.push(&connection.node);
-        let Some(connected_at) = connection.connected_at else {
+    for request in requests::all(history, tolerance) {
+        let Some(allowance) = allowance(tolerance, &request) else {
             continue;
         };
         result.checked += 1;
-        let first_attempt_at = *first_attempt_at;
-        if first_attempt_at + RESPONSE_TIMEOUT < connected_at
-            && !history.is_disrupted(nodes, first_attempt_at..connected_at, DISCONNECT_GRACE)
-        {
-            let (last_node, attempts) = (&connection.node, nodes.len());
-            let [start, end] = [first_attempt_at, connected_at].map(format_seconds);
+        let deadline = request.since + allowance.limit + tolerance.noise;
+        if request.until > deadline {
+            let Connection { client, node, .. } = request.connection;
+            let (operation, subject) = (request.operation, request.subject);
+            let [since, delay, limit] =
+                [request.since, request.delay(), allowance.limit].map(format_seconds);
+            let outcome = match request.is_answered {
+                true => "succeeded only",
+                false => "had not succeeded",
+            };
+            let faults = describe(tolerance, &allowance.outages);
             let description = format!(
-                "{client} started connecting at {start} but was accepted by {last_node} only at {end}, \
-                 on attempt {attempts}, although no fault affected the nodes it tried."
+                "The {operation} {subject} of {client}, pending on the healthy {node} since \
+                 {since}, {outcome} after {delay}. The limit is {limit} ({faults})."
             );
-            result.add_violation(
-                first_attempt_at..connected_at,
-                &[client, last_node],
-                description,
-            );
+            result.add_violation(request.since..deadline, &[subject, client], description);
         }
-        connecting.remove(client);
+    }
+    result
+}
+
+/// Measures every operation on a healthy node against the availability table.
+pub fn stalls(history: &IndexedHistory, tolerance: &Tolerance) -> Vec<Stall> {
+    let mut stalls = BTreeMap::new();
+    for request in requests::all(history, tolerance) {
+        let Some(allowance) = allowance(tolerance, &request) else {
+            continue;
+        };
+        let limit = (!allowance.waits).then_some(allowance.limit);
+        let entry = stalls.entry((allowance.outages, request.operation, limit));
+        let stall = entry.or_insert_with_key(|(outages, ..)| Stall {
+            faults: describe(tolerance, outages),
+            operation: request.operation,
+            limit,
+            longest: 0,
+            count: 0,
+            over_limit: 0,
+        });
+        stall.longest = stall.longest.max(request.delay());
+        stall.count += 1;
+        stall.over_limit += u64::from(request.delay() > allowance.limit);
+    }
+    stalls.into_values().collect()
+}
+
+fn describe(tolerance: &Tolerance, outages: &[usize]) -> String {
+    let descriptions: Vec<&str> = outages
+        .iter()
+        .map(|index| tolerance.outages[*index].description.as_str())
+        .collect();
+    match descriptions.is_empty() {
+        true => "no fault".to_owned(),
+        false => descriptions.join("; "),
+    }
+}
+
+fn is_disconnect_excused(
+    history: &IndexedHistory,
+    tolerance: &Tolerance,
+    connection: &Connection,
+    at: Micros,
+) -> bool {
+    // A node that could not commit an abandoned CONNECT may do so late, and take the ID over.
+    let is_late_takeover = history.earlier_attempts(connection).any(|earlier| {
+        earlier.connected_at.is_none()
+            && (tolerance.is_faulty(&earlier.node, at, at)
+                || tolerance.has_row(Row::MajorityLost, at, at))
+    });
+    // The broker must disconnect a clean session rather than leave a gap in its messages.
+    let session = connection.session.map(|index| &history.sessions[index]);
+    let is_clean_subscriber = session
+        .is_some_and(|session| !session.is_persistent && !session.requested_filters.is_empty());
+    connection.replaced_at.is_some_and(|since| since <= at)
+        || history
+            .rights
+            .may_be_removed(connection.user.as_deref(), at)
+        || tolerance.dropped_since(connection, at, at).is_some()
+        || is_late_takeover
+        || is_clean_subscriber && tolerance.may_have_lost_forwarded(at)
+}
+
+/// Returns `None` if the client's own node was faulty. A fault counts only if it began before the
+/// request was overdue.
+fn allowance(tolerance: &Tolerance, request: &Request<'_>) -> Option<Allowance> {
+    let mut limit = UNAFFECTED;
+    // Each round adds at least one outage, or is the last.
+    loop {
+        let until = request.until.min(request.since + limit + tolerance.noise);
+        if tolerance.is_faulty(&request.connection.node, request.since, until) {
+            return None;
+        }
+        let allowance = allowance_until(tolerance, request, until);
+        if allowance.limit <= limit {
+            return Some(allowance);
+        }
+        limit = allowance.limit;
+    }
+}
+
+/// Adds up the limits of the faults that overlap the request before `until`.
+fn allowance_until(tolerance: &Tolerance, request: &Request<'_>, until: Micros) -> Allowance {
+    // A node records in the cluster state that a peer has failed to acknowledge a message.
+    let has_failed_peer = tolerance.has_row(Row::Replicant, request.since, until);
+    let column = match request.operation {
+        Operation::Publish if has_failed_peer => Operation::StoredPublish,
+        operation => operation,
+    };
+    let mut sum: Micros = 0;
+    let mut recovered_at: Option<Micros> = None;
+    let mut outages = Vec::new();
+    // The outages whose lease the request waits for, and those that may change the leader.
+    let (mut leases, mut elections) = (BTreeSet::new(), BTreeSet::new());
+    for (index, outage) in tolerance.outages.iter().enumerate() {
+        if !outage.overlaps(request.since, until) {
+            continue;
+        }
+        outages.push(index);
+        for (row, node) in &outage.rows {
+            let needs_lease = node
+                .as_deref()
+                .is_some_and(|node| request.needs_lease(node));
+            match row.limit(column, needs_lease) {
+                Limit::Within(limit) => sum += limit,
+                Limit::Waits { after } if outage.span.start + after <= until => {
+                    recovered_at = recovered_at.max(Some(outage.span.end));
+                }
+                Limit::Waits { .. } | Limit::Unaffected => {}
+            }
+            if *row == Row::Replicant && needs_lease {
+                leases.insert(index);
+            } else if matches!(row, Row::Core | Row::PlannedStop) {
+                elections.insert(index);
+            }
+        }
+    }
+    // A new leader restarts the timer of every lease.
+    if !leases.is_empty() {
+        sum += ONE_LEASE * elections.difference(&leases).count() as Micros;
+    }
+    let wait = recovered_at.map_or(0, |at| at - request.since);
+    Allowance {
+        limit: wait + sum.max(UNAFFECTED),
+        waits: recovered_at.is_some(),
+        outages,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::FaultEffect;
+    use crate::history::FaultEffect::{self, Crash, Delay, SlowDisk, Stop, Unreachable};
     use crate::script::Script;
 
-    #[test]
-    fn disconnect_without_fault_or_takeover_is_a_violation() {
-        for (faulty_node, expected) in [("core1", 1), ("rep1", 0)] {
-            let script = Script::new()
-                .connect(1, "client", "rep1")
-                .inject_fault("killed", &[faulty_node], FaultEffect::Crash)
-                .lose_connection(1);
-            assert_eq!(script.violations(check), expected, "{faulty_node}");
-        }
-        let taken_over = Script::new()
+    type Faults<'a> = &'a [(&'a str, FaultEffect)];
+
+    /// `client` is on `rep1`. `device` is on `rep2`, and has a persistent subscription to `stored`.
+    fn cluster(faults: Faults<'_>) -> Script {
+        let script = Script::new()
             .connect(1, "client", "rep1")
-            .connect(2, "client", "rep2")
-            .lose_connection(1);
+            .connect_persistent(2, "device", "rep2")
+            .subscribe(2, "stored", 1);
+        faults.iter().fold(script, |script, (node, effect)| {
+            script.inject_fault("fault", &[*node], *effect)
+        })
+    }
+
+    fn is_late(faults: Faults<'_>, request: &str, delay_ms: Micros) -> bool {
+        let script = cluster(faults);
+        let script = match request {
+            "connect" => script.connect_unanswered(3, "new", "rep1"),
+            "takeover" => script.connect_unanswered(3, "device", "rep1"),
+            "subscribe 0" => script.subscribe_unanswered(1, "t", 0),
+            "subscribe 1" => script.subscribe_unanswered(1, "t", 1),
+            topic => script.publish(1, "m1", topic, 1),
+        };
+        script
+            .wait(delay_ms * 1_000)
+            .answer()
+            .finish()
+            .violations(check)
+            > 0
+    }
+
+    #[test]
+    fn each_operation_has_the_limit_of_its_faults() {
+        let cases: [(Faults<'_>, &str, Micros); 15] = [
+            (&[], "connect", 250),
+            (&[("rep2", Stop)], "takeover", 250),
+            (&[("core1", Stop)], "stored", 250),
+            (&[("rep2", Crash)], "plain", 1_000),
+            (&[("rep2", Crash)], "connect", 1_000),
+            (&[("rep2", Crash)], "subscribe 0", 1_000),
+            (&[("rep2", Crash)], "subscribe 1", 8_000),
+            (&[("rep2", Unreachable)], "takeover", 8_000),
+            (&[("rep3", Unreachable)], "takeover", 1_000),
+            (&[("core1", Crash)], "plain", 250),
+            (&[("core1", SlowDisk)], "plain", 250),
+            (&[("core1", SlowDisk)], "stored", 1_500),
+            (&[("core1", Crash)], "subscribe 1", 1_500),
+            (&[("rep2", Crash), ("core1", Crash)], "plain", 2_500),
+            (&[("rep2", Crash), ("core1", Crash)], "takeover", 17_500),
+        ];
+        for (faults, request, limit_ms) in cases {
+            assert!(
+                !is_late(faults, request, limit_ms - 10),
+                "{faults:?} {request}"
+            );
+            assert!(
+                is_late(faults, request, limit_ms + 10),
+                "{faults:?} {request}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_own_node_lost_majority_and_degraded_network_lift_the_limit() {
+        let majority: Faults<'_> = &[("core1", Crash), ("core2", Unreachable)];
+        assert!(!is_late(&[("rep1", Unreachable)], "plain", 20_000));
+        assert!(!is_late(&[("rep2", Delay)], "plain", 20_000));
+        assert!(!is_late(majority, "stored", 20_000));
+        // The leases have not expired yet.
+        assert!(is_late(majority, "plain", 1_000));
+    }
+
+    #[test]
+    fn rejection_is_a_violation_even_if_a_later_fault_hits_the_node() {
+        let script = cluster(&[("core1", Crash)])
+            .publish(1, "m1", "stored", 1)
+            .reject("m1")
+            .wait(2_000_000)
+            .inject_fault("killed", &["rep1"], Crash);
+        assert_eq!(script.finish().violations(check), 1);
+    }
+
+    #[test]
+    fn publish_may_wait_behind_a_stored_one() {
+        let script = cluster(&[("core1", Crash)])
+            .publish(1, "m1", "stored", 1)
+            .publish(1, "m2", "plain", 1)
+            .wait(1_000_000)
+            .acknowledge("m1")
+            .acknowledge("m2");
+        assert_eq!(script.finish().violations(check), 0);
+    }
+
+    #[test]
+    fn noisy_run_reports_every_stall_but_fails_only_on_long_ones() {
+        for (delay, expected) in [(2_000_000, 0), (5_500_000, 1)] {
+            let script = cluster(&[("rep2", Crash)]).publish(1, "m1", "plain", 1);
+            let history = script.wait(delay).answer().finish().to_history();
+            let result = check(&history, &Tolerance::noisy(&history, &[]));
+            assert_eq!(result.violations.len(), expected);
+            let mut found = stalls(&history, &Tolerance::exact(&history, &[]));
+            found.retain(|stall| stall.over_limit > 0);
+            assert_eq!(found.len(), 1);
+            assert_eq!(found[0].limit, Some(1_000_000));
+            assert_eq!(found[0].longest, delay + 1_000);
+        }
+    }
+
+    #[test]
+    fn disconnect_from_a_healthy_node_is_a_violation() {
+        let cases: [(Faults<'_>, usize); 5] = [
+            (&[("rep1", Crash)], 0),
+            (&[("rep2", Unreachable)], 0),
+            (&[("rep2", Crash)], 1),
+            (&[("core1", SlowDisk)], 1),
+            (&[("core1", Crash), ("core2", Crash)], 1),
+        ];
+        for (faults, expected) in cases {
+            let script = cluster(faults).subscribe(1, "t", 1).lose_connection(1);
+            assert_eq!(script.violations(check), expected, "{faults:?}");
+        }
+        let taken_over = cluster(&[]).connect(3, "client", "rep2").lose_connection(1);
         assert_eq!(taken_over.violations(check), 0);
-    }
-
-    #[test]
-    fn rejection_is_a_violation_unless_a_disk_is_full() {
-        for (description, expected) in [("core1 is killed", 1), ("the disk of core1 is full", 0)] {
-            let script = Script::new()
-                .connect(1, "client", "rep1")
-                .inject_fault(description, &["core1"], FaultEffect::Crash)
-                .publish(1, "m1", "t", 1)
-                .reject("m1")
-                .wait(RESPONSE_TIMEOUT)
-                .finish();
-            assert_eq!(script.violations(check), expected, "{description}");
-        }
-    }
-
-    #[test]
-    fn missing_response_is_a_violation_unless_own_node_is_faulty() {
-        // Three violations: the publish, the subscribe and the late connect.
-        for (faulty_node, expected) in [("rep2", 3), ("rep1", 0)] {
-            let script = Script::new()
-                .connect(1, "client", "rep1")
-                .inject_fault("partition", &[faulty_node], FaultEffect::Unreachable)
-                .publish(1, "m1", "t", 1)
-                .subscribe_unanswered(1, "t", 1)
-                .connect_unanswered(2, "other", "rep1")
-                .wait(RESPONSE_TIMEOUT)
-                .connect(3, "other", "rep1")
-                .finish();
-            assert_eq!(script.violations(check), expected, "{faulty_node}");
-        }
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{CheckResult, Tolerance, format_seconds};
 use crate::indexed::{IndexedHistory, View};
 
-pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     let mut first_by_revision = BTreeMap::<u64, &View>::new();
     for view in &history.views {

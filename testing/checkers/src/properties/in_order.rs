@@ -7,9 +7,10 @@ use super::{CheckResult, Delivery, Tolerance, format_seconds};
 use crate::indexed::{IndexedHistory, SentMessage, Session};
 use crate::topics;
 
-pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     for session in &history.sessions {
+        let shared = session.shared_filters();
         let mut seen_ids = BTreeSet::new();
         // For each stream (publisher connection, topic and QoS): the most recently published
         // message received so far, and when it arrived.
@@ -28,8 +29,10 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
             // Only a message's first arrival is checked. Shared subscriptions are exempt, because a
             // member may be sent older messages that another member left.
             if !is_new
-                || tolerance.may_be_reordered(delivery)
-                || has_shared_subscription(session, &received.topic)
+                || may_be_reordered(history, tolerance, delivery)
+                || shared
+                    .iter()
+                    .any(|filter| topics::matches(filter, &received.topic))
             {
                 continue;
             }
@@ -60,13 +63,25 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
     result
 }
 
-/// Includes subscriptions whose SUBACK never arrived: a member may be sent messages before it.
-fn has_shared_subscription(session: &Session, topic: &str) -> bool {
-    let mut filters = session
-        .requested_filters
-        .iter()
-        .map(|requested| &requested.filter);
-    filters.any(|filter| topics::split_shared(filter).is_some() && topics::matches(filter, topic))
+/// At QoS 2 the broker discards a retransmission, so only a client that subscribed after the
+/// original was published can receive it late.
+fn may_be_reordered(
+    history: &IndexedHistory,
+    tolerance: &Tolerance,
+    delivery: Delivery<'_>,
+) -> bool {
+    let sent = delivery.sent;
+    let was_subscribed = || {
+        delivery.session.subscriptions.iter().any(|subscription| {
+            subscription.since <= sent.sent_at
+                && subscription
+                    .until
+                    .is_none_or(|until| delivery.received_at < until)
+                && subscription.matches(&sent.message.topic)
+        })
+    };
+    delivery.may_be_rerouted(history, tolerance)
+        || sent.retransmitted_at.is_some() && (delivery.received.qos < 2 || !was_subscribed())
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use super::{CheckResult, Tolerance, format_seconds};
 use crate::history::{Micros, ReceivedMessage};
 use crate::indexed::{IndexedHistory, Session};
 
-pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     for session in &history.sessions {
         for (received_at, received) in &session.received {
@@ -34,9 +34,12 @@ fn find_problem(
         return Some("but it was never published");
     };
     let message = &sent.message;
-    let is_subscribed = session
-        .requested_filters
+    // The filters are ordered by time, and a recent one is the most likely to match.
+    let requested = &session.requested_filters;
+    let earlier = &requested[..requested.partition_point(|filter| filter.since <= received_at)];
+    let is_subscribed = earlier
         .iter()
+        .rev()
         .any(|filter| filter.allows(sent, received_at));
     match () {
         () if message.topic != received.topic => Some("but it was published to a different topic"),

@@ -4,18 +4,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::{CheckResult, DISCONNECT_GRACE, SECOND, Tolerance, format_seconds};
-use crate::history::{Access, Micros, Phase};
-use crate::indexed::{IndexedHistory, SentMessage, Session, Subscription};
+use super::{CheckResult, Tolerance, format_seconds};
+use crate::history::{Access, Micros};
+use crate::indexed::{IndexedHistory, MessagesByTopic, SentMessage, Session, Subscription};
+use crate::topics;
 
-/// Time allowed for an accepted message to be sent on to its subscribers.
-pub(super) const DISPATCH_GRACE: Micros = SECOND / 20;
-/// Time allowed for a message to arrive while no fault is active. Until it has, a revocation may
-/// withdraw it.
-const DELIVERY_GRACE: Micros = 3 * SECOND;
+/// The messages that share a publisher connection, a topic, and the QoS with which they were sent
+/// and received. They are delivered in order.
+type Stream<'a> = (u32, &'a str, u8, u8);
 
-/// The messages that share a publisher connection, topic and QoS. They are delivered in order.
-type Stream<'a> = (u32, &'a str, u8);
+/// A message that a subscription requires from `required_at` on.
+struct Owed<'a> {
+    session: &'a Session,
+    subscription: &'a Subscription,
+    sent: &'a SentMessage,
+    required_at: Micros,
+    /// When an UNSUBSCRIBE or a revocation may have withdrawn the message; `Micros::MAX` if never.
+    until: Micros,
+}
 
 /// Checks every non-shared subscription against the messages published while it was active.
 ///
@@ -24,30 +30,19 @@ type Stream<'a> = (u32, &'a str, u8);
 /// connected.
 pub(super) fn check(
     history: &IndexedHistory,
-    tolerance: &dyn Tolerance,
+    tolerance: &Tolerance,
     required_since: impl Fn(&SentMessage, &Session, &Subscription) -> Option<Micros>,
 ) -> CheckResult {
-    let mut by_topic = BTreeMap::<&str, Vec<&SentMessage>>::new();
-    for sent in history.messages.values().filter(|sent| !sent.is_will) {
-        by_topic.entry(&sent.message.topic).or_default().push(sent);
-    }
-    for messages in by_topic.values_mut() {
-        messages.sort_unstable_by_key(|sent| sent.sent_at);
-    }
+    let messages = MessagesByTopic::new(history.messages.values().filter(|sent| !sent.is_will));
     let mut result = CheckResult::default();
     for session in &history.sessions {
-        let received_ids = session
-            .received
-            .iter()
-            .map(|(_, received)| received.id.as_str());
-        let received_ids: BTreeSet<&str> = received_ids.collect();
-        let newest = newest_received(history, session);
+        let received = session.received.iter();
+        let received_ids: BTreeSet<&str> = received.map(|(_, message)| &*message.id).collect();
+        let arrivals = Arrivals::new(history, session);
         let subscriptions = session.subscriptions.iter();
         for subscription in subscriptions.filter(|subscription| subscription.group().is_none()) {
-            let matching_topics = by_topic
-                .iter()
-                .filter(|(topic, _)| subscription.matches(topic));
-            for sent in matching_topics.flat_map(|(_, sent)| published_during(sent, subscription)) {
+            let matching = messages.matching(&subscription.filter).into_iter();
+            for sent in matching.flat_map(|(_, sent)| published_during(sent, subscription)) {
                 let Some(required_at) = required_since(sent, session, subscription) else {
                     continue;
                 };
@@ -55,42 +50,20 @@ pub(super) fn check(
                 if sent.sent_at < allowed.start {
                     continue;
                 }
-                // Messages that are still queued when the client unsubscribes may be dropped.
-                let is_still_subscribed = subscription
-                    .until
-                    .is_none_or(|until| tolerance.is_dispatched(required_at..until));
-                // Whether a later message of the same stream has arrived.
-                let has_later_message = newest
-                    .get(&stream(sent))
-                    .is_some_and(|newest_sequence| sent.sequence < *newest_sequence);
-                // A missing message counts only if it can no longer be on its way: either the
-                // subscriber waited long enough, or a later message arrived and no fault explains
-                // the gap.
-                let deadline = required_at + DELIVERY_GRACE;
-                let has_waited = || match allowed.end {
-                    Micros::MAX => stayed_connected(history, session),
-                    end => {
-                        deadline < end && is_undisturbed(history, session, sent.sent_at..deadline)
-                    }
+                let owed = Owed {
+                    session,
+                    subscription,
+                    sent,
+                    required_at,
+                    until: allowed.end.min(subscription.until.unwrap_or(Micros::MAX)),
                 };
-                let is_overdue = || {
-                    has_waited()
-                        || has_later_message
-                            && !tolerance.may_be_skipped(sent, session, required_at)
-                };
-                if !is_still_subscribed || !is_overdue() {
-                    continue;
-                }
-                result.checked += 1;
-                if !received_ids.contains(sent.message.id.as_str()) {
-                    report_violation(
-                        &mut result,
-                        history,
-                        session,
-                        subscription,
-                        sent,
-                        required_at,
-                    );
+                if received_ids.contains(sent.message.id.as_str()) {
+                    result.checked += 1;
+                } else if owed.is_overdue(history, tolerance)
+                    || owed.is_skipped(history, tolerance, &arrivals)
+                {
+                    result.checked += 1;
+                    report_violation(&mut result, history, &owed);
                 }
             }
         }
@@ -98,8 +71,93 @@ pub(super) fn check(
     result
 }
 
-/// The period in which the rights that the delivery needs were certainly held. An acknowledgement
-/// proves that the publisher had its right.
+impl Owed<'_> {
+    fn nodes<'a>(&'a self, history: &'a IndexedHistory) -> [&'a str; 2] {
+        let (_, publisher_node) = history.client_and_node(self.sent.connection);
+        [publisher_node, self.session.node.as_str()]
+    }
+
+    /// Whether the subscriber stayed for so long that the message can no longer be on its way.
+    fn is_overdue(&self, history: &IndexedHistory, tolerance: &Tolerance) -> bool {
+        if self.until == Micros::MAX && history.has_drained(self.session) {
+            return true;
+        }
+        self.session.connections.iter().any(|id| {
+            let connection = &history.connections[id];
+            let since = self.required_at.max(connection.connected_at.unwrap_or(0));
+            // Only a persistent session's messages pass through the cores.
+            let due_at = match self.session.is_persistent {
+                true => tolerance.done_by(since),
+                false => tolerance.done_between(self.nodes(history), since),
+            };
+            due_at < connection.ended_at().min(self.until).min(history.end)
+        })
+    }
+
+    /// Whether a later message of the same stream has arrived. Around a node's failure, a clean
+    /// session may have such a gap shortly before it is disconnected.
+    fn is_skipped(
+        &self,
+        history: &IndexedHistory,
+        tolerance: &Tolerance,
+        arrivals: &Arrivals<'_>,
+    ) -> bool {
+        let (sent, message) = (self.sent, &self.sent.message);
+        let qos = message.qos.min(self.subscription.qos);
+        let stream = (sent.connection, message.topic.as_str(), message.qos, qos);
+        let Some(at) = arrivals.first_after(stream, sent.sequence) else {
+            return false;
+        };
+        let is_faulty = |node: &str| tolerance.is_faulty(node, sent.sent_at, at);
+        let is_stored = self.session.is_persistent && qos > 0;
+        at < self.until
+            && sent.retransmitted_at.is_none()
+            && (is_stored || !self.nodes(history).into_iter().any(is_faulty))
+    }
+}
+
+/// For each stream that a session received: the messages' sequence numbers in ascending order, each
+/// with the earliest arrival of that message or a later one.
+struct Arrivals<'a>(BTreeMap<Stream<'a>, Vec<(usize, Micros)>>);
+
+impl<'a> Arrivals<'a> {
+    fn new(history: &'a IndexedHistory, session: &Session) -> Self {
+        let shared = session.shared_filters();
+        let mut streams = BTreeMap::<Stream<'a>, Vec<(usize, Micros)>>::new();
+        for (at, received) in session.live_messages() {
+            let is_shared = |filter: &&str| topics::matches(filter, &received.topic);
+            if let Some(sent) = history.messages.get(&received.id)
+                && !shared.iter().any(is_shared)
+            {
+                let message = &sent.message;
+                let stream = (sent.connection, &*message.topic, message.qos, received.qos);
+                streams
+                    .entry(stream)
+                    .or_default()
+                    .push((sent.sequence, *at));
+            }
+        }
+        for arrivals in streams.values_mut() {
+            arrivals.sort_unstable();
+            let mut earliest = Micros::MAX;
+            for (_, at) in arrivals.iter_mut().rev() {
+                earliest = earliest.min(*at);
+                *at = earliest;
+            }
+        }
+        Self(streams)
+    }
+
+    /// When the first message arrived that was sent after the one numbered `sequence`.
+    fn first_after(&self, stream: Stream<'a>, sequence: usize) -> Option<Micros> {
+        let arrivals = self.0.get(&stream)?;
+        let later = arrivals.partition_point(|(other, _)| *other <= sequence);
+        arrivals.get(later).map(|(_, at)| *at)
+    }
+}
+
+/// The period in which the rights that the delivery needs were certainly held. The publisher needs
+/// its right only until the acknowledgement, which in MQTT 3.1.1 does not prove that it had it.
 fn allowed_period(
     history: &IndexedHistory,
     sent: &SentMessage,
@@ -107,29 +165,11 @@ fn allowed_period(
 ) -> Range<Micros> {
     let (rights, topic) = (&history.rights, &sent.message.topic);
     let receive = rights.held(session.user.as_deref(), Access::Subscribe, topic);
-    if sent.acknowledged_at.is_some() {
-        return receive;
+    let mut publish = rights.held(history.publisher_user(sent), Access::Publish, topic);
+    if sent.acknowledged_at.is_some_and(|at| at < publish.end) {
+        publish.end = Micros::MAX;
     }
-    let publish = rights.held(history.publisher_user(sent), Access::Publish, topic);
     receive.start.max(publish.start)..receive.end.min(publish.end)
-}
-
-/// Whether the session had one connection throughout `window`, and no node had a fault during or
-/// shortly before it.
-fn is_undisturbed(history: &IndexedHistory, session: &Session, window: Range<Micros>) -> bool {
-    let mut faults = history.faults.iter();
-    let has_fault = faults.any(|fault| {
-        fault.span.start < window.end && window.start < fault.span.end + DISCONNECT_GRACE
-    });
-    let mut connections = session
-        .connections
-        .iter()
-        .map(|id| &history.connections[id]);
-    !has_fault
-        && connections.any(|connection| {
-            connection.connected_at.is_some_and(|at| at <= window.start)
-                && connection.outlives(window.end)
-        })
 }
 
 /// The messages published while `subscription` was active. `messages` must be sorted by time.
@@ -143,54 +183,8 @@ fn published_during<'a, 'b>(
     &messages[first..end.max(first)]
 }
 
-fn stream(sent: &SentMessage) -> Stream<'_> {
-    (sent.connection, &sent.message.topic, sent.message.qos)
-}
-
-/// The highest sequence number that `session` received from each stream. All earlier messages of
-/// that stream should have arrived too.
-fn newest_received<'a>(
-    history: &'a IndexedHistory,
-    session: &Session,
-) -> BTreeMap<Stream<'a>, usize> {
-    let mut newest = BTreeMap::new();
-    let live_messages = session.live_messages();
-    for sent in live_messages.filter_map(|(_, received)| history.messages.get(&received.id)) {
-        let sequence: &mut usize = newest.entry(stream(sent)).or_default();
-        *sequence = sent.sequence.max(*sequence);
-    }
-    newest
-}
-
-/// Whether the session stayed connected until the run finished, so that every delivery was due.
-fn stayed_connected(history: &IndexedHistory, session: &Session) -> bool {
-    history.is_connected(session) && history.phase(Phase::Finished).is_some()
-}
-
-/// Whether the subscriber's node was neither crashed nor unreachable between the publish and
-/// `required_at`. A partitioned node may miss messages and still deliver later ones before it
-/// disconnects its clients, so a fault counts until `DISCONNECT_GRACE` after it was healed.
-pub(super) fn is_fault_free(
-    history: &IndexedHistory,
-    session: &Session,
-    sent: &SentMessage,
-    required_at: Micros,
-) -> bool {
-    !history.is_disrupted(
-        &[&session.node],
-        sent.sent_at..required_at + 1,
-        DISCONNECT_GRACE,
-    )
-}
-
-fn report_violation(
-    result: &mut CheckResult,
-    history: &IndexedHistory,
-    session: &Session,
-    subscription: &Subscription,
-    sent: &SentMessage,
-    required_at: Micros,
-) {
+fn report_violation(result: &mut CheckResult, history: &IndexedHistory, owed: &Owed<'_>) {
+    let (session, subscription, sent) = (owed.session, owed.subscription, owed.sent);
     let message = &sent.message;
     let (publisher_client, publisher_node) = history.client_and_node(sent.connection);
     let ack_clause = match sent.acknowledged_at {
@@ -198,7 +192,7 @@ fn report_violation(
         None => String::new(),
     };
     result.add_violation(
-        sent.sent_at..required_at,
+        sent.sent_at..owed.required_at,
         &[&message.id, &session.client, &message.topic],
         format!(
             "{} on {} subscribed to {} at {} but never received {}, which {publisher_client} on \

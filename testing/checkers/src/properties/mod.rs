@@ -4,14 +4,17 @@
 //! [`ALL`] lists the properties. Each has its own module with a `check` function over an
 //! [`IndexedHistory`]: the recorded client operations and injected faults of one test run. The
 //! modules `missing_deliveries` and `contradiction` hold logic that several checkers share. A
-//! [`Tolerance`] decides which anomalies the faults of a run excuse.
+//! [`Tolerance`] tells when each node was faulty. `limits` is the availability table, and
+//! `requests` lists the operations that are measured against it.
 
 mod acknowledged_delivery;
+mod acknowledgement_order;
 mod admin_commands;
 mod availability;
 mod contradiction;
 mod equal_views;
 mod in_order;
+mod limits;
 mod message_integrity;
 mod missing_deliveries;
 mod no_crash;
@@ -19,6 +22,7 @@ mod no_duplicates;
 mod no_stale_entries;
 mod one_owner;
 mod recovery;
+mod requests;
 mod retained_convergence;
 mod retained_linearizability;
 mod revocation;
@@ -32,18 +36,15 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::shared_delivery::{Group, GroupExpectation};
-use self::tolerance::BlackBox;
-pub use self::tolerance::{Delivery, Tolerance};
-use crate::history::Micros;
-use crate::indexed::IndexedHistory;
+pub use self::availability::{Stall, stalls};
+pub use self::limits::{ONE_LEASE, Operation};
+pub use self::tolerance::Tolerance;
+use crate::history::{Micros, ReceivedMessage};
+use crate::indexed::{IndexedHistory, SentMessage, Session};
 
 pub const SECOND: Micros = 1_000_000;
-/// How long after a fault a node may take to notice that it missed messages and to disconnect its
-/// clients. Checkers treat the node as disrupted until then.
-const DISCONNECT_GRACE: Micros = 15 * SECOND;
 
-type Checker = fn(&IndexedHistory, &dyn Tolerance) -> CheckResult;
+type Checker = fn(&IndexedHistory, &Tolerance) -> CheckResult;
 
 /// A guarantee and the function that checks it.
 #[derive(Debug)]
@@ -71,14 +72,29 @@ pub struct Violation {
     pub subjects: Vec<String>,
 }
 
-impl Property {
-    /// Checks the property on a cluster that was observed only from outside.
-    pub fn check(&self, history: &IndexedHistory) -> CheckResult {
-        self.check_with(history, &BlackBox(history))
-    }
+/// A message as one session received it.
+#[derive(Debug, Clone, Copy)]
+struct Delivery<'a> {
+    session: &'a Session,
+    sent: &'a SentMessage,
+    received: &'a ReceivedMessage,
+    received_at: Micros,
+}
 
+impl Delivery<'_> {
+    /// A QoS 0 message may travel through both the old and the new node of a reconnecting client.
+    fn may_be_rerouted(&self, history: &IndexedHistory, tolerance: &Tolerance) -> bool {
+        let connection = history.connections.get(&self.received.connection);
+        let resumed = connection.filter(|connection| connection.session_present);
+        let resumed_at = resumed.and_then(|connection| connection.connected_at);
+        self.received.qos == 0
+            && resumed_at.is_some_and(|at| self.sent.sent_at < tolerance.done_by(at))
+    }
+}
+
+impl Property {
     /// Violations are sorted by the time at which they became certain.
-    pub fn check_with(&self, history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
+    pub fn check(&self, history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
         let mut result = (self.checker)(history, tolerance);
         result
             .violations
@@ -88,6 +104,11 @@ impl Property {
 }
 
 impl CheckResult {
+    /// Whether the run contained nothing that could have violated the property.
+    pub const fn is_untested(&self) -> bool {
+        self.checked == 0 && self.violations.is_empty()
+    }
+
     fn add_violation(&mut self, span: Range<Micros>, subjects: &[&str], description: String) {
         self.violations.push(Violation {
             description,
@@ -106,20 +127,25 @@ pub const ALL: &[Property] = &[
     },
     Property {
         name: "visible after SUBACK",
-        description: "While no fault is active, a message published on any node after a SUBACK \
-                      reaches the subscriber, at any QoS.",
+        description: "A subscription is in effect on every node from its SUBACK on, under any \
+                      fault, and QoS 0 messages flow between healthy nodes.",
         checker: visible_after_suback::check,
     },
     Property {
         name: "no duplicates",
-        description: "A QoS 2 message is delivered once; a QoS 1 message is redelivered only \
-                      with the DUP flag.",
+        description: "A QoS 2 message is delivered once; a QoS 1 message is repeated only with \
+                      the DUP flag, or after a retransmission or a fault.",
         checker: no_duplicates::check,
     },
     Property {
         name: "in order",
         description: "Messages that one client publishes to one topic with one QoS arrive in order.",
         checker: in_order::check,
+    },
+    Property {
+        name: "acknowledgement order",
+        description: "A connection's PUBACKs, and its PUBRECs, follow the order of its publishes.",
+        checker: acknowledgement_order::check,
     },
     Property {
         name: "message integrity",
@@ -146,13 +172,14 @@ pub const ALL: &[Property] = &[
     },
     Property {
         name: "shared delivery",
-        description: "A message reaches exactly one member of each matching shared subscription.",
+        description: "An acknowledged message reaches one member of each shared subscription in \
+                      which a member stays connected or has a persistent session.",
         checker: shared_delivery::check,
     },
     Property {
         name: "will delivery",
-        description: "A will is published once if the connection ends without DISCONNECT, and \
-                      never after a DISCONNECT.",
+        description: "A due will is published at least once, and exactly once if no node fails. \
+                      A DISCONNECT never publishes it.",
         checker: will_delivery::check,
     },
     Property {
@@ -197,8 +224,8 @@ pub const ALL: &[Property] = &[
     },
     Property {
         name: "availability",
-        description: "No client is disconnected or waits over 15 s for an acknowledgement unless \
-                      a fault affects its own node or a majority of cores.",
+        description: "Clients of healthy nodes stay connected, and are answered within the limits \
+                      of the availability table.",
         checker: availability::check,
     },
 ];
@@ -211,7 +238,8 @@ fn format_seconds(time: Micros) -> String {
 impl crate::script::Script {
     fn check(&self, checker: Checker) -> CheckResult {
         let history = self.to_history();
-        checker(&history, &BlackBox(&history))
+        let cores = ["core1", "core2", "core3"].map(String::from);
+        checker(&history, &Tolerance::exact(&history, &cores))
     }
 
     fn violations(&self, checker: Checker) -> usize {

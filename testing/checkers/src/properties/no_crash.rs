@@ -4,7 +4,7 @@ use super::{CheckResult, Tolerance, format_seconds};
 use crate::indexed::IndexedHistory;
 
 /// An exit caused by an injected disk failure is expected, and is not recorded as a crash.
-pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     // The whole run counts as one check.
     let mut result = CheckResult {
         checked: 1,

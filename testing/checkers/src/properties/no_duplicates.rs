@@ -1,20 +1,21 @@
 //! Checks that no session receives a message twice.
 //!
-//! A second copy is allowed if it is a QoS 1 redelivery with the DUP flag, if the publisher
-//! retransmitted the message and the broker could not be expected to deduplicate it, or if the
-//! client read the original only after it had reconnected.
+//! Below QoS 2, a second copy is allowed if it has the DUP flag, or if a retransmission or a fault
+//! explains it. At any QoS, it is allowed if the client read the original only after it had
+//! reconnected. Wills are left to the `will delivery` property.
 
 use std::collections::BTreeMap;
 
 use super::{CheckResult, Delivery, SECOND, Tolerance, format_seconds};
 use crate::history::Micros;
-use crate::indexed::{IndexedHistory, SentMessage, Session};
+use crate::indexed::IndexedHistory;
+use crate::topics;
 
 const EXACTLY_ONCE: u8 = 2;
 /// How long after reconnecting a client may still read messages from its previous connection.
 const LATE_READ_GRACE: Micros = SECOND;
 
-pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     for session in &history.sessions {
         let mut received_times = BTreeMap::new();
@@ -27,12 +28,13 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
             };
             let sent = history.messages.get(&received.id);
             let is_excused = sent.is_some_and(|sent| {
-                tolerance.may_be_duplicate(Delivery {
+                let delivery = Delivery {
                     session,
                     sent,
                     received,
-                    received_at: *received_at,
-                })
+                    received_at: previous_at.max(*received_at),
+                };
+                sent.is_will || may_be_duplicate(history, tolerance, delivery)
             });
             let is_marked_duplicate = received.duplicate && received.qos == 1;
             // `session.received` is ordered by connection, not by time. If the previous copy has
@@ -64,21 +66,31 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
     result
 }
 
-/// Whether a retransmission by the publisher excuses a second copy. At QoS 1 it always does; at
-/// QoS 2 the broker must normally deduplicate it.
-pub(super) fn may_be_republished(sent: &SentMessage, session: &Session) -> bool {
-    // Nodes recognise a first retransmission, unless it reaches a group through another node.
-    // Persistent sessions are always protected, because they read from the message log, which
-    // removes duplicates.
-    let is_recognised = sent.first_retransmitted_at == sent.retransmitted_at
-        && !session.is_group_member_for(&sent.message.topic);
-    let cannot_deduplicate = sent.changed_node && !is_recognised && !session.is_persistent;
-    sent.retransmitted_at.is_some() && (sent.message.qos != EXACTLY_ONCE || cannot_deduplicate)
+fn may_be_duplicate(
+    history: &IndexedHistory,
+    tolerance: &Tolerance,
+    delivery: Delivery<'_>,
+) -> bool {
+    let (session, sent) = (delivery.session, delivery.sent);
+    let has_fault = tolerance.has_fault(sent.sent_at, delivery.received_at);
+    if delivery.received.qos < EXACTLY_ONCE {
+        return has_fault
+            || sent.retransmitted_at.is_some()
+            || delivery.may_be_rerouted(history, tolerance);
+    }
+    // The message log protects persistent sessions under any fault. For other sessions, nodes
+    // recognise a first retransmission, unless the message is assigned to a group again.
+    let is_retransmitted_again = sent.first_retransmitted_at != sent.retransmitted_at;
+    let is_shared = |filter: &str| topics::matches(filter, &sent.message.topic);
+    has_fault
+        && !session.is_persistent
+        && (is_retransmitted_again || session.shared_filters().into_iter().any(is_shared))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::FaultEffect;
     use crate::script::Script;
 
     #[test]
@@ -101,12 +113,12 @@ mod tests {
                 "{qos} {has_dup_flag}"
             );
         }
-        // The publisher reconnects to `node` `times` times and retransmits a QoS 2 message.
-        for (is_persistent, node, times, expected) in [
-            (false, "rep1", 2, 1),
-            (false, "rep2", 1, 1),
-            (false, "rep2", 2, 0),
-            (true, "rep2", 2, 1),
+        // The publisher reconnects `times` times and retransmits a QoS 2 message.
+        for (is_persistent, effect, times, expected) in [
+            (false, FaultEffect::None, 2, 1),
+            (false, FaultEffect::Crash, 1, 1),
+            (false, FaultEffect::Crash, 2, 0),
+            (true, FaultEffect::Crash, 2, 1),
         ] {
             let script = match is_persistent {
                 true => Script::new().connect_persistent(1, "subscriber", "rep1"),
@@ -114,19 +126,20 @@ mod tests {
             };
             let script = script
                 .subscribe(1, "t", 2)
-                .connect_persistent(2, "publisher", "rep1")
+                .connect_persistent(2, "publisher", "rep3")
                 .publish(2, "m1", "t", 2)
+                .inject_fault("fault", &["rep3"], effect)
                 .receive(1, "m1");
             let script = (2..2 + times).fold(script, |script, connection| {
                 script
                     .abort(connection)
-                    .resume(connection + 1, "publisher", node)
+                    .resume(connection + 1, "publisher", "rep2")
                     .retransmit(connection + 1, "m1")
             });
             assert_eq!(
                 script.receive(1, "m1").violations(check),
                 expected,
-                "{is_persistent} {node} {times}"
+                "{is_persistent} {effect:?} {times}"
             );
         }
         // The subscriber reconnects and gets a redelivery, before or after it reads the original.

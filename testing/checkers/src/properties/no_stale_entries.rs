@@ -1,7 +1,7 @@
 //! Checks the route and client tables that nodes list at the end of a test run: they must contain
 //! every connected client and its subscriptions, and nothing left over from disconnected clients.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CheckResult, Tolerance};
 use crate::history::Micros;
@@ -18,9 +18,12 @@ struct Expected<'a> {
     required: BTreeSet<TableEntry<'a>>,
     /// Entries that may be listed. Any other entry is stale.
     allowed: BTreeSet<TableEntry<'a>>,
+    /// The time of the last SUBSCRIBE to each filter, or the last CONNECT with each client ID. A
+    /// violation is reported for the period from then to the end of the run.
+    requested_at: BTreeMap<&'a str, Micros>,
 }
 
-pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     let (routes, clients) = (expected_routes(history), expected_clients(history));
     for dump in &history.state_dumps {
@@ -44,6 +47,11 @@ fn expected_clients(history: &IndexedHistory) -> Expected<'_> {
         kind: "client",
         required: history.connected_sessions().map(entry).collect(),
         allowed: remaining_sessions(history).map(entry).collect(),
+        requested_at: history
+            .connections
+            .values()
+            .map(|connection| (connection.client.as_str(), connection.connect_sent_at))
+            .collect(),
     }
 }
 
@@ -76,6 +84,11 @@ fn expected_routes(history: &IndexedHistory) -> Expected<'_> {
         kind: "route",
         required: granted.collect(),
         allowed: requested.collect(),
+        requested_at: history
+            .subscribe_requests
+            .iter()
+            .map(|request| (request.filter.as_str(), request.sent_at))
+            .collect(),
     }
 }
 
@@ -95,31 +108,12 @@ impl Expected<'_> {
         let missing = self.required.difference(listed);
         let missing = missing.map(|entry| (entry, format!("is missing the {kind}")));
         for ((name, owner), problem) in stale.chain(missing) {
-            let span = last_request_time(history, name)..history.end;
+            let requested_at = self.requested_at.get(*name).copied();
+            let span = requested_at.unwrap_or(history.end)..history.end;
             let description = format!("{node} {problem} {name} on {owner}.");
             result.add_violation(span, &[name, owner], description);
         }
     }
-}
-
-/// The time of the last CONNECT with client ID `name`, or the last SUBSCRIBE to filter `name`. A
-/// violation is reported for the period from then to the end of the run.
-fn last_request_time(history: &IndexedHistory, name: &str) -> Micros {
-    let connections = history.connections.values();
-    let connect_times = connections
-        .filter(|connection| connection.client == name)
-        .map(|connection| connection.connect_sent_at);
-    let filters = history
-        .sessions
-        .iter()
-        .flat_map(|session| &session.requested_filters);
-    let subscribe_times = filters
-        .filter(|requested| requested.filter == name)
-        .map(|requested| requested.since);
-    connect_times
-        .chain(subscribe_times)
-        .max()
-        .unwrap_or(history.end)
 }
 
 #[cfg(test)]

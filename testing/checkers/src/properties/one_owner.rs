@@ -7,14 +7,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::contradiction::RegisterHistory;
-use super::{CheckResult, SECOND, Tolerance, format_seconds};
-use crate::history::{FaultEffect, Micros};
+use super::limits::Row;
+use super::{CheckResult, Tolerance, format_seconds};
+use crate::history::Micros;
 use crate::indexed::{Connection, IndexedHistory};
 use crate::linearizable::unique::Access;
-
-/// How long a node may serve clients without contact with the cluster's leader. A partitioned node
-/// may keep acknowledging for this long before it stops.
-const LEASE_DURATION: Micros = 6 * SECOND;
 
 /// An acknowledgement or delivery that a node sent on a connection.
 struct ServedMessage<'a> {
@@ -23,9 +20,10 @@ struct ServedMessage<'a> {
     span: Range<Micros>,
     message_id: &'a str,
     is_ack: bool,
+    qos: u8,
 }
 
-pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
     let mut clients = BTreeMap::<&str, RegisterHistory<u32>>::new();
     for (id, connection) in &history.connections {
         let (invoked, completed) = (connection.connect_sent_at, connection.connected_at);
@@ -45,7 +43,7 @@ pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult 
     for served in acknowledgements(history).chain(deliveries(history)) {
         if let Some(connection) = history.connections.get(&served.connection)
             && let Some(client) = clients.get_mut(connection.client.as_str())
-            && !is_excused(history, connection, &served)
+            && !is_excused(tolerance, connection, &served)
         {
             let (node, id, span) = (&connection.node, served.message_id, &served.span);
             let [start, end] = [span.start, span.end].map(format_seconds);
@@ -72,6 +70,7 @@ fn acknowledgements(history: &IndexedHistory) -> impl Iterator<Item = ServedMess
             span: sent.sent_at..sent.acknowledged_at?,
             message_id: &sent.message.id,
             is_ack: true,
+            qos: sent.message.qos,
         })
     })
 }
@@ -89,32 +88,25 @@ fn deliveries(history: &IndexedHistory) -> impl Iterator<Item = ServedMessage<'_
             span: sent.sent_at..*received_at,
             message_id: &received.id,
             is_ack: false,
+            qos: received.qos,
         })
     })
 }
 
-/// Whether `served` is exempt from the check because its node was cut off from other nodes and so
-/// could not have known about a newer connection. A fault counts until `LEASE_DURATION` after it
-/// was healed.
-fn is_excused(
-    history: &IndexedHistory,
-    connection: &Connection,
-    served: &ServedMessage<'_>,
-) -> bool {
+/// A node that is cut off cannot know of a newer connection. It must stop acknowledging before the
+/// new CONNACK, and cannot read the message log, but it may still deliver other messages.
+fn is_excused(tolerance: &Tolerance, connection: &Connection, served: &ServedMessage<'_>) -> bool {
     let Range { start, end } = served.span;
-    let nodes = [connection.node.as_str()];
-    let mut faults = history.faults_affecting(&nodes, start..end + 1, LEASE_DURATION);
-    faults.any(|fault| {
-        // Once its lease has expired, the node must stop acknowledging until it rejoins, so only
-        // its deliveries remain excused.
-        let lease_has_expired = fault.span.start + LEASE_DURATION < start;
-        fault.effect == FaultEffect::Unreachable && !(served.is_ack && lease_has_expired)
-    })
+    let needs_lease = served.is_ack || connection.is_persistent && served.qos > 0;
+    !needs_lease
+        && (tolerance.is_faulty(&connection.node, start, end)
+            || tolerance.has_row(Row::DegradedNetwork, start, end))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::FaultEffect;
     use crate::script::Script;
 
     #[test]
@@ -138,13 +130,12 @@ mod tests {
             .connect(2, "client", "rep2")
             .acknowledge("m1");
         assert_eq!(in_flight.violations(check), 0);
-        // Allowed: `rep1` cannot know of the second connection, and its lease is still valid.
         let partitioned = script()
+            .subscribe(1, "t", 1)
             .inject_fault("partition", &["rep1"], FaultEffect::Unreachable)
-            .connect(2, "client", "rep2");
-        let acknowledge = |script: Script| script.publish(1, "m1", "t", 1).acknowledge("m1");
-        assert_eq!(acknowledge(partitioned.clone()).violations(check), 0);
-        let lease_expired = acknowledge(partitioned.wait(LEASE_DURATION)).heal();
-        assert_eq!(lease_expired.violations(check), 1);
+            .connect(2, "client", "rep2")
+            .publish(1, "m1", "t", 1);
+        assert_eq!(partitioned.clone().receive(1, "m1").violations(check), 0);
+        assert_eq!(partitioned.acknowledge("m1").violations(check), 1);
     }
 }

@@ -7,7 +7,7 @@ use crate::indexed::IndexedHistory;
 
 const RECOVERY_TIMEOUT: Micros = 30 * SECOND;
 
-pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     let Some(healed_at) = history.phase(Phase::Healed) else {
         return result;

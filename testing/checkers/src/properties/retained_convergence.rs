@@ -1,5 +1,6 @@
 //! Checks that once the faults have ended and the cluster has converged, all nodes return the same
 //! retained message for a topic, and no acknowledged message has been replaced by an older one.
+//! A message that was acknowledged but not stored thus counts as lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +9,9 @@ use crate::history::{Micros, Phase};
 use crate::indexed::{IndexedHistory, RetainedRead, SentMessage};
 
 /// How long an unacknowledged PUBLISH may take to be applied, since its node may be partitioned.
-pub(super) const MAX_WRITE_DELAY: Micros = 30 * SECOND;
+const MAX_WRITE_DELAY: Micros = 30 * SECOND;
 
-pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     let Some(converged_at) = history.phase(Phase::Converged) else {
         return result;
@@ -49,7 +50,7 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
         }
         let writes = writes_by_topic.get(topic).map_or(&[][..], Vec::as_slice);
         let retained_id = returned_id(reads[0]);
-        if let Some(lost) = find_lost_write(tolerance, writes, retained_id, first_read_at) {
+        if let Some(lost) = find_lost_write(writes, retained_id, first_read_at) {
             let (id, at) = (&lost.message.id, format_seconds(lost.sent_at));
             let retained_id = retained_id.unwrap_or("nothing");
             let description = format!(
@@ -74,7 +75,6 @@ fn returned_id(read: &RetainedRead) -> Option<&str> {
 /// Finds a write that should have replaced the retained message `retained_id`: one that is
 /// definitely newer than that message and was acknowledged before `read_at`.
 fn find_lost_write<'a>(
-    tolerance: &dyn Tolerance,
     writes: &[&'a SentMessage],
     retained_id: Option<&str>,
     read_at: u64,
@@ -83,7 +83,11 @@ fn find_lost_write<'a>(
         .iter()
         .find(|sent| Some(&*sent.message.id) == retained_id);
     // If nothing is retained, every acknowledged write counts as lost.
-    let applied_by = retained.map_or(0, |retained| tolerance.retained_by(retained));
+    let applied_by = retained.map_or(0, |retained| {
+        let last_sent_at = retained.retransmitted_at.unwrap_or(retained.sent_at);
+        let responded_at = retained.acknowledged_at.or(retained.rejected_at);
+        responded_at.unwrap_or(last_sent_at + MAX_WRITE_DELAY)
+    });
     let mut lost_writes = writes.iter().filter(|sent| {
         sent.acknowledged_at.is_some_and(|at| at < read_at) && applied_by < sent.sent_at
     });

@@ -8,7 +8,7 @@ use super::{CheckResult, Tolerance, format_seconds};
 use crate::indexed::IndexedHistory;
 use crate::linearizable::unique::Access;
 
-pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     // A value is the ID of a message.
     let mut topics = BTreeMap::<&str, RegisterHistory<&str>>::new();
     for read in &history.reads {

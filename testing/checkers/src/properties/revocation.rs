@@ -11,7 +11,7 @@ use super::{CheckResult, Delivery, Tolerance, format_seconds};
 use crate::history::{Access, Micros, Right};
 use crate::indexed::{IndexedHistory, SentMessage};
 
-pub(super) fn check(history: &IndexedHistory, _: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     if history.rights.revoked().next().is_none() {
         return result;
@@ -147,9 +147,10 @@ mod tests {
     /// The names of the properties that the finished run violates.
     fn violated(script: Script) -> Vec<&'static str> {
         let history = script.finish().to_history();
+        let tolerance = Tolerance::exact(&history, &[]);
         let properties = ALL.iter();
-        let violated =
-            properties.filter(|property| !property.check(&history).violations.is_empty());
+        let violated = properties
+            .filter(|property| !property.check(&history, &tolerance).violations.is_empty());
         violated.map(|property| property.name).collect()
     }
 

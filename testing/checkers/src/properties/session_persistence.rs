@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{CheckResult, Tolerance, format_seconds};
 use crate::indexed::{Connection, IndexedHistory};
 
-pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     let mut last_connection = BTreeMap::<&str, &Connection>::new();
     for connection in history
@@ -21,7 +21,11 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> Chec
         let Some(previous) = last_connection.insert(&connection.client, connection) else {
             continue;
         };
-        if tolerance.may_have_expired(previous, connected_at) {
+        let offline = connected_at.saturating_sub(previous.ended_at());
+        if previous
+            .min_session_expiry
+            .is_some_and(|expiry| offline >= expiry)
+        {
             continue;
         }
         let previous_at = previous.connected_at.unwrap_or(previous.connect_sent_at);

@@ -1,189 +1,165 @@
-//! Checks that each message reaches exactly one member of every matching shared subscription group.
+//! Checks that an acknowledged message reaches one member of every matching shared subscription.
 //!
-//! A group is *persistent* once a member with a persistent session has subscribed with QoS 1 or 2.
-//! The cluster then stores the group's messages, so a node fault is no excuse for losing them. A
-//! member is *stable* if it was still subscribed and connected when the run finished. A member
-//! whose right is revoked makes its group neither persistent nor stable.
+//! The message is owed if the group has a *stable* member: one that subscribed at QoS 1 or 2 before
+//! the publish, kept its right, and had the same session, connected, when the run finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CheckResult, SECOND, Tolerance, format_seconds};
-use crate::history::{Micros, Phase, ReceivedMessage};
-use crate::indexed::{IndexedHistory, SentMessage, Session};
+use super::{CheckResult, Delivery, Tolerance, format_seconds};
+use crate::history::{Access, Micros};
+use crate::indexed::{CloseReason, IndexedHistory, MessagesByTopic, SentMessage, Session};
 
-/// A message published within this time of a node fault may be duplicated or lost, unless the group
-/// is persistent.
-const FAULT_GRACE: Micros = 8 * SECOND;
-
-/// The members of one shared subscription and what they received.
-#[derive(Debug)]
-pub struct Group<'a> {
-    pub filter: &'a str,
-    pub members: Vec<&'a Session>,
-    /// By message ID.
-    deliveries: BTreeMap<&'a str, Vec<(&'a Session, &'a ReceivedMessage)>>,
+/// The sessions that ever requested one shared subscription.
+struct Group<'a> {
+    history: &'a IndexedHistory,
+    tolerance: &'a Tolerance,
+    filter: &'a str,
+    members: Vec<&'a Session>,
 }
 
-/// How many members of a group a message must reach.
-#[derive(Debug, Clone, Copy)]
-pub struct GroupExpectation {
-    pub must_arrive: bool,
-    /// Whether it may have more than one of the [`Group::first_deliveries`].
-    pub may_repeat: bool,
-}
-
-impl<'a> Group<'a> {
-    fn new(filter: &'a str, members: Vec<&'a Session>) -> Self {
-        let mut deliveries = BTreeMap::<&str, Vec<_>>::new();
-        for &member in &members {
-            for (_, received) in &member.received {
-                deliveries
-                    .entry(&received.id)
-                    .or_default()
-                    .push((member, received));
-            }
+pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
+    let mut groups = BTreeMap::<&str, Vec<&Session>>::new();
+    for session in &history.sessions {
+        for filter in session.shared_filters() {
+            groups.entry(filter).or_default().push(session);
         }
-        Self {
+    }
+    let messages = MessagesByTopic::new(history.messages.values().filter(|sent| !sent.is_will));
+    let mut result = CheckResult::default();
+    for (filter, members) in groups {
+        let group = Group {
+            history,
+            tolerance,
             filter,
             members,
-            deliveries,
-        }
-    }
-
-    /// The deliveries of `sent` without the DUP flag. A message that a member left unacknowledged
-    /// goes to another member with that flag, which does not count as a second delivery.
-    pub fn first_deliveries(&self, sent: &SentMessage) -> Vec<(&'a Session, &'a ReceivedMessage)> {
-        let deliveries = self.deliveries.get(sent.message.id.as_str());
-        let deliveries = deliveries.into_iter().flatten().copied();
-        deliveries
-            .filter(|(_, received)| !received.duplicate)
-            .collect()
-    }
-}
-
-pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
-    // The members of each group, by group name and filter.
-    let mut groups = BTreeMap::<(&str, &str), Vec<&Session>>::new();
-    for session in &history.sessions {
-        let shared = session
-            .subscriptions
-            .iter()
-            .filter_map(|subscription| Some((subscription.group()?, subscription.filter.as_str())));
-        for key in shared.collect::<BTreeSet<_>>() {
-            groups.entry(key).or_default().push(session);
-        }
-    }
-    let mut result = CheckResult::default();
-    for ((name, filter), members) in groups {
-        let group = Group::new(filter, members);
-        for sent in history.messages.values() {
-            // A message may also arrive through a member's own subscription.
-            if !is_only_for_group(sent, filter, &group.members) {
-                continue;
-            }
-            let Some(expected) = tolerance.group_expectation(&group, sent) else {
-                continue;
-            };
-            result.checked += 1;
-            let deliveries = group.first_deliveries(sent).into_iter();
-            let clients: Vec<&str> = deliveries
-                .map(|(member, _)| member.client.as_str())
-                .collect();
-            let has_arrived = group.deliveries.contains_key(sent.message.id.as_str());
-            if clients.len() > 1 && !expected.may_repeat || expected.must_arrive && !has_arrived {
-                report_violation(&mut result, name, sent, &clients);
-            }
-        }
+        };
+        group.check(&messages, &mut result);
     }
     result
 }
 
-pub(super) fn expectation(
-    history: &IndexedHistory,
-    group: &Group<'_>,
-    sent: &SentMessage,
-) -> Option<GroupExpectation> {
-    if sent.retransmitted_at.is_some() {
-        return None;
+impl<'a> Group<'a> {
+    fn check(&self, messages: &MessagesByTopic<'_>, result: &mut CheckResult) {
+        let (deliveries, stable_since) = (self.deliveries(), self.stable_since());
+        // A delivery on one of these topics cannot be attributed to the group.
+        let members = self.members.iter();
+        let requested = members.flat_map(|member| &member.requested_filters);
+        let mut other_filters: BTreeSet<&str> = requested.map(|other| &*other.filter).collect();
+        other_filters.remove(self.filter);
+        let ambiguous = other_filters.into_iter();
+        let ambiguous = ambiguous.flat_map(|filter| messages.matching(filter));
+        let ambiguous: BTreeSet<&str> = ambiguous.map(|(topic, _)| topic).collect();
+        let mut matching = messages.matching(self.filter);
+        matching.retain(|(topic, _)| !ambiguous.contains(topic));
+        for sent in matching.into_iter().flat_map(|(_, messages)| messages) {
+            if let Some(deliveries) = deliveries.get(sent.message.id.as_str()) {
+                result.checked += 1;
+                let receivers = self.unexplained_receivers(deliveries);
+                if receivers.len() > 1 {
+                    report_violation(result, self.filter, sent, &receivers);
+                }
+            } else if let Some(acknowledged_at) = sent.acknowledged_at
+                && stable_since.is_some_and(|since| since <= sent.sent_at)
+                && self.was_allowed(sent, acknowledged_at)
+                && !self.may_be_lost_by_member(sent, acknowledged_at)
+            {
+                result.checked += 1;
+                report_violation(result, self.filter, sent, &[]);
+            }
+        }
     }
-    // The node of each client that received the message.
-    let receivers: BTreeMap<&str, &str> = group
-        .first_deliveries(sent)
-        .into_iter()
-        .map(|(member, _)| (member.client.as_str(), member.node.as_str()))
-        .collect();
-    let nodes: Vec<&str> = match receivers.is_empty() {
-        // It may have been in flight to any member.
-        true => group.members.iter().map(|member| &*member.node).collect(),
-        false => receivers.values().copied().collect(),
-    };
-    let mut members = group.members.clone();
-    members.retain(|member| {
-        let user = member.user.as_deref();
-        !history.rights.may_be_suspended(user, group.filter)
-    });
-    // The cluster stores a message only if the group was already persistent and the QoS is 1 or 2.
-    let is_persisted = sent.message.qos > 0
-        && persistent_since(&members, group.filter).is_some_and(|since| since <= sent.sent_at);
-    if !is_persisted && is_excused_by_fault(history, sent, nodes) {
-        return None;
+
+    /// By message ID.
+    fn deliveries(&self) -> BTreeMap<&'a str, Vec<Delivery<'a>>> {
+        let history = self.history;
+        let mut deliveries = BTreeMap::<&str, Vec<Delivery<'a>>>::new();
+        for &session in &self.members {
+            for (received_at, received) in &session.received {
+                if let Some(sent) = history.messages.get(&received.id) {
+                    deliveries.entry(&received.id).or_default().push(Delivery {
+                        session,
+                        sent,
+                        received,
+                        received_at: *received_at,
+                    });
+                }
+            }
+        }
+        deliveries
     }
-    // A stored message waits for a member, so it must arrive even if the stable member subscribed
-    // only after it was sent.
-    let has_stable_member = stable_member_since(history, &members, group.filter)
-        .is_some_and(|since| is_persisted || since <= sent.sent_at);
-    Some(GroupExpectation {
-        must_arrive: sent.acknowledged_at.is_some() && has_stable_member,
-        // Repeats to one client are left to the `no duplicates` property.
-        may_repeat: receivers.len() <= 1,
-    })
-}
 
-/// Whether `sent` matches the group's filter and no member's non-shared subscription.
-fn is_only_for_group(sent: &SentMessage, filter: &str, members: &[&Session]) -> bool {
-    let subscriptions = members.iter().flat_map(|member| &member.subscriptions);
-    let mut matching =
-        subscriptions.filter(|subscription| subscription.matches(&sent.message.topic));
-    let mut matches_group = false;
-    let matches_non_shared = matching.any(|subscription| {
-        matches_group |= subscription.filter == filter;
-        subscription.group().is_none()
-    });
-    matches_group && !matches_non_shared
-}
+    /// The earliest SUBACK of a stable member.
+    fn stable_since(&self) -> Option<Micros> {
+        let rights = &self.history.rights;
+        let stable = self.members.iter().filter(|member| {
+            self.history.has_drained(member)
+                && !rights.may_be_suspended(member.user.as_deref(), self.filter)
+        });
+        stable
+            .flat_map(|member| member.active_subscriptions())
+            .filter(|active| active.filter == self.filter && active.qos > 0)
+            .map(|active| active.since)
+            .min()
+    }
 
-/// The time from which the group is persistent, if it is.
-fn persistent_since(members: &[&Session], filter: &str) -> Option<Micros> {
-    let persistent = members.iter().filter(|member| member.is_persistent);
-    let subscriptions = persistent.flat_map(|member| member.active_subscriptions());
-    let active = subscriptions.filter(|active| active.filter == filter && active.qos > 0);
-    active.map(|subscription| subscription.since).min()
-}
+    /// The clients that received a message as if for the first time. Empty if a retransmission or a
+    /// fault can explain a second copy. Repeats to one client are left to `no duplicates`.
+    fn unexplained_receivers(&self, deliveries: &[Delivery<'a>]) -> Vec<&'a str> {
+        let mut receivers = BTreeSet::new();
+        let last_at = deliveries.iter().map(|delivery| delivery.received_at).max();
+        for delivery in deliveries {
+            let (sent, received) = (delivery.sent, delivery.received);
+            let (client, node) = self.history.client_and_node(received.connection);
+            let (from, to) = (sent.sent_at, last_at.unwrap_or(delivery.received_at));
+            let has_fault = self.tolerance.has_fault(from, to);
+            let is_retransmitted = sent.retransmitted_at.is_some();
+            let may_repeat = match sent.message.qos.min(received.qos) {
+                2 => has_fault && is_retransmitted || self.tolerance.is_faulty(node, from, to),
+                _ => has_fault || is_retransmitted,
+            };
+            if may_repeat {
+                return Vec::new();
+            }
+            // A message that a member left unacknowledged goes to another with the DUP flag, which
+            // a copy at QoS 0 cannot carry.
+            if !received.duplicate && (received.qos > 0 || sent.message.qos == 0) {
+                receivers.insert(client);
+            }
+        }
+        receivers.into_iter().collect()
+    }
 
-/// The earliest subscription time of any stable member. `None` if there is no such member or the
-/// run did not finish.
-fn stable_member_since(
-    history: &IndexedHistory,
-    members: &[&Session],
-    filter: &str,
-) -> Option<Micros> {
-    history.phase(Phase::Finished)?;
-    let still_connected = members.iter().filter(|member| history.is_connected(member));
-    let subscriptions = still_connected.flat_map(|member| member.active_subscriptions());
-    let active = subscriptions.filter(|active| active.filter == filter);
-    active.map(|subscription| subscription.since).min()
-}
+    /// MQTT 3.1.1 also acknowledges a denied publish.
+    fn was_allowed(&self, sent: &SentMessage, acknowledged_at: Micros) -> bool {
+        let (user, topic) = (self.history.publisher_user(sent), &sent.message.topic);
+        let held = self.history.rights.held(user, Access::Publish, topic);
+        held.start <= sent.sent_at && acknowledged_at < held.end
+    }
 
-/// Whether a fault disrupted the publisher's node or one of `nodes` while `sent` was in flight.
-fn is_excused_by_fault<'a>(
-    history: &'a IndexedHistory,
-    sent: &SentMessage,
-    mut nodes: Vec<&'a str>,
-) -> bool {
-    let publisher = history.publisher_connection(sent);
-    nodes.extend(publisher.map(|connection| connection.node.as_str()));
-    let accepted_at = sent.acknowledged_at.unwrap_or(sent.sent_at);
-    history.is_disrupted(&nodes, sent.sent_at..accepted_at + FAULT_GRACE, FAULT_GRACE)
+    /// Whether MQTT itself lets a member lose the message. A QoS 0 member does not acknowledge it.
+    /// A QoS 2 message must not go to another member if its client ends the session (MQTT-4.8.2-5).
+    fn may_be_lost_by_member(&self, sent: &SentMessage, acknowledged_at: Micros) -> bool {
+        let (from, to) = (sent.sent_at, self.tolerance.done_by(acknowledged_at));
+        self.members.iter().any(|member| {
+            let has_qos = |qos: u8| {
+                member.requested_filters.iter().any(|requested| {
+                    requested.filter == self.filter && requested.qos.min(sent.message.qos) == qos
+                })
+            };
+            member.connections.iter().any(|id| {
+                let connection = &self.history.connections[id];
+                // The node learns of the end of a connection with some delay.
+                let ended_at = connection.ended_at();
+                let is_in_use = connection.connect_sent_at <= to
+                    && (from <= ended_at || from <= self.tolerance.done_by(ended_at));
+                let has_left = ended_at <= to;
+                let is_dropped = matches!(connection.closed, Some((_, CloseReason::Lost)));
+                is_in_use
+                    && (has_qos(0) && (has_left || self.tolerance.has_fault(from, to))
+                        || has_qos(2) && has_left && !is_dropped && !member.is_persistent)
+            })
+        })
+    }
 }
 
 fn report_violation(result: &mut CheckResult, group: &str, sent: &SentMessage, receivers: &[&str]) {
@@ -196,7 +172,7 @@ fn report_violation(result: &mut CheckResult, group: &str, sent: &SentMessage, r
         sent.sent_at..sent.acknowledged_at.unwrap_or(sent.sent_at),
         &[&message.id, &message.topic],
         format!(
-            "{}, published to {} at {}, reached {recipients} of group {group}.",
+            "{}, published to {} at {}, reached {recipients} of {group}.",
             message.id,
             message.topic,
             format_seconds(sent.sent_at)
@@ -231,9 +207,36 @@ mod tests {
             (lost, 1),
             (redelivered, 0),
             (original_and_redelivered, 0),
-            (duplicated, 1),
+            (duplicated, 0),
         ] {
             assert_eq!(script.finish().violations(check), expected);
+        }
+    }
+
+    #[test]
+    fn clean_group_may_lose_a_message_only_as_mqtt_allows() {
+        for (qos, is_killed, expected) in [
+            (1, true, 1),
+            (2, true, 1),
+            (1, false, 1),
+            (2, false, 0),
+            (0, true, 0),
+        ] {
+            let script = Script::new()
+                .connect(1, "leaving", "rep1")
+                .subscribe(1, "$share/g/s", qos)
+                .connect(2, "staying", "rep2")
+                .subscribe(2, "$share/g/s", 1)
+                .publish(2, "m1", "s", 2)
+                .acknowledge("m1");
+            let script = match is_killed {
+                true => script
+                    .inject_fault("killed", &["rep1"], FaultEffect::Crash)
+                    .lose_connection(1),
+                false => script.abort(1),
+            };
+            let violations = script.finish().violations(check);
+            assert_eq!(violations, expected, "{qos} {is_killed}");
         }
     }
 

@@ -1,130 +1,227 @@
-//! Which anomalies the faults of a run excuse.
+//! What the faults of a run excuse, and for how long.
+//!
+//! The harness and the simulator apply the same rules. They differ only in the *noise*: the delay
+//! that the test machine itself may add to anything, which is zero in simulated time.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::{
-    Group, GroupExpectation, missing_deliveries, no_duplicates, retained_convergence,
-    shared_delivery, visible_after_suback, will_delivery,
-};
-use crate::history::{Micros, ReceivedMessage};
-use crate::indexed::{Connection, IndexedHistory, SentMessage, Session, Subscription};
+use super::SECOND;
+use super::limits::{LEASE_EXPIRY, Row};
+use crate::history::{FaultEffect, Micros};
+use crate::indexed::{Connection, Fault, IndexedHistory};
 
-/// A message as one session received it.
-#[derive(Debug, Clone, Copy)]
-pub struct Delivery<'a> {
-    pub session: &'a Session,
-    pub sent: &'a SentMessage,
-    pub received: &'a ReceivedMessage,
-    pub received_at: Micros,
+/// Time in which a healthy cluster delivers an accepted message, or commits a DISCONNECT.
+const DRAIN: Micros = SECOND;
+/// Time in which a node restarts, or reconnects and learns that it was marked down.
+const RECOVERY: Micros = LEASE_EXPIRY;
+/// Low enough that an operation fails if it waits for a lease although its limit is one election.
+const NOISE: Micros = 3 * SECOND;
+/// All clients may connect at once, and they share the CPUs with the nodes.
+const NOISE_PER_CLIENT: Micros = 1_000;
+
+/// A fault, or a period in which faults leave the cores without a majority.
+#[derive(Debug)]
+pub(super) struct Outage {
+    pub(super) description: String,
+    /// The rows of the availability table that apply, each with its node. A row that concerns the
+    /// whole cluster has none.
+    pub(super) rows: Vec<(Row, Option<String>)>,
+    /// Lasts until the cluster must have recovered.
+    pub(super) span: Range<Micros>,
+    effect: FaultEffect,
+    healed_at: Micros,
 }
 
-/// The part of each property that depends on how much is known about a run.
-///
-/// The harness knows only which faults it injected, and allows a grace period around each. The
-/// simulator knows exactly when each node failed, and so excuses less.
-pub trait Tolerance {
-    /// Whether nothing on the subscriber's side can have lost `sent`, even at QoS 0.
-    fn is_reachable(
-        &self,
-        sent: &SentMessage,
-        session: &Session,
-        subscription: &Subscription,
-    ) -> bool;
-
-    /// The time from which `sent` is owed to the subscriber even if it was never acknowledged, or
-    /// `None` if it may be lost.
-    fn owed_since(
-        &self,
-        sent: &SentMessage,
-        session: &Session,
-        subscription: &Subscription,
-    ) -> Option<Micros>;
-
-    /// Whether a message that is owed at the start of `window` has been sent by its end.
-    fn is_dispatched(&self, window: Range<Micros>) -> bool;
-
-    /// Whether the session may have missed `sent`, which was owed from `owed_at`, and still have
-    /// received later messages.
-    fn may_be_skipped(&self, sent: &SentMessage, session: &Session, owed_at: Micros) -> bool;
-
-    /// Whether the delivery may repeat an earlier one without being a QoS 1 redelivery.
-    fn may_be_duplicate(&self, delivery: Delivery<'_>) -> bool;
-
-    /// Whether newer messages may have overtaken the delivery.
-    fn may_be_reordered(&self, delivery: Delivery<'_>) -> bool;
-
-    /// How many members `sent` must reach, or `None` if any number is acceptable.
-    fn group_expectation(&self, group: &Group<'_>, sent: &SentMessage) -> Option<GroupExpectation>;
-
-    /// Whether the connection's will must be published (`true`) or must not be (`false`). `None` if
-    /// the client never connected or either outcome is acceptable.
-    fn must_publish_will(&self, connection_id: u32, connection: &Connection) -> Option<bool>;
-
-    /// Whether the session may miss a published will, or receive it more than once.
-    fn may_miss_or_repeat_will(&self, will: &SentMessage, session: &Session) -> bool;
-
-    /// The latest time at which a retained message can have taken effect.
-    fn retained_by(&self, sent: &SentMessage) -> Micros;
-
-    /// Whether the persistent session of the `previous` connection may have expired by `at`.
-    fn may_have_expired(&self, previous: &Connection, at: Micros) -> bool;
+/// The outages of one run. The methods take periods that include both `from` and `to`.
+#[derive(Debug, Default)]
+pub struct Tolerance {
+    pub(super) noise: Micros,
+    /// Ordered by start.
+    pub(super) outages: Vec<Outage>,
 }
 
-/// The tolerance for a cluster that was observed only from outside. Each rule is in the module of
-/// its property.
-pub(super) struct BlackBox<'a>(pub(super) &'a IndexedHistory);
-
-impl Tolerance for BlackBox<'_> {
-    fn is_reachable(&self, _: &SentMessage, _: &Session, _: &Subscription) -> bool {
-        false
+impl Tolerance {
+    /// Allows for no noise. `cores` are the names of the cores.
+    pub fn exact(history: &IndexedHistory, cores: &[String]) -> Self {
+        Self::new(history, cores, 0)
     }
 
-    fn owed_since(
+    /// For real processes on a busy machine.
+    pub fn noisy(history: &IndexedHistory, cores: &[String]) -> Self {
+        let noise = NOISE + NOISE_PER_CLIENT * history.client_count() as Micros;
+        Self::new(history, cores, noise)
+    }
+
+    fn new(history: &IndexedHistory, cores: &[String], noise: Micros) -> Self {
+        let connections = history.connections.values();
+        let serving: BTreeSet<&String> = connections.map(|connection| &connection.node).collect();
+        let mut outages = Vec::new();
+        for fault in &history.faults {
+            let effect = effective(fault, &history.faults);
+            let mut rows = Vec::new();
+            for node in &fault.nodes {
+                let is_core = cores.contains(node);
+                let node_rows: &[Row] = match effect {
+                    FaultEffect::None | FaultEffect::Delay => &[],
+                    FaultEffect::Stop => &[Row::PlannedStop],
+                    _ if !is_core => &[Row::Replicant],
+                    _ if serving.contains(node) => &[Row::Replicant, Row::Core],
+                    _ => &[Row::Core],
+                };
+                rows.extend(node_rows.iter().map(|row| (*row, Some(node.clone()))));
+            }
+            if effect == FaultEffect::Delay {
+                rows.push((Row::DegradedNetwork, None));
+            }
+            if !rows.is_empty() {
+                outages.push(Outage {
+                    description: fault.description.clone(),
+                    rows,
+                    span: fault.span.start..fault.span.end + RECOVERY + noise,
+                    effect,
+                    healed_at: fault.span.end,
+                });
+            }
+        }
+        let periods = periods_without_majority(&outages, cores);
+        outages.extend(periods.into_iter().map(|span| Outage {
+            description: "majority of cores down".to_owned(),
+            rows: vec![(Row::MajorityLost, None)],
+            effect: FaultEffect::None,
+            healed_at: span.end,
+            span,
+        }));
+        outages.sort_by_key(|outage| outage.span.start);
+        Self { noise, outages }
+    }
+
+    pub(super) const fn drain(&self) -> Micros {
+        DRAIN + self.noise
+    }
+
+    fn during(&self, from: Micros, to: Micros) -> impl Iterator<Item = &Outage> {
+        let outages = self.outages.iter();
+        outages.filter(move |outage| outage.overlaps(from, to))
+    }
+
+    pub(super) fn has_fault(&self, from: Micros, to: Micros) -> bool {
+        self.during(from, to).next().is_some()
+    }
+
+    pub(super) fn has_row(&self, row: Row, from: Micros, to: Micros) -> bool {
+        self.during(from, to).any(|outage| outage.has_row(row))
+    }
+
+    /// Whether any node was killed, paused or cut off.
+    pub(super) fn has_node_failure(&self, from: Micros, to: Micros) -> bool {
+        self.during(from, to)
+            .any(|outage| matches!(outage.effect, FaultEffect::Crash | FaultEffect::Unreachable))
+    }
+
+    pub(super) fn is_faulty(&self, node: &str, from: Micros, to: Micros) -> bool {
+        self.during(from, to).any(|outage| outage.affects(node))
+    }
+
+    /// The start of the earliest fault that may have made the connection's node drop it in the
+    /// period. A process that accepted the connection after a restart has recovered from its exit.
+    pub(super) fn dropped_since(
         &self,
-        sent: &SentMessage,
-        session: &Session,
-        subscription: &Subscription,
+        connection: &Connection,
+        from: Micros,
+        to: Micros,
     ) -> Option<Micros> {
-        visible_after_suback::owed_since(self.0, sent, session, subscription)
+        let mut outages = self.during(from, to);
+        let outage = outages.find(|outage| {
+            let has_restarted = matches!(outage.effect, FaultEffect::Crash | FaultEffect::Stop)
+                && outage.healed_at < connection.connect_sent_at;
+            outage.affects(&connection.node) && !has_restarted
+        });
+        outage.map(|outage| outage.span.start)
     }
 
-    fn is_dispatched(&self, window: Range<Micros>) -> bool {
-        window.start + missing_deliveries::DISPATCH_GRACE <= window.end
+    /// Whether a node may have lost messages that it had acknowledged but could not forward yet.
+    /// After a crash, that takes a second cause, which kept the messages from being forwarded.
+    pub(super) fn may_have_lost_forwarded(&self, at: Micros) -> bool {
+        let mut outages = self.during(at, at);
+        outages.any(|outage| {
+            let Range { start, .. } = outage.span;
+            outage.has_row(Row::Replicant)
+                && (outage.effect != FaultEffect::Crash
+                    || self.noise > 0
+                    || self.during(start, start).count() > 1)
+        })
     }
 
-    fn may_be_skipped(&self, sent: &SentMessage, session: &Session, owed_at: Micros) -> bool {
-        !missing_deliveries::is_fault_free(self.0, session, sent, owed_at)
+    /// When work that was accepted at `at` is certainly done, if any fault can delay it.
+    pub(super) fn done_by(&self, at: Micros) -> Micros {
+        self.done_despite(at, |_| true)
     }
 
-    fn may_be_duplicate(&self, delivery: Delivery<'_>) -> bool {
-        no_duplicates::may_be_republished(delivery.sent, delivery.session)
+    /// The same for work that needs only `nodes`, the network and a majority of the cores.
+    pub(super) fn done_between(&self, nodes: [&str; 2], at: Micros) -> Micros {
+        self.done_despite(at, |outage| {
+            let mut rows = outage.rows.iter();
+            rows.any(|(_, node)| node.as_deref().is_none_or(|node| nodes.contains(&node)))
+        })
     }
 
-    /// A new subscriber may have missed the original of a retransmitted message.
-    fn may_be_reordered(&self, delivery: Delivery<'_>) -> bool {
-        delivery.sent.retransmitted_at.is_some()
+    fn done_despite(&self, at: Micros, delays: impl Fn(&Outage) -> bool) -> Micros {
+        let outages = self.outages.iter();
+        outages.fold(at + self.drain(), |done_at, outage| {
+            match outage.overlaps(at, done_at) && delays(outage) {
+                true => done_at.max(outage.span.end + self.drain()),
+                false => done_at,
+            }
+        })
+    }
+}
+
+impl Outage {
+    pub(super) const fn overlaps(&self, from: Micros, to: Micros) -> bool {
+        self.span.start <= to && from < self.span.end
     }
 
-    fn group_expectation(&self, group: &Group<'_>, sent: &SentMessage) -> Option<GroupExpectation> {
-        shared_delivery::expectation(self.0, group, sent)
+    pub(super) fn affects(&self, node: &str) -> bool {
+        let mut rows = self.rows.iter();
+        rows.any(|(_, affected)| affected.as_deref() == Some(node))
     }
 
-    fn must_publish_will(&self, connection_id: u32, connection: &Connection) -> Option<bool> {
-        will_delivery::must_publish_will(self.0, connection_id, connection)
+    pub(super) fn has_row(&self, row: Row) -> bool {
+        self.rows.iter().any(|(own, _)| *own == row)
     }
+}
 
-    fn may_miss_or_repeat_will(&self, _: &SentMessage, _: &Session) -> bool {
-        false
+/// A node that stops during another fault may be unable to tell the cluster, like a killed one.
+fn effective(fault: &Fault, all: &[Fault]) -> FaultEffect {
+    let overlapping = all.iter().filter(|other| {
+        other.effect != FaultEffect::None
+            && other.span.start <= fault.span.start + DRAIN
+            && fault.span.start <= other.span.end + DRAIN
+    });
+    // The fault overlaps itself.
+    match fault.effect == FaultEffect::Stop && overlapping.count() > 1 {
+        true => FaultEffect::Crash,
+        false => fault.effect,
     }
+}
 
-    fn retained_by(&self, sent: &SentMessage) -> Micros {
-        let last_sent_at = sent.retransmitted_at.unwrap_or(sent.sent_at);
-        sent.acknowledged_at
-            .unwrap_or(last_sent_at + retained_convergence::MAX_WRITE_DELAY)
+fn periods_without_majority(outages: &[Outage], cores: &[String]) -> Vec<Range<Micros>> {
+    let bounds = outages
+        .iter()
+        .flat_map(|outage| [outage.span.start, outage.span.end]);
+    let mut periods = Vec::new();
+    let mut lost_since = None;
+    for at in bounds.collect::<BTreeSet<_>>() {
+        let down = cores.iter().filter(|core| {
+            let mut outages = outages.iter();
+            outages.any(|outage| outage.overlaps(at, at) && outage.affects(core))
+        });
+        if down.count() * 2 >= cores.len().max(1) {
+            lost_since.get_or_insert(at);
+        } else if let Some(since) = lost_since.take() {
+            periods.push(since..at);
+        }
     }
-
-    /// The harness's sessions outlast its runs.
-    fn may_have_expired(&self, _: &Connection, _: Micros) -> bool {
-        false
-    }
+    periods
 }

@@ -1,92 +1,93 @@
-//! Checks that a subscription is in effect on all nodes once its SUBACK is sent: while no fault is
-//! active, every later message must arrive, even at QoS 0 or without an acknowledgement.
+//! Checks that a subscription is in effect on all nodes once its SUBACK is sent.
+//!
+//! No fault excuses the loss of an acknowledged message that follows the SUBACK of a QoS 1 or 2
+//! subscription. A QoS 0 delivery is required between healthy nodes, whatever the state of the
+//! cores.
 
-use super::{CheckResult, SECOND, Tolerance, missing_deliveries};
-use crate::history::{FaultEffect, Micros};
-use crate::indexed::{IndexedHistory, SentMessage, Session, Subscription};
+use super::limits::{ONE_LEASE, Row};
+use super::{CheckResult, Tolerance, missing_deliveries};
+use crate::history::Micros;
+use crate::indexed::{Connection, IndexedHistory, SentMessage, Session, Subscription};
 
-/// Time allowed for a node to read a PUBLISH from its socket.
-const READ_GRACE: Micros = SECOND;
-/// How long after a fault messages may still be lost without violating this property.
-const FAULT_GRACE: Micros = 10 * SECOND;
-
-pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
     missing_deliveries::check(history, tolerance, |sent, session, subscription| {
-        tolerance.owed_since(sent, session, subscription)
+        if sent.message.qos.min(subscription.qos) == 0 {
+            return qos_0_required_since(history, tolerance, sent, session, subscription);
+        }
+        // A node that lacks the route for longer is fenced. `acknowledged delivery` has the rest.
+        sent.acknowledged_at
+            .filter(|_| sent.sent_at < subscription.since + ONE_LEASE)
     })
 }
 
-pub(super) fn owed_since(
+fn qos_0_required_since(
     history: &IndexedHistory,
+    tolerance: &Tolerance,
     sent: &SentMessage,
     session: &Session,
     subscription: &Subscription,
 ) -> Option<Micros> {
     let sent_at = sent.sent_at;
-    let publisher = history.publisher_connection(sent)?;
-    // The node is assumed to have read the PUBLISH if the publisher's connection stayed open
-    // for `READ_GRACE` after sending it.
-    let was_read_by_node = publisher.outlives(sent_at + READ_GRACE);
-    // A node may hold back a message that it cannot acknowledge yet, and drop it when the
-    // publisher disconnects.
-    let may_be_held = sent.message.qos > 0 && sent.acknowledged_at.is_none();
-    let may_be_dropped = may_be_held && publisher.closed.is_some() || sent.rejected_at.is_some();
-    // Find the subscriber's connection that was open when the message was sent and for
-    // `READ_GRACE` afterwards. If there is none, the delivery is not required.
-    let mut connections = session.connections.iter();
-    let subscriber = connections.find_map(|id| {
-        let connection = &history.connections[id];
-        let was_connected = connection.connected_at.is_some_and(|at| at <= sent_at);
-        (was_connected && connection.outlives(sent_at + READ_GRACE)).then_some(connection)
-    })?;
-    // Faults that only cause delay do not excuse the loss of an acknowledged message. The
-    // acknowledgement guarantees nothing to a QoS 0 subscription, so it is ignored there.
-    let acknowledged_at = sent.acknowledged_at.filter(|_| subscription.qos > 0);
-    let is_fault_free = || {
-        let nodes = [publisher.node.as_str(), &subscriber.node];
-        let mut faults =
-            history.faults_affecting(&nodes, sent_at..sent_at + READ_GRACE, FAULT_GRACE);
-        faults.all(|fault| fault.effect == FaultEffect::Delay && acknowledged_at.is_some())
+    let publisher = history.connections.get(&sent.first_connection)?;
+    let subscriber = history.connection_at(session, sent_at)?;
+    // Neither the SUBACK of a QoS 0 subscription nor the CONNACK of a resumed session waits until
+    // every node has the route.
+    let routed_at = match subscription.qos == 0 || session.is_persistent {
+        true => tolerance.done_by(subscription.since.max(subscriber.connected_at?)),
+        false => subscription.since,
     };
-    (was_read_by_node && !may_be_dropped && is_fault_free())
-        .then(|| acknowledged_at.unwrap_or(sent_at + READ_GRACE))
+    // The message may wait behind a packet that any fault can delay, and is lost with a connection.
+    let done_at = tolerance.done_by(sent_at);
+    let is_healthy = |connection: &Connection| {
+        done_at < connection.ended_at() && !tolerance.is_faulty(&connection.node, sent_at, done_at)
+    };
+    let is_accepted = match sent.message.qos {
+        0 => sent.rejected_at.is_none(),
+        _ => sent.acknowledged_at.is_some(),
+    };
+    let is_required = is_accepted
+        && routed_at <= sent_at
+        && is_healthy(publisher)
+        && is_healthy(subscriber)
+        && !tolerance.has_row(Row::DegradedNetwork, sent_at, done_at);
+    is_required.then_some(done_at.min(history.end))
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::SECOND;
     use super::*;
+    use crate::history::FaultEffect;
     use crate::script::Script;
 
+    fn connected() -> Script {
+        Script::new()
+            .connect(1, "subscriber", "rep1")
+            .connect(2, "publisher", "rep2")
+    }
+
     #[test]
-    fn lost_qos_0_message_is_a_violation_unless_a_fault_preceded_it() {
-        let script = |has_fault: bool| {
-            let script = Script::new()
-                .connect(1, "subscriber", "rep1")
-                .connect(2, "publisher", "rep2")
-                .subscribe(1, "t", 0);
-            let script = match has_fault {
-                true => script
-                    .inject_fault("partition", &["rep1"], FaultEffect::Unreachable)
-                    .heal(),
-                false => script,
-            };
-            script.publish(2, "m1", "t", 0).finish()
-        };
-        for (has_fault, expected) in [(false, 1), (true, 0)] {
-            assert_eq!(script(has_fault).violations(check), expected, "{has_fault}");
+    fn qos_0_flows_between_healthy_nodes() {
+        for (faulty_nodes, expected) in [(&["core1", "core2"][..], 1), (&["rep1"], 0)] {
+            let script = connected()
+                .subscribe(1, "t", 0)
+                .wait(2 * SECOND)
+                .inject_fault("partition", faulty_nodes, FaultEffect::Unreachable)
+                .publish(2, "m1", "t", 0)
+                .heal();
+            let violations = script.finish().violations(check);
+            assert_eq!(violations, expected, "{faulty_nodes:?}");
         }
     }
 
     #[test]
-    fn unacknowledged_message_must_arrive_if_publisher_stays_connected() {
-        let script = Script::new()
-            .connect(1, "subscriber", "rep1")
-            .connect(2, "publisher", "rep2")
+    fn partitioned_node_must_not_acknowledge_without_the_route() {
+        let script = connected()
+            .inject_fault("partition", &["rep2"], FaultEffect::Unreachable)
             .subscribe(1, "t", 1)
             .publish(2, "m1", "t", 1)
-            .wait(2 * READ_GRACE);
-        for (script, expected) in [(script.clone(), 1), (script.abort(2), 0)] {
-            assert_eq!(script.finish().violations(check), expected);
-        }
+            .acknowledge("m1")
+            .heal();
+        assert_eq!(script.finish().violations(check), 1);
     }
 }

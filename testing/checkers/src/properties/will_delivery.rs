@@ -1,118 +1,130 @@
-//! Checks that a will is delivered exactly once if its connection ends without DISCONNECT, and
-//! never if the client sent DISCONNECT or is still connected.
+//! Checks that a will is published if its connection ends without DISCONNECT: at least once, and
+//! exactly once if no node fails. It is never published after a DISCONNECT, or while its client is
+//! still connected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CheckResult, SECOND, Tolerance, format_seconds};
-use crate::history::{Micros, Phase};
-use crate::indexed::{CloseReason, Connection, IndexedHistory, SentMessage, Session};
+use super::{CheckResult, Tolerance, format_seconds};
+use crate::history::{Access, Micros, Phase};
+use crate::indexed::{
+    CloseReason, Connection, IndexedHistory, MessagesByTopic, SentMessage, Session,
+};
 
-/// Time allowed for the cluster to learn of a DISCONNECT or to publish a will. A node fault this
-/// close to the end of a connection makes the outcome undefined.
-const FAULT_GRACE: Micros = 8 * SECOND;
+#[derive(Debug, Clone, Copy)]
+enum Expectation {
+    Never,
+    /// The will may or may not be published, from this time on.
+    Optional(Micros),
+    /// The will must be published, at this time or later.
+    Due(Micros),
+}
 
-pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     // If the run did not finish, wills may still have been outstanding.
     if history.phase(Phase::Finished).is_none() {
         return result;
     }
-    let deliveries = count_deliveries(history);
-    let sessions = history.sessions.iter().enumerate();
-    let stable_sessions: Vec<(usize, &Session)> = sessions
-        .filter(|(_, session)| stayed_connected(history, session))
+    let wills = || history.messages.values().filter(|sent| sent.is_will);
+    let expectations: BTreeMap<&str, (&SentMessage, &Connection, Expectation)> = wills()
+        .filter_map(|will| {
+            let owner = history.publisher_connection(will)?;
+            let expectation = expectation(history, tolerance, will, owner);
+            Some((will.message.id.as_str(), (will, owner, expectation)))
+        })
         .collect();
-    for will in history.messages.values().filter(|sent| sent.is_will) {
-        let Some(connection) = history.publisher_connection(will) else {
-            continue;
-        };
-        let Some(must_publish) = tolerance.must_publish_will(will.connection, connection) else {
-            continue;
-        };
-        result.checked += 1;
-        let counts = deliveries.get(will.message.id.as_str());
-        // Report each session that received the will although it was not due, or more than once.
-        for (index, count) in counts.into_iter().flatten() {
-            let session = &history.sessions[*index];
-            if !must_publish || *count > 1 && !tolerance.may_miss_or_repeat_will(will, session) {
-                report_violation(&mut result, session, connection, will, *count);
+    let by_topic = MessagesByTopic::new(wills());
+    for session in &history.sessions {
+        // For each will and connection, the number of copies without DUP and the last arrival.
+        let mut copies = BTreeMap::<(&str, u32), (usize, Micros)>::new();
+        for (at, received) in session.live_messages() {
+            if expectations.contains_key(received.id.as_str()) {
+                let key = (received.id.as_str(), received.connection);
+                let (count, last_at) = copies.entry(key).or_default();
+                *count += usize::from(!received.duplicate);
+                *last_at = *at;
             }
         }
-        // Report each subscriber that stayed connected throughout but missed a will that was due.
-        let has_received = |index| counts.is_some_and(|counts| counts.contains_key(index));
-        for (index, session) in stable_sessions.iter().filter(|_| must_publish) {
-            if !has_received(index)
-                && is_subscribed(session, connection, will)
-                && !tolerance.may_miss_or_repeat_will(will, session)
-            {
-                report_violation(&mut result, session, connection, will, 0);
+        for (&(id, _), &(count, last_at)) in &copies {
+            let (will, owner, expectation) = expectations[id];
+            let is_allowed = match expectation {
+                Expectation::Never => false,
+                Expectation::Optional(since) | Expectation::Due(since) => {
+                    count <= 1 || tolerance.has_node_failure(since.min(last_at), last_at)
+                }
+            };
+            if !is_allowed {
+                report_violation(&mut result, session, owner, will, count.max(1));
+            }
+        }
+        let received: BTreeSet<&str> = copies.keys().map(|(id, _)| *id).collect();
+        for subscription in session.active_subscriptions() {
+            // Another member of a group may receive the will.
+            let is_reliable = subscription.qos > 0 && subscription.group().is_none();
+            if !is_reliable || !history.has_drained(session) {
+                continue;
+            }
+            let matching = by_topic.matching(&subscription.filter).into_iter();
+            for will in matching.flat_map(|(_, wills)| wills) {
+                let (id, topic) = (will.message.id.as_str(), &will.message.topic);
+                let user = session.user.as_deref();
+                let held = history.rights.held(user, Access::Subscribe, topic);
+                match expectations.get(id) {
+                    Some((_, _, Expectation::Never)) => result.checked += 1,
+                    Some((_, owner, Expectation::Due(since)))
+                        if subscription.since.max(held.start) <= *since
+                            && held.end == Micros::MAX =>
+                    {
+                        result.checked += 1;
+                        if !received.contains(id) {
+                            report_violation(&mut result, session, owner, will, 0);
+                        }
+                    }
+                    _ => {}
+                }
             }
         }
     }
     result
 }
 
-/// Counts deliveries by will ID and session index.
-fn count_deliveries(history: &IndexedHistory) -> BTreeMap<&str, BTreeMap<usize, usize>> {
-    let mut deliveries = BTreeMap::<&str, BTreeMap<usize, usize>>::new();
-    for (index, session) in history.sessions.iter().enumerate() {
-        for (_, received) in session.live_messages() {
-            let sent = history.messages.get(&received.id);
-            if sent.is_some_and(|sent| sent.is_will) {
-                let sessions = deliveries.entry(&received.id).or_default();
-                *sessions.entry(index).or_default() += 1;
-            }
-        }
-    }
-    deliveries
-}
-
-pub(super) fn must_publish_will(
+fn expectation(
     history: &IndexedHistory,
-    connection_id: u32,
-    connection: &Connection,
-) -> Option<bool> {
-    let connected_at = connection.connected_at?;
-    // Whether the client's node was crashed or unreachable during `window` or just before it.
-    let is_disrupted = |window| history.is_disrupted(&[&connection.node], window, FAULT_GRACE);
-    match connection.closed {
-        None => Some(false),
-        // The client sent DISCONNECT. The will may still be published if the rest of the cluster
-        // does not learn of the DISCONNECT in time, or before the client reaches another node.
-        Some((closed_at, CloseReason::Disconnected)) => {
-            let deadline = closed_at + FAULT_GRACE;
-            let mut reconnections = history.reconnections(connection_id, deadline);
-            let is_certain = !is_disrupted(closed_at..deadline)
-                && reconnections.all(|later| later.node == connection.node);
-            is_certain.then_some(false)
-        }
-        // The client closed the connection without DISCONNECT.
-        Some((closed_at, CloseReason::Aborted)) => {
-            (!is_disrupted(connected_at..closed_at + FAULT_GRACE)).then_some(true)
-        }
-        // The node or the network closed the connection. The node may have crashed, or may have
-        // published the will.
-        Some((_, CloseReason::Lost)) => None,
+    tolerance: &Tolerance,
+    will: &SentMessage,
+    owner: &Connection,
+) -> Expectation {
+    let ended_at = owner.ended_at();
+    if owner.connected_at.is_none() {
+        return Expectation::Optional(owner.connect_sent_at);
     }
-}
-
-/// Whether the session had a single connection, which stayed open until the end.
-fn stayed_connected(history: &IndexedHistory, session: &Session) -> bool {
-    session.connections.len() == 1 && history.is_connected(session)
-}
-
-/// Whether `session` subscribed to the will's topic before the will was due, and never
-/// unsubscribed. Shared subscriptions do not count, because another member may receive the will.
-/// `will_owner` is the connection that registered the will.
-fn is_subscribed(session: &Session, will_owner: &Connection, will: &SentMessage) -> bool {
-    let due_at = will_owner
-        .closed
-        .map_or(Micros::MAX, |(closed_at, _)| closed_at);
-    session.active_subscriptions().any(|subscription| {
-        subscription.since <= due_at
-            && subscription.group().is_none()
-            && subscription.matches(&will.message.topic)
-    })
+    if ended_at == Micros::MAX {
+        return Expectation::Never;
+    }
+    // The cluster publishes the wills of a failed node before its clients notice the failure.
+    let failed_at = tolerance.dropped_since(owner, ended_at, ended_at);
+    let since = failed_at.map_or(ended_at, |failed_at| failed_at.min(ended_at));
+    let since = match owner.closed {
+        // A DISCONNECT has no effect if its node fails before it has been read and committed.
+        Some((closed_at, CloseReason::Disconnected)) if closed_at == ended_at => {
+            let failed_at = tolerance.dropped_since(owner, closed_at, tolerance.done_by(closed_at));
+            return failed_at.map_or(Expectation::Never, |_| Expectation::Optional(since));
+        }
+        // The client notices a closed connection with some delay.
+        Some((_, CloseReason::Lost)) => since.saturating_sub(tolerance.drain()),
+        _ => since,
+    };
+    let user = owner.user.as_deref();
+    let held = history
+        .rights
+        .held(user, Access::Publish, &will.message.topic);
+    let is_due = will.message.qos > 0
+        && held.end == Micros::MAX
+        && ended_at + tolerance.drain() <= history.end;
+    match is_due {
+        true => Expectation::Due(since),
+        false => Expectation::Optional(since),
+    }
 }
 
 fn report_violation(
@@ -125,7 +137,10 @@ fn report_violation(
     let (at, event) = match will_owner.closed {
         Some((at, CloseReason::Disconnected)) => (at, "sent DISCONNECT"),
         Some((at, _)) => (at, "lost its connection without DISCONNECT"),
-        None => (will.sent_at, "is still on the connection it opened"),
+        None => match will_owner.replaced_at {
+            Some(at) => (at, "connected again"),
+            None => (will.sent_at, "is still on the connection it opened"),
+        },
     };
     result.add_violation(
         will.sent_at..at,
@@ -144,6 +159,7 @@ fn report_violation(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::FaultEffect::{Crash, Stop};
     use crate::script::Script;
 
     #[test]
@@ -152,8 +168,13 @@ mod tests {
             Script::new()
                 .connect(1, "subscriber", "rep1")
                 .subscribe(1, "w/#", 1)
+                .wait(2_000_000)
                 .connect_with_will(2, "device", "rep2", "w1", "w/device")
         };
+        let fail =
+            |script: Script, node: &str, effect| script.inject_fault("fault", &[node], effect);
+        let killed = || fail(script(), "rep2", Crash).lose_connection(2);
+        let stopped = || fail(script(), "rep2", Stop).lose_connection(2);
         let aborted = || script().abort(2);
         let disconnected = || script().disconnect(2);
         let reconnected = |node| disconnected().connect(3, "device", node);
@@ -164,8 +185,21 @@ mod tests {
             ("disconnected", disconnected(), 0, 0),
             ("disconnected", disconnected(), 1, 1),
             ("back on the same node", reconnected("rep2"), 1, 1),
-            ("back on another node", reconnected("rep1"), 1, 0),
+            ("back on another node", reconnected("rep1"), 1, 1),
             ("still connected", script(), 1, 1),
+            ("taken over", script().connect(3, "device", "rep1"), 0, 1),
+            ("node killed", killed(), 0, 1),
+            ("node killed", killed(), 2, 0),
+            ("node stopped", stopped(), 0, 1),
+            ("node stopped", stopped(), 2, 1),
+            ("killed after abort", fail(aborted(), "rep2", Crash), 0, 1),
+            (
+                "killed at DISCONNECT",
+                fail(disconnected(), "rep2", Crash),
+                1,
+                0,
+            ),
+            ("core killed", fail(disconnected(), "core1", Crash), 1, 1),
         ] {
             let script = (0..deliveries).fold(script, |script, _| script.receive(1, "w1"));
             let violations = script.finish().violations(check);
