@@ -100,6 +100,23 @@ impl SteppedBroker {
 
     /// Runs one iteration of a reactor's event loop without blocking.
     pub fn turn(&mut self, reactor: usize) -> io::Result<()> {
-        self.reactors[reactor].run_turn(&mut self.events, Some(Duration::ZERO))
+        let reactor = &mut self.reactors[reactor];
+        reactor.run_turn(&mut self.events, Some(Duration::ZERO))?;
+        reactor.track_drain();
+        Ok(())
+    }
+
+    /// Makes the next turns disconnect all clients, as a node does when it is asked to stop.
+    pub fn start_draining(&self) {
+        self.shared.mailboxes.broadcast(|| ReactorEvent::Drain);
+    }
+
+    /// Whether the reactors have drained, and all the work that they queued has been handed over.
+    pub fn is_drained(&self) -> bool {
+        let shared = &self.shared;
+        self.reactors.iter().all(Reactor::is_finished)
+            && shared.proposals.is_empty()
+            && shared.peers.is_flushed()
+            && shared.log.is_flushed()
     }
 }

@@ -99,6 +99,7 @@ pub(crate) struct Reactor {
     withheld_events: Vec<ReactorEvent>,
     /// When this reactor found that every reactor had drained or failed.
     all_drained_at: MonotonicTime,
+    drain_guard: Option<DrainGuard>,
 }
 
 /// When dropped, tells the other reactors that this one has drained or failed. They do not exit
@@ -148,6 +149,7 @@ impl Reactor {
             postponed_redispatches: Vec::new(),
             withheld_events: Vec::new(),
             all_drained_at: MonotonicTime::NEVER,
+            drain_guard: Some(DrainGuard(Arc::clone(&shared))),
             poll,
             shared,
         })
@@ -162,18 +164,23 @@ impl Reactor {
     /// Runs turns until the reactor has drained, that is, disconnected its clients for shutdown.
     fn run(mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(MAX_EVENTS_PER_POLL);
-        let mut drain_guard = Some(DrainGuard(Arc::clone(&self.shared)));
         while !self.is_finished() {
             self.run_turn(&mut events, self.poll_timeout())?;
-            if self.turn.is_draining() {
-                drop(drain_guard.take());
-                if self.shared.mailboxes.are_all_drained() {
-                    self.all_drained_at = self.all_drained_at.min(self.shared.clock.now());
-                }
-            }
+            self.track_drain();
         }
         self.shared.metrics.reactors.fetch_sub(1, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Must follow each turn. During shutdown, tells the other reactors that this one has drained,
+    /// and notes when all have.
+    pub(crate) fn track_drain(&mut self) {
+        if self.turn.is_draining() {
+            drop(self.drain_guard.take());
+            if self.shared.mailboxes.are_all_drained() {
+                self.all_drained_at = self.all_drained_at.min(self.shared.clock.now());
+            }
+        }
     }
 
     /// Runs one turn: waits up to `timeout` for events, handles them and writes the output.
@@ -258,7 +265,7 @@ impl Reactor {
     /// Whether the event loop can exit: all connections are closed, persistent sessions have been
     /// marked offline, and the other reactors have stopped choosing this one's sessions for shared
     /// subscription messages that a peer could take.
-    fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         if self.all_drained_at == MonotonicTime::NEVER || !self.connections.is_empty() {
             return false;
         }

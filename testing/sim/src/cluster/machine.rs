@@ -39,6 +39,8 @@ pub struct Machine {
     /// Whether the broker holds a lease. The process reports this itself because expiry depends on
     /// its own clock.
     is_serving: AtomicBool,
+    /// Whether the running process has been asked to stop.
+    is_stopping: AtomicBool,
     /// Client connections waiting to be accepted; `None` while no broker is listening.
     accept_queue: Mutex<Option<VecDeque<UnixStream>>>,
 }
@@ -58,6 +60,7 @@ impl Machine {
             boot_count: AtomicU64::default(),
             node: Mutex::default(),
             is_serving: AtomicBool::default(),
+            is_stopping: AtomicBool::default(),
             accept_queue: Mutex::default(),
         }
     }
@@ -117,6 +120,16 @@ impl Machine {
         lock(&self.accept_queue).get_or_insert_default();
     }
 
+    /// Asks the process to stop, and refuses new client connections.
+    pub fn request_stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        lock(&self.accept_queue).take();
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
     /// Opens a connection and returns the client's end, or `None` if no broker is listening.
     pub fn connect(&self) -> Option<UnixStream> {
         let mut accept_queue = lock(&self.accept_queue);
@@ -167,6 +180,7 @@ impl Host for Machine {
         lock(&self.node).take();
         lock(&self.accept_queue).take();
         self.set_serving(false);
+        self.is_stopping.store(false, Ordering::Relaxed);
     }
 }
 

@@ -20,6 +20,12 @@ impl Coverage {
     pub fn get(&self, counter: &str) -> u64 {
         self.0.get(counter).copied().unwrap_or_default()
     }
+
+    /// The counters that were added to but are still zero.
+    pub fn zeros(&self) -> Vec<&str> {
+        let zeros = self.0.iter().filter(|(_, count)| **count == 0);
+        zeros.map(|(counter, _)| counter.as_str()).collect()
+    }
 }
 
 impl AddAssign<&Self> for Coverage {

@@ -265,6 +265,12 @@ impl<S: Scenario> Driver<S> {
         for machine in previous.down.difference(&next.down) {
             self.start(*machine);
         }
+        for machine in previous.stopped.difference(&next.stopped) {
+            self.crash(*machine);
+            if !next.down.contains(machine) {
+                self.start(*machine);
+            }
+        }
     }
 
     fn update_network(&self, previous: &Conditions, next: &Conditions) {

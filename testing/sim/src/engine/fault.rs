@@ -21,6 +21,9 @@ pub enum FaultKind {
     Kill(Vec<u64>),
     /// Like `Kill`, but only a random prefix of the unsynced writes survives.
     PowerLoss(Vec<u64>),
+    /// Asks the node to stop, like SIGTERM, and restarts it when the fault ends. The scenario
+    /// passes the request on.
+    Stop { node: u64 },
     /// Suspends the processes, like SIGSTOP, while time advances.
     Pause(Vec<u64>),
     /// Partitions these nodes from all others.
@@ -54,6 +57,7 @@ pub enum FaultKind {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Conditions {
     pub down: BTreeSet<u64>,
+    pub stopped: BTreeSet<u64>,
     pub paused: BTreeSet<u64>,
     /// Directed links `(from, to)` that drop all traffic.
     pub blocked_links: BTreeSet<(u64, u64)>,
@@ -80,6 +84,9 @@ impl Conditions {
     fn add(&mut self, nodes: &[u64], fault: &FaultKind) {
         match fault {
             FaultKind::Kill(down) | FaultKind::PowerLoss(down) => self.down.extend(down),
+            FaultKind::Stop { node } => {
+                self.stopped.insert(*node);
+            }
             FaultKind::Pause(paused) => self.paused.extend(paused),
             FaultKind::Isolate(isolated) => {
                 for node in isolated {
@@ -145,6 +152,7 @@ impl fmt::Display for FaultKind {
         match self {
             Self::Kill(nodes) => write!(formatter, "kill {nodes:?}"),
             Self::PowerLoss(nodes) => write!(formatter, "power loss at {nodes:?}"),
+            Self::Stop { node } => write!(formatter, "planned stop of {node}"),
             Self::Pause(nodes) => write!(formatter, "pause {nodes:?}"),
             Self::Isolate(nodes) => write!(formatter, "isolate {nodes:?} from the rest"),
             Self::Partition(pairs) => write!(formatter, "partition between {pairs:?}"),

@@ -38,6 +38,8 @@ pub struct Outcome {
     /// Time from the end of the faults until the cluster had recovered; `None` if it did not.
     pub settle_time: Option<Duration>,
     pub coverage: Coverage,
+    /// The number of cases checked, for each invariant that counts them.
+    pub checks: Coverage,
     /// Human-readable events; empty unless requested.
     pub timeline: Vec<String>,
 }
@@ -158,6 +160,12 @@ impl<S: Scenario> Oracle<S> {
             let detail = format!("the cluster did not settle: {}", problems.join("; "));
             self.fail(CONVERGENCE, detail);
         }
+        let mut checks = Coverage::default();
+        for (name, invariant) in &self.invariants {
+            if let Some(checked) = invariant.checked() {
+                checks.add(name, checked);
+            }
+        }
         Outcome {
             violation: self.violation.clone(),
             trace_hash: self.trace.digest(),
@@ -165,6 +173,7 @@ impl<S: Scenario> Oracle<S> {
             simulated: self.driver_time,
             settle_time,
             coverage: self.coverage.clone(),
+            checks,
             timeline: self.timeline.take().unwrap_or_default(),
         }
     }

@@ -27,12 +27,13 @@ pub fn run_seeds<S: Scenario>(options: &Options, plan_for_seed: fn(u64) -> S) ->
     let started_at = Instant::now();
     let (mut runs, mut failures) = (0_u32, 0_u32);
     let (mut simulated, mut max_settle_time) = (Duration::ZERO, Duration::ZERO);
-    let mut coverage = Coverage::default();
+    let (mut coverage, mut checks) = (Coverage::default(), Coverage::default());
     let report = |seed: u64, outcome: Outcome| {
         runs += 1;
         simulated += outcome.simulated;
         max_settle_time = max_settle_time.max(outcome.settle_time.unwrap_or_default());
         coverage += &outcome.coverage;
+        checks += &outcome.checks;
         let Some(violation) = &outcome.violation else {
             if options.verbose {
                 print_outcome(seed, &outcome);
@@ -59,7 +60,18 @@ pub fn run_seeds<S: Scenario>(options: &Options, plan_for_seed: fn(u64) -> S) ->
         f64::from(runs) / started_at.elapsed().as_secs_f64() * 60.0,
     );
     println!("coverage: {coverage}");
+    print_checks("", &checks);
     failures == 0
+}
+
+fn print_checks(indent: &str, checks: &Coverage) {
+    let (counts, untested) = (checks.to_string(), checks.zeros());
+    if !counts.is_empty() {
+        println!("{indent}checked: {counts}");
+    }
+    if !untested.is_empty() {
+        println!("{indent}untested: {}", untested.join(", "));
+    }
 }
 
 /// Runs one plan and prints it with its timeline and outcome. Returns whether it passed.
@@ -83,6 +95,7 @@ fn print_outcome(seed: u64, outcome: &Outcome) {
         outcome.simulated.as_secs_f64(),
         outcome.coverage,
     );
+    print_checks("  ", &outcome.checks);
     if let Some(violation) = &outcome.violation {
         let seconds = violation.at as f64 / 1e6;
         println!(

@@ -4,6 +4,7 @@ use std::fmt;
 use std::hash::Hash;
 
 use quorate_checkers::rng::Rng;
+use quorate_core::CompactionConfig;
 
 use crate::engine::coverage::Coverage;
 use crate::engine::event::{Event, HostEvent};
@@ -58,6 +59,11 @@ pub trait Invariant<S: Scenario>: Send {
     fn check_final(&mut self, _summary: &S::Summary) -> Result<(), String> {
         Ok(())
     }
+
+    /// How many cases were checked, for an invariant that a run may leave untested.
+    fn checked(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// An invariant that needs only the summary of the completed run.
@@ -78,19 +84,38 @@ pub struct SnapshotPolicy {
 }
 
 impl SnapshotPolicy {
-    pub fn random(rng: &mut Rng) -> Self {
-        Self {
+    /// Runs are too short to need a snapshot at the default thresholds, so two seeds in five have
+    /// lower ones.
+    pub fn for_seed(seed: u64, rng: &mut Rng) -> Self {
+        let variation = Self {
             min_log_bytes: *rng.pick(&[4_000, 20_000, 200_000]),
             tail_entries: *rng.pick(&[0, 4, 50]),
+        };
+        match seed % 5 < 2 {
+            true => variation,
+            false => Self::default(),
+        }
+    }
+}
+
+impl Default for SnapshotPolicy {
+    fn default() -> Self {
+        let compaction = CompactionConfig::default();
+        Self {
+            min_log_bytes: compaction.min_log_bytes,
+            tail_entries: compaction.tail_entries,
         }
     }
 }
 
 impl fmt::Display for SnapshotPolicy {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::default() {
+            return formatter.write_str("default snapshot thresholds");
+        }
         write!(
             formatter,
-            "snapshots from {} bytes of log, {} entries kept",
+            "variation: snapshots from {} bytes of log, {} entries kept",
             self.min_log_bytes, self.tail_entries
         )
     }

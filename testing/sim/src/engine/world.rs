@@ -8,7 +8,7 @@ use quorate_core::FaultPoint;
 use crate::engine::network::NetworkFaults;
 use crate::engine::oracle::Oracle;
 use crate::engine::runtime::lock;
-use crate::engine::scenario::Scenario;
+use crate::engine::scenario::{Scenario, SnapshotPolicy};
 
 /// Crashes a process when it reaches a given protocol step.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,10 +37,14 @@ pub struct World<S: Scenario> {
 
 impl<S: Scenario> World<S> {
     pub fn new(plan: S, crash_points: Vec<CrashPoint>, record_timeline: bool) -> Self {
+        let mut oracle = Oracle::new(record_timeline);
+        if plan.snapshots() != SnapshotPolicy::default() {
+            oracle.coverage.count("runs with lower snapshot thresholds");
+        }
         Self {
             plan,
             state: S::State::default(),
-            oracle: Mutex::new(Oracle::new(record_timeline)),
+            oracle: Mutex::new(oracle),
             network_faults: Arc::default(),
             crash_points: Mutex::new(crash_points),
             triggered_crashes: Mutex::default(),

@@ -1,6 +1,8 @@
 //! Runs the full-cluster scenario on fixed seeds.
 
 use quorate_faults::scale;
+use quorate_sim::engine::fault::{Fault, FaultKind};
+use quorate_sim::scenarios::full_cluster::invariants::AVAILABILITY;
 use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
 
 use crate::{assert_coverage, assert_deterministic, assert_passes, assert_seeds_pass};
@@ -11,6 +13,21 @@ fn seeds_hold_invariants_and_are_deterministic() {
     assert_deterministic(&FullClusterPlan::new(1001), &outcomes[0]);
     if scale::is_full() {
         assert_coverage(&outcomes, &[("acknowledged", 201), ("takeovers", 6)]);
+    }
+}
+
+#[test]
+fn planned_stops_meet_the_availability_table() {
+    // The leader, and a replicant.
+    for node in [1, 4] {
+        let mut plan = FullClusterPlan::new(1001);
+        plan.load_ms = 6_000;
+        plan.faults = vec![Fault {
+            from_ms: 1_000,
+            to_ms: 5_000,
+            kind: FaultKind::Stop { node },
+        }];
+        assert!(assert_passes(&plan).checks.get(AVAILABILITY) > 0);
     }
 }
 

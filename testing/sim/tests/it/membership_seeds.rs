@@ -12,7 +12,7 @@ const MIN_COVERAGE: &[(&str, u64)] = &[
     ("removed", 30),
     ("rotations", 8),
     ("crashes", 50),
-    ("snapshots installed", 40),
+    ("snapshots installed", 12),
     ("writes", 3000),
 ];
 

@@ -17,6 +17,7 @@ use quorate_sim::engine::fault::{Fault, FaultKind};
 use quorate_sim::engine::oracle::{NO_PANICS, Outcome};
 use quorate_sim::engine::runner;
 use quorate_sim::scenarios::full_cluster::feed_lag;
+use quorate_sim::scenarios::full_cluster::invariants::AVAILABILITY;
 use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
 use quorate_sim::scenarios::membership::plan::MembershipPlan;
 use quorate_sim::scenarios::raft::plan::Plan;
@@ -75,7 +76,11 @@ const CASES: &[(&str, Detector, &[&str])] = &[
     (
         "RetainedByClock",
         FullCluster,
-        &["retained convergence", "retained state"],
+        &[
+            "retained convergence",
+            "retained linearizability",
+            "retained state",
+        ],
     ),
     // If a node has no member left, its copy goes to another node and arrives as a duplicate.
     (
@@ -83,7 +88,7 @@ const CASES: &[(&str, Detector, &[&str])] = &[
         FullCluster,
         &["shared delivery", DUPLICATES],
     ),
-    ("WillTwice", FullCluster, &["will delivery", DUPLICATES]),
+    ("WillTwice", FullCluster, &["will delivery"]),
     ("WillNever", FullCluster, &["will delivery"]),
     ("NoLeaseExpiry", FullCluster, &["failure detection"]),
     ("AckBeforeLogged", FullCluster, &[ACKED]),
@@ -136,6 +141,8 @@ impl Detector {
             Membership => runner::run(&MembershipPlan::bootstrap(seed)),
             FullCluster => runner::run(&full_cluster_plan(seed, mutant)),
         };
+        // A stall proves little, so the search continues past it.
+        let violation = violation.filter(|violation| violation.invariant != AVAILABILITY);
         violation.map(|violation| (violation.invariant, violation.detail))
     }
 }

@@ -11,8 +11,8 @@ use crate::{assert_coverage, assert_deterministic, assert_passes, assert_seeds_p
 /// Each minimum is about half of the count that these seeds originally reached.
 const MIN_COVERAGE: &[(&str, u64)] = &[
     ("elections", 60),
-    ("snapshots built", 1000),
-    ("snapshots installed", 30),
+    ("snapshots built", 300),
+    ("snapshots installed", 10),
     ("learners added", 10),
     ("voters promoted", 5),
     ("voters demoted", 7),

@@ -35,9 +35,6 @@ pub struct FullClusterPlan {
     pub reactors: usize,
     /// Maximum duration of a disk sync.
     pub max_sync_ms: u64,
-    /// Maximum time a SUBACK waits for all nodes to learn of its subscription. Longer than any
-    /// fault, so that a SUBACK always guarantees that every node routes messages to the subscriber.
-    pub visibility_wait_ms: u64,
     pub snapshots: SnapshotPolicy,
     /// Duration of the load stage, which begins once all nodes are serving. Faults and client
     /// behaviours stop when the stage ends.
@@ -137,8 +134,7 @@ impl FullClusterPlan {
             cores_serve,
             reactors: rng.between(1, 2) as usize,
             max_sync_ms: *rng.pick(&[1, 3, 8]),
-            visibility_wait_ms: 60_000,
-            snapshots: SnapshotPolicy::random(&mut rng),
+            snapshots: SnapshotPolicy::for_seed(seed, &mut rng),
             load_ms,
             clients: Vec::new(),
             faults: Vec::new(),
@@ -146,7 +142,11 @@ impl FullClusterPlan {
         };
         plan.plan_clients(&mut rng);
         plan.plan_offline_client(&mut Rng::derive(seed, &[206]));
-        plan.plan_faults(&mut Rng::derive(seed, &[203]));
+        let fault_rng = &mut Rng::derive(seed, &[203]);
+        match seed % 8 {
+            3..=5 => plan.plan_single_fault(fault_rng),
+            _ => plan.plan_faults(fault_rng),
+        }
         plan.plan_clock_jumps(&mut Rng::derive(seed, &[205]));
         plan.faults.sort_by_key(|fault| fault.from_ms);
         plan
@@ -159,10 +159,7 @@ impl FullClusterPlan {
             cores_serve: false,
             reactors: 1,
             max_sync_ms: 1,
-            snapshots: SnapshotPolicy {
-                min_log_bytes: 4 << 20,
-                tail_entries: 256,
-            },
+            snapshots: SnapshotPolicy::default(),
             clients: Vec::new(),
             faults: Vec::new(),
             benchmark_rate: Some(changes_per_second),
@@ -269,6 +266,37 @@ impl FullClusterPlan {
         last.unwrap_or_else(|| unreachable!("a client was just pushed"))
     }
 
+    /// Plans one fault from the availability table, so that no other fault raises its limits.
+    fn plan_single_fault(&mut self, rng: &mut Rng) {
+        // Machine 1 forms the cluster, and so is the likeliest leader.
+        let core = match rng.percent(50) {
+            true => 1,
+            false => rng.between(1, self.cores),
+        };
+        let replicant = self.cores + rng.between(1, self.replicants);
+        let node = if rng.percent(50) { core } else { replicant };
+        let kind = match rng.below(10) {
+            0 | 1 => FaultKind::Stop { node },
+            2 | 3 => FaultKind::Kill(vec![node]),
+            4 | 5 => FaultKind::Pause(vec![node]),
+            6 | 7 => FaultKind::Isolate(vec![node]),
+            8 => FaultKind::SlowDisk {
+                node: core,
+                max_ms: *rng.pick(&[100, 300, 2_000]),
+            },
+            _ => FaultKind::Kill(vec![core, core % self.cores + 1]),
+        };
+        // Long enough to exceed every limit but the lease, and for a planned stop to complete.
+        let from_ms = rng.between(1_000, 3_000);
+        let to_ms = from_ms + rng.between(4_000, MAX_FAULT_MS);
+        self.load_ms = to_ms + 2_000;
+        self.faults.push(Fault {
+            from_ms,
+            to_ms,
+            kind,
+        });
+    }
+
     fn plan_faults(&mut self, rng: &mut Rng) {
         let machines = self.machines();
         for _ in 0..rng.between(0, 3) {
@@ -362,6 +390,35 @@ impl fmt::Display for FullClusterPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_row_of_the_availability_table_is_often_the_only_fault() {
+        let mut counts = std::collections::BTreeMap::<&str, u64>::new();
+        for seed in 0..1_000 {
+            let mut plan = FullClusterPlan::new(seed);
+            plan.faults
+                .retain(|fault| !matches!(fault.kind, FaultKind::ClockJump { .. }));
+            let [Fault { kind, .. }] = &plan.faults[..] else {
+                continue;
+            };
+            let row = match kind {
+                FaultKind::Stop { node } if *node <= plan.cores => "core stops",
+                FaultKind::Stop { .. } => "replicant stops",
+                FaultKind::SlowDisk { .. } => "slow disk",
+                FaultKind::Kill(nodes) | FaultKind::Pause(nodes) | FaultKind::Isolate(nodes) => {
+                    match nodes[..] {
+                        [node] if node <= plan.cores => "core fails",
+                        [_] => "replicant fails",
+                        _ => "majority lost",
+                    }
+                }
+                _ => continue,
+            };
+            *counts.entry(row).or_default() += 1;
+        }
+        assert_eq!(counts.len(), 6, "{counts:?}");
+        assert!(counts.values().all(|count| *count >= 15), "{counts:?}");
+    }
 
     #[test]
     fn plan_is_deterministic_and_faults_end_within_load() {

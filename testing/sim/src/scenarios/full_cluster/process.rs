@@ -10,8 +10,10 @@ use quorate_broker::{Peers, ServingLease, SteppedBroker};
 use quorate_core::{CoreNode, JoinOptions, Phase};
 use quorate_model::ids::Timestamp;
 use quorate_wiring::{ClusterControlPlane, ClusterHandle, run_fencing};
+use tokio::time::Instant;
 
 use crate::cluster::machine::initial_endpoint;
+use crate::engine::driver::Host;
 use crate::engine::runtime::NodeContext;
 use crate::scenarios::full_cluster::observer::Observer;
 use crate::scenarios::full_cluster::{Process, feed_lag, settings};
@@ -19,6 +21,9 @@ use crate::scenarios::full_cluster::{Process, feed_lag, settings};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum delay between two turns of a reactor. Simulates scheduling on a busy machine.
 const MAX_TURN_DELAY_MS: u64 = 6;
+/// How long a stopping node waits for its broker to drain, and then for its last proposals.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const PROPOSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the node, and returns its error if it fails.
 pub(super) async fn run_node(process: Arc<Process>) -> String {
@@ -28,8 +33,29 @@ pub(super) async fn run_node(process: Arc<Process>) -> String {
         Err(error) => return error,
     };
     process.machine.set_node(handle.clone());
+    let failure = tokio::select! {
+        biased;
+        failure = handle.failed() => Some(failure),
+        result = serve(&process, handle.clone(), peers) => result.err(),
+    };
+    if let Some(failure) = failure {
+        return failure;
+    }
+    // The state of a node that is shutting down must not be sampled.
+    process.machine.forget_process();
+    handle.shutdown().await;
+    process.log(String::from("has stopped"));
+    // The driver restarts the machine when the fault ends.
+    std::future::pending().await
+}
+
+/// Returns when the node has been asked to stop and its broker, if it has one, has drained.
+async fn serve(process: &Process, handle: ClusterHandle, peers: Peers) -> Result<(), String> {
     if !process.machine.roles.is_replicant() {
-        return handle.failed().await;
+        while !process.machine.is_stopping() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        return Ok(());
     }
     peers.set_lease(ServingLease::Expired);
     let serve_when_isolated = false;
@@ -40,11 +66,7 @@ pub(super) async fn run_node(process: Arc<Process>) -> String {
     ));
     let (id, world) = (process.machine.id, Arc::clone(&process.world));
     quorate_core::spawn(feed_lag::add_routes(handle.clone(), id, world));
-    tokio::select! {
-        biased;
-        failure = handle.failed() => failure,
-        failure = serve(&process, handle.clone(), peers) => failure,
-    }
+    run_broker(process, handle, peers).await
 }
 
 async fn start(process: &Arc<Process>, peers: &Peers) -> Result<ClusterHandle, String> {
@@ -59,31 +81,34 @@ async fn start(process: &Arc<Process>, peers: &Peers) -> Result<ClusterHandle, S
     Ok(ClusterHandle::Core(node))
 }
 
-/// Runs the broker and returns its error if it fails. As in production, the broker starts only once
-/// the node holds a lease.
-async fn serve(process: &Process, handle: ClusterHandle, peers: Peers) -> String {
+/// As in production, the broker starts only once the node holds a lease.
+async fn run_broker(process: &Process, handle: ClusterHandle, peers: Peers) -> Result<(), String> {
     while peers.is_fenced() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let visibility_wait = Duration::from_millis(process.world.plan.visibility_wait_ms);
-    let (control_plane, proposer_task) = ClusterControlPlane::new(handle, visibility_wait);
-    quorate_core::spawn(proposer_task);
+    let (control_plane, proposer_task) = ClusterControlPlane::new(handle);
+    let proposer = quorate_core::spawn(proposer_task);
     let config = settings::broker(process);
-    let mut broker = match SteppedBroker::start(config, control_plane, peers.clone(), wall_now) {
-        Ok(broker) => broker,
-        Err(error) => return error.to_string(),
-    };
+    let broker = SteppedBroker::start(config, control_plane, peers.clone(), wall_now);
+    let mut broker = broker.map_err(|error| error.to_string())?;
     process.machine.start_listening();
-    loop {
-        process.machine.set_serving(!peers.is_fenced());
-        if let Err(error) = step_broker(process, &mut broker) {
-            return error.to_string();
+    let mut drain_deadline: Option<Instant> = None;
+    while drain_deadline.is_none_or(|deadline| Instant::now() < deadline && !broker.is_drained()) {
+        if drain_deadline.is_none() && process.machine.is_stopping() {
+            broker.start_draining();
+            drain_deadline = Some(Instant::now() + DRAIN_TIMEOUT);
         }
+        process.machine.set_serving(!peers.is_fenced());
+        step_broker(process, &mut broker).map_err(|error| error.to_string())?;
         let delay_ms = process
             .context
             .with_rng(|rng| rng.between(1, MAX_TURN_DELAY_MS));
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
     }
+    // The proposer ends once the broker has dropped the control plane.
+    drop(broker);
+    let _ = tokio::time::timeout(PROPOSAL_FLUSH_TIMEOUT, proposer).await;
+    Ok(())
 }
 
 /// Accepts pending connections and runs one turn of each reactor, starting with a random one.

@@ -1,6 +1,6 @@
 //! Records the client history of a run, and the node failures that clients cannot observe.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_checkers::history::{self, Action, Entry, Micros, Response};
 
@@ -22,8 +22,6 @@ pub struct Record {
 pub struct Failures {
     /// By node name.
     pub times: BTreeMap<String, Vec<Micros>>,
-    /// The connections that a broker closed without a reason code, as a crashing node does.
-    pub dropped_connections: BTreeSet<u32>,
     /// The latest incarnation of each machine's node.
     incarnations: BTreeMap<u64, u64>,
 }
@@ -41,9 +39,6 @@ impl Record {
             }
             Observation::ClosedByBroker { connection, reason } => {
                 coverage.add("takeovers", u64::from(*reason == Some(SESSION_TAKEN_OVER)));
-                if reason.is_none() {
-                    self.failures.dropped_connections.insert(*connection);
-                }
                 history::Event::ConnectionLost {
                     connection: *connection,
                     reason: format!("reason code {reason:x?}"),
@@ -94,13 +89,5 @@ impl Failures {
                 self.add(member.machine, at);
             }
         }
-    }
-
-    pub fn is_up_since(&self, node: &str, since: Micros) -> bool {
-        self.times
-            .get(node)
-            .into_iter()
-            .flatten()
-            .all(|at| *at < since)
     }
 }

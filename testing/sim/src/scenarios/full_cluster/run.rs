@@ -18,6 +18,7 @@ use crate::cluster::machine::Machine;
 use crate::engine::clock::START_TIME;
 use crate::engine::driver::{Driver, Stepper, TICK};
 use crate::engine::event::NO_MACHINE;
+use crate::engine::fault::FaultKind;
 use crate::engine::oracle::Outcome;
 use crate::engine::runtime::lock;
 use crate::scenarios::full_cluster::client::{Client, Stage, client_id};
@@ -38,6 +39,8 @@ const DELIVERY_WAIT: Duration = Duration::from_millis(500);
 /// Time allowed for retained messages to be delivered. It is longer than `DELIVERY_WAIT` because a
 /// node may first have to time out waiting for a delayed message.
 const RETAINED_DELIVERY_WAIT: Duration = Duration::from_millis(2_500);
+/// Time for the message log's shards to add their voters, which `convergence` does not observe.
+const WARM_UP: Duration = Duration::from_secs(2);
 /// How often the cluster deletes consumed messages from the message log.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -62,7 +65,7 @@ pub(super) fn run(plan: &FullClusterPlan, record_timeline: bool) -> Outcome {
         true_time: Timestamp::new((START_TIME + cluster.elapsed()).as_millis() as u64),
         ..convergence::final_state(&cluster.machines, cluster.next_client_id() - 1)
     };
-    summary.index_retained_reads();
+    summary.complete_history();
     lock(&cluster.world.oracle).finish(&summary, settle_time, &problems)
 }
 
@@ -112,11 +115,16 @@ impl Cluster {
     /// Runs all stages and returns how long the cluster took to settle after the faults.
     fn run(&mut self) -> Option<Duration> {
         self.wait_for_nodes()?;
+        self.run_for(WARM_UP)?;
         self.enter(Phase::Load, Stage::Load);
         self.driver
             .start_load(self.world.plan.load_ms, &self.world.plan.faults);
         while self.driver.is_load_phase() {
-            self.driver.apply_faults();
+            for fault in self.driver.apply_faults() {
+                if let FaultKind::Stop { node } = fault {
+                    self.machines[node as usize - 1].request_stop();
+                }
+            }
             self.step()?;
         }
         self.driver.heal();

@@ -1,12 +1,12 @@
-//! Configuration of the cores, replicants and brokers of the full-cluster scenario.
+//! Configuration of the cores, replicants and brokers of the full-cluster scenario. Every limit and
+//! timeout has its default value.
 
-use std::num::{NonZeroU16, NonZeroU32};
+use std::num::NonZeroU16;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use quorate_broker::{BrokerConfig, Peers};
 use quorate_checkers::rng::Rng;
-use quorate_conf::{ByteSize, HumanDuration, Listener, MqttConfig};
+use quorate_conf::Listener;
 use quorate_core::{BootstrapMode, NodeSettings};
 use quorate_model::cluster::ClusterName;
 use quorate_model::timing::Timing;
@@ -22,6 +22,8 @@ use crate::engine::runtime::NodeContext;
 use crate::scenarios::full_cluster::Process;
 
 const CLUSTER_NAME: &str = "mesh";
+/// As on a real node.
+const SHARDS: u8 = 4;
 
 static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER_NAME));
 static REPLICANT_SECRET: LazyLock<CookieKey> =
@@ -36,7 +38,7 @@ pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
             1 => BootstrapMode::SingleNode,
             _ => BootstrapMode::Manual,
         },
-        shards: 2,
+        shards: SHARDS,
         forward_handler: Arc::new(peers.clone()),
         ..process.core_settings(CLUSTER_NAME, |config| config)
     }
@@ -67,21 +69,9 @@ pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
 }
 
 pub fn broker(process: &Process) -> BrokerConfig {
-    const MAX_CONNECTIONS: NonZeroU32 = NonZeroU32::new(1_000).unwrap();
-    // A stepped broker binds no socket, so the address is unused.
-    let mut listener = Listener::default();
-    listener.common.max_connections = MAX_CONNECTIONS;
-    listener.common.first_packet_timeout = HumanDuration::new(Duration::from_secs(5));
     let mut config = BrokerConfig {
-        listeners: vec![listener],
-        mqtt: MqttConfig {
-            max_partial_packet_bytes: ByteSize::new(1 << 20),
-            max_sessions: 1_000,
-            max_retained_messages: 1_000,
-            max_retained_bytes: ByteSize::new(1 << 20),
-            drain_timeout: HumanDuration::new(Duration::from_secs(1)),
-            ..MqttConfig::default()
-        },
+        // A stepped broker binds no socket, so the address is unused.
+        listeners: vec![Listener::default()],
         hash_seed: NodeContext::current().with_rng(Rng::next_u64),
         ..BrokerConfig::default()
     };

@@ -79,7 +79,7 @@ impl MembershipPlan {
         let machines = *rng.pick(&[3, 3, 4, 4, 5]);
         let load_ms = rng.between(15_000, 25_000);
         let max_sync_ms = *rng.pick(&[1, 3, 8]);
-        let snapshots = SnapshotPolicy::random(&mut rng);
+        let snapshots = SnapshotPolicy::for_seed(seed, &mut rng);
         let mut planner = Planner {
             rng,
             machines,
@@ -151,10 +151,7 @@ impl MembershipPlan {
             machines,
             load_ms,
             max_sync_ms,
-            snapshots: SnapshotPolicy {
-                min_log_bytes: 20_000,
-                tail_entries: 4,
-            },
+            snapshots: SnapshotPolicy::for_seed(seed, &mut Rng::derive(seed, &[199])),
             actions: Vec::new(),
             crash_points,
             faults: planner.faults,
@@ -330,7 +327,8 @@ impl fmt::Display for MembershipPlan {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             formatter,
-            "membership seed {}: {} machines, load for {:.3} s, syncs up to {} ms, {}",
+            "membership seed {}: {} machines, load for {:.3} s, syncs up to {} ms, shortened \
+             request timeouts, {}",
             self.seed,
             self.machines,
             self.load_ms as f64 / 1000.0,

@@ -54,7 +54,7 @@ impl Plan {
             claim_percent: rng.between(10, 30),
             value_bytes: *rng.pick(&[0, 20, 200]),
         };
-        let snapshots = SnapshotPolicy::random(&mut rng);
+        let snapshots = SnapshotPolicy::for_seed(seed, &mut rng);
         let sync_ms = *rng.pick(&[1, 3, 8]);
         let mut planner = FaultPlanner {
             rng,
@@ -92,7 +92,7 @@ impl fmt::Display for Plan {
         writeln!(
             formatter,
             "seed {}: {} cores and {} spare, load for {:.3} s, {} clients per node, \
-             syncs up to {} ms, {}",
+             syncs up to {} ms, shortened request timeouts, {}",
             self.seed,
             self.founders,
             self.spares,

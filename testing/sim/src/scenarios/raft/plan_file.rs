@@ -120,6 +120,7 @@ fn encode_fault(kind: &FaultKind) -> (&'static str, Vec<i64>) {
     match kind {
         FaultKind::Kill(nodes) => ("kill", to_args(nodes)),
         FaultKind::PowerLoss(nodes) => ("power-loss", to_args(nodes)),
+        FaultKind::Stop { node } => ("stop", to_args(&[*node])),
         FaultKind::Pause(nodes) => ("pause", to_args(nodes)),
         FaultKind::Isolate(nodes) => ("isolate", to_args(nodes)),
         FaultKind::Partition(pairs) => ("cut", flatten_pairs(pairs)),

@@ -395,7 +395,11 @@ impl Client {
                     let operation = self.filter_operations[&subscription.filter];
                     match reason.is_error() {
                         // A refused subscription is requested again.
-                        true => self.subscribe(&[subscription]),
+                        true => {
+                            let reason = format!("{reason:?}");
+                            self.record(Event::Fail { operation, reason });
+                            self.subscribe(&[subscription]);
+                        }
                         false => self.complete(operation, Response::Done),
                     }
                 }

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quorate_checkers::history::Micros;
+use quorate_checkers::properties::ONE_LEASE;
 
+use super::history::impact;
 use super::{FullClusterPlan, Invariant, RunSummary};
 use crate::engine::event::HostEvent;
 use crate::engine::fault::FaultKind;
 use crate::scenarios::full_cluster::event::{AppliedState, Event, Observation};
 
-/// Maximum time from a crash until the node's routes are removed. A lease takes 6 s to expire, the
-/// leader checks leases twice a second, and a renewal relayed by another core may be a second old.
-const MAX_DETECTION_TIME: Micros = 8_000_000;
+/// Maximum time from a crash until the node's routes are removed.
+const MAX_DETECTION_TIME: Micros = ONE_LEASE;
 /// The shortest outage after which a node may be marked down. This is the 6 s lease minus up to 2 s
 /// for reconnecting, because a node redials a core only after a request on the lost connection has
 /// failed.
@@ -89,11 +90,16 @@ impl Invariant<FullClusterPlan> for FailureDetection {
                 ));
             }
         }
-        // Each time a node was marked down, there must have been enough faults shortly before. A
-        // fault on any machine counts.
+        // Each time a node was marked down, it must have stopped, or there must have been enough
+        // faults shortly before.
         for ((machine, incarnation), at) in &self.marked_down_at {
-            let outage = disrupted_time(summary, at.saturating_sub(MAX_DETECTION_TIME)..*at);
-            if outage < MIN_OUTAGE {
+            let mut faults = summary.faults.iter();
+            let has_stopped = faults.any(|(period, kind)| {
+                *kind == (FaultKind::Stop { node: *machine }) && period.contains(at)
+            });
+            let interval = at.saturating_sub(MAX_DETECTION_TIME)..*at;
+            let outage = disrupted_time(summary, *machine, interval);
+            if !has_stopped && outage < MIN_OUTAGE {
                 return Err(format!(
                     "machine {machine} (incarnation {incarnation}) was marked down at {:.3} s, \
                      after only {:.3} s of faults",
@@ -120,9 +126,12 @@ fn affects_cores(kind: &FaultKind, core_count: u64) -> bool {
     }
 }
 
-/// How much of `interval` is covered by at least one fault other than a clock jump.
-fn disrupted_time(summary: &RunSummary, interval: Range<Micros>) -> Micros {
-    let mut faults: Vec<&Range<Micros>> = summary.disruptions().collect();
+/// How much of `interval` is covered by a fault of the machine, of a core or of the network.
+fn disrupted_time(summary: &RunSummary, machine: u64, interval: Range<Micros>) -> Micros {
+    let relevant = summary.faults.iter().filter(|(_, kind)| {
+        affects_cores(kind, summary.cores) || impact(kind).0.contains(&machine)
+    });
+    let mut faults: Vec<&Range<Micros>> = relevant.map(|(period, _)| period).collect();
     faults.sort_by_key(|period| period.start);
     let mut counted_until = interval.start;
     let mut total = 0;

@@ -1,18 +1,18 @@
 //! The invariants of the full-cluster scenario.
 //!
 //! What clients can observe is checked by the properties that the fault-injection harness also
-//! uses, with the narrower excuses in `tolerance`. The invariants defined here need the nodes'
-//! internal state or exact timing.
+//! uses, with no allowance for noise. The invariants defined here need the nodes' internal state or
+//! exact timing.
 
 mod failure_detection;
-mod tolerance;
+mod history;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use quorate_checkers::history::{self, Micros, Phase, Response};
-use quorate_checkers::indexed::{IndexedHistory, RetainedRead, Session};
-use quorate_checkers::properties::{self, Property};
+use quorate_checkers::history::{Event as ClientEvent, Micros, Phase, Response};
+use quorate_checkers::indexed::{IndexedHistory, Session};
+use quorate_checkers::properties::{self, Property, Tolerance};
 use quorate_model::ids::Timestamp;
 
 use crate::engine::fault::FaultKind;
@@ -22,18 +22,22 @@ use crate::scenarios::full_cluster::plan::FullClusterPlan;
 use crate::scenarios::full_cluster::record::Failures;
 
 /// The shared properties that apply. `SingleOwner`, `ViewConsistency`, `route_consistency` and
-/// the engine check stricter forms of most others. Retained messages are read only at the end.
-const PROPERTIES: [&str; 9] = [
+/// the engine check stricter forms of most others.
+const PROPERTIES: [&str; 11] = [
     "no duplicates",
     "in order",
+    "acknowledgement order",
     "message integrity",
     "acknowledged delivery",
     "visible after SUBACK",
     "shared delivery",
     "will delivery",
     "retained convergence",
+    "retained linearizability",
     "session persistence",
 ];
+/// Checked last, because most other violations also delay some client.
+pub const AVAILABILITY: &str = "availability";
 
 /// How long after its end a fault may still delay the cluster.
 const RECOVERY_MARGIN: Micros = 2_000_000;
@@ -44,6 +48,7 @@ const EXPIRY_MARGIN: Micros = 1_000_000;
 #[derive(Debug, Default)]
 pub struct RunSummary {
     pub history: IndexedHistory,
+    pub tolerance: Tolerance,
     pub failures: Failures,
     /// The session expiry interval of each planned client, by client ID.
     pub session_expiries: BTreeMap<String, Micros>,
@@ -104,29 +109,6 @@ impl RunSummary {
         })
     }
 
-    /// Adds each reader's wildcard subscription to the history as one read per retained topic.
-    pub(super) fn index_retained_reads(&mut self) {
-        let messages = self.history.messages.values().map(|sent| &sent.message);
-        let retained = messages.filter(|message| message.retain);
-        let topics: BTreeSet<&str> = retained.map(|message| message.topic.as_str()).collect();
-        let mut reads = Vec::new();
-        for session in self.retained_readers() {
-            let connection = session.connections[0];
-            for topic in &topics {
-                let mut messages = session.received.iter();
-                let response =
-                    messages.rfind(|(_, received)| received.retain && received.topic == *topic);
-                reads.push(RetainedRead {
-                    connection,
-                    topic: (*topic).to_owned(),
-                    sent_at: self.history.connections[&connection].connect_sent_at,
-                    response: response.map(|(at, received)| (*at, received.id.clone())),
-                });
-            }
-        }
-        self.history.reads = reads;
-    }
-
     /// Whether a majority of the cores kept the correct time, as session expiry requires.
     fn is_time_reliable(&self) -> bool {
         let core_jumps = self.faults.iter().filter(
@@ -143,12 +125,7 @@ impl RunSummary {
         disruptions.map(|(period, _)| period)
     }
 
-    /// Whether `at` lies outside every disruption and its recovery margin.
-    fn is_fault_free_at(&self, at: Micros) -> bool {
-        let mut disruptions = self.disruptions();
-        disruptions.all(|period| !(period.start..period.end + RECOVERY_MARGIN).contains(&at))
-    }
-
+    /// Whether `interval` lies outside every disruption and its recovery margin.
     fn is_fault_free_during(&self, interval: Range<Micros>) -> bool {
         let mut disruptions = self.disruptions();
         disruptions.all(|period| {
@@ -157,22 +134,38 @@ impl RunSummary {
     }
 }
 
-struct SharedProperty(&'static Property);
+struct SharedProperty {
+    property: &'static Property,
+    checked: u64,
+}
+
+impl SharedProperty {
+    fn new(name: &str) -> Self {
+        let property = properties::ALL.iter().find(|known| known.name == name);
+        Self {
+            property: property.unwrap_or_else(|| panic!("no property `{name}`")),
+            checked: 0,
+        }
+    }
+}
 
 impl Invariant<FullClusterPlan> for SharedProperty {
     fn check_final(&mut self, summary: &RunSummary) -> Result<(), String> {
-        let result = self.0.check_with(&summary.history, summary);
+        let result = self.property.check(&summary.history, &summary.tolerance);
+        self.checked = result.checked;
         let first = result.violations.into_iter().next();
         first.map_or(Ok(()), |violation| Err(violation.description))
+    }
+
+    fn checked(&self) -> Option<u64> {
+        Some(self.checked)
     }
 }
 
 pub fn all() -> Invariants<FullClusterPlan> {
     let mut all: Invariants<FullClusterPlan> = Vec::new();
     for name in PROPERTIES {
-        let property = properties::ALL.iter().find(|known| known.name == name);
-        let property = property.unwrap_or_else(|| panic!("no property `{name}`"));
-        all.push((name, Box::new(SharedProperty(property))));
+        all.push((name, Box::new(SharedProperty::new(name))));
     }
     let internal: Invariants<FullClusterPlan> = vec![
         ("view consistency", Box::new(ViewConsistency::default())),
@@ -189,6 +182,7 @@ pub fn all() -> Invariants<FullClusterPlan> {
         ("clock skew tolerance", Box::new(AtEnd(clock_skew))),
     ];
     all.extend(internal);
+    all.push((AVAILABILITY, Box::new(SharedProperty::new(AVAILABILITY))));
     all
 }
 
@@ -225,7 +219,8 @@ impl Invariant<FullClusterPlan> for ViewConsistency {
     }
 }
 
-/// Allowance for packets that were already in transit when the new connection was accepted.
+/// Allowance for messages that were already in transit when the new connection was accepted. A
+/// probe's PUBACK has none, because the probe follows the CONNACK.
 const IN_TRANSIT_MARGIN: Micros = 10_000;
 
 /// Once a client has connected, no node accepts its publishes or delivers its stored messages on an
@@ -246,7 +241,7 @@ impl Invariant<FullClusterPlan> for SingleOwner {
             Observation::Client {
                 client,
                 event:
-                    history::Event::Ok {
+                    ClientEvent::Ok {
                         operation,
                         response: Response::Connected { .. },
                     },
@@ -261,7 +256,7 @@ impl Invariant<FullClusterPlan> for SingleOwner {
                 let latest = self.latest.get(client);
                 if let Some((latest, connected_at)) =
                     latest.filter(|(latest, _)| *latest > u64::from(*connection))
-                    && event.at > connected_at + IN_TRANSIT_MARGIN
+                    && (*packet_type == "PUBACK" || event.at > connected_at + IN_TRANSIT_MARGIN)
                 {
                     return Err(format!(
                         "client {client} received a {packet_type} on connection {connection}, \
