@@ -395,14 +395,25 @@ fn print_verdict(verdict: &Verdict, report: &Path) {
     for property in &verdict.properties {
         let result = &property.result;
         let status = match (result.violations.len(), result.checked) {
-            (0, 0) => "nothing to check".to_owned(),
+            (0, 0) => "untested".to_owned(),
             (0, checked) => format!("{checked} checked"),
             (violations, checked) => format!("{checked} checked, {violations} VIOLATED"),
         };
         console::print_out(format_args!("  {:<24} {status}", property.name));
     }
+    let over_limit = verdict.operations_over_limit();
+    console::print_out(format_args!(
+        "{over_limit} operations on healthy nodes exceeded the availability table"
+    ));
+    for stall in verdict.stalls.iter().filter(|stall| stall.over_limit > 0) {
+        console::print_out(format_args!("  {stall}"));
+    }
     for reason in verdict.reasons.iter().take(5) {
         console::print_out(reason);
     }
-    console::print_out(format_args!("{}: {}", verdict.validity, report.display()));
+    let (validity, report) = (verdict.validity, report.display());
+    match verdict.untested().len() {
+        0 => console::print_out(format_args!("{validity}: {report}")),
+        count => console::print_out(format_args!("{validity} ({count} untested): {report}")),
+    }
 }

@@ -1,6 +1,6 @@
 //! `jepsen summary`: aggregates the verdicts of many runs into a Markdown table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -20,6 +20,10 @@ struct Row {
     operations: usize,
     /// Messages received by clients.
     received: usize,
+    /// Operations that exceeded the availability table.
+    over_limit: u64,
+    /// The properties that none of the runs tested.
+    untested: BTreeSet<String>,
     /// Number of runs with a property violation.
     invalid: usize,
     /// Number of inconclusive runs.
@@ -56,27 +60,35 @@ pub(crate) fn print(dir: &Path) -> anyhow::Result<Validity> {
         row.faults += verdict.totals.faults;
         row.operations += verdict.totals.operations;
         row.received += verdict.totals.received;
+        row.over_limit += verdict.operations_over_limit();
+        let untested = verdict.untested().into_iter().map(str::to_owned);
+        let untested = untested.filter(|name| row.runs == 1 || row.untested.contains(name));
+        row.untested = untested.collect();
         row.invalid += usize::from(verdict.validity == Validity::Invalid);
         row.unknown += usize::from(verdict.validity == Validity::Unknown);
     }
     ensure!(!rows.is_empty(), "no finished runs in {}", dir.display());
     console::print_out(
-        "| workload | nemesis | tier | runs | minutes | faults | operations | messages | result |",
+        "| workload | nemesis | tier | runs | minutes | faults | operations | messages \
+         | over limit | result | untested |",
     );
-    console::print_out("| --- | --- | --- | ---: | ---: | ---: | ---: | ---: | --- |");
+    console::print_out("| --- | --- | --- | ---: | ---: | ---: | ---: | ---: | ---: | --- | --- |");
     for ((workload, nemesis, tier), row) in &rows {
         let result = match (row.invalid, row.unknown) {
             (0, 0) => "all valid".to_owned(),
             (0, unknown) => format!("{unknown} unknown"),
             (invalid, unknown) => format!("{invalid} INVALID, {unknown} unknown"),
         };
+        let untested: Vec<&str> = row.untested.iter().map(String::as_str).collect();
         console::print_out(format_args!(
-            "| {workload} | {nemesis} | {tier} | {} | {:.1} | {} | {} | {} | {result} |",
+            "| {workload} | {nemesis} | {tier} | {} | {:.1} | {} | {} | {} | {} | {result} | {} |",
             row.runs,
             row.seconds / 60.0,
             row.faults,
             row.operations,
-            row.received
+            row.received,
+            row.over_limit,
+            untested.join(", ")
         ));
     }
     if skipped > 0 {

@@ -8,10 +8,11 @@ use std::path::Path;
 use anyhow::Context;
 use quorate_checkers::history::{self, Entry, Phase};
 use quorate_checkers::indexed::IndexedHistory;
-use quorate_checkers::properties::{self, CheckResult, Violation};
+use quorate_checkers::properties::{self, CheckResult, Stall, Tolerance, Violation};
 use serde::{Deserialize, Serialize};
 
 use crate::plan::{Op, Plan};
+use crate::workload;
 
 /// A run is inconclusive if less than this percentage of its planned operations succeeded.
 const MIN_SUCCESS_PERCENT: usize = 50;
@@ -32,6 +33,10 @@ pub(crate) struct Verdict {
     /// Why the run is not valid: its violations, earliest first, or the reasons it is inconclusive.
     pub(crate) reasons: Vec<String>,
     pub(crate) properties: Vec<PropertyResult>,
+    /// The delays on healthy nodes, measured against the availability table with no allowance for
+    /// noise. They decide nothing: only the `availability` property can fail the run.
+    #[serde(default)]
+    pub(crate) stalls: Vec<Stall>,
     pub(crate) totals: RunTotals,
 }
 
@@ -54,10 +59,13 @@ pub(crate) struct PropertyResult {
 
 impl Verdict {
     pub(crate) fn analyse(plan: &Plan, history: &IndexedHistory) -> Self {
+        let cores = (1..=plan.settings.cores).map(|number| format!("core{number}"));
+        let cores: Vec<String> = cores.collect();
+        let tolerance = Tolerance::noisy(history, &cores);
         let properties = properties::ALL.iter().map(|property| PropertyResult {
             name: property.name.to_owned(),
             description: property.description.to_owned(),
-            result: property.check(history),
+            result: property.check(history, &tolerance),
         });
         let properties: Vec<PropertyResult> = properties.collect();
         let violations =
@@ -73,8 +81,19 @@ impl Verdict {
             validity,
             reasons,
             properties,
+            stalls: properties::stalls(history, &Tolerance::exact(history, &cores)),
             totals: RunTotals::from_history(history),
         }
+    }
+
+    pub(crate) fn untested(&self) -> Vec<&str> {
+        let properties = self.properties.iter();
+        let untested = properties.filter(|property| property.result.is_untested());
+        untested.map(|property| property.name.as_str()).collect()
+    }
+
+    pub(crate) fn operations_over_limit(&self) -> u64 {
+        self.stalls.iter().map(|stall| stall.over_limit).sum()
     }
 
     /// The violation that ended earliest.
@@ -150,12 +169,11 @@ fn inconclusive_reasons(
     if !plan.rights.is_empty() {
         required.extend(["revocation", "acknowledged delivery"]);
     }
-    for name in required {
-        if properties
-            .iter()
-            .any(|property| property.name == name && property.result.checked == 0)
-        {
-            reasons.push(format!("Nothing was checked for the property {name:?}."));
+    // The default workload must exercise every property.
+    let requires_all = plan.settings.workload == workload::ALL;
+    for PropertyResult { name, result, .. } in properties {
+        if result.is_untested() && (requires_all || required.contains(&name.as_str())) {
+            reasons.push(format!("The property {name:?} is untested."));
         }
     }
     reasons

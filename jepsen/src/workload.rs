@@ -87,8 +87,8 @@ const MIN_CLIENTS_PER_WORKLOAD: u32 = 6;
 
 const ALWAYS_IN_MIXED: &str = "qos";
 /// The `--workload` values that combine several workloads.
-const MIXED: &str = "mixed";
-const ALL: &str = "all";
+pub(crate) const MIXED: &str = "mixed";
+pub(crate) const ALL: &str = "all";
 
 /// The parser for `--workload`, with help for each value.
 pub(crate) fn value_parser() -> PossibleValuesParser {

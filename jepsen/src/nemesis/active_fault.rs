@@ -81,11 +81,13 @@ impl ActiveFault {
         }
         active.description = active.describe(cluster);
         let (affected, effect) = active.impact(cluster);
+        let cores = cluster.members_with_role(Role::Core);
+        let is_healthy = |core: &&usize| !affected.contains(&cluster.nodes[**core].name);
+        let has_majority = 2 * cores.iter().filter(is_healthy).count() > cores.len();
         let expects_election = targets.contains(&Target::Leader)
             && fault.kind.deposes_leader()
             && fault.end_ms - fault.start_ms > MAX_ELECTION_MS
-            // No new leader can be elected if every node is affected.
-            && affected.len() < cluster.members().len();
+            && has_majority;
         // If there was no leader, the fault missed its target. No term exceeds this sentinel, so
         // the fault is never confirmed.
         let leader = leader.unwrap_or((usize::MAX, u64::MAX));
@@ -155,7 +157,6 @@ impl ActiveFault {
             FaultKind::Disk { mode, .. } => match mode {
                 DiskFault::Slow { ms } => format!("disk of {targets} delays syncs by {ms} ms"),
                 DiskFault::IoErrors => format!("disk of {targets} returns I/O errors"),
-                // The checkers recognise this fault by the suffix "is full".
                 DiskFault::Full => format!("disk of {targets} is full"),
                 DiskFault::PowerLoss => format!("{targets} loses power"),
             },

@@ -17,18 +17,18 @@ pub(super) fn affected_nodes(
     targets: &[usize],
     members: &Members,
 ) -> (Vec<usize>, FaultEffect) {
-    let (affected, effect) = match kind {
+    match kind {
         FaultKind::Partition(_) => (minority_side(targets, members), FaultEffect::Unreachable),
         FaultKind::DropInbound(_) | FaultKind::DropOutbound(_) | FaultKind::Pause(_) => {
             (targets.to_vec(), FaultEffect::Unreachable)
         }
-        FaultKind::Kill(_) | FaultKind::Restart(_) | FaultKind::ReplaceReplicant(_) => {
-            (targets.to_vec(), FaultEffect::Crash)
+        FaultKind::Kill(_) => (targets.to_vec(), FaultEffect::Crash),
+        FaultKind::Restart(_) | FaultKind::ReplaceReplicant(_) => {
+            (targets.to_vec(), FaultEffect::Stop)
         }
         FaultKind::Disk { mode, .. } => match mode {
-            // A slow disk can delay commits, for which every node waits. Other disk faults stop the
-            // node.
-            DiskFault::Slow { .. } => (members.all.clone(), FaultEffect::Delay),
+            DiskFault::Slow { .. } => (targets.to_vec(), FaultEffect::SlowDisk),
+            // Any other disk fault may stop the node.
             _ => (targets.to_vec(), FaultEffect::Crash),
         },
         // A bridged partition leaves one node that reaches both sides, and packet faults only
@@ -39,14 +39,7 @@ pub(super) fn affected_nodes(
         // A skewed clock or an additional core must have no visible effect, so neither excuses
         // anything.
         FaultKind::Clock { .. } | FaultKind::AddCore => (Vec::new(), FaultEffect::None),
-    };
-    let healthy_cores = members.cores.iter().filter(|core| !affected.contains(core));
-    let takes_nodes_down = matches!(effect, FaultEffect::Unreachable | FaultEffect::Crash);
-    if takes_nodes_down && 2 * healthy_cores.count() <= members.cores.len() {
-        // Without a quorum of cores there is no leader, so every node is affected.
-        return (members.all.clone(), FaultEffect::Unreachable);
     }
-    (affected, effect)
 }
 
 /// Of the two sides of a partition, `side` and all other nodes, returns the one without a majority
@@ -84,14 +77,11 @@ mod tests {
                 (expected, FaultEffect::Unreachable)
             );
         }
+        // The checkers work out for themselves that a majority is lost.
         let kill = FaultKind::Kill(Vec::new());
         assert_eq!(
-            affected_nodes(&kill, &[0, 3], &members),
-            (vec![0, 3], FaultEffect::Crash)
-        );
-        assert_eq!(
             affected_nodes(&kill, &[0, 1], &members),
-            (members.all.clone(), FaultEffect::Unreachable)
+            (vec![0, 1], FaultEffect::Crash)
         );
     }
 }

@@ -81,6 +81,7 @@ impl Page<'_> {
         self.write_reason(html)?;
         self.write_properties(html)?;
         self.write_faults(html)?;
+        self.write_stalls(html)?;
         self.write_node_stats(html)?;
         for (_, chart) in self.charts.iter().filter(|(name, _)| *name != "timeline") {
             write!(html, "<h2>{}</h2>{}", chart.title, chart.to_inline_svg())?;
@@ -138,10 +139,10 @@ impl Page<'_> {
         for property in &self.verdict.properties {
             let result = &property.result;
             let violation_count = result.violations.len();
-            let class = match (result.checked, violation_count) {
-                (0, 0) => "faint",
-                (_, 0) => "valid",
-                _ => "invalid",
+            let (class, checked) = match (result.is_untested(), violation_count) {
+                (true, _) => ("unknown", "untested".to_owned()),
+                (false, 0) => ("valid", result.checked.to_string()),
+                (false, _) => ("invalid", result.checked.to_string()),
             };
             write!(
                 html,
@@ -158,8 +159,8 @@ impl Page<'_> {
             }
             write!(
                 html,
-                "</td><td class='number'>{}</td><td class='number {class}'>{violation_count}</td></tr>",
-                result.checked
+                "</td><td class='number'>{checked}</td><td class='number {class}'>{violation_count}\
+                 </td></tr>"
             )?;
         }
         html.write_str("</table>")
@@ -188,6 +189,34 @@ impl Page<'_> {
                 Escaped(&fault.description),
                 Escaped(fault.evidence.as_deref().unwrap_or("none")),
                 Escaped(affected)
+            )?;
+        }
+        html.write_str("</table>")
+    }
+
+    fn write_stalls(&self, html: &mut String) -> std::fmt::Result {
+        html.write_str(
+            "<h2>Availability</h2><p class='faint'>Delays for clients of healthy nodes, against \
+             the availability table. A delay fails the run only if a busy machine cannot explain \
+             it.</p><table><tr><th>Faults</th><th>Operation</th><th class='number'>Limit</th>\
+             <th class='number'>Longest delay</th><th class='number'>Operations</th>\
+             <th class='number'>Over the limit</th></tr>",
+        )?;
+        for stall in &self.verdict.stalls {
+            let class = match stall.over_limit {
+                0 => "valid",
+                _ => "unknown",
+            };
+            write!(
+                html,
+                "<tr><td>{}</td><td>{}</td><td class='number'>{}</td><td class='number'>{}</td>\
+                 <td class='number'>{}</td><td class='number {class}'>{}</td></tr>",
+                Escaped(&stall.faults),
+                stall.operation,
+                stall.describe_limit(),
+                format_seconds(stall.longest),
+                stall.count,
+                stall.over_limit
             )?;
         }
         html.write_str("</table>")

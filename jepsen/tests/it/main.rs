@@ -85,6 +85,7 @@ fn run_with_killed_replicant_is_valid_and_can_be_rechecked() {
     let run_dir = only_subdirectory(&dir.path().join("results"));
     let report = fs::read_to_string(run_dir.join("report.html")).unwrap();
     assert!(report.contains("no violations found"));
+    assert!(report.contains("untested") && report.contains("Over the limit"));
     assert!(report.contains("/quorate</code>"));
     assert!(report.contains(concat!("quorate ", env!("CARGO_PKG_VERSION"))));
     assert_eq!(report.contains("(debug build)"), cfg!(debug_assertions));
