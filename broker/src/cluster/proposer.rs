@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use quorate_model::ids::Revision;
-use quorate_model::state::reply::Reply;
 
 use super::Peers;
 use crate::control_plane::{Committed, ControlPlane, Unavailable};
 use crate::ids::ReactorNumber;
 use crate::mailbox::{Mailbox, Mailboxes, ReactorEvent};
-use crate::proposals::{Continuation, ProposalResult, Proposals, Waiter};
+use crate::proposals::{ProposalResult, Proposals, Waiter};
 
 pub(crate) struct Proposer {
     proposals: Arc<Proposals>,
@@ -28,10 +27,6 @@ impl ResultsByReactor {
 
     fn add(&mut self, reactor: ReactorNumber, result: ProposalResult) {
         self.0[reactor.index()].push(result);
-    }
-
-    fn is_empty(&self) -> bool {
-        self.0.iter().all(Vec::is_empty)
     }
 
     /// Sends each reactor its results. Even results that need no handling are sent: they wake the
@@ -92,42 +87,14 @@ impl Proposer {
             }
         };
         let mut results = ResultsByReactor::new(self.mailboxes.len());
-        let mut takeovers = ResultsByReactor::new(self.mailboxes.len());
         for waiter in waiters {
             let result = ProposalResult {
                 continuation: waiter.continuation,
                 reply: replies.next(),
                 revision,
             };
-            match is_takeover(&result) && self.peers.has_peers() {
-                true => takeovers.add(waiter.reactor, result),
-                false => results.add(waiter.reactor, result),
-            }
-        }
-        if !takeovers.is_empty() {
-            // A reactor has to propose the commands queued in the meantime, so wake one now.
-            self.mailboxes[0].push(ReactorEvent::ProposalResults(Vec::new()));
-            // Give the previous owners time to disconnect their clients before the CONNACKs.
-            let mailboxes = Arc::clone(&self.mailboxes);
-            self.control
-                .when_visible(revision, Box::new(move || takeovers.send_to(&mailboxes)));
+            results.add(waiter.reactor, result);
         }
         results.send_to(&self.mailboxes);
     }
-}
-
-/// Whether the command has taken a client ID from another node.
-fn is_takeover(result: &ProposalResult) -> bool {
-    let is_granted = !matches!(
-        result.reply,
-        None | Some(Reply::Rejected(_) | Reply::HandoverPending)
-    );
-    is_granted
-        && matches!(
-            result.continuation,
-            Continuation::Claim {
-                takes_over: true,
-                ..
-            }
-        )
 }
