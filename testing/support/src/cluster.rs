@@ -69,9 +69,6 @@ impl Cluster {
         let seeds: Vec<String> = self.cores.iter().map(Node::core_address).collect();
         let mut node = Node::replicant(base_dir, short_name, &seeds.join(","), &token);
         node.listen_mqtt();
-        // A client's queue holds more than any test sends, so that no test depends on how fast its
-        // client reads.
-        node.settings.push("mqtt.max_queue_bytes=64MB".to_owned());
         node
     }
 

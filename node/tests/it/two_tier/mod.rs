@@ -63,19 +63,10 @@ fn shared_subscriptions_span_nodes() {
 
 #[test]
 fn shared_subscriptions_redeliver_when_members_depart() {
-    let _cpu_guard = exclusive_cpu_if_full();
-    let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::form(dir.path(), 3);
-    for name in ["rep1", "rep2", "rep3"] {
-        let mut replicant = cluster.new_replicant(dir.path(), name);
-        // The fixture enlarges client queues, which could hide an overflow during redelivery.
-        replicant
-            .settings
-            .retain(|setting| !setting.starts_with("mqtt.max_queue_bytes="));
-        cluster.add_replicant(replicant);
-    }
-    routing::shared_subscription_redelivers_on_mass_disconnect(&mut cluster);
-    routing::shared_subscription_redelivers_on_node_shutdown(&mut cluster);
+    with_cluster(|cluster| {
+        routing::shared_subscription_redelivers_on_mass_disconnect(cluster);
+        routing::shared_subscription_redelivers_on_node_shutdown(cluster);
+    });
 }
 
 #[test]
