@@ -8,6 +8,7 @@ use clap::{Parser, Subcommand};
 
 use super::options::Target;
 use super::report::Report;
+use super::scenario::abuse::Abuse;
 use super::scenario::backlog::Backlog;
 use super::scenario::connect::Connect;
 use super::scenario::idle::Idle;
@@ -50,6 +51,7 @@ enum Scenario {
     Subscribe(Subscribe),
     Million(MillionFilters),
     Soak(Soak),
+    Abuse(Abuse),
     #[command(alias = "visible")]
     Visibility(Visibility),
     #[command(alias = "take-over")]
@@ -86,6 +88,7 @@ impl Cli {
             Scenario::Reconnect(scenario) => scenario.run(target),
             Scenario::Million(scenario) => scenario.run(target),
             Scenario::Soak(scenario) => scenario.run(target),
+            Scenario::Abuse(scenario) => scenario.run(target),
             Scenario::Idle(scenario) => scenario.run(target),
             Scenario::Connect(scenario) => scenario.run(target),
             Scenario::Login(scenario) => scenario.run(target),

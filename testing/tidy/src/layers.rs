@@ -29,16 +29,17 @@ const TOOLS: &[(&str, &str)] = &[
     ("tidy", ""),
     ("checkers", ""),
     ("faults", ""),
+    ("abuse", "model mqtt"),
     ("test-support", "model mqtt transport admin faults"),
     // The harness spawns a `quorate` binary and must not link the server.
-    ("jepsen", "model admin checkers faults"),
+    ("jepsen", "model admin checkers faults abuse"),
     (
         "sim",
         "model mqtt raft-store transport conf core replicant broker wiring checkers",
     ),
     (
         "benches",
-        "model mqtt raft-store transport auth core broker checkers",
+        "model mqtt raft-store transport auth core broker checkers abuse",
     ),
 ];
 

@@ -5,10 +5,12 @@
 //! - Connections and subscriptions: `connect`, `login`, `idle`, `subscribe`.
 //! - Persistent sessions: `reconnect`, `offline_sessions`, `backlog`.
 //! - Across cluster nodes: `takeover`, `visibility`.
+//! - Isolation: `abuse`, with its well-behaved client in `victim`.
 //!
 //! The private modules are helpers: `plan` sets up publishers and subscribers, `client_group`
 //! drives clients that exchange no messages, and `faulty_subscribers` and `slope` support `soak`.
 
+pub mod abuse;
 pub mod backlog;
 mod client_group;
 pub mod connect;
@@ -25,4 +27,5 @@ pub mod soak;
 pub mod subscribe;
 pub mod takeover;
 pub mod throughput;
+mod victim;
 pub mod visibility;
