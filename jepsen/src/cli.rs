@@ -10,11 +10,13 @@ use std::panic;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::{Args, Parser, Subcommand};
 use quorate_checkers::history::{Event, Phase};
 use quorate_checkers::indexed::IndexedHistory;
-use rustix::process::{Resource, Rlimit, Signal, set_parent_process_death_signal, setrlimit};
+use rustix::process::{
+    Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit,
+};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use thiserror::Error;
 use tokio::runtime::Runtime;
@@ -39,8 +41,11 @@ pub(crate) const EXEC_NODE: &str = "exec-node";
 /// Environment variable with the path of the network namespace that a node must enter.
 pub(crate) const NAMESPACE_ENV: &str = "JEPSEN_NAMESPACE";
 
-/// Data segment limit of each node process, in bytes.
-const NODE_MEMORY_LIMIT: u64 = 1 << 30;
+/// Data segment limit of each node process, in bytes. It leaves room for what the default limits
+/// let an abusive client store.
+const NODE_MEMORY_LIMIT: u64 = 4 << 30;
+/// File descriptors for everything but the clients: relays, admin requests, logs and abusers.
+const RESERVED_FDS: u64 = 512;
 
 const EXIT_USAGE: u8 = 254;
 const EXIT_HARNESS_ERROR: u8 = 255;
@@ -244,6 +249,7 @@ fn validate_settings(settings: &Settings) -> anyhow::Result<()> {
         format!("--cores={}", settings.cores),
         format!("--replicants={}", settings.replicants),
         format!("--clients={}", settings.clients),
+        format!("--fleet-size={}", settings.fleet_size),
         format!("--rate={}", settings.rate),
         format!("--time={}", settings.time),
         format!("--workload={}", settings.workload),
@@ -260,6 +266,19 @@ fn validate_settings(settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Raises the open file limit as far as possible. The nodes inherit it.
+fn raise_fd_limit(clients: usize) -> anyhow::Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let needed = clients as u64 + RESERVED_FDS;
+    ensure!(
+        maximum.is_none_or(|maximum| maximum >= needed),
+        "{clients} clients need {needed} open files: raise the hard limit (ulimit -Hn) or use \
+         fewer clients"
+    );
+    let current = maximum;
+    Ok(setrlimit(Resource::Nofile, Rlimit { current, maximum })?)
+}
+
 fn runtime() -> io::Result<Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -271,6 +290,7 @@ fn run_plan(plan: &Plan, binary: &Binary, out: &Path) -> anyhow::Result<Validity
     if let Some(mutant) = &plan.settings.mutant {
         binary.info().check_mutant(mutant)?;
     }
+    raise_fd_limit(plan.scripts.len())?;
     let results = ResultsDir::new(out, &plan.settings)?;
     results::write_json(&results.plan(), plan)?;
     let info = binary.info();
@@ -380,6 +400,8 @@ fn analyse(results: &ResultsDir) -> anyhow::Result<Validity> {
     let history = IndexedHistory::from_entries(&entries);
     let plan = results::read_json::<Plan>(&results.plan())?.with_scripts();
     let verdict = Verdict::analyse(&plan, &history);
+    let configuration = plan.settings.describe_configuration();
+    console::print_out(format_args!("configuration: {configuration}"));
     if history.phase(Phase::Aborted).is_some() && verdict.validity == Validity::Unknown {
         console::print_out("Unknown: the run was aborted before it finished.");
     } else {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::join_all;
+use quorate_abuse::TOPIC_ROOT;
 use quorate_admin::api::{self, Code, NewRule, NewUser, Permission, Secret};
 use quorate_admin::{AdminClient, ClientError};
 use quorate_checkers::history::{Access, Action, Response, Right, RightChange};
@@ -25,6 +26,8 @@ use crate::recorder::Recorder;
 
 /// The user of the clients that the plan's rights do not concern, once anonymous access has ended.
 pub(crate) const SUPERUSER: &str = "harness";
+/// The user of the abusive clients. It is an ordinary user, to which quotas apply.
+pub(crate) const ABUSER: &str = "abuser";
 
 /// Longer than an election and a lease, for which a change may have to wait.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,12 +66,11 @@ enum Outcome {
 
 impl Operator {
     pub(crate) fn new(cluster: &Cluster, recorder: &Recorder) -> Self {
-        let nodes = |role| {
-            let members = cluster.members_with_role(role).into_iter();
-            members.map(move |index| &cluster.nodes[index])
-        };
-        let cores = nodes(Role::Core).map(|core| (core.name.clone(), core.admin_client()));
-        let replicants = nodes(Role::Replicant).map(|node| node.full_name.clone());
+        let members = || cluster.nodes.iter().filter(|node| node.is_member);
+        let cores = members().filter(|node| node.role == Role::Core);
+        let cores = cores.map(|core| (core.name.clone(), core.admin_client()));
+        let replicants = members().filter(|node| node.serves_clients);
+        let replicants = replicants.map(|node| node.full_name.clone());
         Self {
             cores: cores.collect(),
             replicants: replicants.collect(),
@@ -90,7 +92,7 @@ impl Operator {
             .rights
             .iter()
             .map(|planned| planned.right.user.as_str());
-        let users: BTreeSet<&str> = users.chain([SUPERUSER]).collect();
+        let users: BTreeSet<&str> = users.chain([SUPERUSER, ABUSER]).collect();
         for name in users {
             let user = NewUser {
                 name: name.to_owned(),
@@ -100,6 +102,11 @@ impl Operator {
             let result = self.cores[0].1.add_user(&user).await;
             result.with_context(|| format!("cannot add the user {name}"))?;
         }
+        let filter = format!("{TOPIC_ROOT}/#");
+        let mut rule = NewRule::new(Permission::Allow, api::Action::All, &filter);
+        rule.user = Some(ABUSER.to_owned());
+        let result = self.cores[0].1.add_rule(&rule).await;
+        result.context("cannot add the rule for abusive clients")?;
         let rights = plan.rights.iter().map(|planned| async move {
             let mut right = ManagedRight {
                 plan: planned.clone(),

@@ -20,8 +20,8 @@ use crate::client::{self, Client, MqttEndpoint};
 use crate::cluster::{Cluster, Node};
 use crate::console;
 use crate::monitor::Monitor;
-use crate::nemesis::ActiveFault;
-use crate::operator::{Operator, SUPERUSER};
+use crate::nemesis::{ActiveFault, PlannedFault};
+use crate::operator::{ABUSER, Operator, SUPERUSER};
 use crate::plan::{Op, Plan};
 use crate::recorder::Recorder;
 
@@ -111,27 +111,68 @@ impl Run<'_> {
         phase_tx.send_replace(phase);
     }
 
-    /// Injects and heals the planned faults in turn, while the client tasks generate load.
+    /// Injects and heals the planned faults, while the client tasks generate load. An episode
+    /// starts only once the previous one is over, so a second core is never damaged while the first
+    /// is being repaired.
     async fn run_load(&mut self) -> anyhow::Result<()> {
-        let start = Instant::now();
-        let instant_at = |ms| start + Duration::from_millis(ms);
+        let (plan, start) = (self.plan, Instant::now());
+        let end = start + Duration::from_secs(plan.settings.time);
+        // The time from which the plan's times are measured. It moves when an episode overruns.
+        let mut origin = start;
         // A fault is still observed after it has been healed, because its evidence, such as a new
         // leader, may appear only then.
-        let mut last_fault = None;
-        for (index, fault) in self.plan.faults.iter().enumerate() {
-            self.observe_fault_until(last_fault.as_mut(), instant_at(fault.start_ms))
-                .await?;
-            let active_fault =
-                ActiveFault::inject(index as u32, fault, self.cluster, self.recorder).await?;
-            self.print_event(&active_fault.description);
-            let active_fault = last_fault.insert(active_fault);
-            self.observe_fault_until(Some(active_fault), instant_at(fault.end_ms))
-                .await?;
-            active_fault.heal(self.cluster).await?;
-            self.print_event("fault healed");
+        let (mut faults, mut first_id) = (Vec::<ActiveFault>::new(), 0);
+        for episode in plan.episodes() {
+            let due = Duration::from_millis(episode[0].start_ms);
+            origin += (origin + due).elapsed();
+            let end_ms = episode.iter().map(|fault| fault.end_ms).max();
+            let episode_end = origin + Duration::from_millis(end_ms.unwrap_or_default());
+            let is_too_late = origin > start && episode_end > end;
+            if is_too_late || faults.iter().any(ActiveFault::is_unrepaired) {
+                self.print_event("remaining faults skipped, because an earlier one overran");
+                break;
+            }
+            self.observe_until(&mut faults, origin + due).await?;
+            faults = self.run_episode(episode, first_id, origin).await?;
+            first_id += episode.len() as u32;
         }
-        let end = instant_at(self.plan.settings.time * 1_000);
-        self.observe_fault_until(last_fault.as_mut(), end).await
+        self.observe_until(&mut faults, end).await
+    }
+
+    /// Returns the episode's faults once all of them are over.
+    async fn run_episode(
+        &mut self,
+        episode: &[PlannedFault],
+        first_id: u32,
+        origin: Instant,
+    ) -> anyhow::Result<Vec<ActiveFault>> {
+        // The time of each step, whether it heals the fault or injects it, and the fault's index.
+        let mut steps = Vec::new();
+        for (index, fault) in episode.iter().enumerate() {
+            steps.extend([(fault.start_ms, false, index), (fault.end_ms, true, index)]);
+        }
+        steps.sort_unstable();
+        let abuser = (!self.plan.rights.is_empty()).then_some(ABUSER);
+        let mut faults: Vec<ActiveFault> = Vec::new();
+        for (at_ms, is_healing, index) in steps {
+            let at = origin + Duration::from_millis(at_ms);
+            self.observe_until(&mut faults, at).await?;
+            if is_healing {
+                faults[index].heal(self.cluster).await?;
+                self.print_event(&format!("ended: {}", faults[index].description));
+            } else {
+                let (id, fault) = (first_id + index as u32, &episode[index]);
+                let fault =
+                    ActiveFault::inject(id, fault, abuser, self.cluster, self.recorder).await?;
+                self.print_event(&fault.description);
+                faults.push(fault);
+            }
+        }
+        while !faults.iter().all(ActiveFault::is_over) {
+            let deadline = Instant::now() + POLL_INTERVAL;
+            self.observe_until(&mut faults, deadline).await?;
+        }
+        Ok(faults)
     }
 
     fn print_event(&self, event: &str) {
@@ -139,18 +180,17 @@ impl Run<'_> {
         console::print_err(format_args!("  {seconds:>5.1} s  {event}"));
     }
 
-    /// Like `supervise_until`, but also looks for evidence that the fault took effect, and records
-    /// that evidence in the history.
-    async fn observe_fault_until(
+    /// Like `supervise_until`, but also polls the faults.
+    async fn observe_until(
         &mut self,
-        mut active_fault: Option<&mut ActiveFault>,
+        faults: &mut [ActiveFault],
         deadline: Instant,
     ) -> anyhow::Result<()> {
         while Instant::now() < deadline {
             self.supervise_until(deadline.min(Instant::now() + 2 * POLL_INTERVAL))
                 .await?;
-            if let Some(active_fault) = &mut active_fault {
-                active_fault.try_confirm(self.cluster).await?;
+            for fault in faults.iter_mut() {
+                fault.poll(self.cluster).await?;
             }
         }
         Ok(())
@@ -249,13 +289,13 @@ impl Run<'_> {
     async fn record_state_dumps(&self) {
         for node in self.cluster.nodes.iter().filter(|node| node.is_member) {
             let dump = self.dump_state(node).await;
-            self.recorder.record(match dump {
-                Ok(dump) => Event::StateDump(dump),
-                Err(error) => Event::AdminCommand {
-                    description: format!("listing the routes and clients of {}", node.name),
-                    error: Some(error.to_string()),
-                },
+            self.recorder.record(Event::AdminCommand {
+                description: format!("listing the routes and clients of {}", node.name),
+                error: dump.as_ref().err().map(ToString::to_string),
             });
+            if let Ok(dump) = dump {
+                self.recorder.record(Event::StateDump(dump));
+            }
         }
     }
 

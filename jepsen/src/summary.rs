@@ -49,7 +49,16 @@ pub(crate) fn print(dir: &Path) -> anyhow::Result<Validity> {
             }
         };
         let settings = plan.settings;
-        let key = (settings.workload, settings.nemesis, settings.tier.name());
+        // Runs with overrides get rows of their own, because they do not test the defaults.
+        let workload = match settings.overrides.is_empty() {
+            true => settings.workload,
+            false => format!(
+                "{} with {}",
+                settings.workload,
+                settings.overrides.join(" ")
+            ),
+        };
+        let key = (workload, settings.nemesis, settings.tier.name());
         let row = rows.entry(key).or_default();
         row.runs += 1;
         row.seconds += verdict.totals.seconds;

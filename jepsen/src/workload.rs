@@ -8,7 +8,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser};
 use quorate_checkers::history::Access;
 use quorate_checkers::rng::Rng;
 
-use crate::plan::{Op, ScriptBuilder, Settings, Subscription};
+use crate::plan::{Op, ScriptBuilder, Settings, Step, Subscription};
 
 struct Workload {
     name: &'static str,
@@ -74,11 +74,18 @@ const WORKLOADS: &[Workload] = &[
     },
 ];
 
-/// Never combined with other workloads, because users and rules change how nodes treat all clients.
+/// Never part of `mixed`, because users and rules change how nodes treat all clients.
 const REVOCATION: &Workload = &Workload {
     name: "revocation",
     help: "rights are granted and revoked while their users publish and subscribe",
     generate: revocation,
+};
+
+/// Never combined with other workloads, because of its size.
+const FLEET: &Workload = &Workload {
+    name: "fleet",
+    help: "thousands of persistent sessions (--fleet-size) with a topic each",
+    generate: fleet,
 };
 
 /// With fewer clients, shared subscriptions would have a single member and publishers would not
@@ -87,18 +94,21 @@ const MIN_CLIENTS_PER_WORKLOAD: u32 = 6;
 
 const ALWAYS_IN_MIXED: &str = "qos";
 /// The `--workload` values that combine several workloads.
-const MIXED: &str = "mixed";
-const ALL: &str = "all";
+pub(crate) const MIXED: &str = "mixed";
+pub(crate) const ALL: &str = "all";
 
 /// The parser for `--workload`, with help for each value.
 pub(crate) fn value_parser() -> PossibleValuesParser {
     let names = WORKLOADS
         .iter()
-        .chain([REVOCATION])
+        .chain([REVOCATION, FLEET])
         .map(|workload| (workload.name, workload.help));
     let combinations = [
         (MIXED, "qos and two other workloads chosen by the seed"),
-        (ALL, "all workloads except revocation at once"),
+        (
+            ALL,
+            "all workloads except fleet at once, which exercises every property",
+        ),
     ];
     let values = names.chain(combinations);
     let values = values.map(|(name, help)| PossibleValue::new(name).help(help));
@@ -108,7 +118,7 @@ pub(crate) fn value_parser() -> PossibleValuesParser {
 fn select(settings: &Settings) -> Vec<&'static Workload> {
     let is_named = |workload: &&Workload, name: &str| workload.name == name;
     match settings.workload.as_str() {
-        ALL => WORKLOADS.iter().collect(),
+        ALL => WORKLOADS.iter().chain([REVOCATION]).collect(),
         MIXED => {
             // Always include `qos`, because message delivery is the most basic guarantee.
             let (required, mut others): (Vec<&Workload>, Vec<&Workload>) = WORKLOADS
@@ -120,7 +130,7 @@ fn select(settings: &Settings) -> Vec<&'static Workload> {
         }
         name => WORKLOADS
             .iter()
-            .chain([REVOCATION])
+            .chain([REVOCATION, FLEET])
             .filter(|workload| is_named(workload, name))
             .collect(),
     }
@@ -134,7 +144,17 @@ pub(crate) fn describe(settings: &Settings) -> String {
         .collect();
     match selected[..] {
         [only] => only.to_owned(),
+        _ if settings.workload == ALL => ALL.to_owned(),
         _ => format!("{} ({})", settings.workload, selected.join(", ")),
+    }
+}
+
+/// How long the clients take to connect at the start of the load. Faults begin only afterwards.
+pub(crate) fn ramp_up_ms(settings: &Settings) -> u64 {
+    match settings.workload == FLEET.name {
+        // At most half of what exceeds the shortest load.
+        true => u64::from(settings.fleet_size).min(settings.time.saturating_sub(5) * 500),
+        false => 0,
     }
 }
 
@@ -230,7 +250,7 @@ fn qos(builder: &mut ScriptBuilder<'_>) {
 
 /// Tests that a persistent session resumes on any node without losing messages.
 fn session(builder: &mut ScriptBuilder<'_>) {
-    let replicants = u64::from(builder.settings.replicants);
+    let replicants = u64::from(builder.settings.serving_nodes());
     let publishers = builder.client_share(40, 2);
     for index in 0..publishers {
         let is_persistent = index % 2 == 1;
@@ -292,7 +312,7 @@ fn order(builder: &mut ScriptBuilder<'_>) {
 
 /// Tests that after a takeover only a client's newest connection is served.
 fn owner(builder: &mut ScriptBuilder<'_>) {
-    let replicants = u64::from(builder.settings.replicants);
+    let replicants = u64::from(builder.settings.serving_nodes());
     let clients = builder.client_share(100, 1);
     for _ in 0..clients {
         // Only the driver for persistent sessions can keep the old connection open.
@@ -367,7 +387,7 @@ fn shared(builder: &mut ScriptBuilder<'_>) {
             retain: false,
         });
     }
-    let replicants = u64::from(builder.settings.replicants);
+    let replicants = u64::from(builder.settings.serving_nodes());
     for index in 0..builder.client_share(60, 2) {
         let is_persistent = index % 3 > 0;
         let group = if is_persistent { "blue" } else { "red" };
@@ -386,11 +406,14 @@ fn shared(builder: &mut ScriptBuilder<'_>) {
 }
 
 /// Tests that a will is published exactly once after an abrupt disconnect and never after a
-/// graceful one.
+/// graceful one. Every node has both kinds of client, so that any node that fails holds a will and
+/// a subscriber on another node sees it.
 fn will(builder: &mut ScriptBuilder<'_>) {
-    let devices = builder.client_share(70, 1);
-    for _ in 0..devices {
-        builder.add_client("device").has_will = true;
+    let nodes = builder.settings.serving_nodes();
+    let devices = builder.client_share(70, nodes);
+    for index in 0..devices {
+        let device = builder.add_client("device");
+        (device.has_will, device.replicant) = (true, index % nodes);
         let disconnect_rate = builder.rate_share(devices).min(0.5);
         builder.add_steps(disconnect_rate, |rng| Op::Disconnect {
             graceful: rng.percent(40),
@@ -398,8 +421,8 @@ fn will(builder: &mut ScriptBuilder<'_>) {
             next_replicant: None,
         });
     }
-    for _ in 0..builder.client_share(30, 1) {
-        builder.add_client("sub").subscribe("will/#", 1);
+    for index in 0..builder.client_share(30, nodes) {
+        builder.add_client("sub").subscribe("will/#", 1).replicant = index % nodes;
     }
 }
 
@@ -426,7 +449,7 @@ fn prefix(builder: &mut ScriptBuilder<'_>) {
 /// Tries to leave stale ("ghost") clients and routes in the cluster state, which the property
 /// `no stale entries` looks for.
 fn ghost(builder: &mut ScriptBuilder<'_>) {
-    let replicants = u64::from(builder.settings.replicants);
+    let replicants = u64::from(builder.settings.serving_nodes());
     let clients = builder.client_share(100, 2);
     for index in 0..clients {
         let script = builder.add_client("client");
@@ -439,6 +462,37 @@ fn ghost(builder: &mut ScriptBuilder<'_>) {
             offline_ms: rng.below(1_500),
             next_replicant: Some(rng.below(replicants) as u32),
         });
+    }
+}
+
+/// Tests that thousands of persistent sessions fail over without loss. Each device subscribes to
+/// its own topic and publishes, at least once, to that of the next device. The size of the history
+/// therefore depends on the rate and the number of devices, but not on their product.
+fn fleet(builder: &mut ScriptBuilder<'_>) {
+    let settings = builder.settings;
+    let (devices, ramp_up_ms) = (u64::from(settings.fleet_size), ramp_up_ms(settings));
+    let (first_ms, end_ms) = (ramp_up_ms + 1_000, settings.time * 1_000);
+    let interval_ms = (devices * 1_000 / u64::from(builder.rate)).clamp(1, end_ms - first_ms);
+    builder
+        .add_client("backend")
+        .subscribe("fleet/+", 1)
+        .is_persistent = true;
+    for index in 0..devices {
+        let phase_ms = builder.rng.below(interval_ms);
+        let op = Op::Publish {
+            topic: format!("fleet/{}", (index + 1) % devices),
+            qos: *builder.rng.pick(&[1, 1, 1, 2]),
+            retain: false,
+        };
+        let device = builder.add_client("device");
+        device.subscribe(format!("fleet/{index}"), 2).is_persistent = true;
+        device.start_ms = index * ramp_up_ms / devices;
+        // Like real devices, these rarely ping, and wait out the queue of a mass reconnect.
+        (device.keep_alive_s, device.connect_timeout_ms) = (60, 30_000);
+        for at_ms in (first_ms + phase_ms..end_ms).step_by(interval_ms as usize) {
+            let op = op.clone();
+            device.steps.push(Step { at_ms, op });
+        }
     }
 }
 
@@ -515,7 +569,7 @@ fn add_guest(builder: &mut ScriptBuilder<'_>, round: u64) -> String {
     builder.add_right(&user, Access::Subscribe, &topic);
     let revoke_ms = revocation_time(builder, round, CLIENT_ROUNDS);
     builder.add_right(&user, Access::Login, &topic).revoke_ms = Some(revoke_ms);
-    let replicants = builder.settings.replicants;
+    let replicants = builder.settings.serving_nodes();
     let rate = builder.rate_share(replicants) * 0.1 / CLIENT_ROUNDS as f64;
     for replicant in 0..replicants {
         let qos = ((round + u64::from(replicant)) % 3) as u8;
@@ -532,7 +586,7 @@ fn add_guest(builder: &mut ScriptBuilder<'_>, round: u64) -> String {
 
 /// Adds three publishers to each replicant, with a maximum QoS of 0, 1 and 2.
 fn add_writers(builder: &mut ScriptBuilder<'_>, topics: &[(String, bool)]) {
-    let replicants = builder.settings.replicants;
+    let replicants = builder.settings.serving_nodes();
     let rate = builder.rate_share(3 * replicants) * 0.9;
     for max_qos in 0..3 {
         // On a cut-off node, a QoS 2 or retained message delays the packets that follow it. The
@@ -554,7 +608,7 @@ fn add_writers(builder: &mut ScriptBuilder<'_>, topics: &[(String, bool)]) {
 
 fn add_readers(builder: &mut ScriptBuilder<'_>) {
     const FILTER: &str = "rights/#";
-    let replicants = builder.settings.replicants;
+    let replicants = builder.settings.serving_nodes();
     for replicant in 0..replicants {
         for is_persistent in [false, true] {
             let client = builder.add_user_client("reader", replicant);
@@ -584,7 +638,7 @@ fn add_readers(builder: &mut ScriptBuilder<'_>) {
 
 /// Adds a group with persistent and a group with clean sessions for each topic `jobs/N`.
 fn add_workers(builder: &mut ScriptBuilder<'_>) {
-    let replicants = builder.settings.replicants;
+    let replicants = builder.settings.serving_nodes();
     for (group, is_persistent) in [("blue", true), ("red", false)] {
         let standby = builder.rng.below(u64::from(replicants)) as u32;
         let workers = (0..replicants).map(|replicant| ("worker", replicant));
@@ -601,18 +655,73 @@ fn add_workers(builder: &mut ScriptBuilder<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Plan;
     use crate::plan::tests::settings;
+    use crate::plan::{Plan, Script};
 
     #[test]
-    fn only_the_revocation_workload_has_rights() {
+    fn mixed_workload_has_no_rights() {
         for seed in 0..10 {
-            for workload in [MIXED, ALL] {
-                assert!(
-                    Plan::new(settings(workload, "none", seed))
-                        .rights
-                        .is_empty()
-                );
+            assert!(Plan::new(settings(MIXED, "none", seed)).rights.is_empty());
+        }
+    }
+
+    /// Covers the properties that need particular operations. Any run checks the others.
+    #[test]
+    fn default_workload_exercises_every_property() {
+        for seed in 0..100 {
+            let plan = Plan::new(settings(ALL, "all", seed));
+            let has_step = |predicate: fn(&Script, &Op) -> bool| {
+                let mut scripts = plan.scripts.iter();
+                scripts.any(|script| script.steps.iter().any(|step| predicate(script, &step.op)))
+            };
+            let steps: [fn(&Script, &Op) -> bool; 9] = [
+                |_, op| matches!(op, Op::Publish { qos: 2, .. }),
+                |_, op| matches!(op, Op::Publish { retain: true, .. }),
+                |_, op| matches!(op, Op::Publish { topic, .. } if topic.starts_with("shared/")),
+                |_, op| matches!(op, Op::ReadRetained { .. }),
+                |_, op| matches!(op, Op::Subscribe(_)),
+                |_, op| matches!(op, Op::Takeover { .. }),
+                |script, op| script.is_persistent && matches!(op, Op::Disconnect { .. }),
+                |script, op| script.has_will && matches!(op, Op::Disconnect { graceful: true, .. }),
+                |script, op| {
+                    script.has_will
+                        && matches!(
+                            op,
+                            Op::Disconnect {
+                                graceful: false,
+                                ..
+                            }
+                        )
+                },
+            ];
+            assert_eq!(steps.map(has_step), [true; 9], "seed {seed}");
+            assert!(plan.rights.iter().any(|right| right.revoke_ms.is_some()));
+            for node in 0..plan.settings.replicants {
+                let scripts = || {
+                    plan.scripts
+                        .iter()
+                        .filter(|script| script.replicant == node)
+                };
+                assert!(scripts().any(|script| script.has_will), "seed {seed}");
+                let mut filters = scripts().flat_map(|script| &script.subscriptions);
+                assert!(filters.any(|subscription| subscription.filter == "will/#"));
+            }
+        }
+    }
+
+    #[test]
+    fn every_fleet_device_publishes_and_the_history_stays_small() {
+        for time in [5, 60] {
+            let mut settings = settings(FLEET.name, "all", 1);
+            settings.time = time;
+            let plan = Plan::new(settings).validated().unwrap();
+            let scripts = plan.scripts.iter();
+            let devices = scripts.filter(|script| script.client_id.starts_with("device"));
+            let devices: Vec<&Script> = devices.collect();
+            assert_eq!(devices.len(), 10_000);
+            for device in devices {
+                assert!(device.is_persistent && device.start_ms < plan.faults[0].start_ms);
+                assert!((1..=2).contains(&device.steps.len()));
             }
         }
     }

@@ -1,5 +1,5 @@
 //! One MQTT connection of a test client. Records each request in the history, then passes it to a
-//! driver task: rumqttc for clean sessions, or the hand-written `raw` driver for persistent ones.
+//! driver task: rumqttc for clean MQTT 5 sessions, or the hand-written `raw` driver for the others.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use quorate_checkers::history::{Action, Message, Response};
 use rumqttc::v5::AsyncClient;
 use rumqttc::v5::mqttbytes::QoS;
 use rumqttc::v5::mqttbytes::v5::LastWill;
+use rustls::ClientConfig;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -36,6 +37,10 @@ pub(super) struct ConnectOptions {
     pub(super) user: Option<String>,
     pub(super) node: String,
     pub(super) address: SocketAddr,
+    /// `None` for plain TCP.
+    pub(super) tls: Option<Arc<ClientConfig>>,
+    pub(super) is_mqtt3: bool,
+    pub(super) keep_alive_s: u16,
     pub(super) will: Option<Message>,
     /// Client-side state of a persistent session; `None` for a clean session.
     pub(super) session: Option<Arc<Mutex<SessionState>>>,
@@ -93,7 +98,10 @@ impl Connection {
             tracker: Arc::clone(&tracker),
             state: state_tx,
         };
-        let (session, connect_timeout) = (options.session.clone(), options.connect_timeout);
+        // The `raw` driver needs session state even if that lasts for only one connection.
+        let session = options.session.clone();
+        let session = session.or_else(|| options.is_mqtt3.then(Arc::default));
+        let connect_timeout = options.connect_timeout;
         let (sender, driver) = match session.clone() {
             None => {
                 let (requests, driver) = rumqttc_driver::start(options, reporter);

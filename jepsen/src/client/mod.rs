@@ -6,8 +6,9 @@
 //! detect a node that applies it late.
 //!
 //! - `connection`: one MQTT connection, backed by one of two drivers.
-//! - `rumqttc_driver`: the driver for clean sessions, built on rumqttc's event loop.
-//! - `raw`: the hand-written driver for persistent sessions.
+//! - `rumqttc_driver`: the driver for clean MQTT 5 sessions, built on rumqttc's event loop.
+//! - `raw`: the hand-written driver for persistent sessions and for MQTT 3.1.1.
+//! - `v3`: the MQTT 3.1.1 encoding of that driver's packets.
 //! - `tracker`: matches acknowledgements to pending operations.
 //! - `payload`: checksummed message payloads.
 
@@ -16,6 +17,7 @@ mod payload;
 mod raw;
 mod rumqttc_driver;
 mod tracker;
+mod v3;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,12 +26,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_checkers::history::{Access, Message, Phase, Right};
+use rustls::ClientConfig;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::connection::{ConnectOptions, Connection, ConnectionState};
 use self::raw::SessionState;
-use crate::plan::{Op, Script, Step};
+use crate::plan::{Op, Script, Step, default_keep_alive_s};
 use crate::recorder::Recorder;
 
 /// The password of every user.
@@ -38,8 +41,10 @@ pub(crate) const PASSWORD: &str = "password-of-the-harness";
 /// Steps overdue by more than this are skipped, so that a client does not send a burst after a
 /// stall. Also the interval between probes on superseded connections.
 const MAX_STEP_DELAY: Duration = Duration::from_secs(1);
-/// Delay before reconnecting, and the interval at which an idle client checks its connection.
+/// Delay before reconnecting, and the interval at which a client that is not ready checks again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// A ready client waits for events instead, so that thousands of them need little CPU.
+const READY_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// A topic is assumed to have no retained message if none arrives within this time.
 const RETAINED_READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many superseded connections a client keeps open.
@@ -50,6 +55,8 @@ const MAX_SUPERSEDED_CONNECTIONS: usize = 3;
 pub(crate) struct MqttEndpoint {
     pub(crate) node: String,
     pub(crate) address: SocketAddr,
+    /// The TLS listener, if the run has one, and a configuration that trusts its certificate.
+    pub(crate) tls: Option<(SocketAddr, Arc<ClientConfig>)>,
 }
 
 /// A client that executes its script and reconnects whenever its connection ends.
@@ -76,7 +83,7 @@ pub(crate) struct Client {
     /// Whether all subscriptions were acknowledged when the previous connection ended. If not, they
     /// are sent again even if the session is resumed.
     is_subscribed: bool,
-    /// The end of the offline time that the last `Op::Disconnect` step asked for.
+    /// The time of the first connect, or the end of the offline time of the last `Op::Disconnect`.
     reconnect_at: Instant,
     /// Each topic that the script publishes to, with its retain flag, for `send_final_publishes`.
     topics: BTreeSet<(String, bool)>,
@@ -106,6 +113,7 @@ impl Client {
                 last_publishes.insert(topic.clone(), (*qos, *retain));
             }
         }
+        let reconnect_at = now + Duration::from_millis(script.start_ms);
         let client = Self {
             topics,
             last_publishes,
@@ -127,7 +135,7 @@ impl Client {
             superseded: Vec::new(),
             last_probe: now,
             is_subscribed: false,
-            reconnect_at: now,
+            reconnect_at,
         };
         (client, ready_rx)
     }
@@ -174,7 +182,15 @@ impl Client {
                 .peek()
                 .map(|step| self.start + Duration::from_millis(step.at_ms));
             let has_step = phase == Phase::Load && next_step_at.is_some();
-            let next_poll = Instant::now() + RETRY_INTERVAL;
+            let poll_interval = match is_ready && self.superseded.is_empty() {
+                true => READY_POLL_INTERVAL,
+                false => RETRY_INTERVAL,
+            };
+            let next_poll = Instant::now() + poll_interval;
+            let state = self
+                .connection
+                .as_ref()
+                .map(|connection| connection.state.clone());
             tokio::select! {
                 () = sleep_until(next_step_at.unwrap_or(next_poll)), if has_step => {
                     if let Some(step) = steps.next() {
@@ -182,6 +198,7 @@ impl Client {
                     }
                 }
                 () = sleep_until(next_poll) => {}
+                Some(()) = after_close(state) => {}
                 _ = self.phase.changed() => {}
                 Ok(()) = self.revoked.changed() => self.probe_revoked(),
             }
@@ -213,11 +230,16 @@ impl Client {
             let topic = format!("will/{}", self.script.client_id);
             self.messages.next_message(topic, 1, false)
         });
+        let tls = endpoint.tls.clone().filter(|_| self.script.uses_tls);
+        let (tls_address, tls) = tls.unzip();
         let options = ConnectOptions {
             client_id: self.script.client_id.clone(),
             user: self.script.user.clone(),
             node: endpoint.node.clone(),
-            address: endpoint.address,
+            address: tls_address.unwrap_or(endpoint.address),
+            tls,
+            is_mqtt3: self.script.is_mqtt3,
+            keep_alive_s: self.script.keep_alive_s,
             will,
             session: self.session.clone(),
             connect_timeout: Duration::from_millis(self.script.connect_timeout_ms),
@@ -316,6 +338,16 @@ impl Client {
     }
 }
 
+/// Waits for a connection to close. The pause that follows limits the rate of reconnects.
+async fn after_close(state: Option<watch::Receiver<ConnectionState>>) -> Option<()> {
+    let mut state = state?;
+    while *state.borrow_and_update() != ConnectionState::Closed {
+        state.changed().await.ok()?;
+    }
+    sleep(RETRY_INTERVAL / 2).await;
+    Some(())
+}
+
 /// Creates messages with unique IDs of the form `RUN.CLIENT.SEQUENCE`.
 struct MessageGenerator {
     run_id: String,
@@ -348,6 +380,9 @@ pub(crate) async fn read_retained(
         user,
         node: endpoint.node.clone(),
         address: endpoint.address,
+        tls: None,
+        is_mqtt3: false,
+        keep_alive_s: default_keep_alive_s(),
         will: None,
         session: None,
         connect_timeout: RETAINED_READ_TIMEOUT,

@@ -1,4 +1,4 @@
-//! Hand-written MQTT 5 driver for clients with persistent sessions. It uses only rumqttc's codec.
+//! Hand-written driver for persistent sessions and for MQTT 3.1.1. It uses only rumqttc's codecs.
 //!
 //! Unlike rumqttc's event loop, it carries session state from one broker node to another,
 //! retransmits unacknowledged publishes, and can keep a connection open after a takeover.
@@ -20,20 +20,20 @@ use rumqttc::v5::mqttbytes::v5::{
     Packet, PingReq, PubAck, PubComp, PubRec, PubRel, Publish, Subscribe, Unsubscribe,
 };
 use rumqttc::v5::mqttbytes::{Error as CodecError, QoS};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval_at};
+use tokio_rustls::TlsConnector;
 
 use super::connection::{ConnectOptions, ConnectionState, to_last_will, to_qos};
 use super::tracker::{PendingRequest, RequestTracker, is_accepted};
-use super::{PASSWORD, payload};
+use super::{PASSWORD, payload, v3};
 
-const KEEP_ALIVE_S: u16 = 10;
-const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// The connection is considered dead if nothing is received for this long.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The connection is considered dead if nothing is received for this many ping intervals.
+const IDLE_PINGS: u32 = 3;
 const SESSION_EXPIRY_S: u32 = 3_600;
 const REQUEST_QUEUE_CAPACITY: usize = 500;
 
@@ -131,12 +131,13 @@ pub(super) fn start(
 ) -> (mpsc::Sender<Request>, JoinHandle<()>) {
     let (request_tx, request_rx) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
     let task = tokio::spawn(async move {
-        let stream = match TcpStream::connect(options.address).await {
+        let stream = match open_stream(&options).await {
             Ok(stream) => stream,
             Err(error) => return reporter.closed(&error.to_string()),
         };
         let mut driver = Driver {
             stream,
+            is_mqtt3: options.is_mqtt3,
             input: BytesMut::new(),
             output: BytesMut::new(),
             reporter,
@@ -152,8 +153,24 @@ pub(super) fn start(
     (request_tx, task)
 }
 
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+async fn open_stream(options: &ConnectOptions) -> io::Result<Box<dyn Stream>> {
+    let stream = TcpStream::connect(options.address).await?;
+    stream.set_nodelay(true)?;
+    let Some(config) = options.tls.clone() else {
+        return Ok(Box::new(stream));
+    };
+    let name = ServerName::IpAddress(options.address.ip().into());
+    let stream = TlsConnector::from(config).connect(name, stream).await?;
+    Ok(Box::new(stream))
+}
+
 struct Driver {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
+    is_mqtt3: bool,
     input: BytesMut,
     output: BytesMut,
     reporter: StateReporter,
@@ -163,13 +180,12 @@ struct Driver {
 
 impl Driver {
     async fn handshake(&mut self, options: &ConnectOptions) -> io::Result<()> {
-        self.stream.set_nodelay(true)?;
         let mut properties = ConnectProperties::new();
         properties.session_expiry_interval = Some(SESSION_EXPIRY_S);
         let connect = Connect {
-            keep_alive: KEEP_ALIVE_S,
+            keep_alive: options.keep_alive_s,
             client_id: options.client_id.clone(),
-            clean_start: false,
+            clean_start: options.session.is_none(),
             properties: Some(properties),
         };
         let will = options.will.as_ref().map(to_last_will);
@@ -230,7 +246,8 @@ impl Driver {
         mut request_rx: mpsc::Receiver<Request>,
     ) -> io::Result<()> {
         self.handshake(options).await?;
-        let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
+        let ping_interval = Duration::from_secs(options.keep_alive_s.max(1).into()) / 2;
+        let mut ping = interval_at(Instant::now() + ping_interval, ping_interval);
         loop {
             while let Some(packet) = self.decode_packet()? {
                 self.handle_packet(packet)?;
@@ -249,12 +266,18 @@ impl Driver {
                         let disconnect = Disconnect::new(DisconnectReasonCode::NormalDisconnection);
                         self.write_packet(&Packet::Disconnect(disconnect))?;
                         self.flush().await?;
-                        return self.stream.shutdown().await;
+                        self.stream.shutdown().await?;
+                        // Closing with unread input resets the connection, and the node could
+                        // then miss the DISCONNECT.
+                        while self.stream.read_buf(&mut self.input).await? > 0 {
+                            self.input.clear();
+                        }
+                        return Ok(());
                     }
                     Some(request) => self.send_request(request)?,
                 },
                 _ = ping.tick() => {
-                    if self.last_received.elapsed() > IDLE_TIMEOUT {
+                    if self.last_received.elapsed() > ping_interval * IDLE_PINGS {
                         return Err(io::Error::other("timed out waiting for data from the node"));
                     }
                     self.write_packet(&Packet::PingReq(PingReq))?;
@@ -385,12 +408,16 @@ impl Driver {
 
     /// Encodes `packet` into the output buffer; `flush` sends it.
     fn write_packet(&mut self, packet: &Packet) -> io::Result<()> {
+        if self.is_mqtt3 {
+            return v3::write(packet, &mut self.output);
+        }
         let result = packet.write(&mut self.output, None);
         result.map(|_| ()).map_err(io::Error::other)
     }
 
     async fn flush(&mut self) -> io::Result<()> {
-        self.stream.write_all_buf(&mut self.output).await
+        self.stream.write_all_buf(&mut self.output).await?;
+        self.stream.flush().await
     }
 
     async fn read_packet(&mut self) -> io::Result<Packet> {
@@ -405,6 +432,9 @@ impl Driver {
     }
 
     fn decode_packet(&mut self) -> io::Result<Option<Packet>> {
+        if self.is_mqtt3 {
+            return v3::read(&mut self.input);
+        }
         match Packet::read(&mut self.input, None) {
             Ok(packet) => Ok(Some(packet)),
             Err(CodecError::InsufficientBytes(_)) => Ok(None),

@@ -1,11 +1,11 @@
-//! Connection driver for clean sessions, built on rumqttc's event loop so that the broker is tested
-//! against an independent MQTT client.
+//! Connection driver for clean MQTT 5 sessions, built on rumqttc's event loop so that the broker is
+//! tested against an independent MQTT client.
 
 use std::time::Duration;
 
-use rumqttc::Outgoing;
 use rumqttc::v5::mqttbytes::v5::Packet;
 use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
+use rumqttc::{Outgoing, TlsConfiguration, Transport};
 use tokio::task::JoinHandle;
 
 use super::PASSWORD;
@@ -13,7 +13,6 @@ use super::connection::{ConnectOptions, to_last_will};
 use super::raw::StateReporter;
 use super::tracker::PendingRequest;
 
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const REQUEST_QUEUE_CAPACITY: usize = 500;
 /// Kept low because rumqttc preallocates a slot for every usable packet ID.
 const MAX_IN_FLIGHT: u16 = 1_000;
@@ -26,9 +25,12 @@ pub(super) fn start(
     let host = connect.address.ip().to_string();
     let mut options = MqttOptions::new(connect.client_id, host, connect.address.port());
     options
-        .set_keep_alive(KEEP_ALIVE)
+        .set_keep_alive(Duration::from_secs(connect.keep_alive_s.into()))
         .set_outgoing_inflight_upper_limit(MAX_IN_FLIGHT)
         .set_clean_start(true);
+    if let Some(config) = connect.tls {
+        options.set_transport(Transport::Tls(TlsConfiguration::Rustls(config)));
+    }
     if let Some(user) = &connect.user {
         options.set_credentials(user, PASSWORD);
     }

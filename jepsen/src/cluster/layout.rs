@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 const TRANSPORT_PORT: u16 = 14_370;
 const ADMIN_PORT: u16 = 18_083;
 const MQTT_PORT: u16 = 11_883;
+const TLS_PORT: u16 = 18_883;
 /// In loopback mode, a node reaches the node with index `i` through a relay on this port plus `i`.
 const RELAY_BASE_PORT: u16 = 15_000;
 
@@ -88,6 +89,11 @@ impl Layout {
         }
     }
 
+    /// The name that the cluster uses, such as `core1@127.77.0.1`.
+    pub(super) fn full_name(&self, node: usize) -> String {
+        format!("{}@{}", self.name(node), self.ip(node))
+    }
+
     pub(super) const fn ip(&self, node: usize) -> Ipv4Addr {
         let number = node as u8 + 1;
         match self.network_mode {
@@ -118,6 +124,10 @@ impl Layout {
 
     pub(super) fn mqtt_address(&self, node: usize) -> SocketAddr {
         (self.ip(node), MQTT_PORT).into()
+    }
+
+    pub(super) fn tls_address(&self, node: usize) -> SocketAddr {
+        (self.ip(node), TLS_PORT).into()
     }
 
     /// The address at which node `from` reaches node `to`.

@@ -38,7 +38,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn data_dir(&self) -> PathBuf {
+    pub(crate) fn data_dir(&self) -> PathBuf {
         match &self.loop_disk {
             Some(loop_disk) => loop_disk.mount_point().join("data"),
             None => self.data_dir.clone(),

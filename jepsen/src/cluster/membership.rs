@@ -16,22 +16,17 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const FAULT_STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Cluster {
+    /// Starts the cores, which form the cluster through discovery, and then the replicants.
     pub(crate) async fn form(&mut self) -> anyhow::Result<()> {
         let cores = self.members_with_role(Role::Core);
         for core in &cores {
             self.nodes[*core].start()?;
         }
-        for core in &cores {
-            self.await_ready(*core).await?;
-        }
-        for core in cores.iter().skip(1) {
-            self.join(*core, cores[0]).await?;
+        for core in cores {
+            self.await_ready(core).await?;
         }
         for replicant in self.members_with_role(Role::Replicant) {
             self.nodes[replicant].start()?;
-        }
-        for core in cores {
-            self.nodes[core].mark_joined();
         }
         let deadline = Instant::now() + STEP_TIMEOUT;
         while let Some(problem) = self.convergence_problem().await {
@@ -57,7 +52,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until a newly started core has formed its own single-node cluster.
+    /// Waits until a newly started core is a member of a cluster that has a leader.
     async fn await_ready(&mut self, core: usize) -> anyhow::Result<()> {
         let deadline = Instant::now() + STEP_TIMEOUT;
         loop {

@@ -1,6 +1,7 @@
 //! The cluster under test: its node processes and the network between them. Nodes are identified by
 //! their index in `Cluster::nodes`.
 //!
+//! - `config`, `tls`: the configuration of a node, and the certificate of its TLS listener.
 //! - `layout`: node names and addresses.
 //! - `machine`: each node's fault-injecting disk and clock.
 //! - `membership`: forms the cluster, and adds and removes nodes.
@@ -8,21 +9,24 @@
 //! - `node`: one node process.
 //! - `work_dir`: the temporary directory for node data.
 
+mod config;
 mod layout;
 mod machine;
 mod membership;
 mod network;
 mod node;
+mod tls;
 mod work_dir;
 
-use std::fs::{self, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::collections::BTreeMap;
+use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::Context;
 use futures::future::join_all;
 use quorate_admin::api::{ClusterStatus, NodeState};
+use rustls::ClientConfig;
 
 pub(crate) use self::layout::Role;
 use self::layout::{Layout, NetworkMode};
@@ -39,7 +43,11 @@ use crate::tier::Tier;
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Network,
+    /// The faulty links of each active fault, by fault ID.
+    link_faults: BTreeMap<u32, Vec<(Link, LinkFaults)>>,
     layout: Layout,
+    /// For clients of the TLS listeners, if the nodes have any.
+    tls: Option<Arc<ClientConfig>>,
     /// Declared last, so that the directory is removed after the nodes have been dropped.
     _work_dir: WorkDir,
 }
@@ -54,12 +62,9 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let work_dir = WorkDir::new()?;
         let secret = format!("jepsen {} {}", recorder.run_id(), std::process::id());
-        for name in ["cookie", "replicant-secret"] {
-            let mut options = OpenOptions::new();
-            options.write(true).create_new(true).mode(0o600);
-            let mut file = options.open(work_dir.path().join(name))?;
+        for name in [config::COOKIE_FILE, config::REPLICANT_SECRET_FILE] {
             // Pad the secret, because nodes consider a short one weak.
-            writeln!(file, "{name} {secret:-<32}")?;
+            work_dir.write_private(name, &format!("{name} {secret:-<32}\n"))?;
         }
         fs::create_dir_all(log_dir)?;
 
@@ -74,30 +79,53 @@ impl Cluster {
         let (cores, replicants) = (plan.settings.cores, plan.settings.replicants);
         let layout = Layout::new(network_mode, cores, replicants, spares);
         let network = Network::start(&layout).await?;
+        let (settings, dir) = (&plan.settings, work_dir.path());
+        let tls = settings.tls.then(|| tls::issue(&layout, &work_dir));
+        let tls = tls.transpose().context("cannot create a TLS certificate")?;
         let mut nodes = Vec::new();
         for index in 0..layout.node_count() {
-            let mut node = Node::new(index, binary, &layout, work_dir.path(), log_dir, recorder);
-            node.is_member = index < (cores + replicants) as usize;
-            node.mutant.clone_from(&plan.settings.mutant);
+            let mut node = Node::new(index, binary, &layout, settings, dir, log_dir, recorder);
             install_fault_injectors(&mut node, plan)?;
             nodes.push(node);
         }
         Ok(Self {
             nodes,
             network,
+            link_faults: BTreeMap::new(),
             layout,
+            tls,
             _work_dir: work_dir,
         })
     }
 
-    /// The MQTT listeners of the replicants.
+    /// The MQTT listeners of the replicants, followed by those of any cores with both roles.
     pub(crate) fn mqtt_endpoints(&self) -> Vec<MqttEndpoint> {
-        let replicants = self.members_with_role(Role::Replicant).into_iter();
-        let endpoints = replicants.map(|index| MqttEndpoint {
-            node: self.nodes[index].name.clone(),
-            address: self.nodes[index].mqtt_address,
+        let mut nodes = self.members();
+        nodes.retain(|node| self.nodes[*node].serves_clients);
+        nodes.sort_by_key(|node| self.nodes[*node].role == Role::Core);
+        let endpoints = nodes.into_iter().map(|node| MqttEndpoint {
+            node: self.nodes[node].name.clone(),
+            address: self.layout.mqtt_address(node),
+            tls: self
+                .tls
+                .clone()
+                .map(|config| (self.layout.tls_address(node), config)),
         });
         endpoints.collect()
+    }
+
+    /// Replaces the faulty links of one fault, and keeps those of the others.
+    pub(crate) fn set_link_faults(
+        &mut self,
+        fault_id: u32,
+        links: Vec<(Link, LinkFaults)>,
+    ) -> anyhow::Result<()> {
+        self.link_faults.insert(fault_id, links);
+        self.link_faults.retain(|_, links| !links.is_empty());
+        let mut links: Vec<_> = self.link_faults.values().flatten().copied().collect();
+        // The first entry for a link takes precedence.
+        links.sort_by_key(|(_, faults)| !faults.is_blocked);
+        self.network.set_faults(&links)
     }
 
     /// The indices of the nodes that currently belong to the cluster.
@@ -150,6 +178,17 @@ impl Cluster {
             }
         }
         None
+    }
+
+    /// Whether `node` is ready, and every member reports all cores as voters and all replicants as
+    /// ready.
+    pub(crate) async fn has_recovered(&self, node: usize) -> bool {
+        let statuses = self.fetch_statuses(self.members()).await;
+        let is_healthy = |status: &ClusterStatus| self.health_problem(status).is_none();
+        statuses
+            .iter()
+            .all(|(_, status)| status.as_ref().is_ok_and(is_healthy))
+            && self.nodes[node].is_ready().await
     }
 
     fn health_problem(&self, status: &ClusterStatus) -> Option<String> {

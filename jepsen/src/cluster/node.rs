@@ -3,7 +3,6 @@
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -18,16 +17,20 @@ use time::format_description::well_known::Rfc3339;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
+use super::config;
 use super::layout::{Layout, Role};
 use super::machine::Machine;
 use crate::binary::Binary;
 use crate::cli;
+use crate::plan::Settings;
 use crate::recorder::Recorder;
 
 /// Timeout for a status request. It can be short because a responsive node answers from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node may take to shut down gracefully before it is killed.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// With these, a node reports damaged data that it found after or during startup.
+const DAMAGED_DATA_EXIT_CODES: [i32; 2] = [70, 78];
 
 pub(crate) struct Node {
     /// The short name used in the history, such as `core1`.
@@ -35,18 +38,21 @@ pub(crate) struct Node {
     /// The name used by the cluster, such as `core1@127.77.0.1`.
     pub(crate) full_name: String,
     pub(crate) role: Role,
-    pub(crate) mqtt_address: SocketAddr,
+    /// True for replicants, and for cores with both roles.
+    pub(crate) serves_clients: bool,
     pub(crate) log_path: PathBuf,
     /// Length of the log file when the node joined. Earlier lines describe the single-node cluster
-    /// that a new core first forms on its own.
+    /// that the spare core first forms on its own.
     pub(crate) log_start_offset: u64,
     /// Whether the node belongs to the test cluster. False for a core that is held in reserve to
     /// join later in the run.
     pub(crate) is_member: bool,
+    /// Whether the node has yet to recover from damage to its data, which it may report by exiting.
+    pub(crate) is_damaged: bool,
     pub(crate) machine: Machine,
     namespace: Option<String>,
     /// The deliberately injected bug to enable, if any.
-    pub(super) mutant: Option<String>,
+    mutant: Option<String>,
     /// Command-line arguments, except for `--dir`.
     arguments: Vec<OsString>,
     recorder: Recorder,
@@ -58,76 +64,35 @@ impl Node {
         index: usize,
         binary: &Binary,
         layout: &Layout,
+        settings: &Settings,
         work_dir: &Path,
         log_dir: &Path,
         recorder: &Recorder,
     ) -> Self {
         let name = layout.name(index);
-        let full_name = |node: usize| format!("{}@{}", layout.name(node), layout.ip(node));
-        let role = layout.roles[index];
         let dir = work_dir.join(&name);
-        let secret = |name: &str| format!("file://{}", work_dir.join(name).display());
-        let mut settings = vec![
-            format!("node.name={}", full_name(index)),
-            format!("node.replicant_secret={}", secret("replicant-secret")),
-            format!("transport.bind={}", layout.transport_address(index)),
-            format!("admin.bind={}", layout.admin_address(index)),
-            "log.format=json".to_owned(),
-            // `quorate_views` logs hashes of the replicated state, which are compared across nodes.
-            "log.level=info,quorate_views=trace".to_owned(),
-            // With the default of 250 ms, a SUBACK during a fault would not guarantee that the
-            // subscription is visible on every node.
-            "subscribe.visibility_wait=60s".to_owned(),
-        ];
-        // Reach the other nodes through the fault-injecting network.
-        for other in (0..layout.node_count()).filter(|other| *other != index) {
-            let address = layout.dial_address(index, other);
-            settings.push(format!("transport.dial.\"{}\"={address}", full_name(other)));
-        }
-        match role {
-            Role::Core => settings.extend([
-                "node.roles=core".to_owned(),
-                format!("node.cookie={}", secret("cookie")),
-            ]),
-            Role::Replicant => {
-                let cores =
-                    (0..layout.node_count()).filter(|node| layout.roles[*node] == Role::Core);
-                let seeds = cores.map(|core| {
-                    format!("{}@{}", layout.name(core), layout.dial_address(index, core))
-                });
-                let seeds: Vec<String> = seeds.collect();
-                settings.extend([
-                    "node.roles=replicant".to_owned(),
-                    "cluster.discovery_strategy=static".to_owned(),
-                    format!("cluster.static.seeds={}", seeds.join(",")),
-                    format!("listeners.tcp.default.bind={}", layout.mqtt_address(index)),
-                    // Raise the queue limits so that messages for offline clients are not dropped.
-                    "mqtt.max_queue_bytes=64MB".to_owned(),
-                    "mqtt.max_queue_messages=1000000".to_owned(),
-                ]);
-            }
-        }
         // The harness's `exec-node` subcommand sets up limits and the network namespace, then
         // executes the node's binary. The pinned path refers to the file that the harness holds
         // open, so a rebuild does not affect the run.
         let mut arguments: Vec<OsString> = vec![cli::EXEC_NODE.into(), binary.pinned_path().into()];
         // Stdin is a pipe from the harness, so the node stops if the harness dies.
         arguments.extend(["node", "start", "--until-stdin-closes"].map(OsString::from));
-        for setting in settings {
-            arguments.extend(["--set".into(), setting.into()]);
+        for key in config::keys(index, layout, settings, work_dir) {
+            arguments.extend(["--set".into(), key.into()]);
         }
         let machine = Machine::new(work_dir.join(format!("{name}-machine")), dir);
         Self {
             log_path: log_dir.join(format!("{name}.log")),
-            full_name: full_name(index),
+            full_name: layout.full_name(index),
             name,
-            role,
-            mqtt_address: layout.mqtt_address(index),
+            role: layout.roles[index],
+            serves_clients: config::serves_clients(index, layout, settings),
             log_start_offset: 0,
-            is_member: true,
+            is_member: index < (settings.cores + settings.replicants) as usize,
+            is_damaged: false,
             machine,
             namespace: layout.namespace(index),
-            mutant: None,
+            mutant: settings.mutant.clone(),
             arguments,
             recorder: recorder.clone(),
             child: None,
@@ -212,6 +177,13 @@ impl Node {
             .unwrap_or(Err(timed_out))
     }
 
+    /// Whether the node passes its readiness probe.
+    pub(super) async fn is_ready(&self) -> bool {
+        let client = self.admin_client();
+        let readiness = timeout(STATUS_TIMEOUT, client.readiness()).await;
+        matches!(readiness, Ok(Ok((true, _))))
+    }
+
     /// Finds this node in the status that any node reported.
     pub(super) fn entry_in<'a>(&self, status: &'a ClusterStatus) -> Option<&'a NodeStatus> {
         let mut entries = status.nodes.iter();
@@ -240,7 +212,12 @@ impl Node {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
         // Exiting after a disk failure is correct behaviour, not a crash.
-        let crash_cause = (!self.machine.had_disk_failure).then(|| status.to_string());
+        let reports_damage = self.is_damaged
+            && status
+                .code()
+                .is_some_and(|code| DAMAGED_DATA_EXIT_CODES.contains(&code));
+        let is_excused = self.machine.had_disk_failure || reports_damage;
+        let crash_cause = (!is_excused).then(|| status.to_string());
         self.record_exit(crash_cause);
         Some(status)
     }

@@ -1,8 +1,9 @@
 //! The temporary directory that holds the data of all nodes in a run. A file lock marks it as in
 //! use, so that a later run can clean up after a harness that was killed.
 
-use std::fs::{self, File};
-use std::io;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use anyhow::Context;
@@ -46,6 +47,14 @@ impl WorkDir {
 
     pub(super) fn path(&self) -> &Path {
         self.directory.path()
+    }
+
+    /// Creates a file that only its owner can read, as nodes expect of secrets.
+    pub(super) fn write_private(&self, name: &str, contents: &str) -> io::Result<()> {
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true).mode(0o600);
+        let mut file = options.open(self.path().join(name))?;
+        file.write_all(contents.as_bytes())
     }
 }
 

@@ -4,13 +4,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
+use quorate_abuse::{Abuse, Attack, Counts, Endpoint};
 use quorate_checkers::history::{Event, FaultEffect, FaultStage};
 use rustix::process::Signal;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::impact::{self, Members};
 use super::{DiskFault, FaultKind, PlannedFault, Target, links};
+use crate::client::PASSWORD;
 use crate::cluster::{Cluster, LinkFaults, Node, PacketCounts, Role};
 use crate::recorder::Recorder;
 
@@ -19,6 +21,24 @@ const MAX_ELECTION_MS: u64 = 4_000;
 /// A clock fault is confirmed if the node's log timestamps are within this margin of the requested
 /// skew.
 const CLOCK_TOLERANCE_S: i64 = 30;
+/// How long a node may take to recover from corruption.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
+/// A node opens its message log in the background, so it can seem healthy at first and then find
+/// the damage. It has recovered only once it has stayed healthy for this long.
+const REPAIR_STABLE_TIME: Duration = Duration::from_secs(3);
+
+enum Stage {
+    Active,
+    /// The cause has been removed, but a node is still repairing its data or an abuser is still
+    /// cleaning up.
+    Ending {
+        since: Instant,
+        healthy_since: Option<Instant>,
+    },
+    Healed,
+    /// The node did not recover from corruption.
+    Unrepaired,
+}
 
 pub(crate) struct ActiveFault {
     /// Shown in the console output and the report.
@@ -38,14 +58,17 @@ pub(crate) struct ActiveFault {
     /// that must also cause an election.
     evidence: Option<String>,
     is_confirmed: bool,
-    is_healed: bool,
+    stage: Stage,
+    attack: Option<Attack>,
 }
 
 impl ActiveFault {
-    /// Resolves the fault's targets, records it in the history and applies it.
+    /// Resolves the fault's targets, records it in the history and applies it. `abuser` is the
+    /// user that abusive clients log in as.
     pub(crate) async fn inject(
         id: u32,
         fault: &PlannedFault,
+        abuser: Option<&str>,
         cluster: &mut Cluster,
         recorder: &Recorder,
     ) -> anyhow::Result<Self> {
@@ -74,7 +97,8 @@ impl ActiveFault {
             recorder: recorder.clone(),
             evidence: None,
             is_confirmed: false,
-            is_healed: false,
+            stage: Stage::Active,
+            attack: None,
         };
         if let FaultKind::Packet(faults) = &mut active.kind {
             *faults = cluster.network.supported_faults(*faults);
@@ -95,8 +119,17 @@ impl ActiveFault {
             nodes: affected,
             effect,
         });
-        active.apply(cluster).await?;
+        active.apply(cluster, abuser).await?;
         Ok(active)
+    }
+
+    /// Whether the fault and its aftermath have ended, even if a node has not recovered.
+    pub(crate) const fn is_over(&self) -> bool {
+        matches!(self.stage, Stage::Healed | Stage::Unrepaired)
+    }
+
+    pub(crate) const fn is_unrepaired(&self) -> bool {
+        matches!(self.stage, Stage::Unrepaired)
     }
 
     fn record_stage(&self, stage: FaultStage) {
@@ -159,16 +192,19 @@ impl ActiveFault {
                 DiskFault::Full => format!("disk of {targets} is full"),
                 DiskFault::PowerLoss => format!("{targets} loses power"),
             },
+            FaultKind::Corrupt { is_killed, .. } => match is_killed {
+                true => format!("{targets} killed and its data damaged"),
+                false => format!("{targets} stopped and its data damaged"),
+            },
+            FaultKind::Abuse { name, .. } => format!("abusive clients on {targets}: {name}"),
             FaultKind::AddCore => "an extra core joins".to_owned(),
             FaultKind::ReplaceReplicant(_) => format!("{targets} removed and wiped"),
         }
     }
 
-    async fn apply(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+    async fn apply(&mut self, cluster: &mut Cluster, abuser: Option<&str>) -> anyhow::Result<()> {
         let faulty_links = links::faulty_links(&self.kind, &self.nodes, cluster.nodes.len());
-        if !faulty_links.is_empty() {
-            cluster.network.set_faults(&faulty_links)?;
-        }
+        cluster.set_link_faults(self.id, faulty_links)?;
         if self.kind == FaultKind::AddCore {
             let result = cluster.add_spare_core().await;
             self.record_admin_command("adding a core", result);
@@ -181,6 +217,23 @@ impl ActiveFault {
                 FaultKind::Restart(_) => node.stop().await,
                 FaultKind::Clock { offset_s, .. } => {
                     node.machine.set_clock_offset(offset_s * 1_000)?;
+                }
+                FaultKind::Corrupt {
+                    is_killed, damage, ..
+                } => {
+                    match is_killed {
+                        true => node.kill().await?,
+                        false => node.stop().await,
+                    }
+                    node.is_damaged = true;
+                    let result = damage.apply(&node.machine.data_dir());
+                    let failure = || format!("cannot damage the data of {}", node.name);
+                    self.evidence = Some(result.with_context(failure)?);
+                }
+                FaultKind::Abuse { name, .. } => {
+                    let abuse = Abuse::find(name).context("unknown abuse")?;
+                    let endpoints = abuse_endpoints(cluster, index, abuser);
+                    self.attack = Some(Attack::start(abuse, endpoints)?);
                 }
                 FaultKind::ReplaceReplicant(_) => {
                     let result = cluster.remove_replicant(index).await;
@@ -212,14 +265,72 @@ impl ActiveFault {
             .record(Event::AdminCommand { description, error });
     }
 
-    /// Records the fault as confirmed if there is evidence of its effect; the caller polls this
-    /// method. A fault that must cause an election is confirmed only once there is also a new
-    /// leader, which may happen after the fault is healed.
-    pub(crate) async fn try_confirm(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
+    /// Looks for evidence of the fault, and for the end of its aftermath.
+    pub(crate) async fn poll(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        // The counts of an abuse are most informative when `heal` reads them.
+        if self.attack.is_none() {
+            self.try_confirm(cluster).await?;
+        }
+        let Stage::Ending {
+            since,
+            healthy_since,
+        } = self.stage
+        else {
+            return Ok(());
+        };
+        if let FaultKind::Corrupt { .. } = self.kind {
+            self.poll_repair(cluster, since, healthy_since).await;
+        } else if let Some(attack) = self.attack.take_if(|attack| attack.is_finished()) {
+            let problems = attack.finish();
+            let result = match problems.is_empty() {
+                true => Ok(()),
+                false => Err(anyhow!("{}", problems.join("; "))),
+            };
+            self.record_admin_command(&format!("the check of the {}", self.description), result);
+            self.end(Stage::Healed);
+        }
+        Ok(())
+    }
+
+    async fn poll_repair(
+        &mut self,
+        cluster: &mut Cluster,
+        since: Instant,
+        healthy_since: Option<Instant>,
+    ) {
+        let node = self.nodes[0];
+        let is_healthy = cluster.has_recovered(node).await;
+        let healthy_since = is_healthy.then(|| healthy_since.unwrap_or_else(Instant::now));
+        let description = format!("restarting {} on damaged data", cluster.nodes[node].name);
+        if healthy_since.is_some_and(|at| at.elapsed() >= REPAIR_STABLE_TIME) {
+            cluster.nodes[node].is_damaged = false;
+            self.record_admin_command(&description, Ok(()));
+            self.end(Stage::Healed);
+        } else if since.elapsed() > REPAIR_TIMEOUT {
+            let error = anyhow!("the node did not recover within {REPAIR_TIMEOUT:?}");
+            self.record_admin_command(&description, Err(error));
+            self.end(Stage::Unrepaired);
+        } else {
+            self.stage = Stage::Ending {
+                since,
+                healthy_since,
+            };
+        }
+    }
+
+    fn end(&mut self, stage: Stage) {
+        self.stage = stage;
+        self.record_stage(FaultStage::Healed);
+    }
+
+    /// Records the fault as confirmed if there is evidence of its effect. A fault that must cause
+    /// an election is confirmed only once there is also a new leader, which may happen after the
+    /// fault is healed.
+    async fn try_confirm(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
         if self.is_confirmed {
             return Ok(());
         }
-        if self.evidence.is_none() && !self.is_healed {
+        if self.evidence.is_none() && matches!(self.stage, Stage::Active) {
             self.evidence = self.find_evidence(cluster).await?;
         }
         let Some(mut evidence) = self.evidence.clone() else {
@@ -280,6 +391,18 @@ impl ActiveFault {
                 let is_skewed = (observed_s - offset_s).abs() < CLOCK_TOLERANCE_S;
                 is_skewed.then(|| format!("log timestamps are offset by {observed_s} s"))
             }),
+            // `apply` describes the damage that it did.
+            FaultKind::Corrupt { .. } => None,
+            FaultKind::Abuse { .. } => {
+                let counts = self.attack.as_ref().map(Attack::counts);
+                let counts = counts.filter(|counts| *counts != Counts::default());
+                counts.map(|counts| {
+                    format!(
+                        "{} requests accepted and {} refused; {} disconnects",
+                        counts.accepted, counts.refused, counts.disconnects
+                    )
+                })
+            }
             FaultKind::AddCore => evidence_if(
                 cluster.is_spare_core_voter().await,
                 "the new core is a voter",
@@ -315,12 +438,15 @@ impl ActiveFault {
         })
     }
 
-    /// Reverts the fault and restarts any target that is down.
+    /// Reverts the fault and restarts any target that is down. The caller then polls until the
+    /// fault is over.
     pub(crate) async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
         // This is the last chance to find evidence, because healing removes it.
         self.try_confirm(cluster).await?;
-        self.is_healed = true;
-        cluster.network.set_faults(&[])?;
+        cluster.set_link_faults(self.id, Vec::new())?;
+        if let Some(attack) = &mut self.attack {
+            attack.stop();
+        }
         if self.kind == FaultKind::AddCore {
             let result = cluster.remove_spare_core().await;
             self.record_admin_command("removing a core", result);
@@ -343,9 +469,30 @@ impl ActiveFault {
                 node.start()?;
             }
         }
-        self.record_stage(FaultStage::Healed);
+        match self.kind {
+            FaultKind::Corrupt { .. } | FaultKind::Abuse { .. } => {
+                self.stage = Stage::Ending {
+                    since: Instant::now(),
+                    healthy_since: None,
+                };
+            }
+            _ => self.end(Stage::Healed),
+        }
         Ok(())
     }
+}
+
+/// The listeners of `node` and of the next node that serves clients.
+fn abuse_endpoints(cluster: &Cluster, node: usize, user: Option<&str>) -> [Endpoint; 2] {
+    let endpoints = cluster.mqtt_endpoints();
+    let name = &cluster.nodes[node].name;
+    let first = endpoints.iter().position(|endpoint| endpoint.node == *name);
+    [0, 1].map(|offset| Endpoint {
+        address: endpoints[(first.unwrap_or(0) + offset) % endpoints.len()].address,
+        source: None,
+        user_name: user.map(str::to_owned),
+        password: user.map(|_| PASSWORD.to_owned()),
+    })
 }
 
 /// Polls for about five seconds until there is a leader, and returns its node index and term.

@@ -25,6 +25,7 @@ pub(super) fn affected_nodes(
         FaultKind::Kill(_) | FaultKind::Restart(_) | FaultKind::ReplaceReplicant(_) => {
             (targets.to_vec(), FaultEffect::Crash)
         }
+        FaultKind::Corrupt { .. } => (targets.to_vec(), FaultEffect::Crash),
         FaultKind::Disk { mode, .. } => match mode {
             // A slow disk can delay commits, for which every node waits. Other disk faults stop the
             // node.
@@ -39,6 +40,8 @@ pub(super) fn affected_nodes(
         // A skewed clock or an additional core must have no visible effect, so neither excuses
         // anything.
         FaultKind::Clock { .. } | FaultKind::AddCore => (Vec::new(), FaultEffect::None),
+        // No client may hurt the others.
+        FaultKind::Abuse { .. } => (Vec::new(), FaultEffect::None),
     };
     let healthy_cores = members.cores.iter().filter(|core| !affected.contains(core));
     let takes_nodes_down = matches!(effect, FaultEffect::Unreachable | FaultEffect::Crash);

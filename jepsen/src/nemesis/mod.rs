@@ -3,10 +3,12 @@
 //!
 //! - `plan`: generates the schedule.
 //! - `active_fault`: injects, confirms and heals one fault.
+//! - `damage`: corrupts or deletes the files of a node.
 //! - `impact`: computes which nodes a fault affects, for the checkers that verify the run.
 //! - `links`: computes which network links a fault affects.
 
 mod active_fault;
+mod damage;
 mod impact;
 mod links;
 mod plan;
@@ -14,10 +16,12 @@ mod plan;
 use std::fmt;
 
 use clap::builder::{PossibleValue, PossibleValuesParser};
+use quorate_abuse::ABUSES;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::active_fault::ActiveFault;
-pub(crate) use self::plan::generate_faults;
+use self::damage::Damage;
+pub(crate) use self::plan::{check_episode, generate_faults};
 use crate::cluster::LinkFaults;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +62,19 @@ pub(crate) enum FaultKind {
     Disk {
         target: Target,
         mode: DiskFault,
+    },
+    /// Kills or stops the target and damages its data. The fault lasts beyond its planned end, when
+    /// the node is restarted, until the node has recovered.
+    Corrupt {
+        target: Target,
+        is_killed: bool,
+        damage: Damage,
+    },
+    /// Runs one of the abuses of `quorate-abuse` against a replicant. The fault lasts until the
+    /// abuser has cleaned up.
+    Abuse {
+        target: Target,
+        name: String,
     },
     /// Adds a core, which leaves again when the fault ends.
     AddCore,
@@ -104,6 +121,8 @@ impl FaultKind {
             | Self::Restart(target)
             | Self::Clock { target, .. }
             | Self::Disk { target, .. }
+            | Self::Corrupt { target, .. }
+            | Self::Abuse { target, .. }
             | Self::ReplaceReplicant(target) => vec![*target],
             Self::Packet(_) | Self::AddCore => Vec::new(),
         }
@@ -130,12 +149,20 @@ impl FaultKind {
 pub(crate) fn value_parser() -> PossibleValuesParser {
     let names = plan::NEMESES.iter().map(|kind| (kind.name, kind.help));
     let special = [
-        (plan::ALL, "faults of all kinds, one at a time"),
+        (
+            plan::ALL,
+            "kill the leader and a replicant, then inject any fault but abuse",
+        ),
         (plan::NONE, "no faults"),
     ];
     let values = names.chain(special);
     let values = values.map(|(name, help)| PossibleValue::new(name).help(help));
     values.collect::<Vec<_>>().into()
+}
+
+/// The parser for `--abuse`.
+pub(crate) fn abuse_parser() -> PossibleValuesParser {
+    PossibleValuesParser::new(ABUSES.iter().map(|abuse| abuse.name))
 }
 
 impl fmt::Display for Target {

@@ -1,68 +1,95 @@
-//! Generates the fault schedule of a run. Faults never overlap, and the same settings and seed
-//! always give the same schedule.
+//! Generates the fault schedule of a run. The same settings and seed always give the same schedule.
+//!
+//! A schedule is a series of *episodes*, with time for recovery in between. An episode is one
+//! fault, or two faults of which the second starts and ends during the first.
 
+use anyhow::ensure;
+use quorate_abuse::ABUSES;
 use quorate_checkers::rng::Rng;
 
+use super::damage::{Damage, FileKind};
 use super::{DiskFault, FaultKind, PlannedFault, Target};
 use crate::cluster::LinkFaults;
 use crate::plan::Settings;
 use crate::tier::Tier;
+use crate::workload;
 
 pub(super) const NONE: &str = "none";
 pub(super) const ALL: &str = "all";
+const ABUSE: &str = "abuse";
 
 /// A value of `--nemesis` and the generator for its faults.
 pub(super) struct Nemesis {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
-    generate: fn(&Settings, &mut Rng) -> FaultKind,
+    generate: Generator,
+}
+
+enum Generator {
+    One(fn(&Settings, &mut Rng) -> FaultKind),
+    Overlapping(fn(&Settings, &mut Rng) -> [FaultKind; 2]),
 }
 
 pub(super) const NEMESES: &[Nemesis] = &[
     Nemesis {
         name: "partition",
         help: "partition the nodes into two groups",
-        generate: partition,
+        generate: Generator::One(partition),
     },
     Nemesis {
         name: "oneway",
         help: "drop all packets to a node, or all packets from it",
-        generate: oneway,
+        generate: Generator::One(oneway),
     },
     Nemesis {
         name: "bridge",
         help: "partition the nodes into two groups that both still reach one node",
-        generate: bridge,
+        generate: Generator::One(bridge),
     },
     Nemesis {
         name: "kill",
         help: "kill nodes with SIGKILL, then restart them",
-        generate: kill,
+        generate: Generator::One(kill),
     },
     Nemesis {
         name: "pause",
         help: "suspend nodes with SIGSTOP, then resume them",
-        generate: pause,
+        generate: Generator::One(pause),
     },
     Nemesis {
         name: "clock",
         help: "skew a node's wall clock by up to 11 hours",
-        generate: clock,
+        generate: Generator::One(clock),
     },
     Nemesis {
         name: "disk",
         help: "make a core's disk slow, full or faulty, or cut its power",
-        generate: disk,
+        generate: Generator::One(disk),
     },
     Nemesis {
         name: "packet",
         help: "drop, duplicate, delay and reorder packets",
-        generate: packet,
+        generate: Generator::One(packet),
     },
     Nemesis {
         name: "member",
         help: "add, remove, replace and restart nodes",
-        generate: member,
+        generate: Generator::One(member),
+    },
+    Nemesis {
+        name: "overlap",
+        help: "inject two faults at once, mostly on a core and a replicant or on two replicants",
+        generate: Generator::Overlapping(overlap),
+    },
+    Nemesis {
+        name: "corrupt",
+        help: "stop a node, damage or delete its files, and start it again",
+        generate: Generator::One(corrupt),
+    },
+    Nemesis {
+        name: ABUSE,
+        help: "run abusive clients (see --abuse); meant for a release build",
+        generate: Generator::One(abuse),
     },
 ];
 
@@ -81,15 +108,30 @@ const RECOVERY_GAP_MS: (u64, u64) = (4_000, 8_000);
 /// Node certificates are valid only if clocks agree to within a day. With this limit, two clocks
 /// differ by less than a day even if they are skewed in opposite directions.
 const MAX_CLOCK_SKEW_S: u64 = 11 * 3_600;
+/// With less load than this, the leader and a replicant are killed together instead of in turn. It
+/// fits two long faults and a gap.
+const SEPARATE_KILLS_MS: u64 = 2 * LONG_FAULT_MS.1 + RECOVERY_GAP_MS.1;
+/// Time that is set aside for a node to recover from corruption, or for an abuser to clean up. If
+/// that takes longer, the following faults are postponed.
+const AFTERMATH_MS: u64 = 4_000;
+/// A core can be rebuilt only from a majority of the cores.
+const MIN_CORES_TO_CORRUPT: u32 = 3;
 
 pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<PlannedFault> {
-    let nemeses = NEMESES.iter();
-    let nemeses =
-        nemeses.filter(|nemesis| settings.nemesis == ALL || settings.nemesis == nemesis.name);
+    let nemeses = NEMESES
+        .iter()
+        .filter(|nemesis| match settings.nemesis.as_str() {
+            ALL => settings.random || nemesis.name != ABUSE,
+            name => nemesis.name == name,
+        });
     let nemeses: Vec<&Nemesis> = nemeses.collect();
     let mut faults = Vec::new();
-    let mut start_ms = FIRST_FAULT_MS;
+    let mut start_ms = workload::ramp_up_ms(settings) + FIRST_FAULT_MS;
     let deadline_ms = settings.time * 1_000 - FINAL_LOAD_MS;
+    let mut required = match settings.nemesis == ALL {
+        true => required_kills(settings, deadline_ms - start_ms, rng),
+        false => Vec::new(),
+    };
     // `--nemesis none` selects no nemesis. Otherwise, the loop ends when no further fault fits.
     while !nemeses.is_empty() {
         let (low_ms, high_ms) = if rng.percent(40) {
@@ -98,11 +140,20 @@ pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<Planned
             SHORT_FAULT_MS
         };
         let duration_ms = rng.between(low_ms, high_ms);
-        let kind = (rng.pick(&nemeses).generate)(settings, rng);
-        let min_duration_ms = match kind {
-            FaultKind::Disk { .. } => MIN_DISK_FAULT_MS,
-            _ => SHORT_FAULT_MS.0,
+        let (kind, second) = match required.pop() {
+            Some(kind) => (kind, None),
+            None => match rng.pick(&nemeses).generate {
+                Generator::One(generate) => (generate(settings, rng), None),
+                Generator::Overlapping(generate) => {
+                    let [first, second] = generate(settings, rng);
+                    (first, Some(second))
+                }
+            },
         };
+        let kinds = || [&kind].into_iter().chain(&second);
+        let min_duration_ms = kinds().map(shortest_duration_ms).max().unwrap_or_default();
+        let has_aftermath =
+            kinds().any(|kind| matches!(kind, FaultKind::Corrupt { .. } | FaultKind::Abuse { .. }));
         let end_ms = (start_ms + duration_ms.max(min_duration_ms)).min(deadline_ms);
         // Keep the first fault even if it is cut short, so that every run has one.
         if end_ms < start_ms + min_duration_ms && !faults.is_empty() {
@@ -113,9 +164,80 @@ pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<Planned
             end_ms,
             kind,
         });
+        if let Some(kind) = second {
+            let slack_ms = (end_ms - start_ms).saturating_sub(shortest_duration_ms(&kind)) / 2;
+            faults.push(PlannedFault {
+                start_ms: start_ms + rng.between(0, slack_ms),
+                end_ms: end_ms - rng.between(0, slack_ms),
+                kind,
+            });
+        }
         start_ms = end_ms + rng.between(RECOVERY_GAP_MS.0, RECOVERY_GAP_MS.1);
+        start_ms += u64::from(has_aftermath) * AFTERMATH_MS;
     }
     faults
+}
+
+const fn shortest_duration_ms(kind: &FaultKind) -> u64 {
+    match kind {
+        FaultKind::Disk { .. } => MIN_DISK_FAULT_MS,
+        // Most abuses take seconds to build up.
+        FaultKind::Abuse { .. } => LONG_FAULT_MS.0,
+        _ => SHORT_FAULT_MS.0,
+    }
+}
+
+/// The faults with which every run of `--nemesis all` starts.
+fn required_kills(settings: &Settings, available_ms: u64, rng: &mut Rng) -> Vec<FaultKind> {
+    let mut targets = vec![Target::Leader, any_replicant(settings, rng)];
+    if available_ms < SEPARATE_KILLS_MS {
+        return vec![FaultKind::Kill(targets)];
+    }
+    rng.shuffle(&mut targets);
+    let kills = targets.into_iter().map(|node| FaultKind::Kill(vec![node]));
+    kills.collect()
+}
+
+/// Rejects an episode that the harness cannot inject, or that would destroy data beyond repair.
+pub(crate) fn check_episode(episode: &[PlannedFault], settings: &Settings) -> anyhow::Result<()> {
+    let mut seen: Vec<Target> = Vec::new();
+    let is_core = |target: &Target| !matches!(target, Target::Replicant(_));
+    let targets = episode.iter().flat_map(|fault| fault.kind.targets());
+    let core_count = targets.filter(is_core).count();
+    for PlannedFault { start_ms, kind, .. } in episode {
+        let targets = kind.targets();
+        let may_overlap = !matches!(
+            kind,
+            FaultKind::AddCore | FaultKind::ReplaceReplicant(_) | FaultKind::Abuse { .. }
+        );
+        ensure!(
+            may_overlap || episode.len() == 1,
+            "invalid plan: the fault at {start_ms} ms must not overlap another"
+        );
+        // The leader may be any core.
+        let may_be_same = |a: &Target, b: &Target| {
+            a == b || (is_core(a) && is_core(b) && [a, b].contains(&&Target::Leader))
+        };
+        ensure!(
+            !targets
+                .iter()
+                .any(|a| seen.iter().any(|b| may_be_same(a, b))),
+            "invalid plan: the fault at {start_ms} ms overlaps another on the same node"
+        );
+        seen.extend(targets);
+        match kind {
+            FaultKind::Corrupt { target, .. } if is_core(target) => ensure!(
+                core_count == 1 && settings.cores >= MIN_CORES_TO_CORRUPT,
+                "invalid plan: the corruption at {start_ms} ms needs two other, healthy cores"
+            ),
+            FaultKind::Abuse { target, .. } => ensure!(
+                !is_core(target),
+                "invalid plan: the abuse at {start_ms} ms must target a replicant"
+            ),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Picks a random node, favouring the leader because its failure is the most disruptive.
@@ -205,9 +327,13 @@ fn clock(settings: &Settings, rng: &mut Rng) -> FaultKind {
 }
 
 fn disk(settings: &Settings, rng: &mut Rng) -> FaultKind {
+    disk_of(any_core(settings, rng), settings, rng)
+}
+
+fn disk_of(target: Target, settings: &Settings, rng: &mut Rng) -> FaultKind {
     let can_lose_power = settings.tier == Tier::Root;
     FaultKind::Disk {
-        target: any_core(settings, rng),
+        target,
         mode: match rng.below(6) {
             0 | 1 => DiskFault::Slow {
                 ms: rng.between(20, 300),
@@ -240,34 +366,157 @@ fn member(settings: &Settings, rng: &mut Rng) -> FaultKind {
     }
 }
 
+/// Picks faults on two different nodes. Nine pairs in ten leave a majority of the cores intact.
+fn overlap(settings: &Settings, rng: &mut Rng) -> [FaultKind; 2] {
+    let mut cores = all_cores(settings);
+    let mut replicants = all_nodes(settings).split_off(cores.len());
+    rng.shuffle(&mut cores);
+    rng.shuffle(&mut replicants);
+    let mut pair = match rng.below(10) {
+        0 if cores.len() > 1 => [outage(cores[0], rng), outage(cores[1], rng)],
+        1 => [packet(settings, rng), outage(any_node(settings, rng), rng)],
+        2..=4 => [outage(replicants[0], rng), outage(replicants[1], rng)],
+        _ => {
+            let core = any_core(settings, rng);
+            let core_fault = match rng.below(6) {
+                0 => disk_of(core, settings, rng),
+                1 if settings.cores >= MIN_CORES_TO_CORRUPT => corruption_of(core, rng),
+                _ => outage(core, rng),
+            };
+            [core_fault, outage(replicants[0], rng)]
+        }
+    };
+    rng.shuffle(&mut pair);
+    pair
+}
+
+/// Picks a fault that takes one node out of service.
+fn outage(target: Target, rng: &mut Rng) -> FaultKind {
+    match rng.below(8) {
+        0..=2 => FaultKind::Kill(vec![target]),
+        3 | 4 => FaultKind::Pause(vec![target]),
+        5 => FaultKind::Partition(vec![target]),
+        6 => FaultKind::DropInbound(target),
+        _ => FaultKind::DropOutbound(target),
+    }
+}
+
+fn corrupt(settings: &Settings, rng: &mut Rng) -> FaultKind {
+    let target = match settings.cores >= MIN_CORES_TO_CORRUPT && rng.percent(85) {
+        true => any_core(settings, rng),
+        false => any_replicant(settings, rng),
+    };
+    corruption_of(target, rng)
+}
+
+fn corruption_of(target: Target, rng: &mut Rng) -> FaultKind {
+    let file = match target {
+        Target::Replicant(_) => FileKind::Identity,
+        Target::Leader | Target::Core(_) => *rng.pick(&FileKind::ALL),
+    };
+    let seed = rng.below(1_000_000);
+    FaultKind::Corrupt {
+        target,
+        is_killed: rng.percent(50),
+        damage: match rng.below(7) {
+            0 => Damage::Wipe,
+            1..=3 => Damage::FlipBits { file, seed },
+            _ => Damage::Truncate { file, seed },
+        },
+    }
+}
+
+fn abuse(settings: &Settings, rng: &mut Rng) -> FaultKind {
+    let name = settings.abuse.as_deref().unwrap_or(rng.pick(ABUSES).name);
+    FaultKind::Abuse {
+        target: any_replicant(settings, rng),
+        name: name.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::plan::Plan;
     use crate::plan::tests::settings;
 
+    /// A plan without client scripts, which are slow to generate.
+    fn schedule(settings: Settings) -> Plan {
+        Plan {
+            faults: generate_faults(&settings, &mut Rng::new(settings.seed)),
+            settings,
+            scripts: Vec::new(),
+            rights: Vec::new(),
+        }
+    }
+
     #[test]
-    fn schedule_is_deterministic_sequential_and_ends_before_load() {
-        for seed in 0..200 {
-            let settings = settings("all", "all", seed);
-            let plan = Plan::new(settings.clone());
-            assert_eq!(plan, Plan::new(settings.clone()));
-            let mut previous_end_ms = 0;
-            for fault in &plan.faults {
-                let is_ordered = previous_end_ms < fault.start_ms && fault.start_ms < fault.end_ms;
-                assert!(is_ordered, "{fault:?}");
-                previous_end_ms = fault.end_ms;
+    fn schedule_is_deterministic_valid_and_ends_before_load() {
+        for seed in 0..500 {
+            let mut settings = settings("all", "all", seed);
+            (settings.random, settings.time) = (true, 300);
+            let plan = schedule(settings.clone()).validated().unwrap();
+            assert_eq!(plan, schedule(settings));
+            for episode in plan.episodes() {
+                assert!(episode.len() <= 2 && episode[0].end_ms < 300_000);
+                assert!(episode[episode.len() - 1].end_ms <= episode[0].end_ms);
             }
-            assert!(previous_end_ms < settings.time * 1_000 && !plan.faults.is_empty());
+        }
+    }
+
+    #[test]
+    fn nemesis_all_always_kills_the_leader_and_a_replicant() {
+        for seed in 0..500 {
+            for (workload, time) in [5, 20, 35, 36, 37, 46, 60]
+                .into_iter()
+                .flat_map(|time| [("all", time), ("fleet", time)])
+            {
+                let mut settings = settings(workload, "all", seed);
+                settings.time = time;
+                let plan = schedule(settings).validated().unwrap();
+                let kinds = plan.faults.iter().take(2).map(|fault| &fault.kind);
+                let kills = kinds.filter(|kind| matches!(kind, FaultKind::Kill(_)));
+                let killed: Vec<Target> = kills.flat_map(FaultKind::targets).collect();
+                let is_replicant = |target: &Target| matches!(target, Target::Replicant(_));
+                assert!(killed.contains(&Target::Leader), "{seed} {time}");
+                assert!(killed.iter().any(is_replicant), "{seed} {time}");
+            }
+        }
+    }
+
+    #[test]
+    fn overlap_always_injects_two_faults_at_once() {
+        for seed in 0..200 {
+            let plan = schedule(settings("qos", "overlap", seed));
+            assert!(plan.episodes().iter().all(|episode| episode.len() == 2));
+        }
+    }
+
+    #[test]
+    fn corruption_must_not_overlap_a_fault_on_another_core() {
+        let mut rng = Rng::new(1);
+        for (other, is_valid) in [(Target::Replicant(0), true), (Target::Core(1), false)] {
+            let kinds = [
+                corruption_of(Target::Core(0), &mut rng),
+                outage(other, &mut rng),
+            ];
+            let episode = kinds.map(|kind| PlannedFault {
+                start_ms: 0,
+                end_ms: 1,
+                kind,
+            });
+            let result = check_episode(&episode, &settings("qos", "all", 1));
+            assert_eq!(result.is_ok(), is_valid);
         }
     }
 
     #[test]
     fn every_nemesis_supports_the_smallest_cluster() {
-        for nemesis in super::NEMESES {
+        for nemesis in NEMESES {
             for seed in 0..50 {
                 let mut settings = settings("qos", nemesis.name, seed);
                 (settings.cores, settings.replicants) = (1, 2);
-                assert!(!Plan::new(settings).faults.is_empty());
+                assert!(!schedule(settings).validated().unwrap().faults.is_empty());
             }
         }
     }

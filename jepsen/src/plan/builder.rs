@@ -4,7 +4,7 @@
 use quorate_checkers::history::{Access, Right};
 use quorate_checkers::rng::Rng;
 
-use super::{Op, PlannedRight, Script, Settings, Step, Subscription};
+use super::{Op, PlannedRight, Script, Settings, Step, Subscription, default_keep_alive_s};
 
 /// No steps are scheduled at the very start of the load, while all clients connect.
 const WARM_UP_MS: u64 = 500;
@@ -38,10 +38,10 @@ impl<'a> ScriptBuilder<'a> {
         }
     }
 
-    /// Adds a client named after `role` on a random replicant. Its script has no steps yet.
+    /// Adds a client named after `role` on a random node. Its script has no steps yet.
     pub(crate) fn add_client(&mut self, role: &str) -> &mut Script {
         let number = self.scripts.len() + 1;
-        let replicant = self.rng.below(u64::from(self.settings.replicants)) as u32;
+        let replicant = self.rng.below(u64::from(self.settings.serving_nodes())) as u32;
         let connect_timeout_ms = self
             .rng
             .between(MIN_CONNECT_TIMEOUT_MS, MAX_CONNECT_TIMEOUT_MS);
@@ -51,6 +51,10 @@ impl<'a> ScriptBuilder<'a> {
             replicant,
             is_pinned: false,
             connect_timeout_ms,
+            start_ms: 0,
+            keep_alive_s: default_keep_alive_s(),
+            is_mqtt3: false,
+            uses_tls: false,
             subscriptions: Vec::new(),
             is_persistent: false,
             has_will: false,
@@ -148,6 +152,9 @@ impl<'a> ScriptBuilder<'a> {
     pub(super) fn finish(mut self) -> (Vec<Script>, Vec<PlannedRight>) {
         for script in &mut self.scripts {
             script.steps.sort_by_key(|step| step.at_ms);
+            // MQTT 3.1.1 acknowledges a denied publish, which the checkers would take for accepted.
+            script.is_mqtt3 = self.rng.percent(50) && self.settings.mqtt3 && script.user.is_none();
+            script.uses_tls = self.rng.percent(50) && self.settings.tls;
         }
         (self.scripts, self.rights)
     }

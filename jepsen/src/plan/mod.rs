@@ -13,24 +13,55 @@ mod script;
 
 use anyhow::ensure;
 use clap::Args;
+use quorate_abuse::Abuse;
 use quorate_checkers::rng::Rng;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::builder::ScriptBuilder;
 pub(crate) use self::right::PlannedRight;
-pub(crate) use self::script::{Op, Script, Step, Subscription};
+pub(crate) use self::script::{Op, Script, Step, Subscription, default_keep_alive_s};
 use crate::nemesis::{self, DiskFault, FaultKind, PlannedFault, Target};
 use crate::tier::Tier;
 use crate::workload;
 
+/// The only keys that the harness sets besides addresses, paths, credentials, roles and discovery.
+/// It reads the logs, in which `quorate_views` reports hashes of the replicated state.
+const LOG_OVERRIDES: [&str; 2] = ["log.format=json", "log.level=info,quorate_views=trace"];
+const DEFAULT_FLEET_SIZE: u32 = 10_000;
+
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub(crate) struct Settings {
     /// Workload that the clients run
-    #[arg(long, default_value = "mixed", value_parser = workload::value_parser())]
+    #[arg(long, default_value = "all", value_parser = workload::value_parser())]
     pub(crate) workload: String,
     /// Faults to inject during the load
     #[arg(long, default_value = "all", value_parser = nemesis::value_parser())]
     pub(crate) nemesis: String,
+    /// The only abuse that the abuse nemesis runs [default: any]
+    #[arg(long, value_parser = nemesis::abuse_parser())]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) abuse: Option<String>,
+    /// Let half of the clients use MQTT 3.1.1 instead of 5.0
+    #[arg(long)]
+    #[serde(default)]
+    pub(crate) mqtt3: bool,
+    /// Let half of the clients connect over TLS
+    #[arg(long)]
+    #[serde(default)]
+    pub(crate) tls: bool,
+    /// Give the cores both roles, so that they serve clients too
+    #[arg(long)]
+    #[serde(default)]
+    pub(crate) both_roles: bool,
+    /// For long series of runs: let the seed turn on --mqtt3, --tls and --both-roles, and replace
+    /// the workload `all` by `mixed`; the nemesis `all` then includes `abuse`
+    #[arg(long)]
+    #[serde(default)]
+    pub(crate) random: bool,
+    /// Override a configuration key on all nodes; can be repeated
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_override)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) overrides: Vec<String>,
     /// Number of core nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
     pub(crate) cores: u32,
@@ -40,6 +71,11 @@ pub(crate) struct Settings {
     /// Total number of clients; each workload gets at least six
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(2..=1000))]
     pub(crate) clients: u32,
+    /// Number of persistent sessions in the fleet workload
+    #[arg(long, default_value_t = DEFAULT_FLEET_SIZE)]
+    #[arg(value_parser = clap::value_parser!(u32).range(2..=100_000))]
+    #[serde(default = "default_fleet_size")]
+    pub(crate) fleet_size: u32,
     /// Total client operations per second
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub(crate) rate: u32,
@@ -58,6 +94,62 @@ pub(crate) struct Settings {
     pub(crate) mutant: Option<String>,
 }
 
+const fn default_fleet_size() -> u32 {
+    DEFAULT_FLEET_SIZE
+}
+
+fn parse_override(text: &str) -> Result<String, &'static str> {
+    match text.contains('=') {
+        true => Ok(text.to_owned()),
+        false => Err("expected KEY=VALUE"),
+    }
+}
+
+impl Settings {
+    /// The number of nodes that serve clients. Scripts number the replicants first.
+    pub(crate) const fn serving_nodes(&self) -> u32 {
+        match self.both_roles {
+            true => self.replicants + self.cores,
+            false => self.replicants,
+        }
+    }
+
+    /// Every departure of the nodes from the default configuration, as `KEY=VALUE`.
+    pub(crate) fn all_overrides(&self) -> Vec<&str> {
+        let by_user = self.overrides.iter().map(String::as_str);
+        let mut overrides = LOG_OVERRIDES.to_vec();
+        overrides.extend(by_user);
+        overrides
+    }
+
+    /// Describes the nodes' configuration and the optional features of the run.
+    pub(crate) fn describe_configuration(&self) -> String {
+        let mut text = format!("default, except {}", self.all_overrides().join(" "));
+        for (is_enabled, feature) in [
+            (self.mqtt3, "; MQTT 3.1.1 clients"),
+            (self.tls, "; TLS clients"),
+            (self.both_roles, "; cores with both roles"),
+        ] {
+            if is_enabled {
+                text += feature;
+            }
+        }
+        text
+    }
+
+    /// Makes the choices that `--random` leaves to the seed.
+    fn draw_options(&mut self) {
+        let mut rng = Rng::derive(self.seed, &[4]);
+        for option in [&mut self.mqtt3, &mut self.tls, &mut self.both_roles] {
+            *option |= rng.percent(50);
+        }
+        // Unlike `all`, `mixed` tests a cluster without users or rules.
+        if rng.percent(50) && self.workload == workload::ALL {
+            workload::MIXED.clone_into(&mut self.workload);
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) settings: Settings,
@@ -67,6 +159,7 @@ pub(crate) struct Plan {
     /// Generated together with the scripts. If there are none, the cluster has no users or rules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) rights: Vec<PlannedRight>,
+    /// Sorted by start time.
     pub(crate) faults: Vec<PlannedFault>,
 }
 
@@ -75,7 +168,24 @@ impl Plan {
         self.faults.iter().any(|fault| predicate(&fault.kind))
     }
 
-    pub(crate) fn new(settings: Settings) -> Self {
+    /// Divides the faults into *episodes*: groups that overlap, with a healthy cluster in between.
+    pub(crate) fn episodes(&self) -> Vec<&[PlannedFault]> {
+        let (mut episodes, mut first, mut end_ms) = (Vec::new(), 0, 0);
+        for (index, fault) in self.faults.iter().enumerate() {
+            end_ms = fault.end_ms.max(end_ms);
+            let next = self.faults.get(index + 1);
+            if next.is_none_or(|next| end_ms <= next.start_ms) {
+                episodes.push(&self.faults[first..=index]);
+                first = index + 1;
+            }
+        }
+        episodes
+    }
+
+    pub(crate) fn new(mut settings: Settings) -> Self {
+        if settings.random {
+            settings.draw_options();
+        }
         // The label `2` selects a random stream of its own, independent of the client scripts.
         let faults = nemesis::generate_faults(&settings, &mut Rng::derive(settings.seed, &[2]));
         let plan = Self {
@@ -91,12 +201,23 @@ impl Plan {
     /// contain.
     pub(crate) fn validated(self) -> anyhow::Result<Self> {
         let settings = &self.settings;
+        ensure!(
+            self.faults.is_sorted_by_key(|fault| fault.start_ms),
+            "invalid plan: the faults are not sorted by start_ms"
+        );
+        for episode in self.episodes() {
+            nemesis::check_episode(episode, settings)?;
+        }
         for fault in &self.faults {
             let (start_ms, end_ms) = (fault.start_ms, fault.end_ms);
             ensure!(
                 start_ms < end_ms,
                 "invalid plan: a fault starts at {start_ms} ms but ends at {end_ms} ms"
             );
+            if let FaultKind::Abuse { name, .. } = &fault.kind {
+                let is_known = Abuse::find(name).is_some();
+                ensure!(is_known, "invalid plan: there is no abuse called {name:?}");
+            }
             let FaultKind::Disk { mode, target } = &fault.kind else {
                 continue;
             };
@@ -144,12 +265,22 @@ fn random_seed() -> u64 {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::{Settings, Tier};
+    use std::path::Path;
+
+    use super::{DEFAULT_FLEET_SIZE, Plan, Settings, Tier};
+    use crate::results::read_json;
 
     pub(crate) fn settings(workload: &str, nemesis: &str, seed: u64) -> Settings {
         Settings {
             workload: workload.to_owned(),
             nemesis: nemesis.to_owned(),
+            abuse: None,
+            mqtt3: false,
+            tls: false,
+            both_roles: false,
+            random: false,
+            overrides: Vec::new(),
+            fleet_size: DEFAULT_FLEET_SIZE,
             cores: 3,
             replicants: 3,
             clients: 20,
@@ -158,6 +289,41 @@ pub(crate) mod tests {
             seed,
             tier: Tier::Process,
             mutant: None,
+        }
+    }
+
+    #[test]
+    fn corpus_is_valid() {
+        let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
+        for entry in corpus.read_dir().unwrap() {
+            let path = entry.unwrap().path();
+            let result = read_json::<Plan>(&path).and_then(Plan::validated);
+            assert!(result.is_ok(), "{}: {result:?}", path.display());
+        }
+    }
+
+    #[test]
+    fn random_mode_draws_every_option_and_saves_it_in_the_plan() {
+        let plans = (0..20).map(|seed| {
+            let mut settings = settings("all", "all", seed);
+            (settings.random, settings.rate) = (true, 10);
+            Plan::new(settings)
+        });
+        let plans: Vec<Plan> = plans.collect();
+        let options: [fn(&Plan) -> bool; 4] = [
+            |plan| plan.scripts.iter().any(|script| script.is_mqtt3),
+            |plan| plan.scripts.iter().any(|script| script.uses_tls),
+            |plan| plan.settings.both_roles,
+            |plan| plan.rights.is_empty(),
+        ];
+        for option in options {
+            assert!(plans.iter().any(option) && !plans.iter().all(option));
+        }
+        for plan in plans {
+            let mut saved = serde_json::to_value(&plan).unwrap();
+            saved.as_object_mut().unwrap().remove("scripts");
+            let loaded: Plan = serde_json::from_value(saved).unwrap();
+            assert_eq!(loaded.with_scripts(), plan);
         }
     }
 }

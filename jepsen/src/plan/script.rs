@@ -9,13 +9,23 @@ pub(crate) struct Script {
     /// The user to log in as. Without one, the client is not subject to the plan's rights.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) user: Option<String>,
-    /// Zero-based index of the replicant to connect to first.
+    /// Zero-based index of the node to connect to first, among the nodes that serve clients.
     pub(crate) replicant: u32,
     /// Whether the client retries the same replicant after a failed attempt to connect.
     #[serde(default)]
     pub(crate) is_pinned: bool,
     /// How long to wait for CONNACK before trying the next replicant.
     pub(crate) connect_timeout_ms: u64,
+    /// When to connect for the first time, in milliseconds since the start of the load.
+    #[serde(default)]
+    pub(crate) start_ms: u64,
+    #[serde(default = "default_keep_alive_s")]
+    pub(crate) keep_alive_s: u16,
+    /// Whether the client uses MQTT 3.1.1 instead of 5.0.
+    #[serde(default)]
+    pub(crate) is_mqtt3: bool,
+    #[serde(default)]
+    pub(crate) uses_tls: bool,
     /// Subscriptions to make at the start of every session.
     pub(crate) subscriptions: Vec<Subscription>,
     /// Whether the client uses a persistent session and retransmits unacknowledged publishes.
@@ -23,6 +33,10 @@ pub(crate) struct Script {
     pub(crate) has_will: bool,
     /// Sorted by time.
     pub(crate) steps: Vec<Step>,
+}
+
+pub(crate) const fn default_keep_alive_s() -> u16 {
+    10
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

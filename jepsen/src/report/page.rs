@@ -78,6 +78,8 @@ impl Page<'_> {
             Escaped(self.binary.path.display()),
             Escaped(&self.binary.version)
         )?;
+        let configuration = Escaped(settings.describe_configuration());
+        write!(html, "<p class='faint'>Configuration: {configuration}.</p>")?;
         self.write_reason(html)?;
         self.write_properties(html)?;
         self.write_faults(html)?;

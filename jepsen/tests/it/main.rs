@@ -107,11 +107,25 @@ fn run_with_killed_replicant_is_valid_and_can_be_rechecked() {
 }
 
 #[test]
+fn run_with_mqtt_3_tls_and_both_roles_is_valid_and_reports_overrides() {
+    let dir = tempfile::tempdir().unwrap();
+    let args = "run --workload session --nemesis none --time 5 --clients 16 --rate 20 --seed 1 \
+                --cores 1 --replicants 2 --mqtt3 --tls --both-roles --set mqtt.max_inflight=7 \
+                --tier process";
+    let (code, output) = run(dir.path(), args);
+    assert_eq!(code, 0, "{output}");
+    assert!(output.contains("mqtt.max_inflight=7"), "{output}");
+    let run_dir = only_subdirectory(&dir.path().join("results"));
+    let report = fs::read_to_string(run_dir.join("report.html")).unwrap();
+    assert!(report.contains("mqtt.max_inflight=7"));
+}
+
+#[test]
 fn interrupted_run_keeps_history_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = jepsen_command(
         dir.path(),
-        "run --nemesis pause --time 600 --rate 10 --seed 1 --tier process",
+        "run --workload qos --nemesis pause --time 600 --rate 10 --seed 1 --tier process",
     );
     let mut child = command.stderr(Stdio::null()).spawn().unwrap();
     let results = dir.path().join("results");
@@ -138,6 +152,7 @@ fn invalid_arguments_give_distinct_exit_codes() {
     for (args, expected_code, expected) in [
         ("run --workload quos", 254, "'qos'"),
         ("run --cores 0", 254, "1..=7"),
+        ("run --set mqtt.max_inflight", 254, "KEY=VALUE"),
         ("check nowhere", 255, "cannot read nowhere"),
         (
             "run --mutant DropMessages --seed 1 --tier process",
