@@ -26,6 +26,7 @@ pub(super) fn affected_nodes(
         FaultKind::Restart(_) | FaultKind::ReplaceReplicant(_) => {
             (targets.to_vec(), FaultEffect::Stop)
         }
+        FaultKind::Corrupt { .. } => (targets.to_vec(), FaultEffect::Crash),
         FaultKind::Disk { mode, .. } => match mode {
             DiskFault::Slow { .. } => (targets.to_vec(), FaultEffect::SlowDisk),
             // Any other disk fault may stop the node.
@@ -39,6 +40,8 @@ pub(super) fn affected_nodes(
         // A skewed clock or an additional core must have no visible effect, so neither excuses
         // anything.
         FaultKind::Clock { .. } | FaultKind::AddCore => (Vec::new(), FaultEffect::None),
+        // No client may hurt the others.
+        FaultKind::Abuse { .. } => (Vec::new(), FaultEffect::None),
     }
 }
 
