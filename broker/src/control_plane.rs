@@ -41,8 +41,8 @@ pub trait ControlPlane: Send + Sync + 'static {
         done(Err(no_log_error()));
     }
 
-    /// Fetches messages from the log for a shared subscription with members on this node, then
-    /// calls `done` from any thread.
+    /// Sends a report or a poll for the shared subscriptions of one reactor to a shard's leader,
+    /// then calls `done` from any thread.
     fn fetch_for_group(&self, _fetch: GroupFetch, done: AssignmentCallback) {
         done(Err(no_log_error()));
     }
@@ -67,9 +67,8 @@ fn no_log_error() -> Unavailable {
 /// Receives the result of [`ControlPlane::read_log`].
 pub type ReadCallback = Box<dyn FnOnce(Result<MessageBatch, Unavailable>) + Send>;
 
-/// Receives the messages assigned to this node for a shared subscription, or `None` if the log
-/// stores nothing for that subscription.
-pub type AssignmentCallback = Box<dyn FnOnce(Result<Option<Assignment>, Unavailable>) + Send>;
+/// Receives the result of [`ControlPlane::fetch_for_group`].
+pub type AssignmentCallback = Box<dyn FnOnce(Result<Assignment, Unavailable>) + Send>;
 
 /// Receives the outcome of a proposal.
 pub type ProposalCallback = Box<dyn FnOnce(Result<Committed, Unavailable>) + Send>;

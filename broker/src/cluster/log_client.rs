@@ -13,7 +13,7 @@ use quorate_model::state::reply::Reply;
 
 use crate::control_plane::{Committed, ControlPlane, Unavailable};
 use crate::ids::ReactorNumber;
-use crate::mailbox::{Mailboxes, ReactorEvent};
+use crate::mailbox::{GroupResponse, Mailboxes, ReactorEvent};
 use crate::message_log::{FetchOutcome, FetchRequest, LogWaiter, LogWaiters, LogWriter, Tail};
 
 pub(crate) struct LogClient {
@@ -21,7 +21,8 @@ pub(crate) struct LogClient {
     /// Set, and never cleared, once the cluster may have subscriptions served from the log. Until
     /// then, publishing skips the check for them.
     is_used: AtomicBool,
-    group_fetch_seq: AtomicU64,
+    /// The cost of the messages that this node holds for its members of logged groups.
+    leased_bytes: Arc<AtomicU64>,
     control: Arc<dyn ControlPlane>,
     mailboxes: Arc<Mailboxes>,
 }
@@ -45,7 +46,7 @@ impl LogClient {
         Self {
             shards: OnceLock::new(),
             is_used: AtomicBool::new(false),
-            group_fetch_seq: AtomicU64::new(0),
+            leased_bytes: Arc::default(),
             control: Arc::clone(control),
             mailboxes: Arc::clone(mailboxes),
         }
@@ -214,23 +215,21 @@ impl LogClient {
         }
     }
 
-    /// Fetches messages for the local members of a shared subscription. The response, an
-    /// `Assignment` of messages to this node, arrives in the reactor's mailbox.
-    pub(crate) fn send_group_fetch(
-        self: &Arc<Self>,
-        reactor: ReactorNumber,
-        mut request: GroupFetch,
-    ) {
-        // Numbers the request, so that the shard's leader can reject superseded ones.
-        request.sequence = self.group_fetch_seq.fetch_add(1, Ordering::Relaxed);
-        let client = Arc::clone(self);
-        let (group, shard) = (request.group.clone(), request.shard);
-        let done = move |response: Result<Option<Assignment>, Unavailable>| {
-            client.mailboxes[reactor.index()].push(ReactorEvent::GroupAssignment {
-                group,
+    pub(crate) fn leased_bytes(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.leased_bytes)
+    }
+
+    /// Sends a report or a poll for a reactor's groups. The response arrives in its mailbox.
+    pub(crate) fn send_group_fetch(&self, request: GroupFetch) {
+        let (mailboxes, reactor) = (Arc::clone(&self.mailboxes), usize::from(request.reactor));
+        let (shard, session, is_poll) = (request.shard, request.session, request.report.is_none());
+        let done = move |response: Result<Assignment, Unavailable>| {
+            mailboxes[reactor].push(ReactorEvent::GroupResponse(Box::new(GroupResponse {
                 shard,
-                response: response.ok(),
-            });
+                session,
+                is_poll,
+                assignment: response.ok(),
+            })));
         };
         self.control.fetch_for_group(request, Box::new(done));
     }

@@ -28,9 +28,7 @@ pub(crate) fn set_connection(
         let router = shared.router.read();
         for filter in shared_filters {
             router.set_connected(addr, filter, connection.is_some());
-            if connection.is_some() {
-                shared.mailboxes.notify_group_member_joined(filter);
-            }
+            shared.mailboxes.notify_group_changed(filter);
         }
     }
 }

@@ -7,6 +7,7 @@
 mod dispatch;
 mod members;
 
+use std::collections::BTreeSet;
 use std::mem;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -16,14 +17,15 @@ pub(crate) use members::{report_queue, set_connection};
 use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::{
-    Delivery, DeliveryLease, DeliveryOutcome, DropReason, GroupNumber, Input, Output, Redispatch,
+    Delivery, DeliveryLease, DeliveryOutcome, DropReason, GroupIdentity, GroupNumber, Input,
+    Output, Redispatch,
 };
 
 use crate::authorization;
 use crate::cluster::Fingerprint;
 use crate::connection::Connections;
 use crate::ids::{ReactorNumber, SessionHandle, SessionKey};
-use crate::mailbox::Recipient;
+use crate::mailbox::{ReactorEvent, Recipient};
 use crate::peers::Transmission;
 use crate::routing::{
     GroupSelection, Recipients, RedispatchReason, RemoteMember, Router, RouterCache,
@@ -32,7 +34,8 @@ use crate::session::{LogStamp, Sessions, Target};
 use crate::shared::Shared;
 use crate::turn::{Effect, Turn};
 
-/// Limits how many members of a shared-subscription group are tried for one message.
+/// Limits how many members of a shared-subscription group are tried for one message. If a
+/// direct message finds all their queues full, as many are tried again with their *reserve*.
 const MAX_MEMBER_ATTEMPTS: u8 = 16;
 
 pub(crate) struct LocalDelivery {
@@ -44,6 +47,8 @@ pub(crate) struct LocalDelivery {
     /// Sessions that dropped a QoS 1 or 2 message because their queue was full. Their clients are
     /// disconnected, so that they notice the loss.
     overflowed: Vec<SessionHandle>,
+    /// The groups whose overflow has been announced to all reactors in this turn.
+    overflowed_groups: BTreeSet<GroupNumber>,
 }
 
 impl LocalDelivery {
@@ -54,6 +59,7 @@ impl LocalDelivery {
             recipients: Recipients::default(),
             dispatches: DispatchBuffers::new(reactor_count),
             overflowed: Vec::new(),
+            overflowed_groups: BTreeSet::new(),
         }
     }
 
@@ -112,6 +118,7 @@ impl LocalDelivery {
     }
 
     pub(crate) fn take_overflowed(&mut self) -> Vec<SessionHandle> {
+        self.overflowed_groups.clear();
         mem::take(&mut self.overflowed)
     }
 }
@@ -169,7 +176,7 @@ impl DeliveryHandler<'_> {
     }
 
     /// Delivers to one session. If its queue is too full for a QoS 1 or 2 message, tries another
-    /// group member, or else marks the session for disconnection.
+    /// group member, or else has the session, or its whole group, disconnected.
     pub(crate) fn deliver(&mut self, message: &MessageRef<'_>, mut target: Target) {
         if let Some(lease) = target.lease.clone() {
             return self.deliver_leased(message, target, &lease);
@@ -183,10 +190,19 @@ impl DeliveryHandler<'_> {
             if self.try_other_member(message, &target, reason) {
                 return;
             }
-            // Ending the session now would invalidate the message's list of recipients.
-            self.delivery
-                .overflowed
-                .push(self.sessions.handle(target.session));
+            match &target.group {
+                // The session is the group's only member.
+                Some(_) if target.attempts < MAX_MEMBER_ATTEMPTS => {
+                    target.attempts = MAX_MEMBER_ATTEMPTS;
+                    return self.deliver(message, target);
+                }
+                Some(group) => self.disconnect_group(group),
+                // Ending the session now would invalidate the message's list of recipients.
+                None => self
+                    .delivery
+                    .overflowed
+                    .push(self.sessions.handle(target.session)),
+            }
         }
         if let Some(group) = target.group.take()
             && self.is_leaving_group(target.session, outcome)
@@ -211,6 +227,19 @@ impl DeliveryHandler<'_> {
                     .record(message.topic, message.payload),
                 false => replays.delivered_live.record_dropped(message.topic),
             }
+        }
+    }
+
+    /// Disconnects every local member of a group that loses a message, so that none of them stays
+    /// connected without noticing the loss.
+    fn disconnect_group(&mut self, group: &GroupIdentity) {
+        if self.delivery.overflowed_groups.insert(group.number) {
+            tracing::warn!(
+                group = group.filter.as_str(),
+                "disconnecting the members of a shared subscription: all their queues are full"
+            );
+            let mailboxes = &self.shared.mailboxes;
+            mailboxes.broadcast(|| ReactorEvent::GroupOverflowed(group.number));
         }
     }
 
@@ -282,9 +311,13 @@ impl DeliveryHandler<'_> {
         failed: &Target,
         reason: RedispatchReason,
     ) -> bool {
+        let max_attempts = match reason {
+            RedispatchReason::QueueFull { .. } => 2 * MAX_MEMBER_ATTEMPTS,
+            _ => MAX_MEMBER_ATTEMPTS,
+        };
         let Some(group) = failed
             .group_number()
-            .filter(|_| failed.attempts < MAX_MEMBER_ATTEMPTS)
+            .filter(|_| failed.attempts < max_attempts)
         else {
             return false;
         };
@@ -374,9 +407,12 @@ impl DeliveryHandler<'_> {
             is_redelivery: may_be_duplicate && qos != QoS::AtMostOnce,
         };
         let (input, now) = (Input::Delivery(delivery), self.turn.now());
-        let output = self
-            .sessions
-            .drive(target.session, input, self.connections, now);
+        let output = match target.attempts >= MAX_MEMBER_ATTEMPTS && target.lease.is_none() {
+            true => self
+                .sessions
+                .drive_with_reserve(session, input, self.connections, now),
+            false => self.sessions.drive(session, input, self.connections, now),
+        };
         let Output::Delivered {
             outcome,
             dropped: evicted,
@@ -425,7 +461,7 @@ mod tests {
     use crate::routing::Subscriber;
 
     /// Subscribes two sessions to `filter` and delivers `count` messages. Returns the length of
-    /// each session's queue, and the number of overflows.
+    /// each session's queue, and the number of sessions and groups that overflowed.
     fn deliver(filter: &str, count: usize) -> ([usize; 2], usize) {
         let mut fixture = Fixture::new();
         let keys = ["a", "b"].map(|client| fixture.session(client));
@@ -469,7 +505,8 @@ mod tests {
             .deliver_routed(&message);
         }
         let queued = keys.map(|key| sessions[key].session.queued_messages());
-        (queued, delivery.take_overflowed().len())
+        let groups = delivery.overflowed_groups.len();
+        (queued, groups + delivery.take_overflowed().len())
     }
 
     #[test]
@@ -479,8 +516,9 @@ mod tests {
     }
 
     #[test]
-    fn group_overflows_once_and_only_when_every_member_is_full() {
+    fn group_overflows_once_and_only_when_every_reserve_is_full() {
         assert_eq!(deliver("$share/g/t", 2), ([1, 1], 0));
-        assert_eq!(deliver("$share/g/t", 3), ([1, 1], 1));
+        assert_eq!(deliver("$share/g/t", 8), ([4, 4], 0));
+        assert_eq!(deliver("$share/g/t", 10), ([4, 4], 1));
     }
 }

@@ -8,6 +8,10 @@
 //! connected member there, the message travels on from node to node in ID order, and `hops` counts
 //! the nodes that have passed it on. A node passes group messages on in the same way while it is
 //! shutting down, and when a peer goes down before acknowledging them.
+//!
+//! Passing messages on is best effort. It applies to QoS 0, to members that subscribed with QoS 0,
+//! and to the backlog from before a group had members on a second node. From then on, the group's
+//! QoS 1 and 2 messages come from the message log instead.
 
 mod routes;
 
@@ -390,6 +394,7 @@ impl ForwardHandler<'_> {
                 None => unavailable_groups.push(filter),
             }
         }
+        groups.sort_unstable();
         let groups = GroupSelection::Only(&groups);
         self.delivery.route(&router, message, groups, self.sessions);
         if let Some(transmission) = received.transmission {

@@ -221,6 +221,7 @@ impl Routes {
                 }
             }
         });
+        self.excluded_groups.sort_unstable();
         destinations.peer_count = self.nodes.len();
         destinations
     }

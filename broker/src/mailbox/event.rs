@@ -10,6 +10,7 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::state::notice::Notice;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::{Message, SessionNumber};
+use quorate_mqtt::session::GroupNumber;
 use quorate_mqtt::time::MonotonicTime;
 use tokio::sync::mpsc;
 
@@ -65,15 +66,14 @@ pub(crate) enum ReactorEvent {
         shard: u8,
         response: Option<MessageBatch>,
     },
-    /// The response to a fetch from a log shard for a shared subscription: `None` if the fetch
-    /// failed, `Some(None)` if the log stores nothing for the subscription.
-    GroupAssignment {
-        group: TopicFilter,
-        shard: u8,
-        response: Option<Option<Assignment>>,
-    },
-    /// A member of this shared subscription has subscribed or reconnected.
-    GroupMemberJoined(TopicFilter),
+    /// The response to a report or a poll for this reactor's logged groups.
+    GroupResponse(Box<GroupResponse>),
+    /// Group members have acked or returned messages that this reactor fetched from the shard.
+    GroupOutcomes { shard: u8 },
+    /// The local members of this group have changed, or it may have become logged.
+    GroupChanged(TopicFilter),
+    /// No member of this group had room for a QoS 1 message, so all of them must be disconnected.
+    GroupOverflowed(GroupNumber),
     /// Congestion has changed on a link to another node or in the queue of writes to a log shard,
     /// so paused publishers may be able to resume.
     BackpressureChanged,
@@ -106,6 +106,16 @@ impl ReactorEvent {
     pub(crate) const fn is_for_persistent_sessions(&self) -> bool {
         matches!(self, Self::TailBatch(_) | Self::CatchUp { .. })
     }
+}
+
+#[derive(Debug)]
+pub(crate) struct GroupResponse {
+    pub(crate) shard: u8,
+    /// The fetch session of the request.
+    pub(crate) session: u64,
+    pub(crate) is_poll: bool,
+    /// `None` if the request failed.
+    pub(crate) assignment: Option<Assignment>,
 }
 
 /// A message handed from one reactor to another for delivery.

@@ -10,7 +10,7 @@ use std::hash::BuildHasher;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-pub(crate) use event::{AcceptedSocket, Dispatch, ReactorEvent, Recipient};
+pub(crate) use event::{AcceptedSocket, Dispatch, GroupResponse, ReactorEvent, Recipient};
 use foldhash::fast::FixedState;
 use mio::Waker;
 use parking_lot::Mutex;
@@ -56,11 +56,11 @@ impl Mailboxes {
         &self.mailboxes[self.owning_reactor(client.as_str()).index()]
     }
 
-    /// Tells the reactor responsible for the shared subscription `group` that a subscriber has
-    /// joined, so that it checks the message log for messages to deliver.
-    pub(crate) fn notify_group_member_joined(&self, group: &TopicFilter) {
+    /// Tells the reactor responsible for the shared subscription `group` to check whether, and how
+    /// much, it should fetch from the message log.
+    pub(crate) fn notify_group_changed(&self, group: &TopicFilter) {
         let owner = self.owning_reactor(group.as_str());
-        self.mailboxes[owner.index()].push(ReactorEvent::GroupMemberJoined(group.clone()));
+        self.mailboxes[owner.index()].push(ReactorEvent::GroupChanged(group.clone()));
     }
 
     pub(crate) fn broadcast(&self, event: impl Fn() -> ReactorEvent) {

@@ -1,361 +1,571 @@
-//! Fetches messages for this node's members of a shared subscription, from one shard of the message
-//! log.
+//! Consumes one shard of the message log for all the groups of one reactor.
 //!
-//! The *dispatcher* on the shard's leader assigns messages to nodes. This node *leases* each
-//! assigned message to a member, which reserves the message for that member. The member either acks
-//! the message or *returns* it by dropping the lease without an ack. The next fetch reports the
-//! acks and asks for more. Its list of leased messages omits the returned ones, so the dispatcher
-//! assigns those again.
+//! The *dispatcher* on the shard's leader assigns a group's messages to this consumer while it
+//! holds less than the *limit* that it has reported for that group. The consumer *leases* each
+//! message to a member, which either acks it or *returns* it by dropping the lease without an ack.
+//! Reports mention only the groups in which something has changed.
 //!
-//! An ack is *committed* once the group's progress, as saved in the replicated cluster state, has
-//! passed its offset. Until then this node remembers the ack, so that it can repeat it to a new
-//! dispatcher after a change of leader.
+//! An ack is *committed* once the group's cursor in the cluster state has passed it. Until then the
+//! consumer remembers the ack, to repeat it when it registers the group in a new fetch session.
 //!
 //! ```text
-//! fetch ──> dispatcher ──> assignment: each message leased to a member
-//!   ^                                       |
-//!   `── capacity ── acked or returned <─────'
+//! poll <── dispatcher <── report: limit, acked, returned
+//!   |                       ^
+//!   `──> lease ──> member ──'
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
+use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_model::ids::{Offset, Revision};
-use quorate_model::message_log::{Assignment, GroupFetch};
-use quorate_model::routing::affinity::Affinity;
+use quorate_model::ids::Offset;
+use quorate_model::message_log::GroupReport;
 use quorate_model::topic::filter::TopicFilter;
-use quorate_mqtt::session::{AckLedger, DeliveryLease};
+use quorate_mqtt::session::{AckLedger, DeliveryLease, LeaseOutcome};
+use quorate_mqtt::time::MonotonicTime;
 
-/// The largest *window*, which is the normal limit on messages leased to local members at a time.
-const MAX_WINDOW: usize = 1_024;
-/// While some member has an empty queue, a fetch asks for at least this many messages, and for at
-/// least an eighth of the number leased, even if that exceeds the window.
-const MIN_IDLE_FETCH: usize = 32;
-/// The hard limit on leased messages.
-const MAX_LEASED: usize = 8 * MAX_WINDOW;
-/// The cluster commits the group's progress only up to its oldest unacked message. Once this many
-/// acks are uncommitted, some member is therefore holding an old message for too long. The message
-/// is *recalled*, so that another member, possibly a local one, can get it.
-const RECALL_THRESHOLD: usize = 250_000;
+/// While the node's leased messages cost more than this, each group gets one message at a time.
+const MAX_NODE_BYTES: u64 = 256 * 1024 * 1024;
+/// The most groups in one report, and in one call of `review`.
+const GROUPS_PER_CALL: usize = 1_024;
+/// A report takes no more groups once it has about this size.
+const MAX_REPORT_BYTES: usize = 1024 * 1024;
+/// The pause after members have returned a message. It doubles until one is acked.
+const MIN_BACKOFF_MS: u64 = 32;
+const MAX_BACKOFF_MS: u64 = 2_048;
 
-/// Whether the group's members on this node can take messages.
+/// Whether a group's members on this node can take messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberStatus {
-    /// No member is connected, or this node must not fetch for another reason, such as having lost
-    /// contact with the cluster.
+    /// No member is connected.
     Offline,
-    /// Every connected member has messages queued. Also used whenever the group ties messages to
-    /// particular members, because an idle member may then be unable to take the next one.
+    /// Every connected member has messages queued.
     Busy,
     /// At least one connected member has an empty queue.
     Ready,
 }
 
-/// This node's delivery progress for one group and one shard.
-#[derive(Debug)]
-pub(crate) struct GroupConsumer {
-    /// The Raft term of the dispatcher that responded last; 0 if unknown. A dispatcher assigns
-    /// messages only if the fetch carries its own term, because it may otherwise be missing acks.
-    leader_term: u64,
-    /// A fetch is awaiting its response.
-    is_fetching: bool,
-    /// Messages that members hold and have neither acked nor returned.
-    leased: BTreeSet<Offset>,
-    /// Acked messages that the cluster may not have committed yet.
-    acked: BTreeSet<Offset>,
-    /// The part of `acked` that has not been sent to the dispatcher.
-    unreported_acks: Vec<Offset>,
-    /// Forces a fetch even without capacity or new acks, for example to report returned messages.
-    needs_report: bool,
-    /// The size of `acked` that triggers the next recall.
-    recall_at: usize,
-    /// The current limit on leased messages. Halved when members return messages, doubled when they
-    /// only ack.
-    window: usize,
-    /// Where the leases record whether they were acked or returned.
-    ledger: Arc<AckLedger>,
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ConsumerConfig {
+    /// The largest *window*: the cost of the messages that a group holds, apart from stuck ones.
+    pub(crate) max_window: u64,
+    /// A message is *stuck* once it has been held for about this long.
+    pub(crate) stuck_after_ms: u64,
 }
 
-impl Default for GroupConsumer {
-    fn default() -> Self {
-        Self {
-            leader_term: 0,
-            is_fetching: false,
-            leased: BTreeSet::new(),
-            acked: BTreeSet::new(),
-            unreported_acks: Vec::new(),
-            needs_report: false,
-            recall_at: RECALL_THRESHOLD,
-            window: MAX_WINDOW,
-            ledger: Arc::default(),
+#[derive(Debug)]
+pub(crate) struct GroupConsumer {
+    config: ConsumerConfig,
+    /// The number of the fetch session; never 0.
+    session: u64,
+    /// The dispatcher has accepted a report of this session.
+    is_open: bool,
+    is_polling: bool,
+    is_reporting: bool,
+    /// The number of reports built so far, and that of the latest accepted one.
+    reports_sent: u64,
+    reports_accepted: u64,
+    groups: BTreeMap<TopicFilter, GroupState>,
+    /// The groups from here on may still have to be registered in this session.
+    register_from: Option<Bound<TopicFilter>>,
+    /// The groups that have something to report.
+    changed: VecDeque<TopicFilter>,
+    /// `changed` is reported at once, rather than after the next `review`.
+    is_report_due: bool,
+    /// The groups whose limit or existence depends on the passing of time.
+    watched: VecDeque<TopicFilter>,
+    /// Where the leases record whether they were acked or returned.
+    ledger: Arc<AckLedger>,
+    /// The cost of the messages that all consumers of this node hold.
+    node_bytes: Arc<AtomicU64>,
+}
+
+#[derive(Debug, Default)]
+struct GroupState {
+    /// The messages that members have neither acked nor returned, with their cost.
+    held: BTreeMap<Offset, u64>,
+    held_bytes: u64,
+    /// Acked messages that the cluster may not have committed yet.
+    acked: BTreeSet<Offset>,
+    /// The outcomes since the last report, and the cost of the acked messages among them.
+    new_acks: Vec<Offset>,
+    returned: Vec<Offset>,
+    freed_bytes: u64,
+    /// Halved when members return messages, and raised again as they ack.
+    window: u64,
+    /// The cost of the stuck messages, which the limit leaves out so that other members get more.
+    stuck_bytes: u64,
+    /// Messages are stuck, none is being acked and no member is ready.
+    is_stalled: bool,
+    /// The messages up to this offset count as stuck if they are still held at `stuck_at`.
+    stuck_up_to: Option<Offset>,
+    stuck_at: MonotonicTime,
+    has_acked: bool,
+    backoff_ms: u64,
+    paused_until: Option<MonotonicTime>,
+    reported_limit: u64,
+    /// The session in which the group is registered, or 0.
+    registered_in: u64,
+    /// The number of the latest report that included the group.
+    reported_in: u64,
+    /// The group has no local members or is no longer logged. It is removed once the dispatcher
+    /// knows that, and nothing remains to be reported.
+    is_retired: bool,
+    /// Whether the group is in `changed`, and in `watched`.
+    is_changed: bool,
+    is_watched: bool,
+}
+
+impl GroupState {
+    fn limit(&self, members: MemberStatus, is_node_full: bool) -> u64 {
+        let is_blocked = self.is_retired || self.is_stalled || self.paused_until.is_some();
+        if is_blocked || members == MemberStatus::Offline {
+            return 0;
         }
+        self.stuck_bytes + if is_node_full { 1 } else { self.window }
+    }
+
+    fn mark_changed(&mut self, group: &TopicFilter, changed: &mut VecDeque<TopicFilter>) {
+        if !mem::replace(&mut self.is_changed, true) {
+            changed.push_back(group.clone());
+        }
+    }
+
+    fn watch(&mut self, group: &TopicFilter, watched: &mut VecDeque<TopicFilter>) {
+        if !mem::replace(&mut self.is_watched, true) {
+            watched.push_back(group.clone());
+        }
+    }
+
+    /// Stops holding a message, and returns its cost.
+    fn release(&mut self, offset: Offset) -> u64 {
+        let cost = self.held.remove(&offset).unwrap_or(0);
+        self.held_bytes -= cost;
+        self.stuck_bytes = self.stuck_bytes.min(self.held_bytes);
+        self.is_stalled = false;
+        cost
+    }
+
+    fn review(&mut self, members: MemberStatus, now: MonotonicTime, stuck_after_ms: u64) {
+        let is_ready = members == MemberStatus::Ready;
+        self.paused_until = self.paused_until.filter(|until| now < *until);
+        self.is_stalled &= !is_ready;
+        if now < self.stuck_at {
+            return;
+        }
+        let stuck: u64 = self.stuck_up_to.map_or(0, |last| {
+            self.held.range(..=last).map(|(_, cost)| cost).sum()
+        });
+        self.is_stalled = stuck > 0 && !self.has_acked && !is_ready;
+        // More messages are of use only if a member is waiting for them.
+        self.stuck_bytes = match is_ready {
+            true => stuck,
+            false => stuck.min(self.stuck_bytes),
+        };
+        self.stuck_up_to = self.held.keys().next_back().copied();
+        (self.stuck_at, self.has_acked) = (now.plus_millis(stuck_after_ms), false);
+    }
+
+    fn report(&mut self, group: TopicFilter, session: u64, limit: u64) -> GroupReport {
+        let mut report = GroupReport {
+            group,
+            limit,
+            acked: mem::take(&mut self.new_acks),
+            returned: mem::take(&mut self.returned),
+            held: None,
+        };
+        if mem::replace(&mut self.registered_in, session) != session {
+            report.acked.extend(&self.acked);
+            report.acked.sort_unstable();
+            report.acked.dedup();
+            let held = self.held.iter().map(|(offset, cost)| (*offset, *cost));
+            report.held = Some(held.collect());
+        }
+        (self.reported_limit, self.freed_bytes, self.is_changed) = (limit, 0, false);
+        report
     }
 }
 
 impl GroupConsumer {
-    /// Collects the messages that members have acked or returned. Returns whether any were
-    /// returned, which suggests that no local member has room for them.
-    pub(crate) fn collect_outcomes(&mut self) -> bool {
-        let outcomes = self.ledger.take_outcomes();
-        if !outcomes.returned.is_empty() {
-            self.window = (self.window / 2).max(1);
-        } else if !outcomes.acked.is_empty() {
-            self.window = (self.window * 2).min(MAX_WINDOW);
-        }
-        for offset in outcomes.acked {
-            self.leased.remove(&offset);
-            self.acked.insert(offset);
-            self.unreported_acks.push(offset);
-        }
-        let any_returned = !outcomes.returned.is_empty();
-        for offset in outcomes.returned {
-            self.leased.remove(&offset);
-        }
-        self.needs_report |= any_returned;
-        self.recall_stuck_messages();
-        any_returned
-    }
-
-    /// If too many acks are uncommitted, gives up the leased messages older than the median ack.
-    /// The next fetch no longer lists them as in flight, so the dispatcher assigns them again.
-    fn recall_stuck_messages(&mut self) {
-        if self.acked.len() < self.recall_at {
-            return;
-        }
-        self.recall_at += RECALL_THRESHOLD;
-        if let Some(median) = self.acked.iter().nth(self.acked.len() / 2).copied() {
-            self.leased = self.leased.split_off(&median);
-            self.needs_report = true;
+    pub(crate) const fn new(
+        config: ConsumerConfig,
+        ledger: Arc<AckLedger>,
+        node_bytes: Arc<AtomicU64>,
+    ) -> Self {
+        Self {
+            config,
+            session: 1,
+            is_open: false,
+            is_polling: false,
+            is_reporting: false,
+            reports_sent: 0,
+            reports_accepted: 0,
+            groups: BTreeMap::new(),
+            register_from: None,
+            changed: VecDeque::new(),
+            is_report_due: false,
+            watched: VecDeque::new(),
+            ledger,
+            node_bytes,
         }
     }
 
-    /// Returns the fetch to send now, unless one is in flight or there is nothing to request or
-    /// report.
-    ///
-    /// The dispatcher must have applied the cluster state up to Raft index `min_revision` before it
-    /// responds. `affinity` is set if the group sends related messages, such as those of one
-    /// publisher or topic, to the same member. Only messages that hash to this node are then
-    /// assigned to it.
-    pub(crate) fn next_fetch(
-        &mut self,
-        shard: u8,
-        group: &TopicFilter,
-        min_revision: Revision,
-        members: MemberStatus,
-        affinity: Option<Affinity>,
-    ) -> Option<GroupFetch> {
-        let capacity = self.window.saturating_sub(self.leased.len());
-        let capacity = match members {
-            MemberStatus::Offline => 0,
-            // Members have recently returned messages, which shrank the window. Only report this
-            // time, so that other nodes can have those messages first.
-            MemberStatus::Busy if self.needs_report && self.window < MAX_WINDOW => 0,
-            // Ask for at least one message: one member may be holding the whole of a shrunken
-            // window while another has room.
-            MemberStatus::Busy if self.leased.len() < MAX_WINDOW => capacity.max(1),
-            MemberStatus::Busy => 0,
-            MemberStatus::Ready if self.leased.len() < MAX_LEASED => {
-                capacity.max(MIN_IDLE_FETCH).max(self.leased.len() / 8)
-            }
-            MemberStatus::Ready => 0,
-        };
-        let has_updates = !self.unreported_acks.is_empty() || self.needs_report;
-        if self.is_fetching || capacity == 0 && !has_updates {
-            return None;
-        }
-        self.is_fetching = true;
-        self.needs_report = false;
-        Some(GroupFetch {
-            shard,
-            group: group.clone(),
-            min_revision,
-            leader_term: self.leader_term,
-            acked: std::mem::take(&mut self.unreported_acks),
-            in_flight: self.leased.iter().copied().collect(),
-            capacity: capacity as u32,
-            affinity: affinity.filter(|_| members != MemberStatus::Offline),
-            // Lets the dispatcher reject superseded fetches. Filled in when the fetch is sent.
-            sequence: 0,
-        })
+    pub(crate) const fn session(&self) -> u64 {
+        self.session
     }
 
-    /// Handles the response to a fetch; `None` if the fetch failed. Forgets the acks below
-    /// `assignment.committed`, which the cluster has committed.
-    pub(crate) fn on_response(&mut self, assignment: Option<&Assignment>) {
-        self.is_fetching = false;
-        let Some(assignment) = assignment else {
-            // The dispatcher may not have received the acks, and its term is now unknown (0).
-            return self.resend_acks(0);
-        };
-        self.acked = self.acked.split_off(&assignment.committed);
-        if self.acked.len() < RECALL_THRESHOLD {
-            self.recall_at = RECALL_THRESHOLD;
-        }
-        if assignment.leader_term != self.leader_term {
-            self.resend_acks(assignment.leader_term);
+    pub(crate) fn has_groups(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
+    fn is_node_full(&self) -> bool {
+        self.node_bytes.load(Ordering::Relaxed) >= MAX_NODE_BYTES
+    }
+
+    /// Consumes the group from now on. If it does so already, reports the group's limit again.
+    pub(crate) fn activate(&mut self, group: &TopicFilter) {
+        let state = self.groups.entry(group.clone()).or_default();
+        state.window = self.config.max_window;
+        (state.is_retired, state.is_stalled, state.paused_until) = (false, false, None);
+        state.mark_changed(group, &mut self.changed);
+        self.is_report_due = true;
+    }
+
+    /// Stops consuming the group.
+    pub(crate) fn retire(&mut self, group: &TopicFilter) {
+        if let Some(state) = self.groups.get_mut(group)
+            && !mem::replace(&mut state.is_retired, true)
+        {
+            // Registering again makes the dispatcher take back the messages that are in transit.
+            state.registered_in = 0;
+            state.mark_changed(group, &mut self.changed);
+            state.watch(group, &mut self.watched);
+            self.is_report_due = true;
         }
     }
 
-    /// Makes the next fetch repeat all uncommitted acks, for the dispatcher of `leader_term`.
-    fn resend_acks(&mut self, leader_term: u64) {
-        self.leader_term = leader_term;
-        self.unreported_acks = self.acked.iter().copied().collect();
-        self.needs_report = true;
-    }
-
-    /// Creates the delivery lease for an assigned message. `is_redelivery` says that another member
-    /// may already have received the message. Returns `None` if the message is already leased or
-    /// acked. An acked message is assigned only if the dispatcher has missed the ack, so the next
-    /// fetch repeats the ack.
+    /// Creates the lease for an assigned message. Returns `None` if the message is not to be
+    /// delivered now; the next report then says why.
     pub(crate) fn lease(
         &mut self,
+        group: &TopicFilter,
         offset: Offset,
+        cost: u64,
         is_redelivery: bool,
     ) -> Option<Arc<DeliveryLease>> {
-        if self.acked.contains(&offset) {
-            self.unreported_acks.push(offset);
+        let is_node_full = self.is_node_full();
+        let state = self.groups.get_mut(group)?;
+        let is_acked = state.acked.contains(&offset);
+        // During a pause, the message would overtake the ones that have just been returned.
+        let has_room = !state.is_retired
+            && state.paused_until.is_none()
+            && (!is_node_full || state.held_bytes <= state.stuck_bytes);
+        if is_acked || !has_room {
+            match is_acked {
+                true => state.new_acks.push(offset),
+                false => state.returned.push(offset),
+            }
+            state.mark_changed(group, &mut self.changed);
+            self.is_report_due = true;
             return None;
         }
-        let is_new = self.leased.insert(offset);
-        is_new.then(|| self.ledger.new_lease(offset, is_redelivery))
+        // A recalled message may be held already. It gets a second lease, for another member.
+        if state.held.insert(offset, cost).is_none() {
+            state.held_bytes += cost;
+            self.node_bytes.fetch_add(cost, Ordering::Relaxed);
+        }
+        state.watch(group, &mut self.watched);
+        Some(self.ledger.new_lease(group, offset, is_redelivery))
     }
 
-    /// Forces a fetch if any acks are uncommitted, to learn whether they have been committed since.
-    pub(crate) fn poll_commit_progress(&mut self) {
-        self.needs_report |= !self.acked.is_empty();
+    /// Collects the messages that members have acked or returned.
+    pub(crate) fn collect_outcomes(&mut self, now: MonotonicTime) {
+        let mut released = 0;
+        for outcome in self.ledger.take_outcomes() {
+            let LeaseOutcome {
+                group,
+                offset,
+                is_acked,
+            } = outcome;
+            let Some(state) = self.groups.get_mut(&group) else {
+                continue;
+            };
+            let cost = state.release(offset);
+            released += cost;
+            if is_acked {
+                state.acked.insert(offset);
+                state.new_acks.push(offset);
+                (state.has_acked, state.backoff_ms) = (true, 0);
+                state.window = (state.window + cost / 2).min(self.config.max_window);
+                state.freed_bytes += cost;
+                // Acks are batched until they would free a useful part of the limit.
+                self.is_report_due |=
+                    4 * state.freed_bytes >= state.window.min(state.reported_limit);
+            } else {
+                state.returned.push(offset);
+                if state.paused_until.is_none() {
+                    state.window = state.window.div_ceil(2);
+                    state.backoff_ms = (2 * state.backoff_ms).clamp(MIN_BACKOFF_MS, MAX_BACKOFF_MS);
+                    state.paused_until = Some(now.plus_millis(state.backoff_ms));
+                    state.watch(&group, &mut self.watched);
+                }
+                self.is_report_due = true;
+            }
+            state.mark_changed(&group, &mut self.changed);
+        }
+        self.node_bytes.fetch_sub(released, Ordering::Relaxed);
     }
 
-    /// Returns whether nothing is left to report, even to a new dispatcher.
-    pub(crate) fn is_idle(&self) -> bool {
-        let is_empty = self.leased.is_empty() && self.acked.is_empty();
-        !self.is_fetching && is_empty && !self.needs_report
+    /// Updates the limits of some watched groups, removes retired ones, and makes the changes so
+    /// far due for a report. Must be called periodically.
+    pub(crate) fn review(
+        &mut self,
+        now: MonotonicTime,
+        members: impl Fn(&TopicFilter) -> MemberStatus,
+    ) {
+        let is_node_full = self.is_node_full();
+        for _ in 0..self.watched.len().min(GROUPS_PER_CALL) {
+            let Some(group) = self.watched.pop_front() else {
+                break;
+            };
+            let Some(state) = self.groups.get_mut(&group) else {
+                continue;
+            };
+            state.is_watched = false;
+            let status = members(&group);
+            state.review(status, now, self.config.stuck_after_ms);
+            if state.limit(status, is_node_full) != state.reported_limit {
+                state.mark_changed(&group, &mut self.changed);
+            }
+            let is_reported = !state.is_changed
+                && state.registered_in == self.session
+                && state.reported_in <= self.reports_accepted;
+            if state.is_retired && is_reported && state.held.is_empty() && state.acked.is_empty() {
+                self.groups.remove(&group);
+                if self.groups.is_empty() {
+                    // The dispatcher closes a session that stops polling.
+                    self.start_new_session();
+                }
+            } else if state.is_retired || state.paused_until.is_some() || !state.held.is_empty() {
+                state.watch(&group, &mut self.watched);
+            }
+        }
+        self.flush();
+    }
+
+    /// Makes the changes so far due for a report.
+    pub(crate) fn flush(&mut self) {
+        self.is_report_due = !self.changed.is_empty();
+    }
+
+    /// Returns the report to send now, if any, and whether it opens the session.
+    pub(crate) fn next_report(
+        &mut self,
+        members: impl Fn(&TopicFilter) -> MemberStatus,
+    ) -> Option<(Vec<GroupReport>, bool)> {
+        if self.is_reporting || !self.is_report_due && self.register_from.is_none() {
+            return None;
+        }
+        let (mut reports, mut bytes, is_node_full) = (Vec::new(), 0, self.is_node_full());
+        while reports.len() < GROUPS_PER_CALL
+            && bytes < MAX_REPORT_BYTES
+            && let Some(group) = self.next_to_register().or_else(|| self.changed.pop_front())
+        {
+            if let Some(state) = self.groups.get_mut(&group)
+                && (state.is_changed || state.registered_in != self.session)
+            {
+                let limit = state.limit(members(&group), is_node_full);
+                state.reported_in = self.reports_sent + 1;
+                let report = state.report(group, self.session, limit);
+                let held = report.held.as_ref().map_or(0, Vec::len);
+                let words = report.acked.len() + report.returned.len() + 2 * held;
+                bytes += report.group.as_str().len() + words * size_of::<Offset>();
+                reports.push(report);
+            }
+        }
+        self.flush();
+        if reports.is_empty() {
+            return None;
+        }
+        self.is_reporting = true;
+        self.reports_sent += 1;
+        Some((reports, !self.is_open))
+    }
+
+    fn next_to_register(&mut self) -> Option<TopicFilter> {
+        let from = self.register_from.take()?;
+        let (group, _) = self.groups.range((from, Bound::Unbounded)).next()?;
+        self.register_from = Some(Bound::Excluded(group.clone()));
+        Some(group.clone())
+    }
+
+    /// Returns whether to send a poll now.
+    pub(crate) const fn start_poll(&mut self) -> bool {
+        self.is_open && !mem::replace(&mut self.is_polling, true)
+    }
+
+    /// Records the end of a request of the current session.
+    pub(crate) fn on_response(&mut self, is_poll: bool, is_success: bool) {
+        if !is_success {
+            self.start_new_session();
+        } else if is_poll {
+            self.is_polling = false;
+        } else {
+            (self.is_open, self.is_reporting) = (true, false);
+            self.reports_accepted = self.reports_sent;
+        }
+    }
+
+    fn start_new_session(&mut self) {
+        self.session += 1;
+        (self.is_open, self.is_polling, self.is_reporting) = (false, false, false);
+        self.register_from = Some(Bound::Unbounded);
+    }
+
+    /// Handles an entry of `Assignment::cursors`.
+    pub(crate) fn on_cursor(&mut self, group: &TopicFilter, cursor: Option<Offset>) {
+        let Some(state) = self.groups.get_mut(group) else {
+            return;
+        };
+        match cursor {
+            Some(cursor) => state.acked = state.acked.split_off(&cursor),
+            None if state.is_retired => state.acked.clear(),
+            // The group has been created again, or this node's view is behind.
+            None => {
+                state.registered_in = 0;
+                state.mark_changed(group, &mut self.changed);
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::message_log::MessageBatch;
-
     use super::MemberStatus::{Busy, Offline, Ready};
     use super::*;
 
-    /// The leader term, acked offsets, leased offsets and capacity.
-    type Fetch = (u64, Vec<u64>, Vec<u64>, u32);
+    const WINDOW: u64 = 1_000;
+    const STUCK_AFTER_MS: u64 = 100;
 
-    fn fetch(consumer: &mut GroupConsumer, members: MemberStatus) -> Option<Fetch> {
-        let group = TopicFilter::new("$share/g/t").unwrap();
-        let request = consumer.next_fetch(0, &group, Revision::default(), members, None)?;
-        let to_u64s = |offsets: Vec<Offset>| offsets.into_iter().map(Offset::get).collect();
-        let (acked, leased) = (to_u64s(request.acked), to_u64s(request.in_flight));
-        Some((request.leader_term, acked, leased, request.capacity))
+    fn group() -> TopicFilter {
+        TopicFilter::new("$share/g/t").unwrap()
     }
 
-    #[track_caller]
-    fn assert_fetch(consumer: &mut GroupConsumer, members: MemberStatus, expected: Fetch) {
-        assert_eq!(fetch(consumer, members), Some(expected));
+    const fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
     }
 
-    fn respond(consumer: &mut GroupConsumer, leader_term: u64, committed: u64) {
-        consumer.on_response(Some(&Assignment {
-            leader_term,
-            committed: Offset::new(committed),
-            is_redelivery: false,
-            batch: MessageBatch::empty(Offset::new(committed)),
-        }));
+    fn new_consumer() -> GroupConsumer {
+        let config = ConsumerConfig {
+            max_window: WINDOW,
+            stuck_after_ms: STUCK_AFTER_MS,
+        };
+        GroupConsumer::new(config, AckLedger::new(|| {}), Arc::default())
+    }
+
+    /// A consumer that has registered `group()`.
+    fn consumer() -> GroupConsumer {
+        let mut consumer = new_consumer();
+        consumer.activate(&group());
+        assert_eq!(report(&mut consumer, Ready).unwrap().held, Some(vec![]));
+        consumer
+    }
+
+    /// Sends the next report successfully, and returns its first group.
+    fn report(consumer: &mut GroupConsumer, members: MemberStatus) -> Option<GroupReport> {
+        let (mut groups, _) = consumer.next_report(|_| members)?;
+        consumer.on_response(false, true);
+        Some(groups.remove(0))
+    }
+
+    /// The limit that is reported after a review, if it has changed.
+    fn limit_at(consumer: &mut GroupConsumer, millis: u64, members: MemberStatus) -> Option<u64> {
+        consumer.review(at(millis), |_| members);
+        report(consumer, members).map(|report| report.limit)
+    }
+
+    fn lease(consumer: &mut GroupConsumer, offset: u64) -> Option<Arc<DeliveryLease>> {
+        consumer.lease(&group(), Offset::new(offset), WINDOW / 2, false)
     }
 
     #[test]
-    fn fetch_reports_acked_and_leased_messages() {
-        let mut consumer = GroupConsumer::default();
-        assert_fetch(&mut consumer, Busy, (0, vec![], vec![], 1_024));
-        assert_eq!(fetch(&mut consumer, Busy), None);
-        respond(&mut consumer, 1, 0);
-        let leases: Vec<_> = (0..3)
-            .map(|n| consumer.lease(Offset::new(n), false))
-            .collect();
-        assert!(consumer.lease(Offset::new(1), false).is_none());
-        let [first, second, third] = leases.try_into().unwrap();
-        first.unwrap().ack();
-        drop(second);
-        assert!(consumer.collect_outcomes());
-        assert_fetch(&mut consumer, Busy, (1, vec![0], vec![2], 0));
-        respond(&mut consumer, 1, 0);
-        assert_fetch(&mut consumer, Busy, (1, vec![], vec![2], 511));
-        third.unwrap().ack();
-        assert!(!consumer.collect_outcomes());
-        respond(&mut consumer, 1, 0);
-        // A new dispatcher is sent all uncommitted acks again.
-        assert_fetch(&mut consumer, Offline, (1, vec![2], vec![], 0));
-        respond(&mut consumer, 2, 1);
-        assert_fetch(&mut consumer, Offline, (2, vec![2], vec![], 0));
-        respond(&mut consumer, 2, 3);
-        assert_eq!(fetch(&mut consumer, Offline), None);
-        assert!(consumer.is_idle());
-    }
-
-    /// A member that never acks must not starve the others.
-    #[test]
-    fn ready_member_gets_messages_despite_full_window() {
-        let mut consumer = GroupConsumer::default();
-        let leases: Vec<_> = (0..1_024)
-            .map(|n| consumer.lease(Offset::new(n), false))
-            .collect();
-        assert_eq!(fetch(&mut consumer, Busy), None);
-        let (_, _, leased, capacity) = fetch(&mut consumer, Ready).unwrap();
-        // 128 is an eighth of the leased messages.
-        assert_eq!((leased.len(), capacity), (leases.len(), 128));
-    }
-
-    /// A fetch still asks for a message when one stuck message fills the whole window. If an
-    /// affinity ties messages to members, the other members may have room for theirs.
-    #[test]
-    fn stuck_message_does_not_stall_a_shrunken_window() {
-        let mut consumer = GroupConsumer::default();
-        let _stuck = consumer.lease(Offset::new(0), false);
-        for n in 1..=20 {
-            drop(consumer.lease(Offset::new(n), false));
-            assert!(consumer.collect_outcomes());
+    fn idle_groups_share_one_poll_and_are_not_reported_again() {
+        let mut consumer = new_consumer();
+        for number in 0..5_000 {
+            consumer.activate(&TopicFilter::new(format!("$share/{number}/t")).unwrap());
         }
-        // The first fetch asks for nothing, so that other nodes get the returned messages first.
-        for capacity in [0, 1] {
-            let request = fetch(&mut consumer, Busy);
-            assert_eq!(request, Some((0, vec![], vec![0], capacity)));
-            respond(&mut consumer, 0, 0);
-        }
+        assert!(!consumer.start_poll());
+        let reports = std::iter::from_fn(|| report(&mut consumer, Ready)).count();
+        assert_eq!(reports, 5_000_usize.div_ceil(GROUPS_PER_CALL));
+        assert!(consumer.start_poll() && !consumer.start_poll());
+        assert_eq!(limit_at(&mut consumer, 10_000, Ready), None);
     }
 
     #[test]
-    fn stuck_message_is_recalled_for_redelivery() {
-        let mut consumer = GroupConsumer::default();
-        respond(&mut consumer, 1, 0);
-        let stuck = consumer.lease(Offset::new(0), false).unwrap();
-        let threshold = RECALL_THRESHOLD as u64;
-        for n in 1..=threshold {
-            consumer.lease(Offset::new(n), false).unwrap().ack();
+    fn new_session_repeats_uncommitted_acks_and_lists_held_messages() {
+        let mut consumer = consumer();
+        for offset in [0, 1] {
+            lease(&mut consumer, offset).unwrap().ack();
         }
-        let last = consumer.lease(Offset::new(threshold + 1), false);
-        assert!(!consumer.collect_outcomes());
-        assert_eq!(fetch(&mut consumer, Busy).unwrap().2, [threshold + 1]);
-        respond(&mut consumer, 1, 0);
-        let redelivered = consumer.lease(Offset::new(0), true);
-        assert!(redelivered.is_some() && !consumer.collect_outcomes());
-        // An ack on either lease acks the message.
-        stuck.ack();
-        drop((stuck, last));
-        consumer.collect_outcomes();
-        assert_eq!(fetch(&mut consumer, Busy).unwrap().1, [0]);
+        let _held = lease(&mut consumer, 2);
+        consumer.collect_outcomes(at(0));
+        assert_eq!(report(&mut consumer, Busy).unwrap().acked.len(), 2);
+        consumer.on_cursor(&group(), Some(Offset::new(1)));
+        consumer.on_response(true, false);
+        let registration = report(&mut consumer, Busy).unwrap();
+        assert_eq!(registration.acked, [Offset::new(1)]);
+        assert_eq!(registration.held, Some(vec![(Offset::new(2), WINDOW / 2)]));
+        assert!(lease(&mut consumer, 1).is_none());
     }
 
     #[test]
-    fn acks_are_resent_after_failed_fetch() {
-        let mut consumer = GroupConsumer::default();
-        respond(&mut consumer, 1, 0);
-        consumer.lease(Offset::new(4), false).unwrap().ack();
-        consumer.collect_outcomes();
-        assert_eq!(fetch(&mut consumer, Busy).unwrap().1, [4]);
-        consumer.on_response(None);
-        assert_fetch(&mut consumer, Offline, (0, vec![4], vec![], 0));
-        respond(&mut consumer, 1, 0);
-        assert_fetch(&mut consumer, Busy, (1, vec![4], vec![], 1_024));
+    fn returned_message_pauses_the_group_and_is_not_overtaken() {
+        let mut consumer = consumer();
+        drop(lease(&mut consumer, 0));
+        consumer.collect_outcomes(at(0));
+        assert!(lease(&mut consumer, 1).is_none());
+        let paused = report(&mut consumer, Busy).unwrap();
+        assert_eq!((paused.limit, paused.returned.len()), (0, 2));
+        let limit = limit_at(&mut consumer, MIN_BACKOFF_MS, Busy);
+        assert_eq!(limit, Some(WINDOW / 2));
+    }
+
+    #[test]
+    fn stuck_messages_do_not_count_against_a_ready_member() {
+        let mut consumer = consumer();
+        let _stuck = [0, 1].map(|offset| lease(&mut consumer, offset));
+        assert_eq!(limit_at(&mut consumer, 0, Busy), None);
+        assert_eq!(limit_at(&mut consumer, STUCK_AFTER_MS, Busy), Some(0));
+        let limit = limit_at(&mut consumer, 2 * STUCK_AFTER_MS, Ready);
+        assert_eq!(limit, Some(2 * WINDOW));
+    }
+
+    #[test]
+    fn full_node_takes_one_message_at_a_time() {
+        let mut consumer = consumer();
+        consumer.node_bytes.store(MAX_NODE_BYTES, Ordering::Relaxed);
+        let first = lease(&mut consumer, 0).unwrap();
+        assert!(lease(&mut consumer, 1).is_none());
+        assert_eq!(report(&mut consumer, Ready).unwrap().limit, 1);
+        first.ack();
+        drop(first);
+        consumer.collect_outcomes(at(0));
+        assert!(lease(&mut consumer, 1).is_some());
+    }
+
+    #[test]
+    fn retired_group_is_kept_until_its_acks_are_committed() {
+        let mut consumer = consumer();
+        lease(&mut consumer, 0).unwrap().ack();
+        consumer.collect_outcomes(at(0));
+        consumer.retire(&group());
+        assert_eq!(limit_at(&mut consumer, 0, Offline), Some(0));
+        assert_eq!(limit_at(&mut consumer, 0, Offline), None);
+        assert!(consumer.has_groups());
+        consumer.on_cursor(&group(), Some(Offset::new(1)));
+        assert_eq!(limit_at(&mut consumer, 0, Offline), None);
+        assert!(!consumer.has_groups() && !consumer.start_poll());
     }
 }

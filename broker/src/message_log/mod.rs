@@ -15,6 +15,6 @@ mod writer;
 
 pub(crate) use catch_up::{CatchUpCursor, CatchUpQueue};
 pub(crate) use echoes::Echoes;
-pub(crate) use group_consumer::{GroupConsumer, MemberStatus};
+pub(crate) use group_consumer::{ConsumerConfig, GroupConsumer, MemberStatus};
 pub(crate) use tail::{FetchOutcome, FetchRequest, Tail, TailBatch};
 pub(crate) use writer::{LogWaiter, LogWaiters, LogWriter};

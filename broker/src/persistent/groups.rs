@@ -1,69 +1,57 @@
-//! Delivers stored messages to shared subscriptions. If any member of a group has a persistent
-//! session, the group's messages are stored in the message log.
+//! Delivers the messages of *logged* groups, which come from the message log. A group is logged if
+//! a member has a persistent session, or if it has QoS 1 or 2 members on several nodes.
 //!
-//! For each such group, one reactor per node fetches messages from the leader of every shard, which
-//! responds with an `Assignment`: messages that this node is to deliver to its members. Each
-//! message carries a `DeliveryLease`; dropping the lease without an ack *returns* the message to
-//! the group for redelivery. Later fetches report the acked and returned messages to the leader. A
-//! `GroupConsumer` tracks the leases, acks and fetches of one group on one shard.
+//! Each group belongs to one reactor of the node, which has one `GroupConsumer` per shard for all
+//! of its groups. The shard's leader responds to a poll with an `Assignment`: messages that this
+//! node is to deliver to its members. Each delivery carries a `DeliveryLease`; dropping the lease
+//! without an ack *returns* the message to the group for redelivery.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
 
+use quorate_conf::SharedStrategy;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::{Assignment, FetchedMessage};
+use quorate_model::message_log::{
+    Assignment, ConsumerReport, FetchedMessage, GroupDelivery, GroupFetch, Placement, delivery_cost,
+};
 use quorate_model::topic::filter::TopicFilter;
-use quorate_mqtt::time::MonotonicTime;
+use quorate_mqtt::session::AckLedger;
 
 use super::record;
 use crate::connection::Connections;
 use crate::delivery::{DeliveryHandler, LocalDelivery};
-use crate::message_log::{GroupConsumer, MemberStatus};
+use crate::mailbox::{GroupResponse, ReactorEvent};
+use crate::message_log::{ConsumerConfig, GroupConsumer, MemberStatus};
 use crate::session::Sessions;
 use crate::shared::Shared;
 use crate::turn::{Timer, Turn};
 use crate::util::handler;
 
-/// How often to collect the members' acks and returned messages.
-const ACK_POLL_INTERVAL_MS: u64 = 64;
-/// How often to look for local groups that now have their messages stored in the message log.
-const GROUP_SCAN_INTERVAL_MS: u64 = 1_000;
+/// How often the consumers review their groups and report the acks that were not urgent.
+const REVIEW_INTERVAL_MS: u64 = 64;
+/// How many direct groups each review checks in turn for having become logged.
+const DIRECT_GROUPS_PER_REVIEW: usize = 512;
+/// The largest window of one group in one shard, in bytes.
+const MAX_WINDOW: usize = 256 * 1024;
+/// The least that a message costs, which converts a limit on the message count into bytes.
+const MIN_MESSAGE_COST: usize = 256;
+const STUCK_AFTER_MS: u64 = 256;
+/// A strategy with affinity waits longer, because working around a member breaks the affinity.
+const STUCK_AFTER_WITH_AFFINITY_MS: u64 = 5_000;
 
-/// The groups for which this reactor fetches messages.
+/// The groups that have members on this node and belong to this reactor.
 #[derive(Debug, Default)]
 pub(crate) struct GroupConsumers {
-    /// For each group, one consumer per shard.
-    consumers: BTreeMap<TopicFilter, Vec<GroupConsumer>>,
+    /// One per shard; empty until the first group is logged.
+    consumers: Vec<GroupConsumer>,
+    /// The groups that are not logged. A member on another node can change that at any time.
+    direct: BTreeSet<TopicFilter>,
+    /// The group in `direct` that was checked last.
+    last_checked: Option<TopicFilter>,
+    /// A revision at which all consumed groups were logged.
+    min_revision: Revision,
     is_timer_armed: bool,
-    /// When `scan_groups` last ran.
-    last_scan: MonotonicTime,
-}
-
-impl GroupConsumers {
-    fn consumer_mut(&mut self, group: &TopicFilter, shard: u8) -> Option<&mut GroupConsumer> {
-        let consumers = self.consumers.get_mut(group)?;
-        consumers.get_mut(usize::from(shard))
-    }
-
-    /// Records the response to a fetch: `None` if the fetch failed, and `Some(None)` if the log
-    /// keeps no read position for the group. Returns whether to deliver the assignment, if any, and
-    /// then call [`GroupHandler::fetch_again`].
-    pub(crate) fn on_response(
-        &mut self,
-        group: &TopicFilter,
-        shard: u8,
-        response: Option<&Option<Assignment>>,
-    ) -> bool {
-        let Some(consumer) = self.consumer_mut(group, shard) else {
-            return false;
-        };
-        if let Some(None) = response {
-            // The log has no progress to update, so the consumer's acks need not be reported.
-            *consumer = GroupConsumer::default();
-            return false;
-        }
-        consumer.on_response(response.and_then(Option::as_ref));
-        true
-    }
 }
 
 pub(crate) struct GroupHandler<'a> {
@@ -76,200 +64,273 @@ pub(crate) struct GroupHandler<'a> {
 }
 
 impl GroupHandler<'_> {
-    /// Called when a group gains a member or one of its members reconnects.
-    pub(crate) fn on_member_connected(&mut self, group: &TopicFilter) {
-        self.ensure_group_consumers(group);
-        if !self.groups.is_timer_armed {
-            self.arm_group_timer();
-        }
+    /// Called when the group's local members have changed, or it may have become logged.
+    pub(crate) fn on_group_changed(&mut self, group: &TopicFilter) {
+        self.update_group(group, self.logged_at(group));
+        self.send_all_requests();
+        self.arm_timer();
     }
 
-    /// Starts consumers for any of this reactor's groups that now need them. A periodic scan is
-    /// necessary because a group's first persistent member may subscribe on another node.
-    fn scan_groups(&mut self) {
-        let mut is_log_used = false;
-        let control = &self.shared.control;
-        control.view(&mut |view| is_log_used = view.is_log_used());
-        if !is_log_used {
-            return;
-        }
-        let router = self.shared.router.read();
-        let is_assigned_here = |group: &&TopicFilter| {
-            self.shared.mailboxes.owning_reactor(group.as_str()) == self.turn.reactor()
-        };
-        let local_groups: Vec<TopicFilter> =
-            router.groups().filter(is_assigned_here).cloned().collect();
-        drop(router);
-        local_groups
-            .iter()
-            .for_each(|group| self.ensure_group_consumers(group));
-    }
-
-    /// Starts consuming for the group if it needs messages from the log and has no consumers yet.
-    fn ensure_group_consumers(&mut self, group: &TopicFilter) {
-        if self.groups.consumers.contains_key(group) || self.group_log_revision(group).is_none() {
-            return;
-        }
-        let shard_count = self.shared.log.open().map_or(0, <[_]>::len);
-        let consumers = (0..shard_count).map(|_| GroupConsumer::default());
-        self.groups
-            .consumers
-            .insert(group.clone(), consumers.collect());
-        self.fetch_for_group(group);
-    }
-
-    /// Returns `None` unless this node should fetch for the group: the node is not fenced, a local
-    /// member is connected, and the group's messages are routed to the log. Otherwise returns the
-    /// revision of the view, which a shard's leader must reach before it serves the fetch.
-    fn group_log_revision(&self, group: &TopicFilter) -> Option<Revision> {
-        if self.turn.is_fenced() || self.shared.router.read().connected_group(group).is_none() {
-            return None;
-        }
+    /// The view's revision, if the group is logged.
+    fn logged_at(&self, group: &TopicFilter) -> Option<Revision> {
         let mut revision = None;
         self.shared.control.view(&mut |view| {
-            let is_logged = view.has_route(NodeId::LOG, group);
-            revision = is_logged.then(|| view.revision());
+            revision = view.has_route(NodeId::LOG, group).then(|| view.revision());
         });
         revision
     }
 
-    /// Returns whether the local members can take messages: `Ready` if a connected member has an
-    /// empty queue, `Busy` if none has, and `Offline` if this node should not fetch. `log_revision`
-    /// is the result of `group_log_revision`.
-    fn group_member_status(
-        &self,
-        group: &TopicFilter,
-        log_revision: Option<Revision>,
-    ) -> MemberStatus {
-        match log_revision {
-            None => MemberStatus::Offline,
-            Some(_) if self.shared.router.read().has_ready_member(group) => MemberStatus::Ready,
-            Some(_) => MemberStatus::Busy,
+    /// Starts or stops consuming the group. It is consumed even while its members are offline, so
+    /// that a new shard leader need not wait for this node.
+    fn update_group(&mut self, group: &TopicFilter, logged_at: Option<Revision>) {
+        let has_members = self.shared.router.read().group_number(group).is_some();
+        if let Some(revision) = logged_at
+            && has_members
+            && self.open_consumers()
+        {
+            self.groups.direct.remove(group);
+            self.groups.min_revision = revision;
+            for consumer in &mut self.groups.consumers {
+                consumer.activate(group);
+            }
+            return;
+        }
+        match has_members {
+            true => self.groups.direct.insert(group.clone()),
+            false => self.groups.direct.remove(group),
+        };
+        for consumer in &mut self.groups.consumers {
+            consumer.retire(group);
         }
     }
 
-    fn arm_group_timer(&mut self) {
-        let delay_ms = match self.groups.consumers.is_empty() {
-            true => GROUP_SCAN_INTERVAL_MS,
-            false => ACK_POLL_INTERVAL_MS,
-        };
-        self.groups.is_timer_armed = true;
-        self.turn.set_timer_in(delay_ms, Timer::GroupFetch);
+    /// Creates the consumers if necessary, and returns whether there are any.
+    fn open_consumers(&mut self) -> bool {
+        let (shared, reactor) = (self.shared, self.turn.reactor());
+        let shard_count = shared.log.open().map_or(0, <[_]>::len);
+        for shard in self.groups.consumers.len()..shard_count {
+            // The windows of all shards together fit into the queue of a single member.
+            let limits = &shared.limits;
+            let by_count = limits.max_queue_messages.saturating_mul(MIN_MESSAGE_COST);
+            let window = limits.max_queue_bytes.min(by_count) / shard_count;
+            let config = ConsumerConfig {
+                max_window: window.clamp(1, MAX_WINDOW) as u64,
+                stuck_after_ms: match placement(shared) {
+                    Placement::Keyed(_) => STUCK_AFTER_WITH_AFFINITY_MS,
+                    Placement::RoundRobin | Placement::Local => STUCK_AFTER_MS,
+                },
+            };
+            // Weak, because a mailbox can hold leases, which hold the ledger.
+            let mailboxes = Arc::downgrade(&shared.mailboxes);
+            let ledger = AckLedger::new(move || {
+                if let Some(mailboxes) = mailboxes.upgrade() {
+                    let shard = shard as u8;
+                    mailboxes[reactor.index()].push(ReactorEvent::GroupOutcomes { shard });
+                }
+            });
+            let consumer = GroupConsumer::new(config, ledger, shared.log.leased_bytes());
+            self.groups.consumers.push(consumer);
+        }
+        shard_count > 0
+    }
+
+    fn arm_timer(&mut self) {
+        let groups = &mut *self.groups;
+        let has_groups =
+            !groups.direct.is_empty() || groups.consumers.iter().any(GroupConsumer::has_groups);
+        if has_groups && !groups.is_timer_armed {
+            groups.is_timer_armed = true;
+            self.turn
+                .set_timer_in(REVIEW_INTERVAL_MS, Timer::GroupFetch);
+        }
     }
 
     pub(crate) fn on_timer(&mut self) {
         self.groups.is_timer_armed = false;
-        let is_scan_due =
-            self.groups.last_scan.plus_millis(GROUP_SCAN_INTERVAL_MS) <= self.turn.now();
-        let groups: Vec<TopicFilter> = self.groups.consumers.keys().cloned().collect();
-        for group in groups {
-            // A consumer keeps its acks until the cluster has committed them, in case a new shard
-            // leader needs them, and learns of commits only from fetch responses. So at each scan,
-            // force a fetch from the consumers that still keep acks.
-            if is_scan_due && let Some(consumers) = self.groups.consumers.get_mut(&group) {
-                consumers
-                    .iter_mut()
-                    .for_each(GroupConsumer::poll_commit_progress);
+        self.find_newly_logged_groups();
+        let (shared, now) = (self.shared, self.turn.now());
+        for consumer in &mut self.groups.consumers {
+            consumer.review(now, |group| member_status(shared, group));
+        }
+        self.send_all_requests();
+        self.arm_timer();
+    }
+
+    fn find_newly_logged_groups(&mut self) {
+        let (mut logged, groups) = (Vec::new(), &mut *self.groups);
+        self.shared.control.view(&mut |view| {
+            if !view.is_log_used() {
+                return;
             }
-            self.fetch_for_group(&group);
-        }
-        if is_scan_due {
-            self.groups.last_scan = self.turn.now();
-            self.scan_groups();
-        }
-        let has_groups = self.shared.router.read().groups().next().is_some();
-        if has_groups || !self.groups.consumers.is_empty() {
-            self.arm_group_timer();
+            let from = groups.last_checked.take();
+            let from = from.map_or(Bound::Unbounded, Bound::Excluded);
+            for (count, group) in (1..).zip(groups.direct.range((from, Bound::Unbounded))) {
+                if view.has_route(NodeId::LOG, group) {
+                    logged.push((group.clone(), view.revision()));
+                }
+                if count == DIRECT_GROUPS_PER_REVIEW {
+                    groups.last_checked = Some(group.clone());
+                    break;
+                }
+            }
+        });
+        for (group, revision) in logged {
+            self.update_group(&group, Some(revision));
         }
     }
 
-    /// Reports acks and requests more messages from each shard. Removes the group's consumers once
-    /// they are idle and no longer needed.
-    fn fetch_for_group(&mut self, group: &TopicFilter) {
-        let log_revision = self.group_log_revision(group);
-        let member_status = self.group_member_status(group, log_revision);
-        let strategy = self.shared.config.mqtt.shared_subscription_strategy;
-        let affinity = strategy.affinity();
-        let Some(consumers) = self.groups.consumers.get_mut(group) else {
+    /// Called when members have acked or returned messages of the shard.
+    pub(crate) fn on_outcomes(&mut self, shard: u8) {
+        let consumer = &mut self.groups.consumers[usize::from(shard)];
+        consumer.collect_outcomes(self.turn.now());
+        if self.turn.is_draining() {
+            // The reactor may exit before its next review.
+            consumer.flush();
+        }
+        self.send_requests(shard);
+    }
+
+    fn send_all_requests(&mut self) {
+        for shard in 0..self.groups.consumers.len() {
+            self.send_requests(shard as u8);
+        }
+    }
+
+    /// Sends the shard's report and poll, if they are due. A fenced node sends neither, because the
+    /// cluster may have reassigned its messages.
+    pub(crate) fn send_requests(&mut self, shard: u8) {
+        if self.turn.is_fenced() {
             return;
-        };
-        for (shard, consumer) in (0..).zip(consumers.iter_mut()) {
-            consumer.collect_outcomes();
-            // Without a `log_revision`, the fetch only reports outcomes and asks for no messages.
-            let min_revision = log_revision.unwrap_or_default();
-            if let Some(request) =
-                consumer.next_fetch(shard, group, min_revision, member_status, affinity)
-            {
-                self.shared
-                    .log
-                    .send_group_fetch(self.turn.reactor(), request);
-            }
         }
-        if log_revision.is_none() && consumers.iter().all(GroupConsumer::is_idle) {
-            self.groups.consumers.remove(group);
+        let (shared, reactor) = (self.shared, self.turn.reactor());
+        let consumer = &mut self.groups.consumers[usize::from(shard)];
+        let session = consumer.session();
+        let send = |report| {
+            shared.log.send_group_fetch(GroupFetch {
+                shard,
+                reactor: reactor.0,
+                session,
+                report,
+            });
+        };
+        let report = consumer.next_report(|group| member_status(shared, group));
+        if let Some((groups, opens_session)) = report {
+            send(Some(ConsumerReport {
+                opens_session,
+                min_revision: self.groups.min_revision,
+                placement: placement(shared),
+                groups,
+            }));
+        }
+        if consumer.start_poll() {
+            send(None);
         }
     }
 
-    /// Delivers one assigned message to a member.
+    /// Handles a response, and returns the messages to pass to [`Self::deliver`]. Call
+    /// [`Self::send_requests`] afterwards.
+    pub(crate) fn on_response(&mut self, response: GroupResponse) -> Option<Assignment> {
+        let shard = usize::from(response.shard);
+        let consumer = &mut self.groups.consumers[shard];
+        if response.session != consumer.session() {
+            return None;
+        }
+        let assignment = response.assignment.filter(|_| !self.turn.is_fenced());
+        consumer.on_response(response.is_poll, assignment.is_some());
+        let assignment = assignment?;
+        for (group, cursor) in &assignment.cursors {
+            if cursor.is_none() && self.logged_at(group).is_none() {
+                self.update_group(group, None);
+            }
+            self.groups.consumers[shard].on_cursor(group, *cursor);
+        }
+        Some(assignment)
+    }
+
+    /// Delivers one message to a member of each group in `deliveries`, which index `groups`.
+    /// `fetched` is `None` if the message has been trimmed from the log.
     pub(crate) fn deliver(
         &mut self,
-        group: &TopicFilter,
         shard: u8,
-        fetched: &FetchedMessage<'_>,
-        is_redelivery: bool,
+        groups: &[TopicFilter],
+        deliveries: &[GroupDelivery],
+        fetched: Option<FetchedMessage<'_>>,
     ) {
-        let consumer = self.groups.consumer_mut(group, shard);
-        let lease = consumer.and_then(|consumer| consumer.lease(fetched.offset, is_redelivery));
-        let shared = self.shared;
-        let router = shared.router.read();
-        let group_number = router.connected_group(group);
-        // There is no lease if this node is already delivering the message or has acked it, and
-        // no group number if no local member is connected.
-        let (Some(lease), Some(group_number)) = (lease, group_number) else {
-            return;
-        };
-        let Some(logged) = record::decode(shared, shard, fetched, self.turn.now()) else {
-            // The record is malformed and can never be delivered.
-            lease.ack();
-            return;
-        };
-        self.delivery
-            .route_to_group(&router, &logged.message, group_number, Some(lease));
-        drop(router);
-        handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
-            .deliver_routed(&logged.message);
-    }
-
-    pub(crate) fn fetch_again(&mut self, group: &TopicFilter, shard: u8) {
-        let log_revision = self.group_log_revision(group);
-        let member_status = self.group_member_status(group, log_revision);
-        let strategy = self.shared.config.mqtt.shared_subscription_strategy;
-        let affinity = strategy.affinity();
-        let Some(consumer) = self.groups.consumer_mut(group, shard) else {
-            return;
-        };
-        // Fetch again at once, unless `collect_outcomes` reports that messages were returned. The
-        // members then probably have no capacity, so the next fetch is left to the timer.
-        if !consumer.collect_outcomes()
-            && let Some(min_revision) = log_revision
-            && let Some(request) =
-                consumer.next_fetch(shard, group, min_revision, member_status, affinity)
-        {
-            self.shared
-                .log
-                .send_group_fetch(self.turn.reactor(), request);
+        let (shared, now) = (self.shared, self.turn.now());
+        let cost = fetched.as_ref().map_or(0, delivery_cost);
+        let logged = fetched.and_then(|fetched| record::decode(shared, shard, &fetched, now));
+        for entry in deliveries {
+            let Some(group) = groups.get(entry.group as usize) else {
+                continue;
+            };
+            let consumer = &mut self.groups.consumers[usize::from(shard)];
+            let Some(lease) = consumer.lease(group, entry.offset, cost, entry.is_redelivery) else {
+                continue;
+            };
+            let Some(logged) = &logged else {
+                // A missing or malformed record can never be delivered.
+                lease.ack();
+                continue;
+            };
+            let router = shared.router.read();
+            // Without a connected member, dropping the lease returns the message.
+            let Some(number) = router.connected_group(group) else {
+                continue;
+            };
+            self.delivery
+                .route_to_group(&router, &logged.message, number, Some(lease));
+            drop(router);
+            handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
+                .deliver_routed(&logged.message);
         }
+    }
+}
+
+fn placement(shared: &Shared) -> Placement {
+    let strategy = shared.config.mqtt.shared_subscription_strategy;
+    match strategy.affinity() {
+        Some(affinity) => Placement::Keyed(affinity),
+        None if strategy == SharedStrategy::Local => Placement::Local,
+        None => Placement::RoundRobin,
+    }
+}
+
+fn member_status(shared: &Shared, group: &TopicFilter) -> MemberStatus {
+    let router = shared.router.read();
+    if router.has_ready_member(group) {
+        MemberStatus::Ready
+    } else if router.connected_group(group).is_some() {
+        MemberStatus::Busy
+    } else {
+        MemberStatus::Offline
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::retained::QoS;
+    use quorate_mqtt::packet::SubscriptionOptions;
+
     use super::*;
     use crate::fixture::Fixture;
+    use crate::routing::Subscriber;
 
     #[test]
     fn timer_is_armed_once_and_stops_when_no_group_is_left() {
         let mut fixture = Fixture::new();
+        let group = TopicFilter::new("$share/g/t").unwrap();
+        let session = fixture.session("a");
+        let subscriber = Subscriber {
+            addr: fixture.turn.addr(session),
+            subscription_id: None,
+            options: SubscriptionOptions::from_qos(QoS::AtLeastOnce),
+            logged_since: Subscriber::LIVE,
+        };
+        let (router, number) = (
+            &fixture.shared.router,
+            fixture.sessions.handle(session).number,
+        );
+        router.write().subscribe(subscriber, number, &group);
         let mut handler = GroupHandler {
             shared: &fixture.shared,
             delivery: &mut LocalDelivery::new(fixture.turn.reactor(), 1),
@@ -278,32 +339,15 @@ mod tests {
             sessions: &mut fixture.sessions,
             groups: &mut GroupConsumers::default(),
         };
-        let group = TopicFilter::new("$share/g/t").unwrap();
-        for _ in 0..2 {
-            handler.on_member_connected(&group);
-            handler.on_member_connected(&group);
-            let deadline = handler.turn.next_deadline().unwrap();
-            handler.turn.set_now(deadline);
-            assert_eq!(
-                handler.turn.take_expired_timers(),
-                Some(vec![Timer::GroupFetch])
-            );
-            handler.on_timer();
-            assert_eq!(handler.turn.next_deadline(), None);
-        }
-    }
-
-    #[test]
-    fn failed_fetch_is_reported_unless_the_log_has_dropped_the_group() {
-        let mut groups = GroupConsumers::default();
-        let group = TopicFilter::new("$share/g/t").unwrap();
-        assert!(!groups.on_response(&group, 0, None));
-        groups
-            .consumers
-            .insert(group.clone(), vec![GroupConsumer::default()]);
-        assert!(groups.on_response(&group, 0, None));
-        assert!(!groups.consumers[&group][0].is_idle());
-        assert!(!groups.on_response(&group, 0, Some(&None)));
-        assert!(groups.consumers[&group][0].is_idle());
+        handler.on_group_changed(&group);
+        handler.on_group_changed(&group);
+        router.write().unsubscribe(subscriber.addr, &group);
+        handler.on_group_changed(&group);
+        let deadline = handler.turn.next_deadline().unwrap();
+        handler.turn.set_now(deadline);
+        let timers = handler.turn.take_expired_timers();
+        assert_eq!(timers, Some(vec![Timer::GroupFetch]));
+        handler.on_timer();
+        assert_eq!(handler.turn.next_deadline(), None);
     }
 }

@@ -127,7 +127,7 @@ impl Proposals {
                 self.pending_retains.add(topic);
                 Some(topic.clone())
             }
-            Command::AddRoute { filter } => {
+            Command::AddRoute { filter } | Command::AddGroupRoute { filter } => {
                 self.pending_routes.add(&self.hash(filter));
                 None
             }

@@ -22,11 +22,9 @@ use std::{io, mem};
 
 use mio::{Events, Poll, Token};
 use quorate_model::ids::{Epoch, Revision};
-use quorate_model::message_log::Assignment;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::notice::Notice;
 use quorate_model::state::reply::Reply;
-use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::decode;
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::message::MessageRef;
@@ -41,7 +39,7 @@ use crate::delivery::{self, DeliveryHandler, LocalDelivery};
 use crate::forwarding::{ForwardHandler, Forwarder};
 use crate::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
 use crate::ingress::{AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandler};
-use crate::mailbox::{Dispatch, ReactorEvent, Recipient};
+use crate::mailbox::{Dispatch, GroupResponse, ReactorEvent, Recipient};
 use crate::message_log::TailBatch;
 use crate::ownership::{self, LifecycleHandler, Ownership, OwnershipHandler, Releases};
 use crate::peers::{BatchEntry, ReceivedBatch, read_entries};
@@ -695,13 +693,13 @@ impl Reactor {
             ReactorEvent::CatchUp { shard, response } => {
                 self.read_handler().on_catch_up(shard, response.as_ref());
             }
-            ReactorEvent::GroupAssignment {
-                group,
-                shard,
-                response,
-            } => self.on_group_assignment(&group, shard, response),
-            ReactorEvent::GroupMemberJoined(group) => {
-                self.group_handler().on_member_connected(&group);
+            ReactorEvent::GroupResponse(response) => self.on_group_response(*response),
+            ReactorEvent::GroupOutcomes { shard } => self.group_handler().on_outcomes(shard),
+            ReactorEvent::GroupChanged(group) => self.group_handler().on_group_changed(&group),
+            ReactorEvent::GroupOverflowed(group) => {
+                let reactor = self.turn.reactor();
+                let members = self.shared.router.read().members_on(group, reactor);
+                self.disconnect_each(members, DisconnectReason::new(ReasonCode::QuotaExceeded));
             }
             ReactorEvent::Notice(notice, _guard) => self.on_notice(notice),
             ReactorEvent::AccessChanged => {
@@ -869,26 +867,20 @@ impl Reactor {
         self.read_handler().finish_tail_batch(batch);
     }
 
-    fn on_group_assignment(
-        &mut self,
-        group: &TopicFilter,
-        shard: u8,
-        response: Option<Option<Assignment>>,
-    ) {
-        // If this node is fenced, the messages may have been reassigned to other nodes, so
-        // treat the fetch as failed.
-        let response = response.filter(|_| !self.turn.is_fenced());
-        if !self.groups.on_response(group, shard, response.as_ref()) {
-            return;
-        }
-        if let Some(assignment) = response.flatten() {
-            for fetched in assignment.batch.messages() {
+    fn on_group_response(&mut self, response: GroupResponse) {
+        let shard = response.shard;
+        if let Some(assignment) = self.group_handler().on_response(response) {
+            let mut messages = assignment.batch.messages().peekable();
+            for deliveries in assignment.deliveries.chunk_by(|a, b| a.offset == b.offset) {
+                let offset = deliveries[0].offset;
+                while messages.next_if(|next| next.offset < offset).is_some() {}
+                let fetched = messages.next_if(|next| next.offset == offset);
                 self.group_handler()
-                    .deliver(group, shard, &fetched, assignment.is_redelivery);
+                    .deliver(shard, &assignment.groups, deliveries, fetched);
                 self.settle();
             }
         }
-        self.group_handler().fetch_again(group, shard);
+        self.group_handler().send_requests(shard);
     }
 
     // Sequences that alternate between components and a connection's packets.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use quorate_conf::SharedStrategy;
+use quorate_model::retained::QoS;
 use quorate_model::routing::affinity::RoutingKey;
 use quorate_model::stable_hash::ClientHash;
 use quorate_mqtt::message::SessionNumber;
@@ -152,6 +153,16 @@ impl Group {
 
     pub(super) fn has_connected_member(&self) -> bool {
         self.members.iter().any(Member::is_connected)
+    }
+
+    /// Returns whether some member has subscribed with QoS 1 or 2.
+    pub(super) fn has_reliable_member(&self) -> bool {
+        let mut members = self.members.iter();
+        members.any(|member| member.subscriber.options.qos != QoS::AtMostOnce)
+    }
+
+    pub(super) fn members(&self) -> &[Member] {
+        &self.members
     }
 
     /// Returns whether some connected member is not busy.

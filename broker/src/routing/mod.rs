@@ -45,7 +45,7 @@ pub(crate) use recipients::{Recipients, RemoteMember};
 pub(crate) use redispatch::RedispatchReason;
 pub(crate) use subscriber::Subscriber;
 
-use crate::ids::{ReactorNumber, SessionAddr, SessionKey};
+use crate::ids::{ReactorNumber, SessionAddr, SessionHandle, SessionKey};
 use crate::session::Sessions;
 use crate::util::Slab;
 
@@ -77,7 +77,8 @@ pub(crate) type RouterCache = MatchCache<PatternKey>;
 
 /// Which groups to deliver a message to. A group with members on several nodes gets each message on
 /// only one of those nodes. The publisher's node uses `AllExcept` to skip the groups that are
-/// served elsewhere, and a node that receives a forwarded message uses `Only`.
+/// served elsewhere, and a node that receives a forwarded message uses `Only`. Both lists must be
+/// sorted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum GroupSelection<'a> {
     AllExcept(&'a [GroupNumber]),
@@ -98,7 +99,8 @@ pub(crate) struct LogOrigin {
 pub(crate) struct SubscribeOutcome {
     /// The session already had this subscription, perhaps with other options.
     pub(crate) existed: bool,
-    /// The subscription is the filter's first live one, so the node now needs a route.
+    /// The subscription is the filter's first live one, so the node now needs a route. Also set for
+    /// a group's first member with QoS 1 or 2, which needs the route to be added again.
     pub(crate) is_first: bool,
     /// A logged subscription has replaced the filter's last live one, so the route is no longer
     /// needed.
@@ -108,8 +110,8 @@ pub(crate) struct SubscribeOutcome {
 impl GroupSelection<'_> {
     fn contains(self, group: GroupNumber) -> bool {
         match self {
-            Self::AllExcept(excluded) => !excluded.contains(&group),
-            Self::Only(groups) => groups.contains(&group),
+            Self::AllExcept(excluded) => excluded.binary_search(&group).is_err(),
+            Self::Only(groups) => groups.binary_search(&group).is_ok(),
         }
     }
 }
@@ -223,8 +225,7 @@ impl Router {
     fn group_by_filter(&self, filter: &TopicFilter) -> Option<&Group> {
         let name = filter.share_group()?;
         let key = self.index.get(filter.pattern())?;
-        let mut groups = self.patterns[key.0].groups().iter();
-        groups.find(|group| &*group.name == name)
+        self.patterns[key.0].group(name)
     }
 
     /// Returns whether the filter has live subscribers or group members on this node.
@@ -489,9 +490,26 @@ impl Router {
         }
     }
 
-    /// Returns the filters of all groups with members on this node.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = &TopicFilter> {
-        self.groups.values().map(|(_, filter)| filter)
+    /// Returns the group's members whose sessions are on `reactor`.
+    pub(crate) fn members_on(
+        &self,
+        group: GroupNumber,
+        reactor: ReactorNumber,
+    ) -> Vec<SessionHandle> {
+        let members = self.group_by_number(group).into_iter();
+        let members = members.flat_map(Group::members);
+        let local = members.filter(|member| member.subscriber.addr.reactor == reactor);
+        let handles = local.map(|member| SessionHandle {
+            key: member.subscriber.addr.session,
+            number: member.session_number,
+        });
+        handles.collect()
+    }
+
+    /// Returns whether `filter` is shared and has a local member with QoS 1 or 2.
+    pub(crate) fn has_reliable_member(&self, filter: &TopicFilter) -> bool {
+        self.group_by_filter(filter)
+            .is_some_and(Group::has_reliable_member)
     }
 
     /// Returns the group of a shared filter, if any of its local members is connected.
@@ -500,13 +518,10 @@ impl Router {
         self.has_connected_member(group).then_some(group)
     }
 
-    /// Returns whether the next message would go to a connected local member with no queued
-    /// messages. Always false if the strategy ties messages to members, for example by topic.
+    /// Returns whether a connected local member has no queued messages.
     pub(crate) fn has_ready_member(&self, filter: &TopicFilter) -> bool {
-        !self.strategy.has_affinity()
-            && self
-                .group_by_filter(filter)
-                .is_some_and(Group::has_ready_member)
+        self.group_by_filter(filter)
+            .is_some_and(Group::has_ready_member)
     }
 
     pub(crate) fn has_connected_member(&self, group: GroupNumber) -> bool {
@@ -531,9 +546,8 @@ impl Router {
     }
 
     fn group_by_number(&self, group_number: GroupNumber) -> Option<&Group> {
-        let (key, _) = self.groups.get(&group_number)?;
-        let mut groups = self.patterns[key.0].groups().iter();
-        groups.find(|group| group.identity.number == group_number)
+        let (key, filter) = self.groups.get(&group_number)?;
+        self.patterns[key.0].group(filter.share_group()?)
     }
 
     fn selection_context<'a>(

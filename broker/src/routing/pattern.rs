@@ -19,6 +19,7 @@ pub(super) struct Pattern {
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
+    /// Sorted by name.
     list: Vec<Group>,
 }
 
@@ -59,8 +60,14 @@ impl Pattern {
         self.groups.as_ref().map_or(&[], |groups| &groups.list)
     }
 
-    /// Adds a member to the named group. Returns whether it was already a member, and whether the
-    /// group was created. `new_identity` is called only for a new group.
+    pub(super) fn group(&self, name: &str) -> Option<&Group> {
+        let groups = self.groups();
+        groups.get(search(groups, name).ok()?)
+    }
+
+    /// Adds a member to the named group. Returns whether it was already a member, and whether it is
+    /// the first member or the first with QoS 1 or 2. `new_identity` is called only for a new
+    /// group.
     pub(super) fn join(
         &mut self,
         name: &str,
@@ -68,18 +75,25 @@ impl Pattern {
         new_identity: impl FnOnce() -> Arc<GroupIdentity>,
     ) -> (bool, bool) {
         let groups = &mut self.groups.get_or_insert_default().list;
-        if let Some(group) = groups.iter_mut().find(|group| &*group.name == name) {
-            return (group.insert(member), false);
+        match search(groups, name) {
+            Ok(index) => {
+                let group = &mut groups[index];
+                let was_reliable = group.has_reliable_member();
+                let existed = group.insert(member);
+                (existed, !was_reliable && group.has_reliable_member())
+            }
+            Err(index) => {
+                groups.insert(index, Group::new(name, new_identity(), member));
+                (false, true)
+            }
         }
-        groups.push(Group::new(name, new_identity(), member));
-        (false, true)
     }
 
     /// Removes a member from the named group. If it was the last, removes the group and returns its
     /// number.
     pub(super) fn leave(&mut self, name: &str, addr: SessionAddr) -> Option<GroupNumber> {
         let groups = &mut self.groups.as_mut()?.list;
-        let index = groups.iter().position(|group| &*group.name == name)?;
+        let index = search(groups, name).ok()?;
         // `remove` returns whether the group is now empty.
         if !groups[index].remove(addr) {
             return None;
@@ -94,4 +108,8 @@ impl Pattern {
     pub(super) fn is_empty(&self) -> bool {
         self.groups.is_none() && self.subscribers.as_slice().is_empty()
     }
+}
+
+fn search(groups: &[Group], name: &str) -> Result<usize, usize> {
+    groups.binary_search_by(|group| (*group.name).cmp(name))
 }

@@ -46,6 +46,9 @@ use crate::util::Slab;
 /// The furthest ahead that a session's timer is set; `arm_timer` explains why.
 const MAX_TIMER_DELAY_S: u32 = 600;
 const MAX_REPORTED_FILTERS: usize = 1_000;
+/// How far a group member's queue may exceed its limits for a message that no other member can
+/// take. That absorbs the backlog of members that leave.
+const RESERVE_FACTOR: usize = 4;
 
 /// Numbers the sessions of all reactors, starting at 1.
 #[derive(Debug, Default)]
@@ -176,6 +179,8 @@ pub(crate) struct Sessions {
     /// The stamp that `next_match_stamp` last returned. Zero is never a message's stamp.
     last_match_stamp: u32,
     limits: Limits,
+    /// `limits` with the larger queue of `drive_with_reserve`.
+    reserve_limits: Limits,
 }
 
 impl Sessions {
@@ -186,6 +191,11 @@ impl Sessions {
             by_client: HashTable::new(),
             hasher: FixedState::with_seed(hash_seed),
             last_match_stamp: 0,
+            reserve_limits: Limits {
+                max_queue_bytes: limits.max_queue_bytes.saturating_mul(RESERVE_FACTOR),
+                max_queue_messages: limits.max_queue_messages.saturating_mul(RESERVE_FACTOR),
+                ..limits.clone()
+            },
             limits,
         }
     }
@@ -318,6 +328,20 @@ impl Sessions {
             Some(outbox) => session.handle(context, input, outbox),
             None => session.handle(context, input, &mut NullOutbox),
         })
+    }
+
+    /// Like `drive`, but lets the session's queue grow to `RESERVE_FACTOR` times its limits.
+    pub(crate) fn drive_with_reserve<'a>(
+        &mut self,
+        key: SessionKey,
+        input: Input<'a>,
+        connections: &mut Connections,
+        now: MonotonicTime,
+    ) -> Output<'a> {
+        std::mem::swap(&mut self.limits, &mut self.reserve_limits);
+        let output = self.drive(key, input, connections, now);
+        std::mem::swap(&mut self.limits, &mut self.reserve_limits);
+        output
     }
 
     /// Like `drive`, for the inputs whose only consequences are effects: any but a packet, a

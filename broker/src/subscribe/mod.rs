@@ -127,9 +127,9 @@ impl SubscribeHandler<'_> {
         }
         options.qos = options.qos.min(self.shared.limits.max_qos);
         let is_persistent = self.sessions[session].persistent.is_some();
-        if is_persistent && filter.share_group().is_some() {
+        if filter.share_group().is_some() && self.shared.log.open().is_some() {
             // Cap at QoS 1: a QoS 2 message could not go to another member if this client
-            // disconnected in mid-exchange.
+            // disconnected in mid-exchange (MQTT-4.8.2-5).
             options.qos = options.qos.min(QoS::AtLeastOnce);
         }
         let is_overloaded = self.subscriptions.subscribes.is_full();
@@ -215,9 +215,8 @@ impl SubscribeHandler<'_> {
         if needs_route_command {
             // Propose under the router lock, so that a filter's `AddRoute` and `RemoveRoute`
             // commands are ordered like its first subscribe and last unsubscribe.
-            let filter = filter.clone();
-            self.turn
-                .propose(Command::AddRoute { filter }, Continuation::Route(slot));
+            let command = routes::route_command(&router, filter.clone());
+            self.turn.propose(command, Continuation::Route(slot));
         }
         drop(router);
         if is_repeated {
@@ -231,7 +230,7 @@ impl SubscribeHandler<'_> {
         }
         if filter.share_group().is_some() {
             // The log may hold messages for the group that the new member can take.
-            self.shared.mailboxes.notify_group_member_joined(&filter);
+            self.shared.mailboxes.notify_group_changed(&filter);
         }
         PendingFilter {
             existed: outcome.existed,
@@ -284,6 +283,10 @@ impl SubscribeHandler<'_> {
             }
         }
         self.shared.proposals.clear_pending_route(&request.1);
+        if request.1.share_group().is_some() {
+            // The route may have made the group logged.
+            self.shared.mailboxes.notify_group_changed(&request.1);
+        }
         self.finish_command(slot);
     }
 

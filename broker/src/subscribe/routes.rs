@@ -12,7 +12,7 @@ use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 
 use crate::ids::SessionKey;
 use crate::proposals::{Continuation, ResyncGuard};
-use crate::routing::Subscriber;
+use crate::routing::{Router, Subscriber};
 use crate::session::SessionEntry;
 use crate::shared::Shared;
 use crate::turn::Turn;
@@ -50,7 +50,7 @@ pub(crate) fn restore_subscription(
         .subscribe(subscriber, entry.session.number(), &filter)
         .is_first
     {
-        add_route(filter.clone(), None, turn);
+        add_route(&router, filter.clone(), None, turn);
     }
     drop(router);
     entry.filters.insert(filter);
@@ -65,17 +65,25 @@ pub(crate) fn resync_route(
 ) {
     let router = shared.router.read();
     if router.needs_route(&filter) {
-        add_route(filter, guard, turn);
+        add_route(&router, filter, guard, turn);
     }
     drop(router);
 }
 
-fn add_route(filter: TopicFilter, guard: Option<ResyncGuard>, turn: &mut Turn) {
+fn add_route(router: &Router, filter: TopicFilter, guard: Option<ResyncGuard>, turn: &mut Turn) {
     let continuation = Continuation::ResyncRoute {
         filter: filter.clone(),
         guard,
     };
-    turn.propose(Command::AddRoute { filter }, continuation);
+    turn.propose(route_command(router, filter), continuation);
+}
+
+/// The command that adds this node's route for the local subscribers of `filter`.
+pub(super) fn route_command(router: &Router, filter: TopicFilter) -> Command {
+    match router.has_reliable_member(&filter) {
+        true => Command::AddGroupRoute { filter },
+        false => Command::AddRoute { filter },
+    }
 }
 
 /// Removes a subscription from the router. If it was the filter's last live subscription on
@@ -86,11 +94,15 @@ pub(crate) fn remove_from_router(
     shared: &Shared,
     turn: &mut Turn,
 ) {
+    let group = filter.share_group().map(|_| filter.clone());
     let mut router = shared.router.write();
     if router.unsubscribe(turn.addr(session), &filter) {
         turn.propose(Command::RemoveRoute { filter }, Continuation::Nothing);
     }
     drop(router);
+    if let Some(group) = group {
+        shared.mailboxes.notify_group_changed(&group);
+    }
 }
 
 /// Undoes the routing for a grant that will not be used. The claim added a route for each live

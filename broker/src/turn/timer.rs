@@ -46,7 +46,7 @@ pub(crate) enum Timer {
     /// Commits the cursors of persistent sessions that have received nothing. Fires less often than
     /// `Checkpoint`.
     IdleCheckpoint,
-    /// Polls the message log for shared subscriptions.
+    /// Reviews the shared subscriptions that are, or may become, served from the message log.
     GroupFetch,
 }
 

@@ -4,7 +4,7 @@
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::FullDisk;
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Acknowledgement, Packet};
+use quorate_mqtt::packet::{Acknowledgement, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
@@ -256,5 +256,31 @@ fn qos_0_messages_are_logged_only_if_configured() {
         subscriber.disconnect();
         let session = broker.control_plane.wait_for_offline_session("subscriber");
         assert_eq!(session.lag, 0);
+    }
+}
+
+#[test]
+fn shared_subscription_is_granted_at_most_qos_1() {
+    let broker = broker_with_log();
+    let mut member = broker.client(Version::V5, "clean");
+    let options = SubscriptionOptions::from_qos(QoS::ExactlyOnce);
+    let codes = member.subscribe(&[("$share/g/t", options)]);
+    assert_eq!(codes, [ReasonCode::GrantedQoS1]);
+}
+
+/// The member that never acknowledges holds about 1 MiB in flight and 1 MiB in its queue.
+#[test]
+fn stuck_member_holds_few_large_messages_and_does_not_block_its_group() {
+    const MESSAGES: usize = 24;
+    let broker = broker_with_log();
+    let _stuck = join_group(&broker, "stuck");
+    let mut healthy = join_group(&broker, "healthy");
+    let mut publisher = broker.client(Version::V5, "publisher");
+    let payload = vec![0; 600_000];
+    for _ in 0..MESSAGES {
+        publisher.publish(&message("t", QoS::AtLeastOnce, &payload));
+    }
+    for _ in 0..MESSAGES - 3 {
+        healthy.receive_and_ack();
     }
 }

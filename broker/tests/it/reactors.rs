@@ -392,6 +392,44 @@ fn shared_message_skips_member_with_full_queue() {
     );
 }
 
+#[test]
+fn backlog_of_a_departed_member_does_not_overflow_the_survivor() {
+    // Each of the two members then has three quarters of a full queue.
+    const MESSAGES: usize = 220;
+    let broker = broker();
+    let [departing, mut survivor] = ["departing", "survivor"]
+        .map(|id| broker.subscriber(Version::V5, id, "$share/g/t", QoS::AtLeastOnce));
+    let mut publisher = broker.client(Version::V5, "publisher");
+    for _ in 0..MESSAGES {
+        publisher.publish(&message("t", QoS::AtLeastOnce, &[0; 10_000]));
+    }
+    departing.close_without_disconnect();
+    wait_until(|| broker.connection_count() == 2);
+    for _ in 0..MESSAGES {
+        survivor.receive_and_ack();
+    }
+}
+
+#[test]
+fn group_that_loses_a_message_has_all_members_disconnected() {
+    let broker = TestBroker::with_config(|config| {
+        config.broker.threads = NonZeroU16::new(4);
+        config.mqtt.max_inflight = NonZeroU16::MIN;
+        config.mqtt.max_queue_messages = 1;
+    });
+    let members = ["a", "b", "c"]
+        .map(|id| broker.subscriber(Version::V5, id, "$share/g/t", QoS::AtLeastOnce));
+    let mut publisher = broker.client(Version::V5, "publisher");
+    // Each member holds one message in flight and four in its queue, including its reserve.
+    for _ in 0..3 * 5 + 1 {
+        publisher.publish_for_reason(&message("t", QoS::AtLeastOnce, b"x"));
+    }
+    for mut member in members {
+        member.expect_message("t", b"x");
+        member.expect_disconnect(ReasonCode::QuotaExceeded);
+    }
+}
+
 /// Packets pipelined behind CONNECT exhaust the rate limit. Reading must resume after the
 /// connection has migrated to the reactor that owns its client ID.
 #[test]

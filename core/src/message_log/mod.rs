@@ -32,5 +32,4 @@ mod topic_index;
 pub(crate) use filter_set::FilterSet;
 pub(crate) use link::{ShardLink, split_shard_number};
 pub(crate) use shard::{BacklogMessage, EntryRange, Shard, ShardStats};
-pub(crate) use shared::delivery_state::GroupDeliveryState;
-pub(crate) use shared::dispatcher::{DeliveryStateHandle, SharedDispatcher};
+pub(crate) use shared::fetch::SharedDispatcher;

@@ -35,7 +35,7 @@ use crate::state::members::is_live;
 /// How long a request is held when there are no new messages.
 pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long one request may scan for matching messages before it returns the offset it has reached.
-pub(crate) const SCAN_TIME_LIMIT: Duration = Duration::from_millis(50);
+const SCAN_TIME_LIMIT: Duration = Duration::from_millis(50);
 /// Approximate size limit of a tail read.
 const MAX_READ_BYTES: usize = 1 << 20;
 /// A catch-up read returns once it has found this many bytes of messages.

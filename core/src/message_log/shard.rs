@@ -303,9 +303,38 @@ impl Shard {
         }
     }
 
+    /// Reads a bounded part of `range` and passes each message to `visitor`, with the node that
+    /// appended it, until that returns `false`. Returns the offset at which to resume, and the
+    /// bytes read.
+    pub(crate) fn scan_range(
+        &self,
+        range: Range<Offset>,
+        revision: Revision,
+        visitor: impl FnMut(NodeId, FetchedMessage<'_>) -> bool,
+    ) -> Result<(Offset, usize), StoreError> {
+        let from = range.start.max(self.trim_offset());
+        let entries = match from < range.end {
+            true => self.read_within(from..range.end, SCAN_READ_BYTES)?,
+            false => None,
+        };
+        let Some(entries) = entries else {
+            return Ok((from, 0));
+        };
+        let bytes = entries.entries.iter().map(|(_, entry)| entry.len()).sum();
+        let end = entries.visit_with_origin(revision, visitor)?;
+        Ok((end.max(from), bytes))
+    }
+
+    /// An offset before which all messages were routed before `revision`.
+    pub(crate) fn first_routed_since(&self, revision: Revision) -> Offset {
+        let machine = machine::read(&self.machine);
+        let first = machine.topics().first_routed_since(revision);
+        first.unwrap_or_else(|| machine.state().next_offset())
+    }
+
     /// The next offsets that may match `filters`, according to the topic index. If none may, the
     /// range starts past the last message, so that the scan skips to the end of the shard.
-    fn next_candidates(
+    pub(crate) fn next_candidates(
         &self,
         from: Offset,
         revision: Revision,
@@ -346,12 +375,24 @@ impl EntryRange {
         revision: Revision,
         mut visitor: impl FnMut(FetchedMessage<'_>) -> bool,
     ) -> Result<Offset, StoreError> {
+        self.visit_with_origin(revision, |_, message| visitor(message))
+    }
+
+    /// Like `visit`, but also passes the node that appended the message.
+    fn visit_with_origin(
+        &self,
+        revision: Revision,
+        mut visitor: impl FnMut(NodeId, FetchedMessage<'_>) -> bool,
+    ) -> Result<Offset, StoreError> {
         let mut offset = self.first_offset;
         for (index, payload) in &self.entries {
             let batch = wire::decode_batch(payload)
                 .map_err(|error| StoreError::corrupt(format!("log entry {index}"), error))?;
-            let requests = batch.requests.iter();
-            for command in requests.flat_map(|request| &request.commands) {
+            let commands = batch.requests.iter().flat_map(|request| {
+                let commands = request.commands.iter();
+                commands.map(move |command| (request.origin.node, command))
+            });
+            for (node, command) in commands {
                 let Command::Append {
                     view_revision,
                     messages,
@@ -371,7 +412,7 @@ impl EntryRange {
                     };
                     let is_deliverable =
                         offset >= self.from && self.discarded.binary_search(&offset).is_err();
-                    if is_deliverable && (*view_revision > revision || !visitor(fetched)) {
+                    if is_deliverable && (*view_revision > revision || !visitor(node, fetched)) {
                         return Ok(offset);
                     }
                     offset = offset.next();

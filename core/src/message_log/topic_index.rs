@@ -72,6 +72,14 @@ impl TopicIndex {
         }
     }
 
+    /// Returns an offset before which all messages were routed before `revision`, or `None` if
+    /// every message was.
+    pub(super) fn first_routed_since(&self, revision: Revision) -> Option<Offset> {
+        let mut blocks = self.blocks.iter();
+        let block = blocks.find(|block| block.max_view_revision >= revision);
+        block.map(|block| block.first_offset)
+    }
+
     /// Returns the first range at or after `from` that may match one of `filters`, which were read
     /// at `revision`. A range that includes the newest block ends at `Offset::MAX`. Returns `None`
     /// if no block may match.

@@ -1,15 +1,21 @@
-//! The RPC with which a node fetches a group's messages from the message log. A shard's leader
-//! assigns each message to one of the nodes that host *members* (subscribers) of the group.
+//! The RPCs with which a node consumes the message log for its *members* (subscribers) of shared
+//! subscriptions. A shard's leader assigns each message of a group to one *consumer*, which is one
+//! reactor of a node, and serves all the groups of that reactor.
 //!
-//! Every request lists all messages that the node has in flight, so a lost response loses nothing:
-//! the leader reassigns whatever the node does not list.
+//! A consumer has at most two requests in flight per shard: a *report* of what has changed, which
+//! is answered at once, and a long *poll* for messages. Both belong to a numbered *fetch session*.
+//! After any failure the consumer opens a new session and lists everything that it holds. The
+//! leader reassigns the rest, so a lost request or response loses no message.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Offset, Origin, Revision};
-use crate::message_log::MessageBatch;
+use crate::message_log::{FetchedMessage, MessageBatch};
 use crate::routing::affinity::Affinity;
 use crate::topic::filter::TopicFilter;
+
+/// Charged per message in addition to its size, so that a limit in bytes also limits the count.
+const MESSAGE_OVERHEAD_BYTES: u64 = 256;
 
 /// A [`GroupFetch`] with the node on whose behalf it is made.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -19,43 +25,79 @@ pub struct GroupFetchRequest {
     pub fetch: GroupFetch,
 }
 
-/// Reports a node's delivery progress for one group and shard, and asks for more messages.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GroupFetch {
     pub shard: u8,
-    /// The group's `$share/GROUP/FILTER` filter.
-    pub group: TopicFilter,
-    /// The Raft index of the cluster state that the leader must have applied before it serves the
-    /// request.
-    pub min_revision: Revision,
-    /// The `leader_term` of the previous response, or 0 if there was none. The leader assigns
-    /// messages only if this is its own term. Otherwise the node may have reported acks to an
-    /// earlier leader that this one has not seen.
-    pub leader_term: u64,
-    /// Messages that were delivered to a member or cannot be delivered to any.
-    pub acked: Vec<Offset>,
-    /// Messages that are being delivered to members, in ascending order.
-    pub in_flight: Vec<Offset>,
-    /// How many more messages the node can accept.
-    pub capacity: u32,
-    /// Restricts new messages to this node's share, when the group's dispatch strategy keeps
-    /// related messages together by hashing a routing key. `None` for other strategies, or if the
-    /// node has no connected member.
-    pub affinity: Option<Affinity>,
-    /// Increases with each request of a node, so that the leader can reject superseded ones.
-    pub sequence: u64,
+    pub reactor: u8,
+    /// Increases with each fetch session of the consumer.
+    pub session: u64,
+    /// `None` for a poll.
+    pub report: Option<ConsumerReport>,
 }
 
-/// The shard leader's response to a [`GroupFetch`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ConsumerReport {
+    /// Set in the first report of a session.
+    pub opens_session: bool,
+    /// The revision that the leader must have applied, so that it knows the groups.
+    pub min_revision: Revision,
+    pub placement: Placement,
+    pub groups: Vec<GroupReport>,
+}
+
+/// How the leader chooses the node for a message that has not been delivered before.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Placement {
+    /// The nodes that have room take turns.
+    #[default]
+    RoundRobin,
+    /// The publisher's node if it has room, and otherwise as `RoundRobin`.
+    Local,
+    /// The node to which the message's routing key hashes.
+    Keyed(Affinity),
+}
+
+/// A consumer's progress in one group since its previous report of that group.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct GroupReport {
+    /// The group's `$share/GROUP/FILTER` filter.
+    pub group: TopicFilter,
+    /// The leader assigns messages while the consumer holds less than this, by [`delivery_cost`].
+    pub limit: u64,
+    /// Messages that were delivered to a member or cannot be delivered to any.
+    pub acked: Vec<Offset>,
+    /// Messages that no member has taken or acknowledged, to be assigned again.
+    pub returned: Vec<Offset>,
+    /// Set to *register* the group in the session: every message that the consumer holds, with its
+    /// cost, in ascending order. `acked` then has every ack that may not be committed.
+    pub held: Option<Vec<(Offset, u64)>>,
+}
+
+/// The shard leader's response to a poll. The response to a report is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Assignment {
-    /// The leader's Raft term. When it changes, the node must report again every ack at or above
-    /// the offset `committed`.
-    pub leader_term: u64,
-    /// The group's progress as saved in the cluster state: all messages below this offset are
-    /// acked.
-    pub committed: Offset,
-    /// Whether the messages may already have been delivered to another member.
-    pub is_redelivery: bool,
+    /// Each assigned message once. A message that has been trimmed from the log is missing.
     pub batch: MessageBatch,
+    /// In ascending order of offset.
+    pub deliveries: Vec<GroupDelivery>,
+    /// The groups that `deliveries` refer to.
+    pub groups: Vec<TopicFilter>,
+    /// Cursors that have been committed: all of the group's messages below the offset are acked.
+    /// `None` means that the group has been deleted, which ends its registration.
+    pub cursors: Vec<(TopicFilter, Option<Offset>)>,
+}
+
+/// One message that the consumer is to deliver to one member of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct GroupDelivery {
+    pub offset: Offset,
+    /// An index into [`Assignment::groups`].
+    pub group: u32,
+    /// Whether the message may already have been delivered to a member.
+    pub is_redelivery: bool,
+}
+
+/// What a message counts towards [`GroupReport::limit`], in bytes.
+pub const fn delivery_cost(message: &FetchedMessage<'_>) -> u64 {
+    MESSAGE_OVERHEAD_BYTES + (message.topic.len() + message.body.len()) as u64
 }

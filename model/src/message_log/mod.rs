@@ -31,7 +31,10 @@ mod state;
 mod tests;
 
 pub use full_disk::FullDisk;
-pub use group_fetch::{Assignment, GroupFetch, GroupFetchRequest};
+pub use group_fetch::{
+    Assignment, ConsumerReport, GroupDelivery, GroupFetch, GroupFetchRequest, GroupReport,
+    Placement, delivery_cost,
+};
 pub use layout::LogLayout;
 pub use message::{MalformedMessages, MessageWriter, StoredMessage, read_messages};
 pub use protocol::{

@@ -117,6 +117,11 @@ pub enum Command {
     AddRoute {
         filter: TopicFilter,
     },
+    /// Like `AddRoute`, for a shared subscription with QoS 1 or 2. If another node has the route
+    /// too, the group is served from the message log from now on.
+    AddGroupRoute {
+        filter: TopicFilter,
+    },
     /// No client of the origin is subscribed to the filter any more.
     RemoveRoute {
         filter: TopicFilter,

@@ -47,7 +47,9 @@ fn heap_bytes(command: &Command) -> usize {
         Command::AddAuthority {
             certificate, key, ..
         } => certificate.len() + key.as_bytes().len(),
-        Command::AddRoute { filter } | Command::RemoveRoute { filter } => filter.as_str().len(),
+        Command::AddRoute { filter }
+        | Command::AddGroupRoute { filter }
+        | Command::RemoveRoute { filter } => filter.as_str().len(),
         Command::Claim { client, .. }
         | Command::Release { client, .. }
         | Command::TakeWill { client, .. }

@@ -14,6 +14,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         // A replicant's own registration and its clients' state.
         Command::MemberUp { .. }
         | Command::AddRoute { .. }
+        | Command::AddGroupRoute { .. }
         | Command::RemoveRoute { .. }
         | Command::Claim { .. }
         | Command::Release { .. }

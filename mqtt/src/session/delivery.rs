@@ -183,6 +183,11 @@ impl OutboundMessage {
         message.map_or(0, |message| message.memory_size()) + self.subscription_ids.heap_size()
     }
 
+    /// The memory use if this is a shared subscription message, and otherwise 0.
+    pub(super) fn group_bytes(&self) -> usize {
+        self.group.as_ref().map_or(0, |_| self.memory_size())
+    }
+
     pub(super) fn expires(&self) -> MonotonicTime {
         let message = self.message.as_ref();
         let message = message.filter(|_| !qos2_may_be_in_progress(self.qos, self.is_redelivery));

@@ -49,6 +49,8 @@ pub(super) struct Inflight {
     /// Number of entries, always at the front, that have been sent on the current connection.
     sent_count: usize,
     quota_used: usize,
+    /// The size of the shared subscription messages, which are kept for redelivery.
+    group_bytes: usize,
     next_id: PacketId,
     /// Number of consecutive IDs, starting at `next_id`, that are known to be free.
     free_id_count: u16,
@@ -60,6 +62,7 @@ impl Inflight {
             entries: VecDeque::new(),
             sent_count: 0,
             quota_used: 0,
+            group_bytes: 0,
             next_id: PacketId::FIRST,
             free_id_count: 0,
         }
@@ -72,6 +75,10 @@ impl Inflight {
     /// Number of unacknowledged PUBLISH packets sent on the current connection.
     pub(super) const fn quota_used(&self) -> usize {
         self.quota_used
+    }
+
+    pub(super) const fn group_bytes(&self) -> usize {
+        self.group_bytes
     }
 
     /// Whether every entry left by an earlier connection has been retransmitted.
@@ -116,6 +123,7 @@ impl Inflight {
             self.is_fully_retransmitted(),
             "new message sent before all retransmissions"
         );
+        self.group_bytes += outbound.group_bytes();
         self.entries.push_back(Entry {
             packet_id,
             awaiting,
@@ -142,7 +150,9 @@ impl Inflight {
 
     /// Removes the entry returned by `next_unsent`, because it cannot be sent to this client.
     pub(super) fn drop_unsent(&mut self) {
-        self.entries.remove(self.sent_count);
+        if let Some(entry) = self.entries.remove(self.sent_count) {
+            self.group_bytes -= entry.outbound.group_bytes();
+        }
     }
 
     pub(super) fn log_position(&self, id: PacketId) -> Option<LogPosition> {
@@ -158,6 +168,7 @@ impl Inflight {
         if let Some(index) = self.find(id) {
             let entry = &mut self.entries[index];
             entry.awaiting = next;
+            self.group_bytes -= entry.outbound.group_bytes();
             entry.outbound.discard_message();
         }
     }
@@ -192,6 +203,7 @@ impl Inflight {
     pub(super) fn remove(&mut self, id: PacketId) -> Option<Entry> {
         let index = self.find(id)?;
         let entry = self.entries.remove(index)?;
+        self.group_bytes -= entry.outbound.group_bytes();
         if index < self.sent_count {
             self.sent_count -= 1;
             self.quota_used -= usize::from(entry.uses_quota);
@@ -215,6 +227,7 @@ impl Inflight {
         let entries = std::mem::take(&mut self.entries);
         let (retained, removed): (Vec<_>, Vec<_>) = entries.into_iter().partition(keep);
         self.entries = retained.into();
+        self.group_bytes = self.count_group_bytes();
         removed.into_iter().map(|entry| entry.outbound).collect()
     }
 
@@ -234,7 +247,13 @@ impl Inflight {
         self.entries.iter().position(|entry| entry.packet_id == id)
     }
 
+    fn count_group_bytes(&self) -> usize {
+        let entries = self.entries.iter();
+        entries.map(|entry| entry.outbound.group_bytes()).sum()
+    }
+
     pub(super) fn validate(&self) {
+        assert_eq!(self.group_bytes, self.count_group_bytes());
         assert!(self.sent_count <= self.entries.len());
         let using_quota = self.entries.iter().filter(|entry| entry.uses_quota);
         assert_eq!(using_quota.count(), self.quota_used);

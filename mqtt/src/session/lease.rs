@@ -5,27 +5,33 @@
 //! Instead of handling each case, a lease reports its outcome when it is dropped: the message is
 //! returned for redelivery unless the lease was acked.
 
+use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_model::ids::Offset;
+use quorate_model::topic::filter::TopicFilter;
 
-/// Collects the outcomes of the leases for one group and one shard of the log.
-#[derive(Debug, Default)]
-pub struct AckLedger(Mutex<LeaseOutcomes>);
+/// Collects the outcomes of the leases for one shard of the log.
+pub struct AckLedger {
+    outcomes: Mutex<Vec<LeaseOutcome>>,
+    wake: Box<dyn Fn() + Send + Sync>,
+}
 
-/// Log offsets of the messages whose leases have been dropped.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct LeaseOutcomes {
-    /// Delivered to a member, or undeliverable: expired or too large, for example.
-    pub acked: Vec<Offset>,
-    /// Not acked, and due for redelivery.
-    pub returned: Vec<Offset>,
+/// A lease that has been dropped.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LeaseOutcome {
+    pub group: TopicFilter,
+    pub offset: Offset,
+    /// The message was delivered to a member, or is undeliverable: expired or too large, for
+    /// example. Otherwise it is due for redelivery.
+    pub is_acked: bool,
 }
 
 /// Tracks the delivery of one message, and reports to its [`AckLedger`] when dropped.
 #[derive(Debug)]
 pub struct DeliveryLease {
+    group: TopicFilter,
     offset: Offset,
     is_redelivery: bool,
     is_acked: AtomicBool,
@@ -36,10 +42,25 @@ pub struct DeliveryLease {
 }
 
 impl AckLedger {
-    /// Creates a lease for the message at `offset`. Set `is_redelivery` if a member may have
-    /// received it before.
-    pub fn new_lease(self: &Arc<Self>, offset: Offset, is_redelivery: bool) -> Arc<DeliveryLease> {
+    /// `wake` is called, on the thread that drops the lease, for the first outcome after each
+    /// [`Self::take_outcomes`].
+    pub fn new(wake: impl Fn() + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self {
+            outcomes: Mutex::default(),
+            wake: Box::new(wake),
+        })
+    }
+
+    /// Creates a lease for the group's message at `offset`. Set `is_redelivery` if a member may
+    /// have received it before.
+    pub fn new_lease(
+        self: &Arc<Self>,
+        group: &TopicFilter,
+        offset: Offset,
+        is_redelivery: bool,
+    ) -> Arc<DeliveryLease> {
         Arc::new(DeliveryLease {
+            group: group.clone(),
             offset,
             is_redelivery,
             is_acked: AtomicBool::new(false),
@@ -49,13 +70,19 @@ impl AckLedger {
     }
 
     /// Returns the outcomes recorded since the last call.
-    pub fn take_outcomes(&self) -> LeaseOutcomes {
+    pub fn take_outcomes(&self) -> Vec<LeaseOutcome> {
         std::mem::take(&mut *self.lock())
     }
 
-    fn lock(&self) -> MutexGuard<'_, LeaseOutcomes> {
+    fn lock(&self) -> MutexGuard<'_, Vec<LeaseOutcome>> {
         // No code panics while holding the lock, so poisoning can be ignored.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for AckLedger {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AckLedger").finish_non_exhaustive()
     }
 }
 
@@ -81,9 +108,15 @@ impl DeliveryLease {
 impl Drop for DeliveryLease {
     fn drop(&mut self) {
         let mut outcomes = self.ledger.lock();
-        match *self.is_acked.get_mut() {
-            true => outcomes.acked.push(self.offset),
-            false => outcomes.returned.push(self.offset),
+        let is_first = outcomes.is_empty();
+        outcomes.push(LeaseOutcome {
+            group: self.group.clone(),
+            offset: self.offset,
+            is_acked: *self.is_acked.get_mut(),
+        });
+        drop(outcomes);
+        if is_first {
+            (self.ledger.wake)();
         }
     }
 }

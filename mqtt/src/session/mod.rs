@@ -42,7 +42,7 @@ use ack_order::AckWindow;
 pub use connect::{ConnectParams, ConnectRefusal, NegotiatedLimits};
 pub use delivery::{Delivery, DeliveryOutcome, DropReason, GroupIdentity, GroupNumber, Redispatch};
 use inbound::Inbound;
-pub use lease::{AckLedger, DeliveryLease};
+pub use lease::{AckLedger, DeliveryLease, LeaseOutcome};
 pub use log_progress::LogPosition;
 use log_progress::LogProgress;
 use outbound::Outbound;

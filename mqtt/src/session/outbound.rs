@@ -31,6 +31,9 @@ use crate::time::MonotonicTime;
 /// Bounds the PUBRELs that `release_unsent` schedules at a time. Of a long backlog, only the first
 /// messages can have been sent before.
 const MAX_UNSENT_RELEASES: usize = 1_024;
+/// No new message is sent while the unacknowledged shared subscription messages take this much
+/// memory. The send quota alone would let a client that never acknowledges hold 32 large messages.
+const MAX_INFLIGHT_GROUP_BYTES: usize = 1024 * 1024;
 
 #[derive(Debug)]
 pub(super) struct Outbound {
@@ -256,6 +259,7 @@ impl Outbound {
         let quota = usize::from(sender.negotiated.send_quota.get());
         self.inflight.is_fully_retransmitted()
             && self.inflight.len() < quota
+            && self.inflight.group_bytes() < MAX_INFLIGHT_GROUP_BYTES
             && sender.outbox.has_room()
     }
 

@@ -19,7 +19,7 @@ use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::view::ClusterView;
 use quorate_transport::Backoff;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 
 use crate::handle::{ClusterHandle, committed, unavailable};
 
@@ -30,11 +30,6 @@ const PROPOSAL_QUEUE_CAPACITY: usize = 256;
 /// cores accept in one request. A single proposal that is larger is sent on its own.
 const MAX_BATCH_COMMANDS: usize = 16_384;
 const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
-/// Maximum number of group fetches in flight; further ones queue in order. The RPC channel to a
-/// core carries at most 1,024 concurrent calls, including the message log's writes and reads.
-/// Without this limit, the long-polling fetches could fill the channel and starve those calls, and
-/// further fetches would time out and retry while waiting for the channel.
-const MAX_GROUP_FETCHES: usize = 768;
 
 pub struct ClusterControlPlane {
     cluster: ClusterHandle,
@@ -42,7 +37,6 @@ pub struct ClusterControlPlane {
     runtime: Handle,
     read_backoff: ShardBackoff,
     fetch_backoff: ShardBackoff,
-    fetch_permits: Arc<Semaphore>,
     /// The configured time to wait for a revision to become visible.
     visibility_wait: Duration,
 }
@@ -84,7 +78,6 @@ impl ClusterControlPlane {
             runtime: Handle::current(),
             read_backoff: ShardBackoff::default(),
             fetch_backoff: ShardBackoff::default(),
-            fetch_permits: Arc::new(Semaphore::new(MAX_GROUP_FETCHES)),
             visibility_wait,
         };
         (Arc::new(plane), task)
@@ -158,13 +151,9 @@ impl ControlPlane for ClusterControlPlane {
 
     fn fetch_for_group(&self, fetch: GroupFetch, callback: AssignmentCallback) {
         let (backoff, shard) = (self.fetch_backoff.clone(), fetch.shard);
-        let (cluster, permits) = (self.cluster.clone(), Arc::clone(&self.fetch_permits));
-        // Detached: the broker has at most one fetch outstanding per group and shard, which bounds
-        // the number of these tasks.
+        let cluster = self.cluster.clone();
+        // Detached: the core's long-poll timeout bounds the task.
         self.spawn(async move {
-            // The permit is held during the backoff too, which bounds the retry rate. `acquire`
-            // cannot fail, because the semaphore is never closed.
-            let _permit = permits.acquire().await;
             let result = cluster.fetch_group(fetch).await;
             backoff.pace(shard, result.is_ok()).await;
             callback(result);

@@ -7,7 +7,6 @@ use quorate_core::CoreNode;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, Role};
-use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
@@ -75,17 +74,10 @@ impl ClusterHandle {
         }
     }
 
-    /// Returns `None` if the log stores nothing for the group.
-    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Option<Assignment>, Unavailable> {
-        let assignment = match self {
-            Self::Core(node) => node.fetch_group(fetch).await,
-            Self::Replicant(node) => node.fetch_group(fetch).await,
-        };
-        match assignment {
-            Ok(assignment) => Ok(Some(assignment)),
-            // This is how a core refuses a group for which the log keeps no read position.
-            Err(FeedRefusal::NotAllowed { .. }) => Ok(None),
-            Err(refusal) => Err(unavailable(refusal)),
+    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, Unavailable> {
+        match self {
+            Self::Core(node) => node.fetch_group(fetch).await.map_err(unavailable),
+            Self::Replicant(node) => node.fetch_group(fetch).await.map_err(unavailable),
         }
     }
 

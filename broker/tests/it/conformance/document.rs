@@ -29,6 +29,8 @@ Tests for MQTT 3.1.1 also run against MQTT 3.1 where the two versions agree.
 
 - MQTT 3.1.1 clients can use shared subscriptions. The broker does not treat \
 `$share/group/filter` as an ordinary topic filter for them.
+- Shared subscriptions are granted at most QoS 1. The tests of QoS 2 delivery to a group run \
+against a broker without a message log, which grants QoS 2.
 - Any received bytes reset the keep-alive timer, so a client that sends a large packet slowly is \
 not disconnected. The standards count only complete packets.
 - The No Local option does not apply to retained messages: a client that subscribes receives the \

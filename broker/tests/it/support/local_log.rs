@@ -3,17 +3,18 @@
 //!
 //! Writes commit immediately. A read that finds no messages waits for the next write.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use quorate_broker::{AssignmentCallback, Committed, ProposalCallback, ReadCallback};
 use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{
-    Assignment, FetchedMessage, GroupFetch, LogRead, MessageBatch, MessageBatchWriter, ShardState,
-    read_messages,
+    Assignment, FetchedMessage, GroupDelivery, GroupFetch, LogRead, MessageBatch,
+    MessageBatchWriter, ShardState, delivery_cost, read_messages,
 };
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
 use super::local_control_plane::single_request;
@@ -34,8 +35,17 @@ struct State {
     messages: Vec<StoredMessage>,
     /// Reads that wait for the next write.
     pending_reads: Vec<(LogRead, ReadCallback)>,
-    /// Offsets that members of the shared subscription group have acknowledged.
+    groups: BTreeMap<TopicFilter, Group>,
+}
+
+#[derive(Default)]
+struct Group {
+    /// The reactor that consumes the group, and the limit that it has reported.
+    reactor: u8,
+    limit: u64,
     acked: BTreeSet<Offset>,
+    /// The assigned messages and their cost.
+    held: BTreeMap<Offset, u64>,
 }
 
 struct StoredMessage {
@@ -73,31 +83,28 @@ impl LocalLog {
         }
     }
 
-    /// Records a shared subscription group's acknowledgements, then gives the group the matching
-    /// messages that are neither acknowledged nor in flight. Assumes a single group that has
-    /// existed since the log was empty.
+    /// Applies a report, or responds to a poll without waiting. Assumes that each group has existed
+    /// since the log was empty. No cursor is ever committed.
     pub(crate) fn fetch_for_group(&self, request: &GroupFetch, done: AssignmentCallback) {
         let mut state = self.0.lock().unwrap();
-        state.acked.extend(&request.acked);
-        let mut batch = MessageBatchWriter::default();
-        for stored in &state.messages {
-            let topic = TopicName::new(stored.topic.as_str()).unwrap();
-            let is_unassigned = !state.acked.contains(&stored.offset)
-                && !request.in_flight.contains(&stored.offset);
-            if is_unassigned && request.capacity > 0 && request.group.matches(&topic) {
-                batch.add(&stored.as_fetched());
+        let Some(report) = &request.report else {
+            let assignment = state.assign(request.reactor);
+            drop(state);
+            return done(Ok(assignment));
+        };
+        for entry in &report.groups {
+            let group = state.groups.entry(entry.group.clone()).or_default();
+            (group.reactor, group.limit) = (request.reactor, entry.limit);
+            group.acked.extend(&entry.acked);
+            for offset in entry.acked.iter().chain(&entry.returned) {
+                group.held.remove(offset);
+            }
+            if let Some(held) = &entry.held {
+                group.held = held.iter().copied().collect();
             }
         }
-        let assignment = Assignment {
-            // The leader never changes here. `committed`, the offset below which the group's
-            // acknowledgements have been saved, stays at the start.
-            leader_term: 1,
-            committed: Offset::default(),
-            is_redelivery: false,
-            batch: batch.finish(state.shard.next_offset()),
-        };
         drop(state);
-        done(Ok(Some(assignment)));
+        done(Ok(Assignment::default()));
     }
 
     pub(crate) fn read(&self, read: LogRead, done: ReadCallback) {
@@ -166,6 +173,41 @@ impl State {
         let completed_reads = pending_reads.map(|(read, done)| (self.read_batch(&read), done));
         let completed_reads = completed_reads.collect();
         (Committed { revision, replies }, completed_reads)
+    }
+
+    fn assign(&mut self, reactor: u8) -> Assignment {
+        let (mut batch, mut deliveries) = (MessageBatchWriter::default(), Vec::new());
+        for stored in &self.messages {
+            let (offset, topic) = (
+                stored.offset,
+                TopicName::new(stored.topic.as_str()).unwrap(),
+            );
+            let count = deliveries.len();
+            for (index, (filter, group)) in (0..).zip(&mut self.groups) {
+                let is_unassigned =
+                    !group.acked.contains(&offset) && !group.held.contains_key(&offset);
+                let has_room = group.held.values().sum::<u64>() < group.limit;
+                if group.reactor == reactor && is_unassigned && has_room && filter.matches(&topic) {
+                    group
+                        .held
+                        .insert(offset, delivery_cost(&stored.as_fetched()));
+                    deliveries.push(GroupDelivery {
+                        offset,
+                        group: index,
+                        is_redelivery: false,
+                    });
+                }
+            }
+            if deliveries.len() > count {
+                batch.add(&stored.as_fetched());
+            }
+        }
+        Assignment {
+            batch: batch.finish(self.shard.next_offset()),
+            deliveries,
+            groups: self.groups.keys().cloned().collect(),
+            cursors: Vec::new(),
+        }
     }
 
     fn read_batch(&self, read: &LogRead) -> MessageBatch {

@@ -1,109 +1,91 @@
-//! Tracks the *consumers* of a shared subscription: the nodes that poll one shard for its messages.
-//!
-//! Messages are partitioned among the consumers by an *affinity key*, such as the publisher's
-//! client ID or the topic. Each consumer has its own *cursor*, an offset in the shard, and skips
-//! the other consumers' messages, so a slow node does not delay the rest. Adding or removing a
-//! consumer reassigns keys and resets all cursors.
+//! The *consumers* of a shard: the reactors that fetch messages for their node's group members.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
-use quorate_model::ids::{NodeId, Offset};
-use quorate_model::message_log::{FetchedMessage, GroupFetchRequest, Record};
+use quorate_model::ids::{Offset, Origin};
+use quorate_model::topic::filter::TopicFilter;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// A node with no unacknowledged messages stops being a consumer after this long without a poll.
-const CONSUMER_EXPIRY: Duration = Duration::from_secs(2);
+/// No more messages are assigned to a consumer while this many await its poll.
+const MAX_OUTBOX_MESSAGES: usize = 16_384;
 
-/// The consumers of one shared subscription. Empty if its dispatch strategy uses no affinity key.
-#[derive(Default)]
-pub(crate) struct Consumers {
-    last_poll: BTreeMap<NodeId, Instant>,
-    /// All of a node's messages before its cursor have been dispatched.
-    cursors: BTreeMap<NodeId, Offset>,
+/// Identifies a group within one dispatcher. IDs are never reused.
+pub(super) type GroupId = u64;
+
+pub(super) type Consumers = BTreeMap<ConsumerId, Consumer>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ConsumerId {
+    pub(super) origin: Origin,
+    pub(super) reactor: u8,
 }
 
-impl Consumers {
-    /// Records a poll by `node`, which becomes a consumer if it was not one.
-    pub(crate) fn refresh(&mut self, node: NodeId, now: Instant) {
-        if self.last_poll.insert(node, now).is_none() {
-            self.cursors.clear();
-        }
-    }
-
-    pub(crate) fn remove(&mut self, node: NodeId) {
-        if self.last_poll.remove(&node).is_some() {
-            self.cursors.clear();
-        }
-    }
-
-    /// Removes nodes that stopped polling, except those for which `is_busy` reports unacknowledged
-    /// messages.
-    pub(crate) fn expire(&mut self, now: Instant, is_busy: impl Fn(NodeId) -> bool) {
-        let before = self.last_poll.len();
-        self.last_poll
-            .retain(|node, polled| now < *polled + CONSUMER_EXPIRY || is_busy(*node));
-        if self.last_poll.len() < before {
-            self.cursors.clear();
-        }
-    }
-
-    pub(crate) fn cursor(&self, node: NodeId) -> Offset {
-        self.cursors.get(&node).copied().unwrap_or_default()
-    }
-
-    pub(crate) fn max_cursor(&self) -> Offset {
-        self.cursors.values().max().copied().unwrap_or_default()
-    }
-
-    /// Whether `message` may be dispatched to the node that sent `request`. A node that is not a
-    /// consumer, or that asks for no affinity, may receive any message.
-    pub(crate) fn is_assigned(
-        &self,
-        request: &GroupFetchRequest,
-        message: &FetchedMessage<'_>,
-    ) -> bool {
-        let is_consumer = self.last_poll.contains_key(&request.origin.node);
-        let Some(affinity) = request.fetch.affinity.filter(|_| is_consumer) else {
-            return true;
-        };
-        let publisher = Record::decode(message.body).and_then(|content| content.publisher);
-        let key = affinity.key(request.fetch.group.as_str(), message.topic, publisher);
-        // Rendezvous hashing maps each key to exactly one consumer.
-        key.select_node(self.last_poll.keys().copied()) == Some(request.origin.node)
-    }
-
-    /// Records that the shard has been scanned for `node` up to `end`. Returns an offset before
-    /// which the messages of all consumers have been dispatched.
-    pub(crate) fn advance(&mut self, node: NodeId, end: Offset) -> Offset {
-        // A node that is not a consumer accepts any message, so its scan skipped none.
-        if !self.last_poll.contains_key(&node) {
-            return end;
-        }
-        self.cursors.insert(node, end);
-        let cursors = self.last_poll.keys().map(|node| self.cursor(*node));
-        cursors.fold(end, Offset::min)
-    }
+pub(super) struct Consumer {
+    /// The number of the latest fetch session.
+    pub(super) session: u64,
+    /// Cleared when the consumer stops polling. It keeps its messages, but is assigned no more.
+    pub(super) is_open: bool,
+    pub(super) last_seen: Instant,
+    /// Assigned messages that await a poll. An entry is stale if its message has been taken back.
+    pub(super) outbox: VecDeque<(GroupId, Offset)>,
+    /// Groups that had a message for this consumer while its outbox was full.
+    pub(super) waiting: VecDeque<GroupId>,
+    /// What the next poll returns as `Assignment::cursors`.
+    pub(super) cursors: BTreeMap<TopicFilter, Option<Offset>>,
+    /// The groups that the consumer has registered in any of its sessions.
+    pub(super) groups: BTreeSet<GroupId>,
+    /// Wakes the session's poll.
+    pub(super) wake: Arc<Notify>,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Consumer {
+    /// A consumer without an open session.
+    pub(super) fn new() -> Self {
+        Self {
+            session: 0,
+            is_open: false,
+            last_seen: Instant::now(),
+            outbox: VecDeque::new(),
+            waiting: VecDeque::new(),
+            cursors: BTreeMap::new(),
+            groups: BTreeSet::new(),
+            wake: Arc::default(),
+        }
+    }
 
-    #[test]
-    fn idle_node_expires_unless_busy() {
-        let [active, idle] = [1, 2].map(NodeId::new);
-        let (start, end) = (Offset::default(), Offset::new(9));
-        let now = Instant::now();
-        let later = now + CONSUMER_EXPIRY;
-        let mut consumers = Consumers::default();
-        consumers.refresh(idle, now);
-        consumers.refresh(active, later);
-        consumers.expire(later, |_| true);
-        assert_eq!(consumers.advance(active, end), start);
-        assert_eq!(consumers.cursor(active), end);
-        consumers.expire(later, |_| false);
-        assert_eq!(consumers.cursor(active), start);
-        assert_eq!(consumers.advance(active, end), end);
+    pub(super) const fn is_in_session(&self, session: u64) -> bool {
+        self.is_open && self.session == session
+    }
+
+    pub(super) fn open(&mut self, session: u64) {
+        self.close();
+        (self.session, self.is_open) = (session, true);
+    }
+
+    pub(super) fn close(&mut self) {
+        self.is_open = false;
+        self.outbox = VecDeque::new();
+        self.waiting = VecDeque::new();
+        self.cursors.clear();
+        // The next session gets its own `Notify`, so that an old poll cannot take its wake-ups.
+        std::mem::take(&mut self.wake).notify_one();
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.outbox.len() >= MAX_OUTBOX_MESSAGES
+    }
+
+    pub(super) fn send(&mut self, group: GroupId, offset: Offset) {
+        self.outbox.push_back((group, offset));
+        self.wake.notify_one();
+    }
+
+    pub(super) fn send_cursor(&mut self, group: &TopicFilter, cursor: Option<Offset>) {
+        if self.is_open {
+            self.cursors.insert(group.clone(), cursor);
+            self.wake.notify_one();
+        }
     }
 }

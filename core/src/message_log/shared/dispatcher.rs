@@ -1,102 +1,592 @@
-//! Holds the delivery state of every group on the leader of one shard. That state is valid for one
-//! Raft term; the next leader rebuilds it from the nodes' fetches.
+//! Dispatches the messages of one shard to all groups, for one Raft term of its leader. Each
+//! method does a bounded amount of work, and a group without messages costs only memory.
+//!
+//! The groups that have scanned the shard up to the same offset form a *cohort*. A scan reads each
+//! message once for a whole cohort, and absorbs the cohorts that it passes, so there is normally
+//! just one, at the end of the shard. A group whose queue is full leaves its cohort, and later
+//! forms a new one where it stopped.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use quorate_model::ids::Revision;
+use quorate_model::ids::{NodeId, Offset, Origin, Revision};
+use quorate_model::message_log::{
+    Assignment, ConsumerReport, FetchedMessage, GroupDelivery, MessageBatch, MessageBatchWriter,
+};
+use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::GroupCursor;
 use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::index::FilterIndex;
+use quorate_raft_store::StoreError;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::message_log::shared::delivery_state::GroupDeliveryState;
+use super::consumers::{Consumer, ConsumerId, Consumers, GroupId};
+use super::delivery_state::GroupDeliveryState;
 
-/// How long a new leader allows for *recovery*, in which nodes report the messages that they got
-/// from the previous leader.
+/// How long a new leader waits for a node with members that does not register its groups.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// A session is closed after this long without a request. Must exceed the long-poll time.
+const SESSION_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Above this many queued messages in all groups together, each group queues only one.
+const MAX_TOTAL_QUEUED: usize = 256 * 1024;
+/// A scan stops after this many matches of a message with a group.
+const MAX_SCAN_MATCHES: usize = 16_384;
+/// A cohort of at most this many groups uses the topic index to skip messages, if it lags by
+/// `MIN_SKIP_LAG` messages.
+const MAX_SKIP_GROUPS: usize = 64;
+const MIN_SKIP_LAG: u64 = 4_096;
+/// Limits the cost of the deliveries in one response, and separately the size of its cursors.
+const MAX_POLL_BYTES: u64 = 1 << 20;
+/// Limits the Raft entries that one poll reads.
+const MAX_POLL_READ_BYTES: usize = 4 << 20;
+/// Assigned messages that are at most this many offsets apart are read together.
+const MAX_READ_GAP: u64 = 256;
+/// The most groups that one call reviews, wakes or checkpoints.
+const GROUPS_PER_CALL: usize = 2_048;
+/// How many groups each tick reviews in turn, to find those that are deleted or idle.
+const GROUPS_PER_TICK: usize = 256;
+/// Limits the total length of the group names in one checkpoint.
+const MAX_CHECKPOINT_BYTES: usize = 256 * 1024;
+/// The cursor of a group without messages is committed once it is this far behind.
+const IDLE_CHECKPOINT_LAG: u64 = 50_000;
 
-pub(crate) type DeliveryStateHandle = Arc<tokio::sync::Mutex<GroupDeliveryState>>;
+/// Receives a message and the node that appended it. Returns `false` to stop before the message.
+pub(super) type Visitor<'a> = &'a mut dyn FnMut(NodeId, FetchedMessage<'_>) -> bool;
 
-#[derive(Default)]
-pub(crate) struct SharedDispatcher {
-    current: Mutex<Option<TermState>>,
-    /// Signalled when messages are requeued, to wake waiting fetches.
-    pub(crate) redelivery_ready: Notify,
+/// The shard and the cluster state, as the dispatcher sees them.
+pub(super) trait Source {
+    /// The offset after the shard's last message.
+    fn end(&self) -> Offset;
+    /// Visits the messages in a bounded part of `range`. Returns the offset at which to resume, and
+    /// the bytes read.
+    fn scan(&self, range: Range<Offset>, visit: Visitor<'_>)
+    -> Result<(Offset, usize), StoreError>;
+    /// The first offset at or after `from` whose message may match one of `groups`.
+    fn skip(&self, from: Offset, groups: &[TopicFilter]) -> Offset;
+    /// An offset before which all messages were routed before `revision`.
+    fn first_routed_since(&self, revision: Revision) -> Offset;
+    /// `None` if the group is not logged.
+    fn cursor(&self, group: &TopicFilter) -> Option<GroupCursor>;
+    fn nodes_with_members(&self, group: &TopicFilter) -> Vec<NodeId>;
+    fn is_live(&self, origin: Origin) -> bool;
 }
 
-struct TermState {
-    term: u64,
-    started_at: Instant,
-    /// The revision when the term started. A group created later needs no recovery.
+/// A group's cursor that is to be committed.
+pub(super) struct Checkpoint {
+    id: GroupId,
+    pub(super) group: TopicFilter,
+    pub(super) cursor: Offset,
+}
+
+pub(super) struct Dispatcher {
+    pub(super) term: u64,
+    /// The revision when the term started. No earlier leader has served a group created later.
     start_revision: Revision,
-    groups: BTreeMap<TopicFilter, DeliveryStateHandle>,
+    /// The end of the shard when the term started.
+    start_offset: Offset,
+    /// `None` once it has passed.
+    recovery_deadline: Option<Instant>,
+    groups: BTreeMap<GroupId, GroupDeliveryState>,
+    ids: BTreeMap<TopicFilter, GroupId>,
+    last_id: GroupId,
+    /// The groups of each pattern.
+    index: FilterIndex<BTreeSet<GroupId>>,
+    /// The groups that are not paused, by the offset at which their scan continues.
+    cohorts: BTreeMap<Offset, BTreeSet<GroupId>>,
+    consumers: Consumers,
+    total_queued: usize,
+    to_review: BTreeSet<GroupId>,
+    /// The groups whose cursor may need to be committed.
+    to_checkpoint: BTreeSet<GroupId>,
+    /// Where the periodic review and the checkpoints continue.
+    next_review: GroupId,
+    next_checkpoint: GroupId,
 }
 
-impl SharedDispatcher {
-    /// Whether `start_term` has been called for this term or a later one.
-    pub(crate) fn has_started_term(&self, term: u64) -> bool {
-        let current = self.current.lock();
-        current.as_ref().is_some_and(|current| current.term >= term)
+impl Dispatcher {
+    /// `start_revision` and `start_offset` must have been read linearizably in this term, so that
+    /// they cover every group and message that an earlier leader may have served.
+    pub(super) fn new(term: u64, start_revision: Revision, start_offset: Offset) -> Self {
+        Self {
+            term,
+            start_revision,
+            start_offset,
+            recovery_deadline: Some(Instant::now() + RECOVERY_TIMEOUT),
+            groups: BTreeMap::new(),
+            ids: BTreeMap::new(),
+            last_id: 0,
+            index: FilterIndex::new(0),
+            cohorts: BTreeMap::new(),
+            consumers: Consumers::new(),
+            total_queued: 0,
+            to_review: BTreeSet::new(),
+            to_checkpoint: BTreeSet::new(),
+            next_review: 0,
+            next_checkpoint: 0,
+        }
     }
 
-    /// Discards the state of earlier terms. `start_revision` must come from a linearizable read
-    /// made in this term, so that it covers every group that an earlier leader may have served.
-    pub(crate) fn start_term(&self, term: u64, start_revision: Revision) {
-        let mut current = self.current.lock();
-        if current.as_ref().is_none_or(|current| current.term < term) {
-            *current = Some(TermState {
-                term,
-                started_at: Instant::now(),
-                start_revision,
-                groups: BTreeMap::new(),
+    pub(super) fn has_groups(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
+    /// Records a request of the session, and fails if that is not open.
+    fn session(&mut self, id: ConsumerId, session: u64) -> Result<&mut Consumer, FeedRefusal> {
+        let consumer = self.consumers.get_mut(&id);
+        let consumer = consumer.filter(|consumer| consumer.is_in_session(session));
+        let consumer =
+            consumer.ok_or_else(|| FeedRefusal::unavailable("the fetch session is not open"))?;
+        consumer.last_seen = Instant::now();
+        Ok(consumer)
+    }
+
+    pub(super) fn report(
+        &mut self,
+        source: &impl Source,
+        consumer: ConsumerId,
+        session: u64,
+        report: &ConsumerReport,
+    ) -> Result<(), FeedRefusal> {
+        if report.opens_session {
+            let state = self.consumers.entry(consumer).or_insert_with(Consumer::new);
+            if state.session < session {
+                state.open(session);
+            }
+        }
+        self.session(consumer, session)?;
+        let log_end = source.end();
+        for entry in &report.groups {
+            let id = match entry.held {
+                Some(_) => self.load(source, &entry.group),
+                None => self.ids.get(&entry.group).copied().filter(|id| {
+                    let group = self.groups.get(id);
+                    group.is_some_and(|group| group.is_registered(consumer, session))
+                }),
+            };
+            let committed = id.and_then(|id| Some(self.groups.get(&id)?.committed));
+            let state = self.session(consumer, session)?;
+            let (Some(id), Some(committed)) = (id, committed) else {
+                state.send_cursor(&entry.group, None);
+                continue;
+            };
+            if entry.held.is_some() {
+                state.groups.insert(id);
+                state.cursors.remove(&entry.group);
+            }
+            if entry.acked.iter().any(|offset| *offset < committed) {
+                state.send_cursor(&entry.group, Some(committed));
+            }
+            self.update(id, |group| {
+                group.apply_report((consumer, session), entry, report.placement, log_end);
+                group.is_recovering = group.is_recovering && !have_all_registered(source, group);
             });
         }
+        Ok(())
     }
 
-    /// Returns the group's delivery state, or `None` if `term` is not the current one. `cursor` is
-    /// the group's stored position in the shard, from which a new state starts.
-    pub(crate) fn get_or_create(
-        &self,
-        term: u64,
-        group: &TopicFilter,
-        cursor: &GroupCursor,
-    ) -> Option<DeliveryStateHandle> {
-        let mut current = self.current.lock();
-        let current = current.as_mut().filter(|current| current.term == term)?;
-        let (started_at, start_revision) = (current.started_at, current.start_revision);
-        let state = current.groups.entry(group.clone()).or_insert_with(|| {
-            let recovery_deadline =
-                (cursor.since <= start_revision).then(|| started_at + RECOVERY_TIMEOUT);
-            Arc::new(tokio::sync::Mutex::new(GroupDeliveryState::new(
-                group,
-                cursor,
-                recovery_deadline,
-            )))
+    /// Returns the group's ID, creating its state if necessary. `None` if the group is not logged.
+    fn load(&mut self, source: &impl Source, filter: &TopicFilter) -> Option<GroupId> {
+        if let Some(id) = self.ids.get(filter).copied()
+            && self.validate(source, id).is_some()
+        {
+            return Some(id);
+        }
+        let cursor = source.cursor(filter)?;
+        self.last_id += 1;
+        let id = self.last_id;
+        let next = match cursor.next == Offset::default() {
+            true => source.first_routed_since(cursor.since),
+            false => cursor.next,
+        };
+        let is_inherited = cursor.since <= self.start_revision;
+        let inherited_end = match is_inherited {
+            true => self.start_offset,
+            false => Offset::default(),
+        };
+        let mut group = GroupDeliveryState::new(id, filter, &cursor, next, inherited_end);
+        group.is_recovering = next < inherited_end && self.recovery_deadline.is_some();
+        if next > cursor.next {
+            self.to_checkpoint.insert(id);
+        }
+        self.groups.insert(id, group);
+        self.ids.insert(filter.clone(), id);
+        self.index
+            .get_or_insert_filter_with(filter, BTreeSet::new)
+            .insert(id);
+        self.cohorts.entry(next).or_default().insert(id);
+        Some(id)
+    }
+
+    /// Returns the group's stored cursor. Forgets the group if it has been deleted, even if another
+    /// with the same filter has been created since.
+    fn validate(&mut self, source: &impl Source, id: GroupId) -> Option<Offset> {
+        let group = self.groups.get(&id)?;
+        let cursor = source.cursor(&group.filter);
+        if let Some(cursor) = cursor.filter(|cursor| cursor.since == group.since) {
+            return Some(cursor.next);
+        }
+        let group = self.groups.remove(&id)?;
+        self.total_queued -= group.queued();
+        self.ids.remove(&group.filter);
+        self.to_checkpoint.remove(&id);
+        let pattern = group.filter.pattern();
+        if let Some(ids) = self.index.get_mut(pattern) {
+            ids.remove(&id);
+            if ids.is_empty() {
+                self.index.remove(pattern);
+            }
+        }
+        self.cohorts.retain(|_, cohort| {
+            cohort.remove(&id);
+            !cohort.is_empty()
         });
-        Some(Arc::clone(state))
+        for consumer in group.consumers() {
+            if let Some(consumer) = self.consumers.get_mut(&consumer) {
+                consumer.groups.remove(&id);
+                consumer.send_cursor(&group.filter, None);
+            }
+        }
+        None
     }
 
-    pub(crate) fn groups(&self) -> Vec<(TopicFilter, DeliveryStateHandle)> {
-        let current = self.current.lock();
-        let groups = current.iter().flat_map(|current| &current.groups);
-        groups
-            .map(|(group, state)| (group.clone(), Arc::clone(state)))
-            .collect()
-    }
-
-    pub(crate) fn group_count(&self) -> u32 {
-        let current = self.current.lock();
-        current
-            .as_ref()
-            .map_or(0, |current| current.groups.len() as u32)
-    }
-
-    pub(crate) fn remove(&self, group: &TopicFilter) {
-        if let Some(current) = &mut *self.current.lock() {
-            current.groups.remove(group);
+    /// Changes a group, then assigns its queued messages and resumes its scan as far as possible.
+    fn update(&mut self, id: GroupId, change: impl FnOnce(&mut GroupDeliveryState)) {
+        let Some(group) = self.groups.get_mut(&id) else {
+            return;
+        };
+        self.total_queued -= group.queued();
+        change(group);
+        group.drop_lost_consumers(&self.consumers);
+        group.dispatch(&mut self.consumers);
+        self.total_queued += group.queued();
+        if group.try_resume(self.total_queued < MAX_TOTAL_QUEUED) {
+            self.cohorts.entry(group.next).or_default().insert(id);
+        }
+        if group.has_uncommitted_acks() {
+            self.to_checkpoint.insert(id);
         }
     }
+
+    /// Returns what the session has yet to be sent, and the signal that there is more.
+    pub(super) fn poll(
+        &mut self,
+        source: &impl Source,
+        consumer: ConsumerId,
+        session: u64,
+    ) -> Result<(Assignment, Arc<Notify>), FeedRefusal> {
+        let mut assignment = Assignment::default();
+        let taken = self.take_outbox(source, consumer, session)?;
+        let (batch, read_end) = read(source, &taken).map_err(FeedRefusal::unavailable)?;
+        assignment.batch = batch;
+        let (mut indices, mut unread) = (BTreeMap::new(), Vec::new());
+        for (offset, id) in taken {
+            let Some(group) = self.groups.get_mut(&id) else {
+                continue;
+            };
+            if offset >= read_end {
+                unread.push((id, offset));
+            } else if let Some(is_redelivery) = group.mark_sent(offset) {
+                let index = *indices.entry(id).or_insert_with(|| {
+                    assignment.groups.push(group.filter.clone());
+                    assignment.groups.len() as u32 - 1
+                });
+                assignment.deliveries.push(GroupDelivery {
+                    offset,
+                    group: index,
+                    is_redelivery,
+                });
+            }
+        }
+        let state = self.session(consumer, session)?;
+        for entry in unread.into_iter().rev() {
+            state.outbox.push_front(entry);
+        }
+        let mut bytes = 0;
+        while bytes < MAX_POLL_BYTES
+            && assignment.cursors.len() < GROUPS_PER_CALL
+            && let Some(entry) = state.cursors.pop_first()
+        {
+            bytes += entry.0.as_str().len() as u64;
+            assignment.cursors.push(entry);
+        }
+        let wake = Arc::clone(&state.wake);
+        self.wake_waiting_groups(consumer, session)?;
+        Ok((assignment, wake))
+    }
+
+    /// Removes as many assignments from the outbox as fit into a response, and sorts them.
+    fn take_outbox(
+        &mut self,
+        source: &impl Source,
+        consumer: ConsumerId,
+        session: u64,
+    ) -> Result<Vec<(Offset, GroupId)>, FeedRefusal> {
+        let mut outbox = mem::take(&mut self.session(consumer, session)?.outbox);
+        let (mut taken, mut validated, mut bytes) = (Vec::new(), BTreeSet::new(), 0_u64);
+        while bytes < MAX_POLL_BYTES
+            && let Some((id, offset)) = outbox.pop_front()
+        {
+            // Once a group has been deleted, its members may get the same messages directly.
+            let is_first = validated.insert(id);
+            if is_first {
+                self.validate(source, id);
+            }
+            if let Some(group) = self.groups.get(&id)
+                && let Some(cost) = group.unsent_cost(consumer, offset)
+            {
+                let name_bytes = u64::from(is_first) * group.filter.as_str().len() as u64;
+                bytes = bytes.saturating_add(cost).saturating_add(name_bytes);
+                taken.push((offset, id));
+            }
+        }
+        self.session(consumer, session)?.outbox = outbox;
+        taken.sort_unstable();
+        Ok(taken)
+    }
+
+    fn wake_waiting_groups(&mut self, id: ConsumerId, session: u64) -> Result<(), FeedRefusal> {
+        for _ in 0..GROUPS_PER_CALL {
+            let consumer = self.session(id, session)?;
+            if consumer.is_full() {
+                return Ok(());
+            }
+            let Some(group) = consumer.waiting.pop_front() else {
+                return Ok(());
+            };
+            self.update(group, |group| group.stop_waiting(id));
+        }
+        // More groups may be waiting, even if these had nothing left to assign.
+        self.session(id, session)?.wake.notify_one();
+        Ok(())
+    }
+
+    /// Reviews some groups and scans some messages. Returns whether to call again at once.
+    pub(super) fn step(&mut self, source: &impl Source) -> Result<bool, StoreError> {
+        for _ in 0..GROUPS_PER_CALL {
+            let Some(id) = self.to_review.pop_first() else {
+                break;
+            };
+            self.review(source, id);
+        }
+        // The last cohort gets new messages, and the one before it is the quickest to rejoin it.
+        // The first one absorbs all others in time.
+        let positions = self.cohorts.keys().rev().take(2);
+        let positions = positions.chain(self.cohorts.keys().next());
+        let positions: BTreeSet<Offset> = positions.copied().collect();
+        let mut has_progressed = false;
+        for position in positions {
+            has_progressed |= self.scan(source, position)?;
+        }
+        Ok(has_progressed || !self.to_review.is_empty())
+    }
+
+    /// Advances the cohort at `from`, and returns whether it moved.
+    fn scan(&mut self, source: &impl Source, from: Offset) -> Result<bool, StoreError> {
+        let lag = source.end().get().saturating_sub(from.get());
+        if lag == 0 {
+            return Ok(false);
+        }
+        let Some(mut cohort) = self.cohorts.remove(&from) else {
+            return Ok(false);
+        };
+        let mut reached = from;
+        if lag >= MIN_SKIP_LAG && cohort.len() <= MAX_SKIP_GROUPS {
+            let groups = cohort.iter().filter_map(|id| self.groups.get(id));
+            let filters: Vec<TopicFilter> = groups.map(|group| group.filter.clone()).collect();
+            reached = source.skip(from, &filters);
+        }
+        let start = reached;
+        let mut matches = 0;
+        let result = source.scan(start..Offset::MAX, &mut |node, message| {
+            if matches >= MAX_SCAN_MATCHES {
+                return false;
+            }
+            while let Some((&position, _)) = self.cohorts.range(start..=message.offset).next() {
+                let passed = self.cohorts.remove(&position);
+                merge(&mut cohort, passed.unwrap_or_default());
+            }
+            matches += self.offer(&mut cohort, node, &message);
+            reached = message.offset.next();
+            !cohort.is_empty()
+        });
+        let end = result.as_ref().map_or(reached, |(end, _)| *end);
+        if !cohort.is_empty() {
+            merge(self.cohorts.entry(end).or_default(), cohort);
+        }
+        result.map(|_| end.max(reached) > from)
+    }
+
+    /// Offers a message to the matching groups of `cohort`, and returns their number. A group that
+    /// refuses it leaves the cohort.
+    fn offer(
+        &mut self,
+        cohort: &mut BTreeSet<GroupId>,
+        node: NodeId,
+        message: &FetchedMessage<'_>,
+    ) -> usize {
+        let mut matching: Vec<GroupId> = Vec::new();
+        self.index.for_each_match(message.topic, |ids| {
+            matching.extend(ids.intersection(cohort));
+        });
+        for id in &matching {
+            let Some(group) = self.groups.get_mut(id) else {
+                continue;
+            };
+            let has_space = self.total_queued < MAX_TOTAL_QUEUED;
+            self.total_queued -= group.queued();
+            if !group.offer(node, message, has_space, &mut self.consumers) {
+                cohort.remove(id);
+            }
+            self.total_queued += group.queued();
+        }
+        matching.len()
+    }
+
+    /// Closes silent sessions, removes the consumers on nodes that are down, and schedules reviews.
+    /// Must be called periodically, and followed by `step`.
+    pub(super) fn tick(&mut self, source: &impl Source) {
+        let now = Instant::now();
+        self.consumers.retain(|id, consumer| {
+            let is_live = source.is_live(id.origin);
+            if !is_live || consumer.is_open && consumer.last_seen + SESSION_TIMEOUT <= now {
+                consumer.close();
+                self.to_review.extend(&consumer.groups);
+            }
+            is_live
+        });
+        let expired = self.recovery_deadline.take_if(|deadline| *deadline <= now);
+        if expired.is_some() {
+            self.to_review.extend(self.groups.keys());
+        }
+        let later = self.groups.range(self.next_review..);
+        let in_turn = later.chain(self.groups.range(..self.next_review));
+        for (id, _) in in_turn.take(GROUPS_PER_TICK) {
+            self.to_review.insert(*id);
+            self.next_review = id + 1;
+        }
+    }
+
+    fn review(&mut self, source: &impl Source, id: GroupId) {
+        let Some(stored) = self.validate(source, id) else {
+            return;
+        };
+        self.commit(id, stored);
+        let (position, may_recover) = (self.position(id), self.recovery_deadline.is_some());
+        let mut lag = 0;
+        self.update(id, |group| {
+            group.advance(position);
+            group.is_recovering =
+                group.is_recovering && may_recover && !have_all_registered(source, group);
+            lag = group.ack_cursor().get().saturating_sub(stored.get());
+        });
+        if lag >= IDLE_CHECKPOINT_LAG {
+            self.to_checkpoint.insert(id);
+        }
+    }
+
+    /// How far the group has been scanned, if it is in one of the last cohorts. Otherwise 0.
+    fn position(&self, id: GroupId) -> Offset {
+        let mut last = self.cohorts.iter().rev().take(2);
+        let cohort = last.find(|(_, cohort)| cohort.contains(&id));
+        cohort.map_or_else(Offset::default, |(position, _)| *position)
+    }
+
+    /// Returns the cursors to commit next, and recalls the overdue messages that hold cursors back.
+    pub(super) fn checkpoints(&mut self) -> Vec<Checkpoint> {
+        let later = self.to_checkpoint.range(self.next_checkpoint..);
+        let in_turn = later.chain(self.to_checkpoint.range(..self.next_checkpoint));
+        let ids: Vec<GroupId> = in_turn.take(GROUPS_PER_CALL).copied().collect();
+        let (mut checkpoints, mut bytes) = (Vec::new(), 0);
+        for id in ids {
+            if bytes >= MAX_CHECKPOINT_BYTES {
+                break;
+            }
+            self.next_checkpoint = id + 1;
+            // `update` lists the group again while it has uncommitted acks.
+            self.to_checkpoint.remove(&id);
+            let position = self.position(id);
+            self.update(id, |group| {
+                group.advance(position);
+                group.recall_overdue();
+                let cursor = group.ack_cursor();
+                if cursor > group.committed {
+                    bytes += group.filter.as_str().len();
+                    let group = group.filter.clone();
+                    checkpoints.push(Checkpoint { id, group, cursor });
+                }
+            });
+        }
+        checkpoints
+    }
+
+    pub(super) fn on_committed(&mut self, checkpoints: &[Checkpoint]) {
+        for checkpoint in checkpoints {
+            self.commit(checkpoint.id, checkpoint.cursor);
+        }
+    }
+
+    /// Tells the group's consumers that they can forget their acks below `cursor`.
+    fn commit(&mut self, id: GroupId, cursor: Offset) {
+        let group = self.groups.get_mut(&id);
+        let Some(group) = group.filter(|group| group.committed < cursor) else {
+            return;
+        };
+        let had_acks = group.has_uncommitted_acks();
+        group.committed = cursor;
+        if !group.has_uncommitted_acks() {
+            self.to_checkpoint.remove(&id);
+        }
+        for consumer in group.consumers().filter(|_| had_acks) {
+            if let Some(consumer) = self.consumers.get_mut(&consumer) {
+                consumer.send_cursor(&group.filter, Some(cursor));
+            }
+        }
+    }
+}
+
+fn have_all_registered(source: &impl Source, group: &GroupDeliveryState) -> bool {
+    let has_registered = |node| group.consumers().any(|id| id.origin.node == node);
+    let nodes = source.nodes_with_members(&group.filter);
+    nodes.into_iter().all(has_registered)
+}
+
+/// Takes time in proportion to the smaller set.
+fn merge(into: &mut BTreeSet<GroupId>, mut other: BTreeSet<GroupId>) {
+    if into.len() < other.len() {
+        mem::swap(into, &mut other);
+    }
+    into.extend(other);
+}
+
+/// Reads the messages at the sorted offsets in `wanted`. Also returns the offset at which it
+/// stopped; a message before that offset is missing only if it has been trimmed.
+fn read(
+    source: &impl Source,
+    mut wanted: &[(Offset, GroupId)],
+) -> Result<(MessageBatch, Offset), StoreError> {
+    let (mut batch, mut end, mut bytes) = (MessageBatchWriter::default(), Offset::default(), 0);
+    while bytes < MAX_POLL_READ_BYTES
+        && let Some(&(first, _)) = wanted.first()
+    {
+        let pairs = wanted.windows(2);
+        let close = pairs.take_while(|pair| pair[1].0.get() - pair[0].0.get() <= MAX_READ_GAP);
+        let last = close.last().map_or(first, |pair| pair[1].0);
+        let (reached, read_bytes) = source.scan(first..last.next(), &mut |_, message| {
+            let position = wanted.binary_search_by_key(&message.offset, |(offset, _)| *offset);
+            if position.is_ok() {
+                batch.add(&message);
+            }
+            true
+        })?;
+        if reached <= first {
+            break;
+        }
+        (end, bytes) = (reached, bytes + read_bytes);
+        wanted = &wanted[wanted.partition_point(|(offset, _)| *offset < reached)..];
+    }
+    Ok((batch.finish(end), end))
 }

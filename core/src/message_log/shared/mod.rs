@@ -1,12 +1,14 @@
-//! Shared subscriptions served from the message log. The leader of a shard assigns a group's
+//! Shared subscriptions served from the message log. The leader of a shard assigns each group's
 //! messages to the nodes that host its members.
 //!
-//! - `fetch`: serves the nodes' fetch requests and saves how far each group has consumed the shard.
-//! - `dispatcher`: holds the groups of a shard for one leader term.
-//! - `delivery_state`: tracks which node holds which message of one group.
-//! - `consumers`: splits a group's messages among nodes by a key, to keep related ones together.
+//! - `fetch`: serves the nodes' requests, and runs the leader's scans and checkpoints.
+//! - `dispatcher`: matches the shard's messages against all groups, for one leader term.
+//! - `delivery_state`: tracks which consumer holds which message of one group.
+//! - `consumers`: the fetch sessions, and what each has yet to be sent.
 
-pub(crate) mod consumers;
-pub(crate) mod delivery_state;
-pub(crate) mod dispatcher;
+mod consumers;
+mod delivery_state;
+mod dispatcher;
 pub(crate) mod fetch;
+#[cfg(test)]
+mod tests;

@@ -3,8 +3,8 @@
 
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
-    access, admin, authorities, bans_and_settings, clients, membership, routes_and_retained,
-    sessions, tokens,
+    access, admin, authorities, bans_and_settings, clients, groups, membership,
+    routes_and_retained, sessions, tokens,
 };
 use crate::state::command::Command;
 use crate::state::reply::{Rejection, Reply};
@@ -54,7 +54,8 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             authorities::remove_authority(tx, *serial, renewed)
         }
         Command::AddRoute { filter } => routes_and_retained::add_route(tx, filter),
-        Command::RemoveRoute { filter } => routes_and_retained::remove_route(tx, filter),
+        Command::AddGroupRoute { filter } => groups::add_group_route(tx, filter),
+        Command::RemoveRoute { filter } => groups::remove_route(tx, filter),
         Command::Claim {
             client,
             expected_epoch,

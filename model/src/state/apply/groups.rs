@@ -1,5 +1,6 @@
-//! Tracks the groups that have a member with a persistent session. Such groups are *served from the
-//! log*: their messages are written to and delivered from the message log.
+//! Tracks the *logged* groups, whose messages are written to and delivered from the message log. A
+//! group is logged once it has a member with a persistent session, or a node adds a route for QoS 1
+//! or 2 members while another node has members. It stays logged until it has no members at all.
 //!
 //! Each group gets a session of its own, keyed by its `$share` filter and owned by no node, whose
 //! cursors the shard leaders advance as members consume messages. The group and each of its
@@ -7,16 +8,71 @@
 //! `NodeId::LOG` is not a node: it stands for the message log in the route table.
 
 use crate::ids::{NodeId, Timestamp};
+use crate::limits::{CommandLimit, MAX_SESSION_BYTES};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
-use crate::session::{Cursor, PersistentSubscription, SubscriptionParams, is_logged_for_group};
-use crate::state::apply::sessions;
-use crate::state::apply::transaction::Transaction;
+use crate::session::{
+    Cursor, PersistentSession, PersistentSubscription, SubscriptionParams, is_logged_for_group,
+};
+use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
+use crate::state::apply::{routes_and_retained, sessions};
+use crate::state::reply::Reply;
 use crate::topic::filter::TopicFilter;
 
-/// How often a group that has lost its persistent members is checked for non-persistent ones. Its
-/// session is kept while any remain, because messages in flight would otherwise be lost.
+/// How often a logged group without persistent members is checked for other members. That finds the
+/// groups whose last routes were dropped when a node was marked down.
 const GROUP_RECHECK_INTERVAL_MS: u64 = 60_000;
+
+/// Adds the sender's route for a group in which it has a QoS 1 or 2 member.
+pub(super) fn add_group_route(tx: &mut Transaction<'_>, filter: &TopicFilter) -> CommandResult {
+    if filter.share_group().is_none() {
+        return routes_and_retained::add_route(tx, filter);
+    }
+    let group = ClientId::for_group(filter);
+    let is_stale = is_abandoned(tx, filter);
+    let must_create = !tx.core.rows.sessions.contains(&group)
+        && nodes_with_route(tx, filter).any(|node| node != tx.origin.node);
+    let size = PersistentSession::ROW_OVERHEAD_BYTES
+        + group.as_str().len()
+        + PersistentSubscription::size(&group, filter);
+    if must_create && !tx.core.sessions.has_capacity_for(size) {
+        return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
+    }
+    routes_and_retained::add_route(tx, filter)?;
+    if is_stale {
+        // The new member must not receive what was published while the group had no members.
+        sessions::delete_session(tx, &group);
+    } else if must_create {
+        // Without cursors, each shard's leader finds the group's first message by its revision.
+        create_group(tx, &[], &group, filter);
+        let expires = tx.time.plus_millis(GROUP_RECHECK_INTERVAL_MS);
+        tx.core
+            .update_session(&group, |session| session.expires = Some(expires));
+    }
+    Ok(Reply::Done)
+}
+
+/// Removes any route of the sender, and deletes a logged group with the route of its last member.
+pub(super) fn remove_route(tx: &mut Transaction<'_>, filter: &TopicFilter) -> CommandResult {
+    routes_and_retained::remove_route(tx, filter)?;
+    if filter.share_group().is_some() && is_abandoned(tx, filter) {
+        sessions::delete_session(tx, &ClientId::for_group(filter));
+    }
+    Ok(Reply::Done)
+}
+
+/// Whether the group is logged but has no members of any kind.
+fn is_abandoned(tx: &Transaction<'_>, filter: &TopicFilter) -> bool {
+    tx.view.has_route(NodeId::LOG, filter)
+        && !tx.core.sessions.has_extra_refs(NodeId::LOG, filter)
+        && nodes_with_route(tx, filter).next().is_none()
+}
+
+/// The nodes on which the group has members.
+fn nodes_with_route(tx: &Transaction<'_>, filter: &TopicFilter) -> impl Iterator<Item = NodeId> {
+    let nodes = tx.view.members().map(|member| member.id);
+    nodes.filter(move |node| tx.view.has_route(*node, filter))
+}
 
 /// Joins or leaves the group for `filter` after a client's subscription changed from `old` to
 /// `new`.
@@ -44,19 +100,15 @@ fn join_group(tx: &mut Transaction<'_>, client: &ClientId, filter: &TopicFilter)
         tx.core
             .update_session(&group, |session| session.expires = Some(Timestamp::NEVER));
     } else {
-        create_group(tx, client, &group, filter);
+        let cursors = initial_cursors(tx, client);
+        create_group(tx, &cursors, &group, filter);
     }
     sessions::add_route_ref(tx, NodeId::LOG, filter);
 }
 
-/// Creates the group's session. Its cursors start at those of its first member, which are known
-/// not to be past the end of the log.
-fn create_group(
-    tx: &mut Transaction<'_>,
-    client: &ClientId,
-    group: &ClientId,
-    filter: &TopicFilter,
-) {
+/// A new group's cursors: those of its first persistent member, which are known not to be past the
+/// end of the log.
+fn initial_cursors(tx: &Transaction<'_>, client: &ClientId) -> Vec<Cursor> {
     let member = tx.core.rows.sessions.get(client);
     let cursors = member
         .into_iter()
@@ -68,8 +120,16 @@ fn create_group(
         received: Vec::new(),
         ..cursor
     });
-    let cursors: Vec<Cursor> = cursors.collect();
-    let session = sessions::new_session(tx, &cursors);
+    cursors.collect()
+}
+
+fn create_group(
+    tx: &mut Transaction<'_>,
+    cursors: &[Cursor],
+    group: &ClientId,
+    filter: &TopicFilter,
+) {
+    let session = sessions::new_session(tx, cursors);
     tx.core.set_session(group, session);
     let topic_filter = filter.unshared();
     let subscription = PersistentSubscription {
@@ -108,9 +168,7 @@ pub(super) fn postpone_group_expiry_if_active(tx: &mut Transaction<'_>, client: 
     let Some(filter) = client.to_group() else {
         return false;
     };
-    let view = &tx.view;
-    // A node has the route if the group has a subscriber there.
-    let has_subscribers = view.members().any(|node| view.has_route(node.id, &filter));
+    let has_subscribers = nodes_with_route(tx, &filter).next().is_some();
     if has_subscribers {
         let expires = tx.time.plus_millis(GROUP_RECHECK_INTERVAL_MS);
         tx.core

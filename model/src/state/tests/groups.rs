@@ -1,5 +1,5 @@
-//! Tests of shared subscription groups. Once a group has a member with a persistent session and QoS
-//! above 0, it is stored like a session, with its filter as the client ID.
+//! Tests of shared subscription groups. A logged group is stored like a session, with its filter as
+//! the client ID.
 
 use super::*;
 
@@ -17,6 +17,59 @@ fn add_subscriber(cluster: &mut TestCluster, name: &str, qos: QoS) -> Epoch {
 fn group_position(cluster: &TestCluster) -> Option<(u64, u64)> {
     let group = cluster.state.group_cursor(&filter(GROUP), 0)?;
     Some((group.since.get(), group.next.get()))
+}
+
+fn add_group_route() -> Command {
+    let filter = filter(GROUP);
+    Command::AddGroupRoute { filter }
+}
+
+fn remove_group_route() -> Command {
+    let filter = filter(GROUP);
+    Command::RemoveRoute { filter }
+}
+
+#[test]
+fn group_is_logged_from_its_second_node_until_its_last_member_leaves() {
+    let mut cluster = TestCluster::formed();
+    for _ in 0..2 {
+        cluster.execute(1, 1, add_group_route());
+    }
+    // A QoS 0 member on another node does not need the log.
+    cluster.execute(2, 1, add_route(GROUP));
+    assert!(!cluster.state.view().is_log_used());
+    cluster.execute(2, 1, add_group_route());
+    let position = Some((cluster.state.revision().get(), 0));
+    assert_eq!(group_position(&cluster), position);
+    cluster.snapshot_round_trip();
+
+    cluster.execute(1, 1, remove_group_route());
+    cluster.time += 100_000;
+    cluster.execute(2, 1, Command::ExpireSessions);
+    assert_eq!(group_position(&cluster), position);
+    cluster.execute(2, 1, remove_group_route());
+    assert_eq!(group_position(&cluster), None);
+    assert!(cluster.targets("t").is_empty());
+}
+
+#[test]
+fn group_outlives_a_failed_node_but_not_all_of_its_nodes() {
+    let mut cluster = TestCluster::formed();
+    for node in [1, 2] {
+        cluster.execute(node, 1, add_group_route());
+    }
+    let position = group_position(&cluster);
+    assert!(position.is_some());
+    // A new incarnation drops the node's routes.
+    cluster.start(2, 2);
+    cluster.execute(2, 2, add_group_route());
+    assert_eq!(group_position(&cluster), position);
+
+    cluster.start(1, 2);
+    cluster.start(2, 3);
+    cluster.execute(2, 3, add_group_route());
+    assert_eq!(group_position(&cluster), None);
+    cluster.snapshot_round_trip();
 }
 
 #[test]

@@ -210,6 +210,7 @@ fn command() -> impl Strategy<Value = Command> {
     let epoch = || (1..40_u64).prop_map(|revision| Epoch::new(Revision::new(revision)));
     prop_oneof![
         12 => filter().prop_map(|filter| Command::AddRoute { filter }),
+        4 => filter().prop_map(|filter| Command::AddGroupRoute { filter }),
         4 => filter().prop_map(|filter| Command::RemoveRoute { filter }),
         8 => (client(), prop::option::weighted(0.3, epoch()))
             .prop_map(|(client, expected_epoch)| Command::Claim { client, expected_epoch }),

@@ -355,7 +355,19 @@ fn route_consistency(summary: &RunSummary) -> Result<(), String> {
             }
         }
     }
-    let (unexpected, missing) = differences(&summary.routes, &expected_routes);
+    let (mut unexpected, missing) = differences(&summary.routes, &expected_routes);
+    // A group that has had QoS 1 or 2 members on several nodes stays logged while it has members.
+    let sessions = summary.history.sessions.iter();
+    let subscriptions = sessions.flat_map(|session| &session.subscriptions);
+    for subscription in subscriptions.filter(|subscription| subscription.qos > 0) {
+        if let Some(group) = subscription.group() {
+            let filter = subscription.filter.as_str();
+            let filters = [filter, &filter[format!("$share/{group}/").len()..]];
+            unexpected.retain(|route| {
+                route.target != RouteTarget::Log || !filters.contains(&route.filter.as_str())
+            });
+        }
+    }
     if !unexpected.is_empty() || !missing.is_empty() {
         return Err(format!(
             "unexpected routes: {unexpected:?}; missing routes: {missing:?}"

@@ -1,0 +1,346 @@
+//! Tests of the dispatcher against a shard in memory.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Timestamp};
+use quorate_model::message_log::{
+    Assignment, ConsumerReport, FetchedMessage, GroupReport, Placement,
+};
+use quorate_model::routing::affinity::{Affinity, RoutingKey};
+use quorate_model::state::GroupCursor;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_raft_store::StoreError;
+
+use super::consumers::ConsumerId;
+use super::delivery_state::{FORCED_RECALL_ACKS, MAX_QUEUED};
+use super::dispatcher::{Dispatcher, Source, Visitor};
+
+const GROUP: &str = "$share/g/#";
+/// The revision at which the groups were created.
+const SINCE: Revision = Revision::new(3);
+/// A limit that admits one message at a time.
+const ONE: u64 = 1;
+const UNLIMITED: u64 = u64::MAX;
+
+/// Every group exists, and has members on the nodes that are up. Node 2 appends all messages.
+struct Log {
+    /// The topic and view revision of each message.
+    messages: Vec<(String, Revision)>,
+    nodes_up: Vec<u64>,
+    since: Revision,
+    visited: Cell<usize>,
+}
+
+impl Source for Log {
+    fn end(&self) -> Offset {
+        Offset::new(self.messages.len() as u64)
+    }
+
+    fn scan(
+        &self,
+        range: Range<Offset>,
+        visit: Visitor<'_>,
+    ) -> Result<(Offset, usize), StoreError> {
+        let (mut offset, end) = (range.start, range.end.min(self.end()));
+        while offset < end && offset.get() < range.start.get() + 1_000 {
+            let (topic, view_revision) = &self.messages[offset.get() as usize];
+            self.visited.set(self.visited.get() + 1);
+            let message = FetchedMessage {
+                offset,
+                view_revision: *view_revision,
+                time: Timestamp::default(),
+                topic,
+                body: b"",
+            };
+            if !visit(NodeId::new(2), message) {
+                break;
+            }
+            offset = offset.next();
+        }
+        Ok((offset, 0))
+    }
+
+    fn skip(&self, from: Offset, _: &[TopicFilter]) -> Offset {
+        from
+    }
+
+    fn first_routed_since(&self, _: Revision) -> Offset {
+        Offset::default()
+    }
+
+    fn cursor(&self, _: &TopicFilter) -> Option<GroupCursor> {
+        Some(GroupCursor {
+            since: self.since,
+            next: Offset::default(),
+        })
+    }
+
+    fn nodes_with_members(&self, _: &TopicFilter) -> Vec<NodeId> {
+        self.nodes_up.iter().copied().map(NodeId::new).collect()
+    }
+
+    fn is_live(&self, origin: Origin) -> bool {
+        self.nodes_up.contains(&origin.node.get())
+    }
+}
+
+struct Fixture {
+    log: Log,
+    dispatcher: Dispatcher,
+    placement: Placement,
+    session: u64,
+}
+
+fn consumer(node: u64) -> ConsumerId {
+    let origin = Origin {
+        node: NodeId::new(node),
+        incarnation: Incarnation::new(1),
+    };
+    ConsumerId { origin, reactor: 0 }
+}
+
+fn offsets(values: &[u64]) -> Vec<Offset> {
+    values.iter().copied().map(Offset::new).collect()
+}
+
+fn progress(group: &str, limit: u64, acked: &[u64], returned: &[u64]) -> GroupReport {
+    GroupReport {
+        group: TopicFilter::new(group).unwrap(),
+        limit,
+        acked: offsets(acked),
+        returned: offsets(returned),
+        held: None,
+    }
+}
+
+fn registration(group: &str, limit: u64, acked: &[u64], held: &[u64]) -> GroupReport {
+    let held = offsets(held).into_iter().map(|offset| (offset, 300));
+    GroupReport {
+        held: Some(held.collect()),
+        ..progress(group, limit, acked, &[])
+    }
+}
+
+impl Fixture {
+    /// The groups are newer than the leader's term.
+    fn new() -> Self {
+        Self {
+            log: Log {
+                messages: Vec::new(),
+                nodes_up: vec![1, 2],
+                since: SINCE,
+                visited: Cell::new(0),
+            },
+            dispatcher: Dispatcher::new(1, Revision::new(2), Offset::default()),
+            placement: Placement::RoundRobin,
+            session: 1,
+        }
+    }
+
+    fn append(&mut self, topic: &str, count: usize) {
+        let message = (topic.to_owned(), SINCE);
+        self.log
+            .messages
+            .extend(std::iter::repeat_n(message, count));
+    }
+
+    fn report(&mut self, node: u64, groups: Vec<GroupReport>) {
+        let report = ConsumerReport {
+            opens_session: true,
+            min_revision: SINCE,
+            placement: self.placement,
+            groups,
+        };
+        self.dispatcher
+            .report(&self.log, consumer(node), self.session, &report)
+            .unwrap();
+    }
+
+    fn register(&mut self, node: u64, limit: u64) {
+        self.report(node, vec![registration(GROUP, limit, &[], &[])]);
+    }
+
+    fn poll(&mut self, node: u64) -> Assignment {
+        while self.dispatcher.step(&self.log).unwrap() {}
+        let polled = self
+            .dispatcher
+            .poll(&self.log, consumer(node), self.session);
+        polled.unwrap().0
+    }
+
+    /// Polls until nothing is left. Returns each offset and whether it is a redelivery.
+    fn receive(&mut self, node: u64) -> Vec<(u64, bool)> {
+        let mut received = Vec::new();
+        loop {
+            let assignment = self.poll(node);
+            if assignment.deliveries.is_empty() {
+                return received;
+            }
+            let read: BTreeSet<Offset> = assignment.batch.messages().map(|m| m.offset).collect();
+            for delivery in assignment.deliveries {
+                assert!(read.contains(&delivery.offset));
+                received.push((delivery.offset.get(), delivery.is_redelivery));
+            }
+        }
+    }
+
+    fn receive_offsets(&mut self, node: u64) -> Vec<u64> {
+        let received = self.receive(node).into_iter();
+        received.map(|(offset, _)| offset).collect()
+    }
+
+    fn checkpoint(&mut self) -> Vec<u64> {
+        let checkpoints = self.dispatcher.checkpoints();
+        self.dispatcher.on_committed(&checkpoints);
+        checkpoints.iter().map(|entry| entry.cursor.get()).collect()
+    }
+}
+
+#[test]
+fn message_has_one_holder_until_it_is_acked() {
+    let mut fixture = Fixture::new();
+    fixture.log.messages.push(("t".into(), Revision::new(2)));
+    fixture.append("t", 4);
+    fixture.register(1, ONE);
+    fixture.register(2, ONE);
+    // The first message predates the group.
+    assert_eq!(fixture.receive(1), [(1, false)]);
+    assert_eq!(fixture.receive(2), [(2, false)]);
+    fixture.report(1, vec![progress(GROUP, 0, &[], &[1])]);
+    fixture.report(2, vec![progress(GROUP, ONE, &[2], &[])]);
+    assert_eq!(fixture.receive(2), [(1, true)]);
+    assert_eq!(fixture.checkpoint(), [1]);
+
+    fixture.log.nodes_up = vec![1];
+    fixture.dispatcher.tick(&fixture.log);
+    fixture.report(1, vec![progress(GROUP, UNLIMITED, &[], &[])]);
+    assert_eq!(fixture.receive(1), [(1, true), (3, false), (4, false)]);
+    fixture.report(1, vec![progress(GROUP, UNLIMITED, &[1, 3, 4], &[])]);
+    assert_eq!(fixture.checkpoint(), [5]);
+    assert_eq!(fixture.poll(1).cursors[0].1, Some(Offset::new(5)));
+    fixture.append("$other", 9);
+    assert!(fixture.receive(1).is_empty() && fixture.checkpoint().is_empty());
+}
+
+#[test]
+fn new_session_recovers_a_lost_response() {
+    let mut fixture = Fixture::new();
+    fixture.append("t", 3);
+    fixture.register(1, UNLIMITED);
+    assert_eq!(fixture.receive_offsets(1), [0, 1, 2]);
+    fixture.session = 2;
+    fixture.report(1, vec![registration(GROUP, UNLIMITED, &[0], &[1])]);
+    let old_poll = fixture.dispatcher.poll(&fixture.log, consumer(1), 1);
+    assert!(old_poll.is_err());
+    assert_eq!(fixture.receive(1), [(2, true)]);
+}
+
+#[test]
+fn new_leader_resumes_as_soon_as_all_nodes_have_registered() {
+    let mut fixture = Fixture::new();
+    fixture.append("t", 4);
+    fixture.dispatcher = Dispatcher::new(2, SINCE, Offset::new(3));
+    fixture.report(1, vec![registration(GROUP, UNLIMITED, &[0], &[])]);
+    assert!(fixture.receive(1).is_empty());
+    // The members on node 2 are offline.
+    fixture.report(2, vec![registration(GROUP, 0, &[], &[1])]);
+    assert_eq!(fixture.receive(1), [(2, true), (3, false)]);
+    assert_eq!(fixture.checkpoint(), [1]);
+}
+
+#[test]
+fn many_groups_share_one_scan_and_bounded_checkpoints() {
+    const GROUPS: u64 = 50_000;
+    let mut fixture = Fixture::new();
+    let name = |number| format!("$share/g/t/{number}");
+    let groups = (0..GROUPS).map(|number| registration(&name(number), UNLIMITED, &[], &[]));
+    fixture.report(1, groups.collect());
+    (0..GROUPS).for_each(|number| fixture.append(&format!("t/{number}"), 1));
+    assert!(fixture.receive_offsets(1).into_iter().eq(0..GROUPS));
+    // Each message is read once to match it and once to send it.
+    assert!(fixture.log.visited.get() as u64 <= 2 * GROUPS + 100);
+    let acks = (0..GROUPS).map(|number| progress(&name(number), UNLIMITED, &[number], &[]));
+    fixture.report(1, acks.collect());
+    let sizes = std::iter::repeat_with(|| fixture.checkpoint().len());
+    let sizes: Vec<usize> = sizes.take_while(|size| *size > 0).collect();
+    assert!(sizes.iter().all(|size| *size <= 2_048));
+    assert_eq!(sizes.iter().sum::<usize>() as u64, GROUPS);
+}
+
+#[test]
+fn stuck_group_delays_no_other_and_catches_up_later() {
+    const STUCK: &str = "$share/stuck/#";
+    let (mut fixture, count) = (Fixture::new(), 3 * MAX_QUEUED);
+    fixture.register(1, UNLIMITED);
+    fixture.report(2, vec![registration(STUCK, 0, &[], &[])]);
+    fixture.append("t", count);
+    assert!(fixture.receive_offsets(1).into_iter().eq(0..count as u64));
+    fixture.report(2, vec![progress(STUCK, UNLIMITED, &[], &[])]);
+    assert!(fixture.receive_offsets(2).into_iter().eq(0..count as u64));
+}
+
+#[test]
+fn message_that_is_never_acked_is_recalled() {
+    let mut fixture = Fixture::new();
+    fixture.append("t", 2);
+    fixture.register(1, ONE);
+    fixture.register(2, ONE);
+    assert_eq!(fixture.receive_offsets(2), [1]);
+    fixture.report(2, vec![progress(GROUP, ONE, &[1], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [0]);
+    fixture.report(1, vec![progress(GROUP, 0, &[], &[])]);
+    // The first recall only establishes which messages are old.
+    let acks = vec![1; FORCED_RECALL_ACKS as usize];
+    for _ in 0..2 {
+        assert!(fixture.receive(2).is_empty());
+        fixture.report(2, vec![progress(GROUP, ONE, &acks, &[])]);
+        fixture.checkpoint();
+    }
+    assert_eq!(fixture.receive(2), [(0, true)]);
+}
+
+#[test]
+fn keyed_message_waits_for_its_node_while_that_has_members() {
+    let mut fixture = Fixture::new();
+    fixture.placement = Placement::Keyed(Affinity::Topic);
+    fixture.register(1, UNLIMITED);
+    fixture.register(2, ONE);
+    let mut shares = [Vec::new(), Vec::new()];
+    for offset in 0..40_u64 {
+        let topic = offset.to_string();
+        let node = RoutingKey::from_name(&topic).select_node([1, 2].map(NodeId::new));
+        shares[node.unwrap().get() as usize - 1].push(offset);
+        fixture.append(&topic, 1);
+    }
+    assert_eq!(fixture.receive_offsets(1), shares[0]);
+    assert_eq!(fixture.receive_offsets(2), shares[1][..1]);
+    fixture.report(2, vec![progress(GROUP, 0, &[], &[])]);
+    assert_eq!(fixture.receive_offsets(1), shares[1][1..]);
+}
+
+#[test]
+fn local_placement_prefers_the_node_of_the_publisher() {
+    let mut fixture = Fixture::new();
+    fixture.placement = Placement::Local;
+    fixture.register(1, UNLIMITED);
+    fixture.register(2, ONE);
+    fixture.append("t", 3);
+    assert_eq!(fixture.receive_offsets(2), [0]);
+    assert_eq!(fixture.receive_offsets(1), [1, 2]);
+}
+
+#[test]
+fn recreated_group_does_not_get_the_messages_of_its_predecessor() {
+    let mut fixture = Fixture::new();
+    fixture.register(1, UNLIMITED);
+    fixture.append("t", 1);
+    fixture.log.since = SINCE.next();
+    fixture.log.messages.push(("t".into(), SINCE.next()));
+    let assignment = fixture.poll(1);
+    assert!(assignment.deliveries.is_empty());
+    assert_eq!(assignment.cursors[0].1, None);
+    fixture.register(1, UNLIMITED);
+    assert_eq!(fixture.receive(1), [(1, false)]);
+}
