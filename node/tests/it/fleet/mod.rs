@@ -140,11 +140,11 @@ fn client_with_huge_filters_does_not_force_snapshots() {
     }
 }
 
-/// Each shared subscription long-polls the cores. Those polls must not crowd out lease renewals, or
-/// the replicant would be fenced (stop acknowledging).
+/// One replicant serves 50,000 groups. They must get their messages, and must not delay other
+/// persistent sessions or the replicant's lease renewals.
 #[test]
 #[ignore = "full-size scenario; needs a release binary"]
-fn polls_of_many_shared_subscriptions_do_not_fence_the_replicant() {
+fn many_shared_subscriptions_do_not_disturb_the_replicant() {
     let mut scenario = Scenario::start(Fleet {
         sessions: session_count(1_000),
         filters_per_session: 50,
@@ -153,7 +153,8 @@ fn polls_of_many_shared_subscriptions_do_not_fence_the_replicant() {
     });
     scenario.require_stability();
     scenario.subscribe();
-    scenario.publish(0..200, 20);
-    scenario.wait_acked(200);
+    scenario.publish((0..session_count(1_000)).cycle().take(8_000), PUBLISH_RATE);
+    scenario.wait_acked(8_000);
+    scenario.wait_delivered();
     scenario.probe();
 }

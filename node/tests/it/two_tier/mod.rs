@@ -76,6 +76,7 @@ fn shared_subscriptions_redeliver_when_members_depart() {
     }
     routing::shared_subscription_redelivers_on_mass_disconnect(&mut cluster);
     routing::shared_subscription_redelivers_on_node_shutdown(&mut cluster);
+    routing::shared_subscription_redelivers_on_node_crash(&mut cluster);
 }
 
 #[test]

@@ -193,6 +193,18 @@ pub(crate) fn shared_subscription_redelivers_on_mass_disconnect(cluster: &mut Cl
     expect_redelivery(cluster, "disconnect", |_, members| drop(members));
 }
 
+/// When a node is killed, the messages that its clean group members have not acknowledged are
+/// redelivered to a member on another node.
+pub(crate) fn shared_subscription_redelivers_on_node_crash(cluster: &mut Cluster) {
+    expect_redelivery(cluster, "crash", |cluster, members| {
+        cluster.replicants[2].kill();
+        drop(members);
+        // The new incarnation ends the old one without waiting for its lease.
+        cluster.replicants[2].start();
+        cluster.replicants[2].wait_ready();
+    });
+}
+
 /// Publishes to many groups, each with one member on the first replicant and several on the last.
 /// The members on the last replicant acknowledge nothing, and `depart` ends their connections. The
 /// remaining member must then receive every message.

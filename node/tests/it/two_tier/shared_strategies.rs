@@ -44,9 +44,8 @@ fn check_strategy(strategy: &str, expected_members: usize) {
         let setting = format!("mqtt.shared_subscription_strategy={strategy}");
         cluster.add_replicant(replicant.with([setting]));
     }
-    // For clean sessions, nodes forward messages directly. For persistent ones, messages go through
-    // the message log, a replicated store on the core that the members' nodes read.
-    for (prefix, session_expiry_s) in [("forwarded", None), ("logged", Some(600))] {
+    // With members on two nodes, both kinds of group are served from the message log.
+    for (prefix, session_expiry_s) in [("clean", None), ("persistent", Some(600))] {
         let mut members: [Client; MEMBERS] = std::array::from_fn(|member| {
             let id = format!("{prefix}{member}");
             let mut client = Client::open(cluster.address(member % 2), Version::V5);
@@ -62,7 +61,7 @@ fn check_strategy(strategy: &str, expected_members: usize) {
             client
         });
         // Retry, because the member chosen for a publisher may change until both nodes have started
-        // to read the message log for their persistent members. Each publisher has its own topic,
+        // to read the message log for their members. Each publisher has its own topic,
         // so exactly `PUBLISHERS` pairs means that no publisher reached two members.
         wait_until("each publisher maps to one member", || {
             publish_from_every_node(&cluster, prefix);
