@@ -13,7 +13,7 @@ use quorate_checkers::history::{
     self, Action, Entry, Event, Message, Phase, ReceivedMessage, Response,
 };
 use quorate_checkers::indexed::IndexedHistory;
-use quorate_checkers::properties::ALL;
+use quorate_checkers::properties::{ALL, Tolerance};
 use quorate_checkers::rng::Rng;
 
 const OPERATIONS: u64 = 100_000;
@@ -33,8 +33,9 @@ fn main() {
         let entries = history::read(&json_lines[..]).unwrap();
         parse_times.push(start.elapsed());
         let indexed = IndexedHistory::from_entries(&entries);
+        let tolerance = Tolerance::exact(&indexed, &[]);
         for property in ALL {
-            let outcome = property.check(&indexed);
+            let outcome = property.check(&indexed, &tolerance);
             assert!(outcome.violations.is_empty(), "{:?}", outcome.violations[0]);
         }
         check_times.push(start.elapsed());

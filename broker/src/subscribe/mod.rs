@@ -197,9 +197,9 @@ impl SubscribeHandler<'_> {
         }
         options.qos = options.qos.min(self.shared.limits.max_qos);
         let is_persistent = self.sessions[session].persistent.is_some();
-        if is_persistent && filter.share_group().is_some() {
+        if filter.share_group().is_some() && self.shared.log.open().is_some() {
             // Cap at QoS 1: a QoS 2 message could not go to another member if this client
-            // disconnected in mid-exchange.
+            // disconnected in mid-exchange (MQTT-4.8.2-5).
             options.qos = options.qos.min(QoS::AtLeastOnce);
         }
         let is_overloaded = self.subscriptions.subscribes.is_full();
@@ -283,9 +283,8 @@ impl SubscribeHandler<'_> {
         if needs_route_command {
             // Propose under the router lock, so that a filter's `AddRoute` and `RemoveRoute`
             // commands are ordered like its first subscribe and last unsubscribe.
-            let filter = filter.clone();
-            self.turn
-                .propose(Command::AddRoute { filter }, Continuation::Route(slot));
+            let command = routes::route_command(&router, filter.clone());
+            self.turn.propose(command, Continuation::Route(slot));
         }
         drop(router);
         if !outcome.existed {
@@ -293,7 +292,7 @@ impl SubscribeHandler<'_> {
         }
         if filter.share_group().is_some() {
             // The log may hold messages for the group that the new member can take.
-            self.shared.mailboxes.notify_group_member_joined(&filter);
+            self.shared.mailboxes.notify_group_changed(&filter);
         }
         let route_revision = existing_route.unwrap_or_default();
         PendingFilter {
@@ -345,6 +344,10 @@ impl SubscribeHandler<'_> {
                 record_route(&filter, revision, self.shared);
             }
             None => pending_filter.refuse(),
+        }
+        if filter.share_group().is_some() {
+            // The route may have made the group logged.
+            self.shared.mailboxes.notify_group_changed(&filter);
         }
         self.finish_command(slot);
         self.shared.proposals.clear_pending_route(&filter);

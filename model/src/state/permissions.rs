@@ -15,6 +15,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         Command::MemberUp { .. }
         | Command::ReportHints { .. }
         | Command::AddRoute { .. }
+        | Command::AddGroupRoute { .. }
         | Command::RemoveRoute { .. }
         | Command::Claim { .. }
         | Command::Release { .. }

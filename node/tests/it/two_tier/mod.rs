@@ -69,6 +69,7 @@ fn shared_subscriptions_redeliver_when_members_depart() {
     with_cluster(|cluster| {
         routing::shared_subscription_redelivers_on_mass_disconnect(cluster);
         routing::shared_subscription_redelivers_on_node_shutdown(cluster);
+        routing::shared_subscription_redelivers_on_node_crash(cluster);
     });
 }
 
