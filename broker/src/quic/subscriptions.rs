@@ -4,12 +4,15 @@ use std::collections::{HashMap, HashSet};
 
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::FilterIndex;
+use quorate_model::topic::shape::{MAX_DEEP_BYTES, Shape, is_deep_wildcard};
 
 use super::demux::StreamKey;
 
 /// Memory limit per connection. Filters beyond it are not stored, and their messages are sent on
 /// the control stream.
 const MAX_BYTES: usize = 4 * 1024 * 1024;
+/// Bounds the work of one match in the same way. Filters arrive here before they are admitted.
+const MAX_DEEP_SHAPES: usize = 128;
 /// Approximate size of an entry, excluding the filter text.
 const ENTRY_OVERHEAD_BYTES: usize = 200;
 
@@ -43,11 +46,11 @@ impl Subscriptions {
         }
     }
 
-    /// Assigns `filter` to `stream`. Returns false if the memory limit prevents storing it.
+    /// Assigns `filter` to `stream`. Returns false if a limit prevents storing it.
     pub(super) fn add(&mut self, filter: TopicFilter, stream: StreamKey) -> bool {
         self.remove(&filter);
         let bytes = entry_size(&filter);
-        if self.bytes + bytes > MAX_BYTES {
+        if self.bytes + bytes > MAX_BYTES || self.is_too_costly_to_match(filter.pattern()) {
             return false;
         }
         self.bytes += bytes;
@@ -62,6 +65,13 @@ impl Subscriptions {
         filters.insert(filter.clone());
         self.by_filter.insert(filter, stream);
         true
+    }
+
+    fn is_too_costly_to_match(&self, pattern: &str) -> bool {
+        let shapes = self.index.deep_shapes();
+        is_deep_wildcard(pattern)
+            && (pattern.len() > MAX_DEEP_BYTES
+                || shapes.len() >= MAX_DEEP_SHAPES && !shapes.contains(&Shape::of(pattern)))
     }
 
     pub(super) fn remove(&mut self, filter: &TopicFilter) {

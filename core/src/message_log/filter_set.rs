@@ -3,6 +3,9 @@
 //! Each filter applies from a given offset or revision. A message's `view_revision` tells whether
 //! its publisher's node knew of the subscription.
 
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
+
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::FetchedMessage;
 use quorate_model::topic::filter::TopicFilter;
@@ -12,6 +15,9 @@ use crate::message_log::topic_index::FilterTerms;
 
 /// Size of the match cache. Topics tend to repeat within a scan.
 const CACHED_TOPICS: usize = 64;
+
+/// Secret, so that clients cannot choose filters that collide. It never affects results.
+static HASH_SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0_u8));
 
 pub(crate) struct FilterSet {
     /// Search terms for the topic index, one set per distinct filter.
@@ -59,7 +65,7 @@ impl FilterSet {
 
     /// If a filter is repeated, its first start applies.
     fn with_starts<'a>(filters: impl Iterator<Item = (&'a TopicFilter, Start)>) -> Self {
-        let mut index = FilterIndex::new(0);
+        let mut index = FilterIndex::new(*HASH_SEED);
         let mut terms = Vec::new();
         for (filter, start) in filters {
             index.get_or_insert_filter_with(filter, || {

@@ -17,6 +17,8 @@ const MAX_BLOCK_TERMS: u32 = 4_096;
 const MAX_BLOCK_MESSAGES: u32 = 2_048;
 /// Limits the size of the range that one lookup returns, and so the work of that lookup.
 const MAX_BLOCKS_PER_RANGE: usize = 2;
+/// Limits the comparisons of a filter with a block by which one lookup skips blocks.
+const MAX_PROBES: usize = 1 << 18;
 /// Deeper topic levels are not indexed individually.
 const MAX_INDEXED_LEVELS: usize = 8;
 /// Hash seed for whole topics. Levels use their position as the seed, so this one is distinct.
@@ -89,10 +91,11 @@ impl TopicIndex {
             block.max_view_revision > revision
                 || filters.iter().any(|terms| block.may_contain(terms))
         };
-        let start = blocks
-            .find(|block| may_match(block))?
-            .first_offset
-            .max(from);
+        // Once the probes are used up, the next block counts as a false positive.
+        let max_skipped = MAX_PROBES / filters.len().max(1);
+        let (_, first) = (blocks.by_ref().enumerate())
+            .find(|(skipped, block)| *skipped >= max_skipped || may_match(block))?;
+        let start = first.first_offset.max(from);
         // The range ends at the next block that cannot match, or after `MAX_BLOCKS_PER_RANGE`
         // blocks.
         let end = (1..)
@@ -207,6 +210,20 @@ mod tests {
             found.map(|range| range.start),
             Some(index.blocks[0].first_offset)
         );
+    }
+
+    #[test]
+    fn lookup_with_many_filters_skips_few_blocks() {
+        let mut index = TopicIndex::default();
+        let block = u64::from(MAX_BLOCK_MESSAGES);
+        for offset in 0..8 * block {
+            index.add(Offset::new(offset), REVISION, "t");
+        }
+        let filters: Vec<_> = (0..MAX_PROBES / 4)
+            .flat_map(|_| terms_of("other"))
+            .collect();
+        let found = index.find(Offset::new(0), REVISION, &filters);
+        assert_eq!(found.map(|range| range.start.get()), Some(4 * block));
     }
 
     proptest! {

@@ -1,6 +1,7 @@
-//! MQTT topics: validated topic names (`name`), topic filters (`filter`), and an index that finds
-//! all filters matching a topic (`index`).
+//! MQTT topics: validated topic names (`name`), topic filters (`filter`) and their shapes
+//! (`shape`), and an index that finds all filters matching a topic (`index`).
 
 pub mod filter;
 pub mod index;
 pub mod name;
+pub mod shape;

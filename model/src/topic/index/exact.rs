@@ -1,5 +1,5 @@
-//! The part of the topic filter index that holds filters without wildcards, which a single hash
-//! lookup matches against a topic. A *pattern* is the text of such a filter.
+//! The part of the topic filter index that holds the filters that a hash lookup finds: filters
+//! without wildcards, and deep ones. A *pattern* is the text of such a filter.
 
 use std::sync::Arc;
 
@@ -7,8 +7,9 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry as TableEntry;
 
 use super::hashing::Hashing;
+use super::is_in_trie;
 use super::sharded::{SHARD_COUNT, shard_index, shrink_if_sparse};
-use crate::topic::filter::{check_pattern, pattern_is_wildcard};
+use crate::topic::filter::check_pattern;
 
 /// A hash table that is split into shards like [`ShardedTable`](super::sharded::ShardedTable), so
 /// that a resize rehashes only a fraction of the entries. Each shard has a change counter, its
@@ -106,13 +107,13 @@ impl<V> ExactTable<V> {
         self.shards.iter().map(|shard| shard.entries.len()).sum()
     }
 
-    /// Panics unless every entry is a valid pattern without wildcards that a lookup can find.
+    /// Panics unless every entry is a valid pattern that belongs here and that a lookup can find.
     pub(super) fn validate(&self) {
         for (index, shard) in self.shards.iter().enumerate() {
             for entry in &shard.entries {
                 let pattern = &*entry.pattern;
                 assert_eq!(check_pattern(pattern), Ok(()), "{pattern:?}");
-                assert!(!pattern_is_wildcard(pattern), "{pattern:?}");
+                assert!(!is_in_trie(pattern), "{pattern:?}");
                 let hash = self.hashing.text(pattern);
                 assert_eq!(shard_index(hash), index, "{pattern:?}");
                 assert!(

@@ -2,12 +2,15 @@
 //!
 //! ```text
 //! topic --> MatchCache --miss--> exact: hash table of the filters without wildcards
-//!              |                 trie:  the filters with wildcards
+//!              |                        and of the deep ones with wildcards
+//!              |                 trie:  the other filters with wildcards
 //!              `--hit--> previous results, valid until the index changes
 //! ```
 //!
 //! Most filters have no wildcards and are kept out of the trie, where they would cost several times
-//! as much and slow down every match.
+//! as much and slow down every match. Deep filters are kept out of it too, which bounds the nodes
+//! that a filter occupies and that a match visits. They take one lookup per distinct
+//! [shape](crate::topic::shape) instead.
 //!
 //! `cache`, `exact` and `trie` are the three parts above. The other submodules are their building
 //! blocks: string interning (`segments`), hash tables (`hashing`, `sharded`) and node storage
@@ -29,9 +32,32 @@ use std::{fmt, mem};
 pub use cache::MatchCache;
 use exact::ExactTable;
 use hashing::Hashing;
+use smallvec::SmallVec;
 use trie::WildcardTrie;
 
 use crate::topic::filter::{TopicFilter, check_pattern, pattern_is_wildcard};
+use crate::topic::shape::{MAX_SHALLOW_LEVELS, Shape, ShapeSet, is_deep_wildcard};
+
+/// The approximate memory that the trie needs for a literal level that no other pattern shares.
+const LITERAL_LEVEL_BYTES: usize = 96;
+const PLUS_LEVEL_BYTES: usize = 24;
+
+fn is_in_trie(pattern: &str) -> bool {
+    pattern_is_wildcard(pattern) && !is_deep_wildcard(pattern)
+}
+
+/// The approximate memory of the trie nodes for `pattern`, if it shares none with other patterns.
+pub(crate) fn trie_bytes(pattern: &str) -> usize {
+    if !is_in_trie(pattern) {
+        return 0;
+    }
+    let level_bytes = |level: &str| match level {
+        "#" => 0,
+        "+" => PLUS_LEVEL_BYTES,
+        _ => LITERAL_LEVEL_BYTES,
+    };
+    pattern.split('/').map(level_bytes).sum()
+}
 
 /// A map from filter patterns to values that can find all patterns matching a topic.
 ///
@@ -43,8 +69,12 @@ pub struct FilterIndex<V> {
     hashing: Hashing,
     exact: ExactTable<V>,
     wildcards: WildcardTrie<V>,
-    /// Incremented on every change to `wildcards`, which makes all cached matches stale. `exact`
-    /// has its own counters, selected by hash, so that a change there affects fewer topics.
+    /// The shapes of the wildcard patterns in `exact`.
+    deep_shapes: ShapeSet,
+    /// An upper bound on the length of the wildcard patterns in `exact`.
+    max_deep_bytes: usize,
+    /// Incremented on every change to a wildcard pattern, which makes all cached matches stale.
+    /// `exact` has its own counters, selected by hash, so that other changes affect fewer topics.
     wildcard_generation: u64,
     /// Compared by address, so that a cache can tell this index from any other.
     identity: Arc<()>,
@@ -61,6 +91,8 @@ impl<V> FilterIndex<V> {
             exact: ExactTable::new(hashing.clone()),
             wildcards: WildcardTrie::new(hashing.clone()),
             hashing,
+            deep_shapes: ShapeSet::default(),
+            max_deep_bytes: 0,
             wildcard_generation: 0,
             identity: Arc::new(()),
         }
@@ -75,8 +107,13 @@ impl<V> FilterIndex<V> {
         self.len() == 0
     }
 
+    /// The shapes of the deep wildcard patterns, each of which can cost a match one lookup.
+    pub const fn deep_shapes(&self) -> &ShapeSet {
+        &self.deep_shapes
+    }
+
     pub fn get(&self, pattern: &str) -> Option<&V> {
-        if pattern_is_wildcard(pattern) {
+        if is_in_trie(pattern) {
             self.wildcards.get(pattern)
         } else {
             self.exact.get(self.hash(pattern), pattern)
@@ -86,11 +123,11 @@ impl<V> FilterIndex<V> {
     /// Returns the value of `pattern` mutably. This invalidates the cached matches that may include
     /// it, so use [`get`](Self::get) for reading.
     pub fn get_mut(&mut self, pattern: &str) -> Option<&mut V> {
-        if !pattern_is_wildcard(pattern) {
-            return self.exact.get_mut(self.hash(pattern), pattern);
-        }
-        let value = self.wildcards.get_mut(pattern);
-        if value.is_some() {
+        let value = match is_in_trie(pattern) {
+            true => self.wildcards.get_mut(pattern),
+            false => self.exact.get_mut(self.hash(pattern), pattern),
+        };
+        if value.is_some() && pattern_is_wildcard(pattern) {
             self.wildcard_generation += 1;
         }
         value
@@ -124,11 +161,16 @@ impl<V> FilterIndex<V> {
     ) -> &mut V {
         if pattern_is_wildcard(pattern) {
             self.wildcard_generation += 1;
-            self.wildcards.entry(pattern, default)
-        } else {
-            self.exact
-                .entry(self.hash(pattern), pattern, to_owned_pattern, default)
+            if is_in_trie(pattern) {
+                return self.wildcards.entry(pattern, default);
+            }
+            if self.get(pattern).is_none() {
+                self.deep_shapes.add(Shape::of(pattern));
+                self.max_deep_bytes = self.max_deep_bytes.max(pattern.len());
+            }
         }
+        self.exact
+            .entry(self.hash(pattern), pattern, to_owned_pattern, default)
     }
 
     /// Sets the value of `pattern` and returns the previous one.
@@ -145,23 +187,39 @@ impl<V> FilterIndex<V> {
 
     /// Removes `pattern` and frees any trie nodes that no other pattern uses.
     pub fn remove(&mut self, pattern: &str) -> Option<V> {
-        if !pattern_is_wildcard(pattern) {
-            return self.exact.remove(self.hash(pattern), pattern);
+        let value = match is_in_trie(pattern) {
+            true => self.wildcards.remove(pattern),
+            false => self.exact.remove(self.hash(pattern), pattern),
+        }?;
+        self.wildcard_generation += u64::from(pattern_is_wildcard(pattern));
+        if is_deep_wildcard(pattern) {
+            self.deep_shapes.remove(&Shape::of(pattern));
         }
-        let value = self.wildcards.remove(pattern);
-        if value.is_some() {
-            self.wildcard_generation += 1;
-        }
-        value
+        Some(value)
     }
 
     /// Calls `on_match` once for each pattern that matches `topic`. Does not allocate unless the
-    /// topic follows dozens of trie branches at once.
+    /// topic follows dozens of trie branches at once, or may match a deep pattern.
     pub fn for_each_match(&self, topic: &str, mut on_match: impl FnMut(&V)) {
         if let Some(value) = self.exact.get(self.hash(topic), topic) {
             on_match(value);
         }
+        if !self.deep_shapes.is_empty() {
+            self.for_each_deep_match(topic, &mut on_match);
+        }
         self.wildcards.for_each_match(topic, on_match);
+    }
+
+    fn for_each_deep_match(&self, topic: &str, on_match: &mut dyn FnMut(&V)) {
+        let levels: SmallVec<[&str; 2 * MAX_SHALLOW_LEVELS]> = topic.split('/').collect();
+        let mut pattern = String::new();
+        for shape in self.deep_shapes.up_to(levels.len()) {
+            if shape.write_match(&levels, self.max_deep_bytes, &mut pattern)
+                && let Some(value) = self.exact.get(self.hash(&pattern), &pattern)
+            {
+                on_match(value);
+            }
+        }
     }
 
     /// Makes all cached matches stale.

@@ -164,6 +164,21 @@ fn handles_maximum_depth_and_wide_branching() {
 }
 
 #[test]
+fn deep_filters_take_no_trie_nodes_and_one_lookup_per_shape() {
+    let mut index = FilterIndex::new(3);
+    let tail = "/x".repeat(126);
+    for number in 0..1_000 {
+        index.insert(&format!("+/{number}{tail}"), number);
+    }
+    assert_eq!(index.wildcards.counts(), [0, 0, 0, 0]);
+    assert_eq!(index.deep_shapes().len(), 1);
+    assert_eq!(matches(&index, &format!("a/7{tail}")), [7]);
+    for miss in [format!("$a/7{tail}"), format!("a/7{tail}/x")] {
+        assert!(matches(&index, &miss).is_empty(), "{miss}");
+    }
+}
+
+#[test]
 fn index_grows_and_shrinks_with_many_filters() {
     let mut index = FilterIndex::new(9);
     let pattern = |number: usize| match number % 3 {
@@ -273,20 +288,29 @@ fn level() -> impl Strategy<Value = &'static str> {
     prop::sample::select(vec!["", "a", "b", "é", "✓x", "$", "$SYS", "aa"])
 }
 
+/// Joins the levels. If `is_padded`, inserts enough further ones that some filters become deep.
+fn join(mut levels: Vec<&str>, is_padded: bool) -> String {
+    if is_padded && !levels.is_empty() {
+        levels.insert(1, "p/p/p/p/p/p/p");
+    }
+    levels.join("/")
+}
+
 fn topic() -> impl Strategy<Value = String> {
     let levels = prop::collection::vec(level(), 1..6);
-    let topics = levels.prop_map(|levels| levels.join("/"));
+    let topics = (levels, any::<bool>()).prop_map(|(levels, is_padded)| join(levels, is_padded));
     topics.prop_filter("a topic name", |text| TopicName::new(text.as_str()).is_ok())
 }
 
 fn filter() -> impl Strategy<Value = TopicFilter> {
     let levels = prop::collection::vec(prop_oneof![3 => level(), 2 => Just("+")], 0..5);
     let shared = prop_oneof![4 => Just(""), 1 => Just("$share/g/")];
-    let filters =
-        (shared, levels, any::<bool>()).prop_map(|(shared, mut levels, ends_with_hash)| {
-            levels.extend(ends_with_hash.then_some("#"));
-            format!("{shared}{}", levels.join("/"))
-        });
+    let filters = (shared, levels, any::<[bool; 2]>()).prop_map(
+        |(shared, mut levels, [has_hash, is_padded])| {
+            levels.extend(has_hash.then_some("#"));
+            format!("{shared}{}", join(levels, is_padded))
+        },
+    );
     filters.prop_filter_map("a topic filter", |text| TopicFilter::new(text).ok())
 }
 
@@ -381,7 +405,7 @@ proptest! {
             prop_assert!(index.remove(pattern).is_some());
         }
         index.validate();
-        prop_assert!(index.is_empty());
+        prop_assert!(index.is_empty() && index.deep_shapes().is_empty());
         prop_assert_eq!(index.wildcards.counts(), [0, 0, 0, 0]);
     }
 

@@ -1,5 +1,5 @@
-//! The part of the topic filter index that holds filters with wildcards: a trie over topic levels.
-//! A *pattern* is the text of such a filter.
+//! The part of the topic filter index that holds the filters with wildcards, unless they are deep:
+//! a trie over topic levels. A *pattern* is the text of such a filter.
 //!
 //! ```text
 //! a/+/c, a/#       root --a--> 1 --+--> 2 --c--> 3 (value: a/+/c)
@@ -10,8 +10,6 @@
 //! one hash table keyed by (parent, segment), where a *segment* is the ID of an interned level
 //! string; a small table per node would cost several times as much. The `+` child and the `#` value
 //! are stored in the node, since every visit reads them.
-//!
-//! No operation recurses, because a filter can have 32,768 levels.
 
 use std::mem;
 

@@ -1,0 +1,185 @@
+//! The *shape* of a wildcard filter: its number of levels and the positions of its wildcards.
+//!
+//! A topic matches at most one pattern of each shape, so the work of matching depends on the number
+//! of distinct shapes and not on the number of filters. There are few *simple* shapes, which
+//! therefore need no limit. The number of *complex* ones in use is subject to a quota.
+
+use std::collections::BTreeMap;
+
+use crate::topic::filter::pattern_is_wildcard;
+
+/// A pattern with more levels than this, not counting `#`, is *deep*. All other shapes are simple.
+pub const MAX_SHALLOW_LEVELS: usize = 8;
+/// Brokers refuse a longer deep wildcard pattern, because a match copies and hashes up to this much
+/// of the topic for each deep shape.
+pub const MAX_DEEP_BYTES: usize = 2 * 1024;
+/// Up to this many levels, a deep shape is simple if its `+` wildcards are adjacent.
+const MAX_SINGLE_RUN_LEVELS: usize = 12;
+
+/// Ordered by the number of levels first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Shape {
+    /// Not counting `#`.
+    levels: usize,
+    ends_with_hash: bool,
+    /// The indexes of the `+` levels, in ascending order.
+    plus_levels: Vec<usize>,
+}
+
+/// Whether `pattern` has a wildcard and more than [`MAX_SHALLOW_LEVELS`] levels before any `#`.
+pub fn is_deep_wildcard(pattern: &str) -> bool {
+    let mut levels = pattern.strip_suffix("/#").unwrap_or(pattern).split('/');
+    pattern_is_wildcard(pattern) && levels.nth(MAX_SHALLOW_LEVELS).is_some()
+}
+
+impl Shape {
+    /// The shape of a valid pattern.
+    pub fn of(pattern: &str) -> Self {
+        let mut shape = Self {
+            levels: 0,
+            ends_with_hash: pattern.ends_with('#'),
+            plus_levels: Vec::new(),
+        };
+        for level in pattern.split('/').filter(|level| *level != "#") {
+            if level == "+" {
+                shape.plus_levels.push(shape.levels);
+            }
+            shape.levels += 1;
+        }
+        shape
+    }
+
+    /// The shape of a valid pattern, if it is complex.
+    pub fn if_complex(pattern: &str) -> Option<Self> {
+        let shape = is_deep_wildcard(pattern).then(|| Self::of(pattern));
+        shape.filter(Self::is_complex)
+    }
+
+    pub fn is_complex(&self) -> bool {
+        let is_single_run = self.levels <= MAX_SINGLE_RUN_LEVELS
+            && self.plus_levels.windows(2).all(|run| run[0] + 1 == run[1]);
+        self.levels > MAX_SHALLOW_LEVELS && !self.plus_levels.is_empty() && !is_single_run
+    }
+
+    /// Replaces `pattern` with the only pattern of this shape that matches the topic with these
+    /// levels. Returns false if there is none of about `max_bytes` or less.
+    pub(super) fn write_match(
+        &self,
+        topic: &[&str],
+        max_bytes: usize,
+        pattern: &mut String,
+    ) -> bool {
+        let has_levels =
+            topic.len() == self.levels || self.ends_with_hash && topic.len() > self.levels;
+        // A leading wildcard does not match the `$` topics.
+        let is_reserved = self.plus_levels.first() == Some(&0)
+            && topic.first().is_some_and(|level| level.starts_with('$'));
+        if !has_levels || is_reserved {
+            return false;
+        }
+        pattern.clear();
+        let mut plus_levels = self.plus_levels.iter().copied().peekable();
+        for (index, level) in topic[..self.levels].iter().copied().enumerate() {
+            let level = plus_levels.next_if_eq(&index).map_or(level, |_| "+");
+            if pattern.len() + level.len() > max_bytes {
+                return false;
+            }
+            pattern.push_str(level);
+            pattern.push('/');
+        }
+        if self.ends_with_hash {
+            pattern.push('#');
+        } else {
+            pattern.pop();
+        }
+        true
+    }
+}
+
+/// The distinct shapes of a collection of patterns.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ShapeSet {
+    /// The number of patterns with each shape.
+    patterns: BTreeMap<Shape, usize>,
+    complex_count: usize,
+}
+
+impl ShapeSet {
+    pub fn len(&self) -> usize {
+        self.patterns.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.patterns.is_empty()
+    }
+
+    pub const fn complex_count(&self) -> usize {
+        self.complex_count
+    }
+
+    pub fn contains(&self, shape: &Shape) -> bool {
+        self.patterns.contains_key(shape)
+    }
+
+    /// Counts one more pattern with this shape.
+    pub fn add(&mut self, shape: Shape) {
+        let is_complex = shape.is_complex();
+        let patterns = self.patterns.entry(shape).or_default();
+        self.complex_count += usize::from(is_complex && *patterns == 0);
+        *patterns += 1;
+    }
+
+    /// Undoes one `add`.
+    pub fn remove(&mut self, shape: &Shape) {
+        let Some(patterns) = self.patterns.get_mut(shape) else {
+            panic!("{shape:?} was removed more often than it was added");
+        };
+        *patterns -= 1;
+        if *patterns == 0 {
+            self.patterns.remove(shape);
+            self.complex_count -= usize::from(shape.is_complex());
+        }
+    }
+
+    /// The shapes that may match a topic with this many levels.
+    pub(super) fn up_to(&self, levels: usize) -> impl Iterator<Item = &Shape> {
+        let shapes = self.patterns.keys();
+        shapes.take_while(move |shape| shape.levels <= levels)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_deep_filters_with_scattered_or_late_wildcards_are_complex() {
+        let simple = [
+            "#".to_owned(),
+            "a/+/b/+/c/+/#".to_owned(),
+            "+/a/+/b/+/c/+/d/#".to_owned(),
+            format!("a/{}b/#", "+/".repeat(10)),
+            "a/".repeat(127) + "#",
+            "a/".repeat(127) + "a",
+        ];
+        for pattern in simple {
+            assert_eq!(Shape::if_complex(&pattern), None, "{pattern}");
+        }
+        for pattern in ["+/a/+/b/+/c/+/d/e".to_owned(), "a/".repeat(12) + "+"] {
+            assert!(Shape::if_complex(&pattern).is_some(), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn set_keeps_a_shape_until_its_last_pattern_is_removed() {
+        let [first, second] = ["a/", "b/"].map(|level| Shape::of(&(level.repeat(20) + "+")));
+        let mut set = ShapeSet::default();
+        for shape in [first.clone(), second.clone(), Shape::of("a/+")] {
+            set.add(shape);
+        }
+        set.remove(&first);
+        assert_eq!((set.len(), set.complex_count()), (2, 1));
+        set.remove(&second);
+        assert_eq!((set.len(), set.complex_count()), (1, 0));
+    }
+}
