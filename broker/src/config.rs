@@ -8,7 +8,6 @@ use quorate_conf::{
     AuthConfig, Config, HttpAuthConfig, JwtConfig, Listener, MqttConfig, SessionsConfig,
     SubscribeConfig,
 };
-use quorate_model::retained::RetainedQuota;
 use quorate_mqtt::limits::Limits;
 
 /// The default has no listeners and a predictable hash seed.
@@ -54,13 +53,6 @@ impl BrokerConfig {
         }
     }
 
-    pub(crate) const fn retained_quota(&self) -> RetainedQuota {
-        RetainedQuota {
-            messages: self.mqtt.max_retained_messages,
-            bytes: self.mqtt.max_retained_bytes.bytes(),
-        }
-    }
-
     /// The limits for the `mqtt` crate, which cannot depend on `conf`. This allocates, so read
     /// `Shared::limits` instead.
     pub(crate) fn limits(&self) -> Limits {
@@ -81,6 +73,8 @@ impl BrokerConfig {
             max_topic_levels: usize::from(mqtt.max_topic_levels),
             max_subscriptions: mqtt.max_subscriptions as usize,
             max_subscription_bytes: mqtt.max_subscription_bytes.bytes() as usize,
+            max_filters_per_packet: mqtt.max_filters_per_packet as usize,
+            allows_control_characters: mqtt.allow_control_characters,
             response_prefix: mqtt.response_prefix.as_deref().map(Into::into),
             max_qos: mqtt.max_qos,
             retain_available: mqtt.retain_available,
@@ -105,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_and_quota_follow_the_mqtt_section() {
+    fn limits_follow_the_mqtt_section() {
         let config = BrokerConfig {
             mqtt: MqttConfig {
                 max_inflight: NonZeroU16::MIN,
@@ -116,8 +110,6 @@ mod tests {
                 max_qos: QoS::AtLeastOnce,
                 max_subscription_bytes: "4KB".parse().unwrap(),
                 response_prefix: Some("r/".to_owned()),
-                max_retained_messages: 9,
-                max_retained_bytes: "2KB".parse().unwrap(),
                 ..MqttConfig::default()
             },
             ..BrokerConfig::default()
@@ -134,7 +126,5 @@ mod tests {
             ..Limits::default()
         };
         assert_eq!(config.limits(), limits);
-        let quota = config.retained_quota();
-        assert_eq!((quota.messages, quota.bytes), (9, 2_048));
     }
 }

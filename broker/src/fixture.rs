@@ -62,8 +62,6 @@ pub(crate) fn shared() -> Shared {
             max_subscriptions: 2,
             max_partial_packet_bytes: ByteSize::new(1 << 20),
             max_sessions: 100,
-            max_retained_messages: u32::MAX,
-            max_retained_bytes: ByteSize::new(u64::MAX),
             drain_timeout: HumanDuration::new(Duration::from_secs(5)),
             ..MqttConfig::default()
         },

@@ -24,7 +24,7 @@
 //! | A reactor's tables | `session`, `connection`, `turn` |
 //! | Interface to the cluster | `proposals`, `control_plane` |
 //! | Protocols and settings | `config`, `tls`, `websocket`, `proxy_protocol` |
-//! | Basics | `metrics`, `ids`, `util` |
+//! | Basics | `quotas`, `metrics`, `ids`, `util` |
 
 mod authorization;
 mod broker;
@@ -49,6 +49,7 @@ mod proposals;
 pub mod proxy_protocol;
 mod publish;
 mod quic;
+mod quotas;
 mod reactor;
 mod retained;
 mod revocation;

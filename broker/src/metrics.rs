@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use quorate_model::limits::Resource;
 use quorate_mqtt::session::DropReason;
 
 #[derive(Debug, Default)]
@@ -32,6 +33,10 @@ pub struct Metrics {
     /// Publishes and wills that were not authorised.
     pub denied_publishes: AtomicU64,
     pub denied_subscriptions: AtomicU64,
+    /// Requests of this node's clients that exceeded a quota, indexed by `Resource`.
+    pub quota_rejections: [AtomicU64; Resource::ALL.len()],
+    /// Topic filters that exceeded a limit per client.
+    pub refused_filters: AtomicU64,
     /// Messages with the RETAIN flag that were delivered but could not be retained.
     pub not_retained: AtomicU64,
     /// Messages received from other nodes.

@@ -25,6 +25,9 @@ use crate::{authorization, delivery, subscribe};
 
 /// Session slots that a sweep visits in one turn.
 const SWEEP_SLOTS_PER_TURN: u32 = 1_024;
+/// The review of a session with more filters skips those that cannot need a suspension. All of its
+/// deliveries are then checked instead.
+const MAX_REVIEWED_FILTERS: usize = 1_024;
 
 /// Walks the session table in a circle. A restart continues from the current slot, so that frequent
 /// changes cannot keep the last slots from being visited.
@@ -127,8 +130,13 @@ impl RevocationHandler<'_> {
             // session may be offline.
             delivery::set_connection(self.shared, addr, entry, entry.connection);
         }
-        let mut may_receive_all = true;
-        let filters: Vec<TopicFilter> = entry.filters.iter().cloned().collect();
+        let reviews_all =
+            entry.filters.len() <= MAX_REVIEWED_FILTERS || entry.access.has_literal_rules(&client);
+        let filters: Vec<TopicFilter> = match reviews_all {
+            true => entry.filters.iter().cloned().collect(),
+            false => entry.filters.shared().cloned().collect(),
+        };
+        let mut may_receive_all = reviews_all;
         for filter in filters {
             let subscription = self.shared.router.read().subscription(addr, &filter);
             // A subscription that is not in the router is still suspended.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use quorate_auth::Authenticator;
+use quorate_model::quota::Quotas;
 use quorate_mqtt::limits::Limits;
 
 use crate::cluster::{
@@ -16,6 +17,7 @@ use crate::control_plane::ControlPlane;
 use crate::mailbox::{Mailbox, Mailboxes};
 use crate::metrics::Metrics;
 use crate::proposals::Proposals;
+use crate::quotas::LocalQuotas;
 use crate::routing::Router;
 use crate::session::SessionNumbers;
 use crate::util::{Clock, LogThrottle};
@@ -24,6 +26,7 @@ pub(crate) struct Shared {
     pub(crate) config: BrokerConfig,
     /// Derived from `config.mqtt`.
     pub(crate) limits: Limits,
+    pub(crate) quotas: LocalQuotas,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) mailboxes: Arc<Mailboxes>,
@@ -50,6 +53,13 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// The quotas in force, or the default ones while this node has no view. Locks the view.
+    pub(crate) fn cluster_quotas(&self) -> Quotas {
+        let mut quotas = Quotas::DEFAULT;
+        self.control.view(&mut |view| quotas = *view.quotas());
+        quotas
+    }
+
     pub(crate) fn new(
         config: BrokerConfig,
         listeners: Vec<Listener>,
@@ -74,6 +84,7 @@ impl Shared {
         let router = Router::new(config.hash_seed, strategy, config.mqtt.keep_qos_0);
         Self {
             limits: config.limits(),
+            quotas: LocalQuotas::new(&metrics),
             config,
             clock,
             metrics,

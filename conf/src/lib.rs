@@ -44,6 +44,7 @@ pub use sections::listeners::{
 pub use sections::log::{LogConfig, LogFormat};
 pub use sections::mqtt::{MqttConfig, SharedStrategy};
 pub use sections::node::NodeConfig;
+pub use sections::quotas::QuotasConfig;
 pub use sections::sessions::SessionsConfig;
 pub use sections::transport::{Pki, TransportConfig};
 pub use value::byte_size::{ByteSize, ByteSizeError};

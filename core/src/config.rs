@@ -7,6 +7,7 @@ use openraft::SnapshotPolicy;
 use quorate_conf::{ClusterConfig, SessionsConfig};
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::limits::MAX_ENTRY_BYTES;
+use quorate_model::quota::Quotas;
 use quorate_model::timing::Timing;
 use quorate_raft_store::StoreConfig;
 
@@ -41,6 +42,8 @@ pub struct CoreConfig {
     /// restored, is overridden according to [`crate::IoMode`].
     pub store: StoreConfig,
     pub sessions: SessionsConfig,
+    /// In force for the whole cluster while this core leads it.
+    pub quotas: Quotas,
     /// The name and timing in this section are not used; `NodeSettings` supplies them.
     pub cluster: ClusterConfig,
     /// If false, the message log is never trimmed, even of messages that no session needs.
@@ -105,6 +108,7 @@ impl CoreConfig {
             compaction: CompactionConfig::default(),
             store: StoreConfig::default(),
             sessions: SessionsConfig::default(),
+            quotas: Quotas::DEFAULT,
             cluster: ClusterConfig {
                 autoclean: None,
                 ..ClusterConfig::default()

@@ -10,6 +10,7 @@
 //! - `ids`, `limits`, `timing`, `text`: basic types and constants.
 //! - `frame`: the versioned, checksummed container used on disk and on the wire.
 //! - `digest`, `table`: a table of rows, and the hashes with which replicas are compared.
+//! - `quota`: the configurable limits on what clients store.
 //! - `topic`: topic names and filters, and filter matching.
 //! - `retained`, `access`: retained messages; users, principals and ACL rules.
 //! - `admin`: API keys, operator accounts and the audit log.
@@ -37,6 +38,7 @@ pub mod frame;
 pub mod ids;
 pub mod limits;
 pub mod message_log;
+pub mod quota;
 pub mod retained;
 pub mod session;
 pub mod stable_hash;

@@ -1,7 +1,8 @@
 //! Size limits for commands and for the tables of the cluster state.
 //!
 //! These are part of the replicated state machine: changing one changes the result of applying an
-//! entry, and therefore requires a new format version.
+//! entry, and therefore requires a new format version. The limits that operators can set are in
+//! the module `quota`.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -13,19 +14,11 @@ pub const MAX_COMMANDS: usize = 65_536;
 pub const MAX_REQUESTS: usize = 4_096;
 
 pub const MAX_RETAINED_PAYLOAD_BYTES: usize = 4 * 1024 * 1024;
-pub const MAX_RETAINED_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// Maximum total size of all routes, measured as their memory use on a core.
-pub const MAX_ROUTE_BYTES: usize = 4 * 1024 * 1024 * 1024;
-
-pub const MAX_WILL_BYTES: usize = 1024 * 1024 * 1024;
 /// Maximum size of the wills and subscriptions that change hands or are deleted when a node takes
 /// ownership of client IDs in one request. Also limits the wills offered to a node for publishing
 /// at one time. In both cases the first client is exempt, so that progress is always possible.
 pub const MAX_CLAIM_BYTES: usize = 1024 * 1024;
-
-/// Maximum total size of all persistent sessions, including their subscriptions.
-pub const MAX_SESSION_BYTES: usize = 4 * 1024 * 1024 * 1024;
 
 pub const MAX_SETTINGS: usize = 10_000;
 pub const MAX_SETTING_KEY_BYTES: usize = 256;
@@ -89,7 +82,6 @@ pub enum CommandLimit {
     MemberVersion,
     Members,
     RetainedMessage,
-    RetainedTotal,
     SettingKey,
     SettingValue,
     Settings,
@@ -98,25 +90,74 @@ pub enum CommandLimit {
     Tokens,
     AuthorityCertificate,
     AuthorityKey,
+    Quota(Resource, Scope),
+}
+
+/// What a quota limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Resource {
+    RouteBytes,
+    SessionBytes,
+    WillBytes,
+    RetainedBytes,
     RetainedMessages,
-    Wills,
-    Routes,
-    Sessions,
+    ComplexShapes,
+    ClientsPerPrincipal,
+}
+
+/// Which of the limits on a resource was reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Scope {
+    Ceiling,
+    /// The rest is reserved for principals that use little.
+    Reserve,
+    Principal,
+    Client,
+}
+
+impl Resource {
+    /// In the order of the discriminants.
+    pub const ALL: [Self; 7] = [
+        Self::RouteBytes,
+        Self::SessionBytes,
+        Self::WillBytes,
+        Self::RetainedBytes,
+        Self::RetainedMessages,
+        Self::ComplexShapes,
+        Self::ClientsPerPrincipal,
+    ];
+
+    /// The key in the `[quotas]` section, without its prefix `max_`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::RouteBytes => "route_bytes",
+            Self::SessionBytes => "session_bytes",
+            Self::WillBytes => "will_bytes",
+            Self::RetainedBytes => "retained_bytes",
+            Self::RetainedMessages => "retained_messages",
+            Self::ComplexShapes => "complex_shapes",
+            Self::ClientsPerPrincipal => "clients_per_principal",
+        }
+    }
 }
 
 impl std::fmt::Display for CommandLimit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
+        let text = match self {
             Self::MemberAddresses => "the number of a member's addresses",
             Self::MemberAddress => "the length of a member's address",
             Self::MemberVersion => "the length of a member's version",
             Self::Members => "the number of members",
             Self::RetainedMessage => "the size of a retained message",
-            Self::RetainedMessages => "the number of retained messages",
-            Self::RetainedTotal => "the total size of retained messages",
-            Self::Wills => "the total size of wills",
-            Self::Routes => "the total size of routes",
-            Self::Sessions => "the total size of sessions",
+            Self::Quota(resource, scope) => {
+                let share = match scope {
+                    Scope::Ceiling => "",
+                    Scope::Reserve => " less quotas.reserve_percent",
+                    Scope::Principal => " times quotas.principal_percent",
+                    Scope::Client => " times quotas.client_percent",
+                };
+                return write!(f, "usage under quotas.max_{}{share}", resource.name());
+            }
             Self::SettingKey => "the length of a setting's key",
             Self::SettingValue => "the length of a setting's value",
             Self::Settings => "the number of settings",
@@ -125,6 +166,7 @@ impl std::fmt::Display for CommandLimit {
             Self::Tokens => "the number of tokens",
             Self::AuthorityCertificate => "the size of a CA certificate",
             Self::AuthorityKey => "the size of a CA key",
-        })
+        };
+        f.write_str(text)
     }
 }

@@ -9,7 +9,7 @@ use crate::cluster::token::{Token, TokenRole};
 use crate::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
-use crate::retained::{Message, QoS, RetainedQuota};
+use crate::retained::{Message, QoS, RetainedOwner};
 use crate::session::client_id::ClientId;
 use crate::session::will::Will;
 use crate::session::{
@@ -190,11 +190,11 @@ pub(crate) fn add_route(text: &str) -> Command {
     Command::AddRoute { filter }
 }
 
-pub(crate) fn retain(name: &str, message: Message, quota: RetainedQuota) -> Command {
+pub(crate) fn retain(name: &str, message: Message, owner: RetainedOwner) -> Command {
     Command::Retain {
         topic: topic(name),
         message,
-        quota,
+        owner,
     }
 }
 

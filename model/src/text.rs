@@ -33,6 +33,19 @@ pub fn check(text: &str) -> Result<(), TextError> {
     }
 }
 
+/// Whether `text` has a control character or a Unicode non-character. MQTT discourages both, and
+/// some clients drop their connection when they receive one.
+#[inline]
+pub fn has_discouraged_characters(text: &str) -> bool {
+    // This pass does not short-circuit, so that the compiler can vectorise it.
+    let is_unusual = |byte: u8| !matches!(byte, b' '..=b'~');
+    let is_discouraged = |c: char| {
+        c.is_control() || matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe
+    };
+    let bytes = text.as_bytes().iter();
+    bytes.fold(false, |found, byte| found | is_unusual(*byte)) && text.contains(is_discouraged)
+}
+
 /// Archives an `Arc<str>` as a plain string: `#[rkyv(with = Text)]`.
 ///
 /// By default rkyv archives an `Arc` as a pointer into a pool of shared values, so the bytes would
@@ -97,6 +110,16 @@ mod tests {
         );
         // The limit counts bytes, not characters.
         assert!(check(&"ü".repeat(32_768)).is_err());
+    }
+
+    #[test]
+    fn detects_control_characters_and_non_characters() {
+        for c in "\u{1}\n\u{1f}\u{7f}\u{9f}\u{fdd0}\u{fdef}\u{fffe}\u{1ffff}\u{10ffff}".chars() {
+            assert!(has_discouraged_characters(&format!("a/{c}")), "{c:?}");
+        }
+        assert!(!has_discouraged_characters(
+            " ~\u{a0}é✓\u{fdcf}\u{fdf0}\u{feff}\u{fffd}\u{10000}"
+        ));
     }
 
     #[test]

@@ -3,6 +3,9 @@
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
+use quorate_model::text::has_discouraged_characters;
+
+use crate::packet::PublishProperties;
 
 /// The configured limits. Sizes and counts apply to each client separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +38,11 @@ pub struct Limits {
     pub max_subscriptions: usize,
     /// Maximum total size of a client's topic filters.
     pub max_subscription_bytes: usize,
+    /// Maximum number of filters in one SUBSCRIBE or UNSUBSCRIBE.
+    pub max_filters_per_packet: usize,
+    /// Whether text that is passed on to subscribers may contain control characters and Unicode
+    /// non-characters.
+    pub allows_control_characters: bool,
     /// Highest QoS, for both inbound and outbound messages.
     pub max_qos: QoS,
     pub retain_available: bool,
@@ -50,6 +58,22 @@ impl Limits {
     pub fn has_too_many_levels(&self, topic: &str) -> bool {
         let limit = self.max_topic_levels;
         topic.len() >= limit && topic.split('/').nth(limit).is_some()
+    }
+
+    /// Whether `text` has a character that is not allowed.
+    #[inline]
+    pub fn forbids_text(&self, text: &str) -> bool {
+        !self.allows_control_characters && has_discouraged_characters(text)
+    }
+
+    /// Whether a property of a message has a character that is not allowed.
+    #[inline]
+    pub(crate) fn forbids_properties(&self, properties: &PublishProperties<'_>) -> bool {
+        let is_forbidden = |text: &str| self.forbids_text(text);
+        let mut pairs = properties.user_properties.iter();
+        properties.content_type.is_some_and(is_forbidden)
+            || properties.response_topic.is_some_and(is_forbidden)
+            || pairs.any(|(key, value)| is_forbidden(key) || is_forbidden(value))
     }
 }
 
@@ -77,6 +101,8 @@ impl Default for Limits {
             max_topic_levels: 128,
             max_subscriptions: 100_000,
             max_subscription_bytes: 16 * 1024 * 1024,
+            max_filters_per_packet: 10_000,
+            allows_control_characters: false,
             max_qos: QoS::ExactlyOnce,
             retain_available: true,
             wildcard_subscriptions: true,

@@ -276,6 +276,7 @@ const MESSAGE_LOG_SHARDS: u8 = 4;
 fn core_settings(config: &Config, components: Components) -> NodeSettings {
     let Components { metrics, peers, .. } = components;
     let (sessions, cluster) = (config.sessions.clone(), config.cluster.clone());
+    let quotas = config.quotas.values();
     NodeSettings {
         name: config.node.name.clone(),
         roles: config.node.roles,
@@ -298,6 +299,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         client_count: Arc::new(move || metrics.client_count()),
         adjust_config: Box::new(move |core| CoreConfig {
             sessions: sessions.clone(),
+            quotas,
             cluster: cluster.clone(),
             ..core
         }),

@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use quorate_model::ids::Revision;
-use quorate_model::retained::RetainedQuota;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::MessageRef;
@@ -78,7 +77,6 @@ impl PendingRetained {
         &self,
         message: &MessageRef<'_>,
         control: &dyn ControlPlane,
-        quota: RetainedQuota,
         now: MonotonicTime,
     ) {
         let Ok(topic) = TopicName::new(message.topic) else {
@@ -89,7 +87,9 @@ impl PendingRetained {
         control.view(&mut |view| {
             let bytes = topic.as_str().len() + message.properties.len() + message.payload.len();
             let bytes = view.retained_bytes() + bytes as u64;
-            fits_quota = view.retained_count() < quota.messages as usize && bytes < quota.bytes;
+            let quotas = view.quotas();
+            fits_quota = (view.retained_count() as u64) < quotas.retained_messages
+                && bytes < quotas.retained_bytes;
         });
         let view_entry = read_view_entry(&topic, control);
         // Called only to remove resolved messages.
@@ -132,14 +132,13 @@ impl PendingRetained {
         &self,
         message: &MessageRef<'_>,
         control: &dyn ControlPlane,
-        quota: RetainedQuota,
         now: MonotonicTime,
     ) {
         let any_pending = self.pending_count.load(Ordering::SeqCst) > 0;
         if any_pending
             && TopicName::new(message.topic).is_ok_and(|topic| self.contains_topic(&topic))
         {
-            self.record(message, control, quota, now);
+            self.record(message, control, now);
         }
     }
 

@@ -169,7 +169,8 @@ impl ClaimHandler<'_> {
         };
         let local_session = self.sessions.find(&pending.params.client_id);
         let outlives_connection = pending.params.session_expiry_s > 0;
-        if local_session.is_none() && outlives_connection && self.is_session_limit_reached() {
+        if local_session.is_none() && outlives_connection && self.is_session_limit_reached(&pending)
+        {
             return self.refuse(key, &pending, ReasonCode::QuotaExceeded);
         }
         if self.needs_session_claim(&pending) {
@@ -188,19 +189,23 @@ impl ClaimHandler<'_> {
         self.propose_claim(key, pending, expected_epoch);
     }
 
-    /// Whether `mqtt.max_sessions` is reached. Only sessions that outlive their connection are
-    /// refused. Pending connects are not counted, so the limit can be exceeded, but by no more than
-    /// the connection limit.
-    fn is_session_limit_reached(&self) -> bool {
+    /// Whether `mqtt.max_sessions`, or the principal's share of it, is reached. Only sessions that
+    /// outlive their connection are refused. Pending connects are not counted, so the limit can be
+    /// exceeded, but by no more than the connection limit.
+    fn is_session_limit_reached(&self, pending: &PendingConnect) -> bool {
         let max_sessions = self.shared.config.mqtt.max_sessions as usize;
-        if self.shared.metrics.sessions.load(Ordering::Relaxed) < max_sessions {
+        let has_used_share = pending.identity.user().is_some_and(|user| {
+            let percent = self.shared.quotas.session_count(user) * 100 / max_sessions;
+            percent > 0 && percent as u64 >= self.shared.cluster_quotas().principal_percent
+        });
+        if self.shared.metrics.sessions.load(Ordering::Relaxed) < max_sessions && !has_used_share {
             return false;
         }
         if self.shared.max_sessions_warning.should_log(self.turn.now()) {
             tracing::warn!(
                 max_sessions,
-                "mqtt.max_sessions reached; refusing new sessions that would outlive \
-                 their connection"
+                "mqtt.max_sessions reached, or a principal's share of it; refusing new sessions \
+                 that would outlive their connection"
             );
         }
         true
@@ -591,6 +596,7 @@ impl ClaimHandler<'_> {
             ..
         } = *pending;
         let (client, has_will) = (params.client_id.clone(), params.will.is_some());
+        let account = identity.user().map(|user| self.shared.quotas.account(user));
         let expires = identity.expires(&self.shared.clock);
         // A delayed will is cancelled if the client resumes its session in time.
         let is_cancelled = |will: &Will| will.delay_s > 0 && !params.clean_start;
@@ -627,6 +633,7 @@ impl ClaimHandler<'_> {
         entry.set_epoch(epoch);
         entry.has_stored_will = has_will;
         entry.connect_seq = connect_seq;
+        entry.filters.charge_to(account);
         entry.access.set_expires(expires);
         if let Some(session_grant) = session_grant {
             self.restore_session(session, session_grant);

@@ -399,11 +399,10 @@ impl ForwardHandler<'_> {
         if message.meta.retain {
             // Until the view shows this message, new subscribers must not get the older message.
             let shared = self.shared;
-            let quota = shared.config.retained_quota();
             let control = &*shared.control;
             shared
                 .pending_retained
-                .record(message, control, quota, self.turn.now());
+                .record(message, control, self.turn.now());
         }
         drop(router);
         self.delivery_handler().deliver_routed(message);

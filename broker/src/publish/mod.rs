@@ -176,7 +176,7 @@ impl PublishHandler<'_> {
             is_delivered: inbound.already_delivered,
             transmission: self.transmission(session, inbound),
         };
-        self.publish(&message, &origin);
+        self.publish(&message, &origin, None);
         self.publishes.properties = properties;
     }
 
@@ -193,7 +193,7 @@ impl PublishHandler<'_> {
         {
             return authorization::report(shared, Denied::Publish, client, topic, self.turn);
         }
-        self.publish(&message, &Origin::default());
+        self.publish(&message, &Origin::default(), Some(will));
     }
 
     /// Rejects a publish, with an error ack at QoS 1 and 2. For `NotAuthorized`, `auth.deny_action`
@@ -241,13 +241,13 @@ impl PublishHandler<'_> {
         Some(forwarded.transmission(id, inbound.publish.duplicate))
     }
 
-    fn publish(&mut self, message: &MessageRef<'_>, origin: &Origin) {
+    fn publish(&mut self, message: &MessageRef<'_>, origin: &Origin, will: Option<&ClientWill>) {
         let (shared, now) = (self.shared, self.turn.now());
         self.turn.counters().published += u64::from(!origin.is_delivered);
-        let retain = message
-            .meta
-            .retain
-            .then(|| retained::retain_command(shared, message, now));
+        let retain = message.meta.retain.then(|| {
+            let entry = origin.session.map(|session| &self.sessions[session]);
+            retained::retain_command(shared, message, retained::owner(entry, will), now)
+        });
         let retain_action = match &retain {
             None => RetainAction::NotRequested,
             Some(_) if !origin.is_delivered && shared.proposals.is_at_hard_limit() => {
@@ -425,10 +425,10 @@ impl PublishHandler<'_> {
         if plan.is_live {
             // Supersede any retained message for this topic that a peer has forwarded but that the
             // view does not show yet.
-            let (quota, control) = (self.shared.config.retained_quota(), &*self.shared.control);
+            let control = &*self.shared.control;
             self.shared
                 .pending_retained
-                .record_local(message, control, quota, self.turn.now());
+                .record_local(message, control, self.turn.now());
             forwarded_to = self.forwarder.routes().forwarded_to(&command);
         }
         let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
@@ -495,8 +495,7 @@ impl PublishHandler<'_> {
         if self.shared.not_retained_warning.should_log(self.turn.now()) {
             tracing::warn!(
                 messages = total,
-                "messages not retained: mqtt.max_retained_messages or \
-                 mqtt.max_retained_bytes reached, or message too large"
+                "messages not retained: a quota was reached, or the message is too large"
             );
         }
         let session = publisher.and_then(|publisher| self.sessions.resolve(publisher.session));

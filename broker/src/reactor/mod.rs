@@ -23,9 +23,10 @@ use std::{io, mem};
 use mio::{Events, Poll, Token};
 use quorate_model::ids::{Epoch, Revision};
 use quorate_model::message_log::Assignment;
+use quorate_model::quota::Exceeded;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::notice::Notice;
-use quorate_model::state::reply::Reply;
+use quorate_model::state::reply::{Rejection, Reply};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::decode;
 use quorate_mqtt::codec::frame::Frame;
@@ -771,6 +772,15 @@ impl Reactor {
             reply,
             revision,
         } = result;
+        if let Some(Reply::Rejected(Rejection::TooLarge { kind, limit })) = reply {
+            let exceeded = Exceeded { kind, limit };
+            self.shared.quotas.report(exceeded, self.turn.now());
+            if let Continuation::Route(slot) | Continuation::Subscription { slot, .. } =
+                continuation
+            {
+                self.subscribe_handler().on_quota_exceeded(slot);
+            }
+        }
         let is_granted = !matches!(reply, None | Some(Reply::Rejected(_)));
         match continuation {
             Continuation::Nothing => {}

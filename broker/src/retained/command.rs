@@ -1,19 +1,40 @@
 //! Builds the command that stores a retained message, and checks it against the cluster's quota.
 
+use quorate_model::access::UserName;
 use quorate_model::limits::MAX_RETAINED_PAYLOAD_BYTES;
-use quorate_model::retained;
+use quorate_model::retained::{self, RetainedOwner};
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::RETAINED_EXPIRY_GRACE_MS;
 use quorate_model::state::command::Command;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::time::MonotonicTime;
 
+use crate::proposals::ClientWill;
+use crate::session::SessionEntry;
 use crate::shared::Shared;
+
+/// The client to charge for a retained message, which comes from a session or is a will.
+pub(crate) fn owner(session: Option<&SessionEntry>, will: Option<&ClientWill>) -> RetainedOwner {
+    let (client, user) = match (session, will) {
+        (Some(entry), _) => (entry.session.client_id(), entry.access.user()),
+        (None, Some(will)) => {
+            let author = will.author.as_ref();
+            (&will.client, author.and_then(|author| author.user.as_ref()))
+        }
+        (None, None) => panic!("a message has neither a session nor a will as its origin"),
+    };
+    RetainedOwner::new(
+        user.map(UserName::as_str),
+        ClientHash::from_client(client).0,
+    )
+}
 
 /// Builds the command that retains the message, or clears the topic if the payload is empty.
 pub(crate) fn retain_command(
     shared: &Shared,
     message: &MessageRef<'_>,
+    owner: RetainedOwner,
     now: MonotonicTime,
 ) -> Command {
     let Ok(topic) = TopicName::new(message.topic) else {
@@ -29,19 +50,19 @@ pub(crate) fn retain_command(
                 properties: message.properties.to_vec(),
                 expires: shared.clock.wall_expiry(message.meta.expires, now),
             },
-            quota: shared.config.retained_quota(),
+            owner,
         },
     }
 }
 
 /// Whether the cluster is certain to reject `command`, so that proposing it to Raft can be skipped.
 /// The quota is checked against the view and only while no other retain commands are in flight,
-/// since those could free quota.
+/// since those could free quota. Reports the quota that is exceeded.
 pub(crate) fn exceeds_quota(shared: &Shared, command: &Command) -> bool {
     let Command::Retain {
         topic,
         message,
-        quota,
+        owner,
     } = command
     else {
         return false;
@@ -58,8 +79,12 @@ pub(crate) fn exceeds_quota(shared: &Shared, command: &Command) -> bool {
                 .wall_now()
                 .minus_millis(RETAINED_EXPIRY_GRACE_MS);
             let has_expired_messages = view.retained_expired_before(expiry_cutoff).next().is_some();
-            exceeds_quota =
-                !has_expired_messages && view.check_retained(topic, message, *quota).is_err();
+            if !has_expired_messages
+                && let Err(exceeded) = view.check_retained(topic, message, owner)
+            {
+                shared.quotas.report(exceeded, shared.clock.now());
+                exceeds_quota = true;
+            }
         });
     }
     exceeds_quota
@@ -75,8 +100,14 @@ mod tests {
     #[test]
     fn empty_payload_clears_the_topic_and_oversized_one_is_not_proposed() {
         let (shared, now) = (shared(), MonotonicTime::from_millis(1));
-        let command =
-            |payload: &[u8]| retain_command(&shared, &message(QoS::AtMostOnce, payload), now);
+        let command = |payload: &[u8]| {
+            retain_command(
+                &shared,
+                &message(QoS::AtMostOnce, payload),
+                RetainedOwner::default(),
+                now,
+            )
+        };
         assert!(matches!(command(b""), Command::ClearRetained { .. }));
         assert!(!exceeds_quota(&shared, &command(b"1")));
         let oversized = vec![0; MAX_RETAINED_PAYLOAD_BYTES + 1];

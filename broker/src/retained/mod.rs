@@ -4,5 +4,5 @@
 mod command;
 mod replay;
 
-pub(crate) use command::{exceeds_quota, retain_command};
+pub(crate) use command::{exceeds_quota, owner, retain_command};
 pub(crate) use replay::{ReplayHandler, Replays};

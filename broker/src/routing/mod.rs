@@ -39,6 +39,7 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::{FilterIndex, MatchCache};
+use quorate_model::topic::shape::ShapeSet;
 use quorate_mqtt::message::{MessageRef, SessionNumber};
 use quorate_mqtt::session::{GroupIdentity, GroupNumber};
 pub(crate) use recipients::{Recipients, RemoteMember};
@@ -125,6 +126,11 @@ impl Router {
             groups: BTreeMap::new(),
             last_group_number: NonZeroU64::MIN,
         }
+    }
+
+    /// The shapes of the deep wildcard filters on this node, which include all complex ones.
+    pub(crate) const fn deep_shapes(&self) -> &ShapeSet {
+        self.index.deep_shapes()
     }
 
     pub(crate) fn new_cache() -> RouterCache {

@@ -1,5 +1,6 @@
 //! Who a session's client is, and what the policy allows it.
 
+use std::collections::BTreeMap;
 use std::mem;
 
 use quorate_model::access::{Coverage, Permissions, Policy, UserName, is_reserved};
@@ -35,7 +36,7 @@ struct Restrictions {
     /// The permissions belong to an earlier connection.
     is_outdated: bool,
     /// Subscriptions that are kept out of the router until they are allowed again.
-    suspended: Vec<Subscription>,
+    suspended: BTreeMap<TopicFilter, Subscription>,
     /// The topic, QoS and RETAIN flag of the last allowed publish. Most clients repeat them. The
     /// topic is empty if there is none.
     last_allowed: (String, QoS, bool),
@@ -91,7 +92,7 @@ impl SessionAccess {
                 self.restrictions = Some(Box::new(Restrictions {
                     permissions,
                     is_outdated: false,
-                    suspended: Vec::new(),
+                    suspended: BTreeMap::new(),
                     last_allowed: (String::new(), QoS::AtMostOnce, false),
                 }));
             }
@@ -166,6 +167,14 @@ impl SessionAccess {
         !must_check || self.coverage(id, topic, target.qos) == Coverage::All
     }
 
+    /// Whether the rules can deny a non-shared subscription whose messages the client may receive.
+    pub(crate) fn has_literal_rules(&self, id: &ClientId) -> bool {
+        self.restrictions.as_ref().is_some_and(|restrictions| {
+            let client = self.identity.client(id);
+            restrictions.permissions.has_literal_rules(client)
+        })
+    }
+
     /// Must be called for every subscription that is granted.
     pub(crate) fn on_subscribed(&mut self, id: &ClientId, filter: &TopicFilter, qos: QoS) {
         self.checks_deliveries |= self.coverage(id, filter.pattern(), qos) != Coverage::All;
@@ -176,20 +185,22 @@ impl SessionAccess {
         let Some(restrictions) = &mut self.restrictions else {
             panic!("an unrestricted client cannot lose a subscription");
         };
-        restrictions.suspended.push(subscription);
+        let filter = subscription.filter.clone();
+        restrictions.suspended.insert(filter, subscription);
     }
 
     pub(crate) fn take_suspended(&mut self) -> Vec<Subscription> {
         let restrictions = self.restrictions.as_mut();
         restrictions.map_or_else(Vec::new, |restrictions| {
             mem::take(&mut restrictions.suspended)
+                .into_values()
+                .collect()
         })
     }
 
     pub(crate) fn forget_suspended(&mut self, filter: &TopicFilter) {
         if let Some(restrictions) = &mut self.restrictions {
-            let suspended = &mut restrictions.suspended;
-            suspended.retain(|subscription| subscription.filter != *filter);
+            restrictions.suspended.remove(filter);
         }
     }
 }

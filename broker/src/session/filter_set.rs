@@ -1,9 +1,18 @@
-//! A memory-efficient sorted set of the topic filters to which one session is subscribed.
+//! A memory-efficient sorted set of the topic filters to which one session is subscribed, with the
+//! totals that the limits apply to.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
+use std::mem;
 use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use quorate_model::routing::route_bytes;
 use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::shape::{Shape, ShapeSet};
+
+use crate::quotas::Account;
 
 /// Above this many filters the set switches to a B-tree, for fast insertion. The tree can need
 /// about 50% more memory than the vector: if a client subscribes to its filters in sorted order,
@@ -12,6 +21,8 @@ const MAX_VEC_LEN: usize = 1_024;
 /// A full vector grows by its length divided by this number. The default doubling would leave up to
 /// half of the vector unused.
 const GROWTH_DIVISOR: usize = 16;
+/// Up to this many filters, the length of the shared ones is added up on demand.
+const MAX_SCANNED_FILTERS: usize = 32;
 /// The prefix of shared subscription filters.
 const SHARE_PREFIX: &str = "$share/";
 
@@ -20,6 +31,20 @@ pub(crate) struct FilterSet {
     filters: Filters,
     /// The total length of all filters, in bytes.
     bytes: usize,
+    /// The sum of `route_bytes` over all filters, which is also charged to `account`.
+    route_bytes: u64,
+    /// That of the session's principal. `None` if the client is anonymous.
+    account: Option<Arc<Account>>,
+    /// Computed when it is first needed, which for most sessions is never, and then kept current.
+    summary: OnceCell<Box<Summary>>,
+}
+
+#[derive(Debug, Default)]
+struct Summary {
+    /// The shapes of the wildcard filters.
+    shapes: ShapeSet,
+    /// The total length of the shared filters.
+    shared_bytes: usize,
 }
 
 /// The filters in lexicographic order. Most sessions have only a few filters, and a vector holds
@@ -39,7 +64,57 @@ impl FilterSet {
         Self {
             filters: Filters::Sorted(Vec::new()),
             bytes: 0,
+            route_bytes: 0,
+            account: None,
+            summary: OnceCell::new(),
         }
+    }
+
+    /// Charges the present and future filters to `account` instead of the previous one.
+    pub(crate) fn charge_to(&mut self, account: Option<Arc<Account>>) {
+        let route_bytes = self.route_bytes;
+        self.set_route_bytes(0);
+        self.account = account;
+        self.set_route_bytes(route_bytes);
+    }
+
+    fn set_route_bytes(&mut self, route_bytes: u64) {
+        // The addition wraps, so it also works for a decrease.
+        let change = route_bytes.wrapping_sub(self.route_bytes);
+        self.route_bytes = route_bytes;
+        if let Some(account) = &self.account {
+            account.route_bytes.fetch_add(change, Ordering::Relaxed);
+        }
+    }
+
+    /// The sum of `route_bytes` over the subscriptions of all sessions on this node that have the
+    /// same principal. An anonymous client is a principal of its own.
+    pub(crate) fn principal_route_bytes(&self) -> u64 {
+        match &self.account {
+            Some(account) => account.route_bytes.load(Ordering::Relaxed),
+            None => self.route_bytes,
+        }
+    }
+
+    /// Returns the shapes of the wildcard filters.
+    pub(crate) fn shapes(&self) -> &ShapeSet {
+        &self.summary().shapes
+    }
+
+    /// Returns the total length of the shared filters.
+    pub(crate) fn shared_bytes(&self) -> usize {
+        match self.len() <= MAX_SCANNED_FILTERS {
+            true => self.shared().map(|filter| filter.as_str().len()).sum(),
+            false => self.summary().shared_bytes,
+        }
+    }
+
+    fn summary(&self) -> &Summary {
+        self.summary.get_or_init(|| {
+            let mut summary = Box::<Summary>::default();
+            self.iter().for_each(|filter| summary.add(filter));
+            summary
+        })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -63,9 +138,12 @@ impl FilterSet {
 
     /// Adds `filter` unless it is already present.
     pub(crate) fn insert(&mut self, filter: TopicFilter) {
-        let bytes = filter.as_str().len();
-        if self.filters.insert(filter) {
-            self.bytes += bytes;
+        if self.filters.insert(filter.clone()) {
+            self.bytes += filter.as_str().len();
+            self.set_route_bytes(self.route_bytes + route_bytes(&filter) as u64);
+            if let Some(summary) = self.summary.get_mut() {
+                summary.add(&filter);
+            }
         }
     }
 
@@ -74,13 +152,19 @@ impl FilterSet {
         let was_present = self.filters.remove(filter);
         if was_present {
             self.bytes -= filter.as_str().len();
+            self.set_route_bytes(self.route_bytes - route_bytes(filter) as u64);
+            if let Some(summary) = self.summary.get_mut() {
+                summary.remove(filter);
+            }
         }
         was_present
     }
 
     /// Removes and returns all filters.
     pub(crate) fn take(&mut self) -> Vec<TopicFilter> {
-        match std::mem::replace(self, Self::new()).filters {
+        self.set_route_bytes(0);
+        (self.bytes, self.summary) = (0, OnceCell::new());
+        match mem::replace(&mut self.filters, Filters::Sorted(Vec::new())) {
             Filters::Sorted(filters) => filters,
             Filters::Tree(filters) => filters.into_iter().collect(),
         }
@@ -117,6 +201,28 @@ impl FilterSet {
     }
 }
 
+impl Drop for FilterSet {
+    fn drop(&mut self) {
+        self.set_route_bytes(0);
+    }
+}
+
+impl Summary {
+    fn add(&mut self, filter: &TopicFilter) {
+        if filter.is_wildcard() {
+            self.shapes.add(Shape::of(filter.pattern()));
+        }
+        self.shared_bytes += filter.share_group().map_or(0, |_| filter.as_str().len());
+    }
+
+    fn remove(&mut self, filter: &TopicFilter) {
+        if filter.is_wildcard() {
+            self.shapes.remove(&Shape::of(filter.pattern()));
+        }
+        self.shared_bytes -= filter.share_group().map_or(0, |_| filter.as_str().len());
+    }
+}
+
 impl Filters {
     /// Returns whether `filter` was newly added.
     fn insert(&mut self, filter: TopicFilter) -> bool {
@@ -131,7 +237,7 @@ impl Filters {
                     }
                     filters.insert(index, filter);
                 } else {
-                    let mut tree: BTreeSet<_> = std::mem::take(filters).into_iter().collect();
+                    let mut tree: BTreeSet<_> = mem::take(filters).into_iter().collect();
                     tree.insert(filter);
                     *self = Self::Tree(Box::new(tree));
                 }
@@ -176,8 +282,8 @@ mod tests {
     }
 
     #[test]
-    fn set_takes_32_bytes() {
-        assert_eq!(size_of::<FilterSet>(), 32);
+    fn set_takes_56_bytes() {
+        assert_eq!(size_of::<FilterSet>(), 56);
     }
 
     proptest! {
@@ -196,11 +302,14 @@ mod tests {
                     tree.insert(filter.clone());
                 }
                 prop_assert_eq!(set.len(), tree.len());
+                prop_assert!(set.shapes().is_empty());
                 prop_assert_eq!(set.contains(&filter), tree.contains(&filter));
             }
             let bytes = tree.iter().map(|filter| filter.as_str().len());
             prop_assert_eq!(set.bytes(), bytes.sum::<usize>());
             let shared: Vec<_> = set.shared().collect();
+            let bytes = shared.iter().map(|filter| filter.as_str().len());
+            prop_assert_eq!(set.shared_bytes(), bytes.sum::<usize>());
             let expected = tree.iter().filter(|filter| filter.share_group().is_some());
             prop_assert_eq!(shared, expected.collect::<Vec<_>>());
             prop_assert!(set.take().into_iter().eq(tree));

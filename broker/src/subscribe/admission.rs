@@ -1,64 +1,148 @@
 //! Decides whether a session may have a subscription.
 
+use quorate_model::limits::{Resource, Scope};
+use quorate_model::quota::{Exceeded, SMALL_USAGE_BYTES};
 use quorate_model::retained::QoS;
+use quorate_model::routing::route_bytes;
 use quorate_model::topic::filter::TopicFilter;
-use quorate_mqtt::limits::Limits;
+use quorate_model::topic::shape::{MAX_DEEP_BYTES, Shape, is_deep_wildcard};
 use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::time::MonotonicTime;
 
-use crate::session::SessionEntry;
+use crate::session::{FilterSet, SessionEntry};
+use crate::shared::Shared;
 
 /// Limits the total length of one client's shared filters, which are attached to every message
 /// forwarded for them.
 const MAX_SHARED_FILTER_BYTES: usize = 64 * 1024;
 
+/// The reason code for a filter that exceeds a limit per client, and the name of that limit.
+type ClientLimit = (ReasonCode, &'static str);
+
 /// The one place that admits a SUBSCRIBE. Returns the reason to refuse a well-formed filter.
-/// `is_overloaded` is set if too many others await their SUBACK.
+/// `is_overloaded` is set if too many others await their SUBACK. Locks the router and the view.
 pub(super) fn admit(
     entry: &SessionEntry,
     (filter, qos): (&TopicFilter, QoS),
     is_overloaded: bool,
-    limits: &Limits,
+    shared: &Shared,
+    now: MonotonicTime,
 ) -> Result<(), ReasonCode> {
     if is_overloaded {
         return Err(ReasonCode::QuotaExceeded);
     }
-    check_limits(entry, filter, limits)?;
-    match entry
-        .access
-        .may_subscribe(entry.session.client_id(), filter, qos)
-    {
+    if filter.share_group().is_some() && !shared.limits.shared_subscriptions {
+        return Err(ReasonCode::SharedSubscriptionsNotSupported);
+    }
+    if filter.is_wildcard() && !shared.limits.wildcard_subscriptions {
+        return Err(ReasonCode::WildcardSubscriptionsNotSupported);
+    }
+    let (client, filters) = (entry.session.client_id(), &entry.filters);
+    let refuse = |(reason, limit): ClientLimit| {
+        shared.quotas.report_filter(client, limit, now);
+        reason
+    };
+    check_form(filter, shared).map_err(refuse)?;
+    // Replacing an existing subscription uses no further quota.
+    if !filters.contains(filter) {
+        check_client_limits(filters, filter, shared).map_err(refuse)?;
+        let quotas = check_complex_shapes(filters, filter, shared)
+            .and_then(|()| check_routes(filters, filter, shared));
+        if let Err(exceeded) = quotas {
+            shared.quotas.report(exceeded, now);
+            return Err(ReasonCode::QuotaExceeded);
+        }
+    }
+    match entry.access.may_subscribe(client, filter, qos) {
         true => Ok(()),
         false => Err(ReasonCode::NotAuthorized),
     }
 }
 
-fn check_limits(
-    entry: &SessionEntry,
+fn check_form(filter: &TopicFilter, shared: &Shared) -> Result<(), ClientLimit> {
+    let pattern = filter.pattern();
+    let limit = if shared.limits.has_too_many_levels(pattern) {
+        "mqtt.max_topic_levels"
+    } else if shared.limits.forbids_text(filter.as_str()) {
+        "mqtt.allow_control_characters"
+    } else if pattern.len() > MAX_DEEP_BYTES && is_deep_wildcard(pattern) {
+        "the limit of 2KB on a wildcard filter with more than 8 levels"
+    } else {
+        return Ok(());
+    };
+    Err((ReasonCode::TopicFilterInvalid, limit))
+}
+
+fn check_client_limits(
+    filters: &FilterSet,
     filter: &TopicFilter,
-    limits: &Limits,
-) -> Result<(), ReasonCode> {
-    let filters = &entry.filters;
-    if filter.share_group().is_some() && !limits.shared_subscriptions {
-        return Err(ReasonCode::SharedSubscriptionsNotSupported);
+    shared: &Shared,
+) -> Result<(), ClientLimit> {
+    let (limits, bytes) = (&shared.limits, filter.as_str().len());
+    let max_shapes = shared.config.mqtt.max_filter_shapes as usize;
+    let limit = if filters.len() >= limits.max_subscriptions {
+        "mqtt.max_subscriptions"
+    } else if filters.bytes() + bytes > limits.max_subscription_bytes {
+        "mqtt.max_subscription_bytes"
+    } else if filter.share_group().is_some()
+        && filters.shared_bytes() + bytes > MAX_SHARED_FILTER_BYTES
+    {
+        "the limit of 64KB on a client's shared filters"
+    } else if filters.len() >= max_shapes
+        && filter.is_wildcard()
+        && filters.shapes().len() >= max_shapes
+        && !filters.shapes().contains(&Shape::of(filter.pattern()))
+    {
+        "mqtt.max_filter_shapes"
+    } else {
+        return Ok(());
+    };
+    Err((ReasonCode::QuotaExceeded, limit))
+}
+
+/// Checks the client's and this node's complex shapes. The cluster checks those of all persistent
+/// sessions, which can move between nodes.
+fn check_complex_shapes(
+    filters: &FilterSet,
+    filter: &TopicFilter,
+    shared: &Shared,
+) -> Result<(), Exceeded> {
+    let shape = Shape::if_complex(filter.pattern());
+    let Some(shape) = shape.filter(|shape| !filters.shapes().contains(shape)) else {
+        return Ok(());
+    };
+    let (quotas, resource) = (shared.cluster_quotas(), Resource::ComplexShapes);
+    let own = filters.shapes().complex_count();
+    quotas.check(resource, Scope::Client, own as u64 + 1)?;
+    let router = shared.router.read();
+    let on_node = router.deep_shapes();
+    match on_node.contains(&shape) {
+        true => Ok(()),
+        false => quotas.check(resource, Scope::Ceiling, on_node.complex_count() as u64 + 1),
     }
-    if filter.is_wildcard() && !limits.wildcard_subscriptions {
-        return Err(ReasonCode::WildcardSubscriptionsNotSupported);
+}
+
+/// Checks the principal's share of the routes. Its clients are assumed to subscribe to as much on
+/// each of the other nodes as they do here, unless that is more than all routes together.
+fn check_routes(
+    filters: &FilterSet,
+    filter: &TopicFilter,
+    shared: &Shared,
+) -> Result<(), Exceeded> {
+    let growth = route_bytes(filter) as u64;
+    let local = filters.principal_route_bytes() + growth;
+    let mut result = Ok(());
+    // The cluster itself checks the ceiling, which is the only limit on a small principal.
+    if local > SMALL_USAGE_BYTES {
+        shared.control.view(&mut |view| {
+            let members = view.members();
+            let serving = members.filter(|member| member.is_up() && member.roles.is_replicant());
+            let total = view.route_bytes() + growth;
+            let own = (local * serving.count() as u64).min(total).max(local);
+            result = view.quotas().check_growth(Resource::RouteBytes, total, own);
+        });
     }
-    if limits.has_too_many_levels(filter.pattern()) {
-        return Err(ReasonCode::TopicFilterInvalid);
-    }
-    let shared_lengths = filters.shared().map(|filter| filter.as_str().len());
-    let has_too_many_shared = filter.share_group().is_some()
-        && shared_lengths.sum::<usize>() + filter.as_str().len() > MAX_SHARED_FILTER_BYTES;
-    let bytes = filters.bytes() + filter.as_str().len();
-    let is_full = filters.len() >= limits.max_subscriptions
-        || bytes > limits.max_subscription_bytes
-        || has_too_many_shared;
-    // Replacing an existing subscription uses no further quota.
-    match is_full && !filters.contains(filter) {
-        true => Err(ReasonCode::QuotaExceeded),
-        false => Ok(()),
-    }
+    result
 }
 
 #[cfg(test)]
@@ -70,14 +154,14 @@ mod tests {
     fn full_session_may_only_replace_subscriptions() {
         let mut fixture = Fixture::new();
         let session = fixture.session("a");
-        let (entry, limits) = (&mut fixture.sessions[session], &fixture.shared.limits);
+        let (entry, shared) = (&mut fixture.sessions[session], &fixture.shared);
         let [first, second, third] = ["1", "2", "3"].map(|name| TopicFilter::new(name).unwrap());
-        let qos = QoS::AtMostOnce;
+        let (qos, now) = (QoS::AtMostOnce, fixture.turn.now());
         let refused = Err(ReasonCode::QuotaExceeded);
-        assert_eq!(admit(entry, (&first, qos), true, limits), refused);
+        assert_eq!(admit(entry, (&first, qos), true, shared, now), refused);
         entry.filters.insert(first.clone());
         entry.filters.insert(second);
-        assert_eq!(admit(entry, (&third, qos), false, limits), refused);
-        assert_eq!(admit(entry, (&first, qos), false, limits), Ok(()));
+        assert_eq!(admit(entry, (&third, qos), false, shared, now), refused);
+        assert_eq!(admit(entry, (&first, qos), false, shared, now), Ok(()));
     }
 }

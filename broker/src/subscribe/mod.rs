@@ -134,8 +134,8 @@ impl SubscribeHandler<'_> {
         }
         let is_overloaded = self.subscriptions.subscribes.is_full();
         let (shared, entry) = (self.shared, &mut self.sessions[session]);
-        let admitted =
-            admission::admit(entry, (&filter, options.qos), is_overloaded, &shared.limits);
+        let now = self.turn.now();
+        let admitted = admission::admit(entry, (&filter, options.qos), is_overloaded, shared, now);
         let client = entry.session.client_id();
         if let Err(reason) = admitted {
             if reason == ReasonCode::NotAuthorized {
@@ -269,6 +269,12 @@ impl SubscribeHandler<'_> {
         entry.propose(command, continuation, self.turn);
     }
 
+    /// Records why the cluster rejected a filter's command. The result itself follows.
+    pub(crate) fn on_quota_exceeded(&mut self, slot: FilterSlot) {
+        let pending = self.subscriptions.subscribes.get_mut(slot.subscribe);
+        pending.filters[slot.filter].reason_code = ReasonCode::QuotaExceeded.byte();
+    }
+
     /// Handles the result of the `AddRoute` command for one filter of a pending SUBSCRIBE.
     pub(crate) fn on_route_result(&mut self, slot: FilterSlot, is_granted: bool) {
         let pending = self.subscriptions.subscribes.get_mut(slot.subscribe);
@@ -278,7 +284,7 @@ impl SubscribeHandler<'_> {
             self.subscriptions.repeated_requests.remove(&request);
         }
         if !is_granted {
-            pending_filter.reason_code = ReasonCode::UnspecifiedError.byte();
+            pending_filter.fail();
             if !pending_filter.survives_rejection {
                 self.roll_back_subscription(&request);
             }
@@ -308,7 +314,7 @@ impl SubscribeHandler<'_> {
                 pending_filter.logged_since = committed_at;
             }
             Some(_) => {}
-            None => pending_filter.reason_code = ReasonCode::UnspecifiedError.byte(),
+            None => pending_filter.fail(),
         }
         if should_roll_back {
             self.roll_back_subscription(&request);

@@ -143,6 +143,11 @@ impl PendingFilter {
         }
     }
 
+    /// Refuses the filter, keeping any more specific error code that it already has.
+    pub(super) fn fail(&mut self) {
+        self.reason_code = self.reason_code.max(ReasonCode::UnspecifiedError.byte());
+    }
+
     /// Whether to send retained messages after the SUBACK. Shared subscriptions get none.
     pub(super) fn wants_retained(&self) -> bool {
         let is_requested = match self.options.retain_handling {

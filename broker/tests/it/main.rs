@@ -30,6 +30,7 @@ mod passwords;
 mod peers;
 mod persistent_sessions;
 mod quic;
+mod quotas;
 mod reactors;
 mod replays;
 mod retained_order;

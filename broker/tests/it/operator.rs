@@ -4,9 +4,9 @@
 use std::sync::atomic::Ordering;
 
 use quorate_broker::ControlPlane;
-use quorate_conf::ByteSize;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::ids::Timestamp;
+use quorate_model::quota::Quotas;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
@@ -18,10 +18,13 @@ use crate::support::users::{broker_with_users, connect_as};
 use crate::support::{TestBroker, VERSIONS, retained_message, to_packet_id};
 
 fn broker_with_retained_quota(messages: u32, bytes: u64) -> TestBroker {
-    TestBroker::with_mqtt(|mqtt| {
-        mqtt.max_retained_messages = messages;
-        mqtt.max_retained_bytes = ByteSize::new(bytes);
-    })
+    let broker = TestBroker::start();
+    broker.control_plane.commit(Command::set_quotas(&Quotas {
+        retained_messages: messages.into(),
+        retained_bytes: bytes,
+        ..Quotas::DEFAULT
+    }));
+    broker
 }
 
 fn retained_count(broker: &TestBroker) -> usize {
@@ -34,9 +37,8 @@ fn retained_count(broker: &TestBroker) -> usize {
 
 #[test]
 fn retained_quota_limits_count_and_bytes() {
-    // A retained message counts as its topic (1 byte), its payload (35) and a fixed overhead (64),
-    // so both quotas allow three.
-    for (messages, bytes) in [(3, 10_000), (100, 300)] {
+    // Each retained message counts as 512 bytes, so both quotas allow three.
+    for (messages, bytes) in [(3, 10_000), (100, 1_536)] {
         let broker = broker_with_retained_quota(messages, bytes);
         let mut watcher = broker.watcher("#");
         let mut client = broker.client(Version::V5, "client");

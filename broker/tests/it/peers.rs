@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use quorate_broker::{Broker, ControlPlane, Peers, ServingLease, VisibilityWait};
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::ids::{Incarnation, NodeId};
-use quorate_model::retained::{Message, QoS, RetainedQuota};
+use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::state::change::Change;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
@@ -293,10 +293,7 @@ async fn subscriber_between_forward_and_commit_gets_retained_message() {
             properties: Vec::new(),
             expires: None,
         },
-        quota: RetainedQuota {
-            messages: 1,
-            bytes: 1_000,
-        },
+        owner: RetainedOwner::default(),
     };
     cluster
         .control_plane

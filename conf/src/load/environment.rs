@@ -86,7 +86,7 @@ mod tests {
     fn unknown_variables_get_suggestions() {
         let generic_hint = "variables are named QUORATE_SECTION__KEY, with two underscores; the \
              sections are node, cluster, transport, broker, listeners, mqtt, subscribe, sessions, \
-             auth, admin, log";
+             quotas, auth, admin, log";
         let admin_keys = schema::children(&["admin"]).into_iter();
         let admin_variables =
             admin_keys.map(|key| format!("QUORATE_ADMIN__{}", key.to_uppercase()));

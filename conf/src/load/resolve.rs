@@ -137,6 +137,7 @@ pub(super) fn extract(layers: &mut Layers) -> Result<Config, Problem> {
         mqtt: layers.extract("mqtt")?,
         subscribe: layers.extract("subscribe")?,
         sessions: layers.extract("sessions")?,
+        quotas: layers.extract("quotas")?,
         auth: layers.extract("auth")?,
         auth_jwt: layers.extract("auth.jwt")?,
         auth_http: layers.extract("auth.http")?,

@@ -11,6 +11,7 @@ pub(crate) mod listeners;
 pub(crate) mod log;
 pub(crate) mod mqtt;
 pub(crate) mod node;
+pub(crate) mod quotas;
 pub(crate) mod schema;
 pub(crate) mod sessions;
 pub(crate) mod transport;
@@ -29,6 +30,7 @@ pub struct Config {
     pub mqtt: mqtt::MqttConfig,
     pub subscribe: broker::SubscribeConfig,
     pub sessions: sessions::SessionsConfig,
+    pub quotas: quotas::QuotasConfig,
     pub auth: auth::AuthConfig,
     pub auth_jwt: auth::JwtConfig,
     pub auth_http: auth::HttpAuthConfig,

@@ -105,7 +105,8 @@ section! {
         #[key(integer(MIN_CLIENT_ID_BYTES..=65535), default = 1024)]
         pub max_client_id_bytes: u16,
 
-        /// Maximum number of levels in a topic name or filter; "a/b" has two.
+        /// Maximum number of levels in a topic name or filter; "a/b" has two. A wildcard filter
+        /// with more than 8 levels is also limited to 2KB.
         #[key(integer(1..=65535), default = 128)]
         pub max_topic_levels: u16,
 
@@ -122,16 +123,22 @@ section! {
         #[key(size(1..=MAX_MEMORY_BYTES), default = "16MB")]
         pub max_subscription_bytes: ByteSize,
 
-        /// Maximum number of retained messages in the cluster. Further messages are delivered to
-        /// subscribers but not retained. Use the same value on all nodes that serve clients.
-        #[key(integer(1..=u32::MAX), default = 1000000)]
-        pub max_retained_messages: u32,
+        /// Maximum number of distinct shapes among one client's wildcard filters. A shape is a
+        /// filter's number of levels and the positions of its wildcards: "a/+/b" and "c/+/d" have
+        /// the same one. A message matches at most one filter of each shape.
+        #[key(integer(1..=u32::MAX), default = 128)]
+        pub max_filter_shapes: u32,
 
-        /// Maximum total size of the retained messages in the cluster, including their topics and
-        /// properties. Further messages are delivered to subscribers but not retained. The cluster
-        /// never retains more than 1GB. Use the same value on all nodes that serve clients.
-        #[key(size(1..=MAX_MEMORY_BYTES), default = "1GB")]
-        pub max_retained_bytes: ByteSize,
+        /// Maximum number of topic filters in one SUBSCRIBE or UNSUBSCRIBE packet. A client that
+        /// sends more is disconnected.
+        #[key(integer(1..=u32::MAX), default = 10000)]
+        pub max_filters_per_packet: u32,
+
+        /// Whether topics, topic filters and the text properties of messages may contain control
+        /// characters and Unicode non-characters. Some clients, such as mosquitto_sub, drop their
+        /// connection when they receive one.
+        #[key(boolean(), default = false)]
+        pub allow_control_characters: bool,
 
         /// Time allowed for closing client connections gracefully when the node stops.
         #[key(duration(), default = "10s")]

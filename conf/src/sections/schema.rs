@@ -6,7 +6,8 @@ use quorate_model::cluster::member::Roles;
 
 use super::declare::{Declared, Key};
 use super::{
-    admin, auth, broker, cluster, discovery, listeners, log, mqtt, node, sessions, transport,
+    admin, auth, broker, cluster, discovery, listeners, log, mqtt, node, quotas, sessions,
+    transport,
 };
 use crate::value::listener_id::{ListenerId, ListenerKind, ListenerName};
 
@@ -30,6 +31,7 @@ pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
         Section::of::<mqtt::MqttConfig>("mqtt", Roles::Replicant),
         Section::of::<broker::SubscribeConfig>("subscribe", Roles::Replicant),
         Section::of::<sessions::SessionsConfig>("sessions", Roles::Core),
+        Section::of::<quotas::QuotasConfig>("quotas", Roles::Core),
         Section::of::<auth::AuthConfig>("auth", Roles::Replicant),
         Section::of::<auth::JwtConfig>("auth.jwt", Roles::Replicant),
         Section::of::<auth::HttpAuthConfig>("auth.http", Roles::Replicant),

@@ -179,7 +179,7 @@ fn unknown_keys_in_file_get_suggestions() {
             unlike_any_key.as_str(),
             "unknown section `transprot` (FILE:5); did you mean the section `transport`?",
             "unknown section `webhook` (FILE:7); the sections are node, cluster, transport, \
-             broker, listeners, mqtt, subscribe, sessions, auth, admin, log",
+             broker, listeners, mqtt, subscribe, sessions, quotas, auth, admin, log",
         ]
     );
 }

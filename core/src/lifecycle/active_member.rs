@@ -48,7 +48,7 @@ use crate::peers::cluster_time::ClusterTime;
 use crate::peers::sync::PeerSync;
 use crate::raft::membership::{FormError, form};
 use crate::runtime::new_task_group;
-use crate::sessions::wills;
+use crate::sessions::{quotas, wills};
 use crate::state::core::Core;
 use crate::state::members::core_peers;
 
@@ -223,6 +223,7 @@ impl ActiveMember {
         let lease_deadline = lease_agent.watch_lease_deadline();
         lease_agent.spawn(&tasks);
         tasks.spawn(leases.expire_leases());
+        tasks.spawn(quotas::run(core.clone()));
         tasks.spawn(wills::run(core.clone()));
         tasks.spawn(disk_space::clear_stale_flags(peers.clone()));
         tasks.spawn(disk_space::monitor(core.clone(), Arc::clone(platform)));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_core::MemoryNetwork;
 use quorate_faults::files::wait_until_unlocked;
 use quorate_model::limits::MAX_RETAINED_PAYLOAD_BYTES;
-use quorate_model::retained::{Message, QoS, RetainedQuota};
+use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
@@ -189,7 +189,7 @@ async fn large_entries_replicate_across_several_appends() {
             properties: Vec::new(),
             expires: None,
         },
-        quota: RetainedQuota::UNLIMITED,
+        owner: RetainedOwner::default(),
     };
     let largest = MAX_RETAINED_PAYLOAD_BYTES;
     let committed = cores[2].propose(retain(0, largest)).await.unwrap();

@@ -188,6 +188,14 @@ impl Permissions {
         self.is_superuser || !self.denies_by_default
     }
 
+    /// Whether a rule applies to the literal filter of a SUBSCRIBE. Only such a rule can deny a
+    /// non-shared subscription whose messages the client may receive.
+    pub fn has_literal_rules(&self, client: Client<'_>) -> bool {
+        let stored = self.rules().map(|stored| &stored.rule);
+        let mut rules = client.grant_rules().iter().chain(stored);
+        rules.any(|rule| matches!(rule.topic, RuleTopic::Literal(_)) && concerns(rule, client))
+    }
+
     /// Whether both were built from the same rules. May be false although the rules are equal.
     pub fn is_same_as(&self, other: &Self) -> bool {
         let is_same = |lists: (&Option<RuleList>, &Option<RuleList>)| match lists {

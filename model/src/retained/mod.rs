@@ -6,11 +6,14 @@
 pub mod scan;
 pub(crate) mod totals;
 
+use std::sync::Arc;
+
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
 use crate::ids::{Revision, Timestamp};
 use crate::table::Schema;
+use crate::text::Text;
 use crate::topic::name::TopicName;
 
 /// A published message. Its MQTT 5 properties are stored as one encoded block, which the cluster
@@ -40,38 +43,49 @@ pub enum QoS {
 pub struct Retained {
     pub revision: Revision,
     pub message: Message,
+    pub owner: RetainedOwner,
 }
 
-/// Limits on all retained messages together, checked when another one is stored. The quota is part
-/// of the command, so that every replica applies the same limits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct RetainedQuota {
-    pub messages: u32,
-    /// Measured by `row_size`. The cluster-wide `MAX_RETAINED_BYTES` also applies.
-    pub bytes: u64,
+/// The client that stored a retained message, against whose quotas the message counts.
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize,
+)]
+pub struct RetainedOwner {
+    /// The name of the client's principal, or empty if the client is anonymous.
+    #[rkyv(with = Text)]
+    user: Arc<str>,
+    client_hash: u64,
 }
 
-/// Approximate size of a table row, excluding its topic, payload and properties.
-const ROW_OVERHEAD_BYTES: usize = 64;
+impl RetainedOwner {
+    /// `client_hash` is the stable hash of the client ID.
+    pub fn new(user: Option<&str>, client_hash: u64) -> Self {
+        let user = user.unwrap_or_default().into();
+        Self { user, client_hash }
+    }
 
-impl Retained {
-    /// The bytes that this message counts towards the retained message limits.
-    pub fn size(&self, topic: &TopicName) -> u64 {
-        row_size(topic, &self.message)
+    pub(crate) fn user(&self) -> Option<&str> {
+        (!self.user.is_empty()).then_some(&*self.user)
     }
 }
 
-/// The bytes that `message` would count towards the retained message limits if stored.
-pub fn row_size(topic: &TopicName, message: &Message) -> u64 {
-    (ROW_OVERHEAD_BYTES + topic.as_str().len() + message.bytes()) as u64
+/// Approximate memory of a table row and its index entries, excluding its strings and payload.
+const ROW_OVERHEAD_BYTES: usize = 448;
+/// Sizes are rounded up to a multiple of this, so that a value whose length varies slightly can
+/// usually be updated even at a quota.
+const SIZE_STEP_BYTES: usize = 64;
+
+impl Retained {
+    /// The bytes that this message counts towards the quotas.
+    pub fn size(&self, topic: &TopicName) -> u64 {
+        row_size(topic, &self.message, &self.owner)
+    }
 }
 
-impl RetainedQuota {
-    /// No limit beyond the cluster-wide one.
-    pub const UNLIMITED: Self = Self {
-        messages: u32::MAX,
-        bytes: u64::MAX,
-    };
+/// The bytes that `message` would count towards the quotas if stored.
+pub(crate) fn row_size(topic: &TopicName, message: &Message, owner: &RetainedOwner) -> u64 {
+    let bytes = ROW_OVERHEAD_BYTES + topic.as_str().len() + message.bytes() + owner.user.len();
+    bytes.next_multiple_of(SIZE_STEP_BYTES) as u64
 }
 
 impl Message {
@@ -94,6 +108,8 @@ impl Schema for RetainedMessages {
         hasher.write_option(retained.message.expires.map(|time| time.get()));
         hasher.write_bytes(&retained.message.payload);
         hasher.write_bytes(&retained.message.properties);
+        hasher.write_str(&retained.owner.user);
+        hasher.write_u64(retained.owner.client_hash);
     }
 
     fn row_bytes(key: &TopicName, retained: &Retained) -> usize {

@@ -10,6 +10,9 @@ use crate::table::Table;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
+/// A topic counts as one further visit for each multiple of this length.
+const TOPIC_BYTES_PER_VISIT: usize = 256;
+
 /// The result of comparing one topic with the filter, and where the scan continues.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
@@ -26,7 +29,8 @@ enum Step {
 /// The cost of one scan, and where to resume it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ScanResult {
-    /// The number of topics visited, including those that did not match.
+    /// The number of topics visited, including those that did not match. A long topic counts as
+    /// several.
     pub visited: usize,
     /// The last topic visited, if the scan stopped early and more matches may follow.
     pub stopped_at: Option<TopicName>,
@@ -58,7 +62,8 @@ pub(crate) fn scan(
             let Some((topic, retained)) = range.next() else {
                 return result(visited, None);
             };
-            visited += 1;
+            // The pattern counts too, because it is copied into the key of a seek.
+            visited += 1 + topic.as_str().len().max(pattern.len()) / TOPIC_BYTES_PER_VISIT;
             let step = step(pattern, topic.as_str());
             let should_continue = match step {
                 Step::Match => on_match(topic, retained),
@@ -141,6 +146,7 @@ mod tests {
 
     use super::*;
     use crate::ids::Revision;
+    use crate::retained::RetainedOwner;
     use crate::samples::message;
 
     fn table(topics: &[&str]) -> Table<RetainedMessages> {
@@ -149,6 +155,7 @@ mod tests {
             let retained = Retained {
                 revision: Revision::new(1),
                 message: message("x"),
+                owner: RetainedOwner::default(),
             };
             table.insert(TopicName::new(*topic).unwrap(), retained);
         }
@@ -216,6 +223,16 @@ mod tests {
             stopped_at,
         };
         assert_eq!(result, expected);
+    }
+
+    #[test]
+    fn long_topics_use_up_the_limit_sooner() {
+        let topics = ["a", "b"].map(|letter| letter.repeat(60_000));
+        let table = table(&topics.each_ref().map(String::as_str));
+        let result = scan(&table, &TopicFilter::new("#").unwrap(), None, 64, |_, _| {
+            true
+        });
+        assert_eq!(result.stopped_at.unwrap().as_str(), topics[0]);
     }
 
     #[test]

@@ -1,14 +1,18 @@
-//! Aggregates derived from the retained message table: its total size and an index by expiry time.
+//! Aggregates derived from the retained message table: its size by owner, and an index by expiry
+//! time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::Timestamp;
-use crate::retained::Retained;
+use crate::limits::{Resource, Scope};
+use crate::quota::{Exceeded, Quotas, SMALL_USAGE_BYTES, Usage};
+use crate::retained::{Retained, RetainedOwner};
 use crate::topic::name::TopicName;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct RetainedTotals {
-    bytes: u64,
+    bytes: Usage,
+    bytes_by_client: BTreeMap<RetainedOwner, u64>,
     /// The topics of the messages that have an expiry time, ordered by that time.
     by_expiry: BTreeSet<(Timestamp, TopicName)>,
 }
@@ -21,14 +25,23 @@ impl RetainedTotals {
     }
 
     pub(crate) fn add(&mut self, topic: &TopicName, retained: &Retained) {
-        self.bytes += retained.size(topic);
+        let (owner, size) = (&retained.owner, retained.size(topic));
+        self.bytes.add(owner.user(), size);
+        *self.bytes_by_client.entry(owner.clone()).or_default() += size;
         if let Some(expires) = retained.message.expires {
             self.by_expiry.insert((expires, topic.clone()));
         }
     }
 
     pub(crate) fn remove(&mut self, topic: &TopicName, retained: &Retained) {
-        self.bytes -= retained.size(topic);
+        let (owner, size) = (&retained.owner, retained.size(topic));
+        self.bytes.remove(owner.user(), size);
+        if let Some(used) = self.bytes_by_client.get_mut(owner) {
+            *used -= size;
+            if *used == 0 {
+                self.bytes_by_client.remove(owner);
+            }
+        }
         if let Some(expires) = retained.message.expires {
             self.by_expiry.remove(&(expires, topic.clone()));
         }
@@ -36,7 +49,33 @@ impl RetainedTotals {
 
     /// The total size of all retained messages, as counted towards their limit.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+        self.bytes.total()
+    }
+
+    /// Checks whether `owner` may store `size` bytes in place of `replaced`, which is given as its
+    /// owner and size. A message that is no larger than the one it replaces is always accepted.
+    pub(crate) fn check(
+        &self,
+        quotas: &Quotas,
+        (owner, size): (&RetainedOwner, u64),
+        replaced: Option<(&RetainedOwner, u64)>,
+    ) -> Result<(), Exceeded> {
+        let (previous, freed) = replaced.unwrap_or((owner, 0));
+        if size <= freed {
+            return Ok(());
+        }
+        let after = |used: u64, is_freed: bool| used + size - if is_freed { freed } else { 0 };
+        let used_by_client = self.bytes_by_client.get(owner).copied().unwrap_or(0);
+        let client = after(used_by_client, previous == owner);
+        let principal = owner.user().map_or(client, |user| {
+            after(self.bytes.of(user), previous.user() == Some(user))
+        });
+        let resource = Resource::RetainedBytes;
+        quotas.check_growth(resource, after(self.bytes(), true), principal)?;
+        match client > SMALL_USAGE_BYTES {
+            true => quotas.check(resource, Scope::Client, client),
+            false => Ok(()),
+        }
     }
 
     /// The topics of the messages that expire before `time`, earliest first.

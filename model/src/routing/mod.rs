@@ -14,3 +14,5 @@ pub mod affinity;
 pub(crate) mod route_index;
 pub(crate) mod route_list;
 pub(crate) mod route_table;
+
+pub use route_table::route_bytes;

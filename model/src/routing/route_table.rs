@@ -10,9 +10,12 @@ use crate::digest::RowHasher;
 use crate::ids::{Digest, Incarnation, NodeId};
 use crate::table::{Schema, Table, take_rows};
 use crate::topic::filter::TopicFilter;
+use crate::topic::index::trie_bytes;
 
 /// Approximate memory use of a route, excluding its filter text.
 const ROUTE_BYTES: usize = 192;
+/// The further memory of a shared route: its pattern's map of groups, and the member list.
+const SHARED_ROUTE_BYTES: usize = 640;
 
 /// All routes, partitioned by holder. Row order and digest (the hash that replicas compare) equal
 /// those of a single [`Table`] of all routes.
@@ -30,10 +33,11 @@ struct Partition {
     bytes: usize,
 }
 
-/// The bytes that a route is charged against the cluster's limit. The filter counts twice, because
-/// both the table and the topic index store it.
-pub(crate) fn route_bytes(filter: &TopicFilter) -> usize {
-    ROUTE_BYTES + 2 * filter.as_str().len()
+/// The approximate memory of a route, which counts towards the quotas. The filter counts twice,
+/// because both the table and the topic index store it.
+pub fn route_bytes(filter: &TopicFilter) -> usize {
+    let shared = filter.share_group().map_or(0, |_| SHARED_ROUTE_BYTES);
+    ROUTE_BYTES + shared + 2 * filter.as_str().len() + trie_bytes(filter.pattern())
 }
 
 impl RouteTable {

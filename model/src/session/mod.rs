@@ -281,8 +281,14 @@ impl SessionGrant {
 }
 
 impl PersistentSession {
-    /// Approximate size of a session row, excluding its variable-length fields.
-    pub(crate) const ROW_OVERHEAD_BYTES: usize = 192;
+    /// Approximate memory of a session's row, its owner's row and their index entries, excluding
+    /// the variable-length fields.
+    pub(crate) const ROW_OVERHEAD_BYTES: usize = 576;
+
+    /// The principal against whose quota the session and its subscriptions count.
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.user.as_ref().map(UserName::as_str)
+    }
 
     pub(crate) fn size(&self, client: &ClientId) -> usize {
         let user = self.user.as_ref().map_or(0, |user| user.as_str().len());

@@ -15,3 +15,9 @@ pub struct Owner {
     /// The principal that holds the client ID, or `None` for an anonymous client.
     pub user: Option<UserName>,
 }
+
+impl Owner {
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.user.as_ref().map(UserName::as_str)
+    }
+}

@@ -43,11 +43,21 @@ pub(crate) struct StoredWill {
     pub due: Option<Timestamp>,
 }
 
-/// Approximate size of a table row, excluding its client ID, topic and message.
-const ROW_OVERHEAD_BYTES: usize = 96;
+/// Approximate memory of a table row and its index entry, excluding its strings and message.
+const ROW_OVERHEAD_BYTES: usize = 448;
 const AUTHOR_OVERHEAD_BYTES: usize = 48;
 
 impl Will {
+    /// The bytes that this will counts towards the quotas while it is stored.
+    pub(crate) fn row_size(&self, client: &ClientId) -> usize {
+        ROW_OVERHEAD_BYTES + client.as_str().len() + self.bytes()
+    }
+
+    /// The principal against whose quota the will counts.
+    pub(crate) fn user(&self) -> Option<&str> {
+        Some(self.author.as_ref()?.user.as_ref()?.as_str())
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         let author = self.author.as_ref().map_or(0, |author| {
             AUTHOR_OVERHEAD_BYTES + author.user.as_ref().map_or(0, |user| user.as_str().len())
@@ -66,9 +76,8 @@ impl StoredWill {
         }
     }
 
-    /// The bytes that this row counts towards `MAX_WILL_BYTES`, the cluster-wide limit on all
-    /// wills.
+    /// The bytes that this row counts towards the quotas.
     pub(crate) fn size(&self, client: &ClientId) -> usize {
-        ROW_OVERHEAD_BYTES + client.as_str().len() + self.will.bytes()
+        self.will.row_size(client)
     }
 }

@@ -19,7 +19,8 @@ use crate::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, SessionId,
     Timestamp, TokenId,
 };
-use crate::retained::{Message, RetainedQuota};
+use crate::quota::{self, Quotas};
+use crate::retained::{Message, RetainedOwner};
 use crate::session::client_id::ClientId;
 use crate::session::publish_id::PublishId;
 use crate::session::will::Will;
@@ -135,13 +136,12 @@ pub enum Command {
         epoch: Epoch,
     },
 
-    /// Sets a retained message, unless that would exceed `quota`. Replacing an existing message is
-    /// exempt from the limit on the message count.
+    /// Sets a retained message, unless that would exceed a quota.
     Retain {
         topic: TopicName,
         #[rkyv(with = AsBox)]
         message: Message,
-        quota: RetainedQuota,
+        owner: RetainedOwner,
     },
     ClearRetained {
         topic: TopicName,
@@ -275,6 +275,14 @@ pub enum Command {
 }
 
 impl Command {
+    /// Returns the command that puts `quotas` into force.
+    pub fn set_quotas(quotas: &Quotas) -> Self {
+        Self::SetSetting {
+            key: quota::SETTING_KEY.to_owned(),
+            value: quotas.encode(),
+        }
+    }
+
     /// Returns commands that make this change and audit it, or do neither. They must be proposed
     /// together.
     pub fn audited(self, record: Option<AuditRecord>) -> Vec<Self> {

@@ -53,7 +53,11 @@ fn heap_bytes(command: &Command) -> usize {
         | Command::TakeWill { client, .. }
         | Command::Kick { client }
         | Command::LeaveSession { client, .. } => client.as_str().len(),
-        Command::Retain { topic, message, .. } => topic.as_str().len() + message.bytes(),
+        Command::Retain {
+            topic,
+            message,
+            owner,
+        } => topic.as_str().len() + message.bytes() + owner.user().map_or(0, str::len),
         Command::ClearRetained { topic } => topic.as_str().len(),
         Command::Ban { subject, ban } => subject_bytes(subject) + ban.reason.len(),
         Command::Unban { subject } => subject_bytes(subject),
@@ -132,7 +136,7 @@ mod tests {
     use crate::ids::{Incarnation, NodeId, Offset, Revision, SessionId, Timestamp, TokenId};
     use crate::message_log::{PublishId, UnreleasedId};
     use crate::protocol::wire;
-    use crate::retained::{Message, QoS, RetainedQuota};
+    use crate::retained::{Message, QoS, RetainedOwner};
     use crate::samples::*;
     use crate::session::will::Will;
 
@@ -224,7 +228,7 @@ mod tests {
             retire(1),
             remove(1),
             add_route(text),
-            retain(text, message, RetainedQuota::UNLIMITED),
+            retain(text, message, RetainedOwner::new(Some(text), 1)),
             kick(text),
             claim(text, Some(epoch)),
             claim_with_will(text, Some(epoch), will),

@@ -10,6 +10,7 @@ use crate::cluster::event::Event;
 use crate::digest::RowHasher;
 use crate::ids::{Digest, NodeId, Offset, Revision, Timestamp};
 use crate::limits::MAX_EVENTS;
+use crate::quota::Usage;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::session::will::StoredWill;
@@ -30,7 +31,9 @@ pub(super) struct CoreTables {
     pub(super) rows: CoreRows,
     /// Index of the owners table by node.
     clients_by_node: BTreeSet<(NodeId, ClientId)>,
-    will_bytes: usize,
+    /// The number of client IDs that have an owner.
+    pub(super) clients: Usage,
+    pub(super) will_bytes: Usage,
     /// The wills that have a due time, earliest first.
     due_wills: BTreeSet<(Timestamp, ClientId)>,
     pub(super) sessions: SessionIndex,
@@ -103,12 +106,19 @@ impl CoreTables {
     pub(super) fn from_rows(rows: CoreRows) -> Self {
         let owners = rows.owners.iter();
         let clients_by_node = owners.map(|(client, owner)| (owner.node, client.clone()));
-        let will_size = |(client, stored): (&ClientId, &StoredWill)| stored.size(client);
+        let (mut clients, mut will_bytes) = (Usage::default(), Usage::default());
+        for (_, owner) in rows.owners.iter() {
+            clients.add(owner.user(), 1);
+        }
+        for (client, stored) in rows.wills.iter() {
+            will_bytes.add(stored.will.user(), stored.size(client) as u64);
+        }
         let due_entry =
             |(client, stored): (&ClientId, &StoredWill)| Some((stored.due?, client.clone()));
         Self {
             clients_by_node: clients_by_node.collect(),
-            will_bytes: rows.wills.iter().map(will_size).sum(),
+            clients,
+            will_bytes,
             due_wills: rows.wills.iter().filter_map(due_entry).collect(),
             sessions: SessionIndex::from_rows(&rows),
             rows,
@@ -131,7 +141,9 @@ impl CoreTables {
     pub(super) fn set_owner(&mut self, client: &ClientId, owner: Owner) {
         // To save memory, share the allocation of the client ID with its session, if it has one.
         let (client, node) = (self.intern_client_id(client), owner.node);
+        self.clients.add(owner.user(), 1);
         if let Some(previous) = self.rows.owners.insert(client.clone(), owner) {
+            self.clients.remove(previous.user(), 1);
             self.clients_by_node
                 .remove(&(previous.node, client.clone()));
         }
@@ -141,6 +153,7 @@ impl CoreTables {
     /// Removes the client's owner. Its will and session are left unchanged.
     pub(super) fn release(&mut self, client: &ClientId) {
         if let Some(previous) = self.rows.owners.remove(client) {
+            self.clients.remove(previous.user(), 1);
             self.clients_by_node
                 .remove(&(previous.node, client.clone()));
         }
@@ -152,7 +165,8 @@ impl CoreTables {
 
     pub(super) fn set_will(&mut self, client: &ClientId, stored: StoredWill) {
         self.remove_will(client);
-        self.will_bytes += stored.size(client);
+        self.will_bytes
+            .add(stored.will.user(), stored.size(client) as u64);
         if let Some(due) = stored.due {
             self.due_wills.insert((due, client.clone()));
         }
@@ -161,15 +175,12 @@ impl CoreTables {
 
     pub(super) fn remove_will(&mut self, client: &ClientId) -> Option<StoredWill> {
         let stored = self.rows.wills.remove(client)?;
-        self.will_bytes -= stored.size(client);
+        self.will_bytes
+            .remove(stored.will.user(), stored.size(client) as u64);
         if let Some(due) = stored.due {
             self.due_wills.remove(&(due, client.clone()));
         }
         Some(stored)
-    }
-
-    pub(super) fn will_bytes(&self) -> usize {
-        self.will_bytes
     }
 
     /// The will that has been due the longest at `time`, if any.
@@ -269,7 +280,12 @@ impl CoreTables {
     ) {
         let key = (self.intern_client_id(client), filter.clone());
         if self.rows.subscriptions.insert(key, subscription).is_none() {
-            self.sessions.add_subscription(client, filter);
+            let user = self
+                .rows
+                .sessions
+                .get(client)
+                .and_then(PersistentSession::user);
+            self.sessions.add_subscription(user, client, filter);
         }
     }
 
@@ -280,7 +296,12 @@ impl CoreTables {
     ) -> Option<PersistentSubscription> {
         let key = (client.clone(), filter.clone());
         let removed = self.rows.subscriptions.remove(&key)?;
-        self.sessions.remove_subscription(client, filter);
+        let user = self
+            .rows
+            .sessions
+            .get(client)
+            .and_then(PersistentSession::user);
+        self.sessions.remove_subscription(user, client, filter);
         Some(removed)
     }
 
@@ -288,6 +309,13 @@ impl CoreTables {
         let client = self.intern_client_id(client);
         if let Some(previous) = self.rows.sessions.get(&client) {
             self.sessions.remove_session(&client, previous);
+            // A principal that adopts an anonymous session takes on its subscriptions too.
+            if previous.user != session.user
+                && let bytes @ 1.. = self.subscription_bytes(&client) as u64
+            {
+                self.sessions.bytes.remove(previous.user(), bytes);
+                self.sessions.bytes.add(session.user(), bytes);
+            }
         }
         self.sessions.add_session(&client, &session);
         self.rows.sessions.insert(client, session);
@@ -347,6 +375,7 @@ impl CoreTables {
     pub(super) fn validate(&self) {
         self.rows.validate();
         let derived = Self::from_rows(self.rows.clone());
+        assert_eq!(self.clients, derived.clients);
         assert_eq!(self.will_bytes, derived.will_bytes);
         assert_eq!(self.due_wills, derived.due_wills);
         assert_eq!(self.sessions, derived.sessions);

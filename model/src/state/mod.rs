@@ -320,6 +320,21 @@ impl ClusterState {
         self.core.rows.owners.len()
     }
 
+    /// The estimated memory of all persistent sessions and their subscriptions.
+    pub const fn session_bytes(&self) -> u64 {
+        self.core.sessions.bytes.total()
+    }
+
+    /// The estimated memory of all wills.
+    pub const fn will_bytes(&self) -> u64 {
+        self.core.will_bytes.total()
+    }
+
+    /// The number of complex filter shapes that persistent sessions use.
+    pub const fn complex_shape_count(&self) -> usize {
+        self.core.sessions.complex_shapes.complex_count()
+    }
+
     pub fn session_count(&self) -> usize {
         self.core.rows.sessions.len()
     }

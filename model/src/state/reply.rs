@@ -11,6 +11,7 @@ use crate::admin::AdminRejection;
 use crate::cluster::rules::{JoinRefusal, TokenRefusal};
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Revision, Sequence, TokenId};
 use crate::limits::MAX_CORES;
+use crate::quota::Exceeded;
 use crate::session::SessionGrant;
 use crate::session::will::Will;
 use crate::state::change::Change;
@@ -148,6 +149,12 @@ pub enum Rejection {
     Access(AccessRejection),
     #[error("{0}")]
     Admin(AdminRejection),
+}
+
+impl From<Exceeded> for Rejection {
+    fn from(Exceeded { kind, limit }: Exceeded) -> Self {
+        Self::TooLarge { kind, limit }
+    }
 }
 
 /// Why a whole request was rejected without executing any of its commands. `node` is the sender,

@@ -1,6 +1,6 @@
-//! Data derived from the persistent sessions in the cluster state: their total size, an expiry
-//! queue, and reference counts for the routes that their subscriptions need. It is not part of
-//! snapshots, and is rebuilt from the tables on restore.
+//! Data derived from the persistent sessions in the cluster state: their use of the quotas, an
+//! expiry queue, and reference counts for the routes that their subscriptions need. It is not part
+//! of snapshots, and is rebuilt from the tables on restore.
 //!
 //! Several subscriptions can need the same route. A route's presence in the route table counts as
 //! its first reference; this index counts only the others.
@@ -8,16 +8,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{NodeId, Timestamp};
-use crate::limits::MAX_SESSION_BYTES;
+use crate::quota::Usage;
 use crate::session::client_id::ClientId;
 use crate::session::{PersistentSession, PersistentSubscription, is_logged, is_logged_for_group};
 use crate::state::core_tables::CoreRows;
 use crate::topic::filter::TopicFilter;
+use crate::topic::shape::{Shape, ShapeSet};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SessionIndex {
-    /// The total size of all sessions and subscriptions.
-    bytes: usize,
+    /// The size of all sessions and subscriptions.
+    pub(super) bytes: Usage,
+    /// The complex shapes among the subscriptions.
+    pub(super) complex_shapes: ShapeSet,
     /// Offline sessions, ordered by expiry time.
     expiry_queue: BTreeSet<(Timestamp, ClientId)>,
     /// References to each route beyond the first. Most routes have only one and are not listed.
@@ -61,7 +64,8 @@ impl SessionIndex {
             index.add_session(client, session);
         }
         for ((client, filter), _) in rows.subscriptions.iter() {
-            index.add_subscription(client, filter);
+            let user = rows.sessions.get(client).and_then(PersistentSession::user);
+            index.add_subscription(user, client, filter);
         }
         let routes = count_route_refs(rows).into_iter();
         let extra_refs = routes.map(|(route, count)| (route, count - 1));
@@ -70,30 +74,45 @@ impl SessionIndex {
     }
 
     pub(super) fn add_session(&mut self, client: &ClientId, session: &PersistentSession) {
-        self.bytes += session.size(client);
+        self.bytes.add(session.user(), session.size(client) as u64);
         if let Some(expires) = session.expires {
             self.expiry_queue.insert((expires, client.clone()));
         }
     }
 
     pub(super) fn remove_session(&mut self, client: &ClientId, session: &PersistentSession) {
-        self.bytes -= session.size(client);
+        self.bytes
+            .remove(session.user(), session.size(client) as u64);
         if let Some(expires) = session.expires {
             self.expiry_queue.remove(&(expires, client.clone()));
         }
     }
 
-    pub(super) fn add_subscription(&mut self, client: &ClientId, filter: &TopicFilter) {
-        self.bytes += PersistentSubscription::size(client, filter);
+    /// `user` is that of the session, here and in `remove_subscription`.
+    pub(super) fn add_subscription(
+        &mut self,
+        user: Option<&str>,
+        client: &ClientId,
+        filter: &TopicFilter,
+    ) {
+        let size = PersistentSubscription::size(client, filter);
+        self.bytes.add(user, size as u64);
+        if let Some(shape) = Shape::if_complex(filter.pattern()) {
+            self.complex_shapes.add(shape);
+        }
     }
 
-    pub(super) fn remove_subscription(&mut self, client: &ClientId, filter: &TopicFilter) {
-        self.bytes -= PersistentSubscription::size(client, filter);
-    }
-
-    /// Whether `bytes` more fit within the cluster's limit on the total size of sessions.
-    pub(super) const fn has_capacity_for(&self, bytes: usize) -> bool {
-        self.bytes + bytes <= MAX_SESSION_BYTES
+    pub(super) fn remove_subscription(
+        &mut self,
+        user: Option<&str>,
+        client: &ClientId,
+        filter: &TopicFilter,
+    ) {
+        let size = PersistentSubscription::size(client, filter);
+        self.bytes.remove(user, size as u64);
+        if let Some(shape) = Shape::if_complex(filter.pattern()) {
+            self.complex_shapes.remove(&shape);
+        }
     }
 
     /// The session that expired first, if any has expired by `time`.

@@ -8,6 +8,7 @@ mod harness;
 mod isolation;
 mod membership;
 mod offline_sessions;
+mod quotas;
 mod security;
 mod sessions;
 mod wills;
@@ -19,7 +20,7 @@ use crate::cluster::rules::JoinRefusal;
 use crate::ids::{Epoch, Incarnation, Offset};
 use crate::limits;
 use crate::protocol::wire;
-use crate::retained::{Message, QoS, RetainedQuota};
+use crate::retained::{Message, QoS, RetainedOwner};
 use crate::routing::route_index::Target;
 use crate::samples::*;
 use crate::session::{Cursor, SessionCheckpoint, SessionGrant, SessionRequest};
@@ -29,7 +30,7 @@ use crate::state::reply::{CommandLimit, Rejection, Reply};
 use crate::topic::index::MatchCache;
 
 fn retain_bytes(name: &str, bytes: usize) -> Command {
-    retain(name, message(&"x".repeat(bytes)), RetainedQuota::UNLIMITED)
+    retain(name, message(&"x".repeat(bytes)), RetainedOwner::default())
 }
 
 fn retain_until(name: &str, expires: Option<u64>) -> Command {
@@ -37,7 +38,7 @@ fn retain_until(name: &str, expires: Option<u64>) -> Command {
         expires: expires.map(Timestamp::new),
         ..message("x")
     };
-    retain(name, message, RetainedQuota::UNLIMITED)
+    retain(name, message, RetainedOwner::default())
 }
 
 #[test]
@@ -256,39 +257,10 @@ fn retained_size_is_limited_and_accounted() {
     assert_eq!(retained.revision, cluster.state.revision());
     let size = retained.size(&topic);
     // The topic and the 10-byte payload, plus overhead. The replaced message no longer counts.
-    assert!((11..200).contains(&size), "{size}");
+    assert_eq!(size, 512);
     assert_eq!(cluster.state.view().retained_bytes(), size);
     cluster.run(Command::ClearRetained { topic });
     assert_eq!(cluster.state.view().retained_bytes(), 0);
-}
-
-/// Each command carries its own quota. A lower quota does not evict existing messages.
-#[test]
-fn retain_enforces_quota_of_command() {
-    let mut cluster = TestCluster::formed();
-    // Returns the limit that the command exceeded, if any.
-    let mut propose = |topic: &str, size: usize, messages: u32, bytes: u64| {
-        let quota = RetainedQuota { messages, bytes };
-        match cluster.run(retain(topic, message(&"x".repeat(size)), quota)) {
-            Reply::Done => None,
-            Reply::Rejected(Rejection::TooLarge { kind, limit }) => Some((kind, limit)),
-            other => panic!("{other:?}"),
-        }
-    };
-    // A one-letter topic with a 35-byte payload is charged 100 bytes.
-    assert_eq!(propose("a", 35, 2, 300), None);
-    assert_eq!(propose("b", 35, 2, 300), None);
-    let too_many = Some((CommandLimit::RetainedMessages, 2));
-    assert_eq!(propose("c", 0, 2, 300), too_many);
-    // Replacing a message is allowed at the count limit.
-    assert_eq!(propose("a", 135, 2, 300), None);
-    let too_large = Some((CommandLimit::RetainedTotal, 300));
-    assert_eq!(propose("a", 136, 2, 300), too_large);
-    assert_eq!(propose("c", 0, 3, 300), too_large);
-    // A replacement is allowed even above the count limit. This one frees 35 bytes.
-    assert_eq!(propose("b", 0, 0, 300), None);
-    assert_eq!(propose("c", 0, 3, 330), None);
-    assert_eq!(cluster.state.view().retained_count(), 3);
 }
 
 /// The changes of an entry are streamed to other nodes, so their size must be bounded. The

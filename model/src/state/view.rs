@@ -15,13 +15,14 @@ use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::member::Member;
 use crate::digest::RowHasher;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Revision, Timestamp};
-use crate::limits::{MAX_RETAINED_BYTES, MAX_RETAINED_PAYLOAD_BYTES, MAX_ROUTE_BYTES};
+use crate::limits::{MAX_RETAINED_PAYLOAD_BYTES, Resource, Scope};
+use crate::quota::{self, Exceeded, Quotas};
 use crate::retained::scan::{self, ScanResult};
 use crate::retained::totals::RetainedTotals;
-use crate::retained::{self, Retained, RetainedMessages, RetainedQuota};
+use crate::retained::{self, Retained, RetainedMessages, RetainedOwner};
 use crate::routing::route_index::{RouteIndex, Target};
 use crate::routing::route_list::RouteList;
-use crate::routing::route_table::{RouteKey, RouteTable, route_bytes};
+use crate::routing::route_table::{RouteKey, RouteTable};
 use crate::state::change::Change;
 use crate::state::reply::CommandLimit;
 use crate::state::schema::{Bans, Members, Settings};
@@ -54,6 +55,8 @@ pub struct ClusterView {
     excludes_log_routes: bool,
     hash_seed: u64,
     retained_totals: RetainedTotals,
+    /// Decoded from the settings.
+    quotas: Quotas,
     /// The number of members that are not cores.
     replicant_count: usize,
     /// Incremented on every change to the members table.
@@ -85,6 +88,7 @@ impl ClusterView {
         let retained_totals = RetainedTotals::from_rows(tables.retained.iter());
         let replicant_count = tables.count_replicants();
         Self {
+            quotas: tables.quotas(),
             tables,
             route_index: OnceLock::new(),
             revision: Revision::default(),
@@ -213,9 +217,11 @@ impl ClusterView {
             }
             Change::SettingSet { key, value } => {
                 tables.settings.insert(key, value);
+                self.quotas = tables.quotas();
             }
             Change::SettingRemoved { key } => {
                 tables.settings.remove(&key);
+                self.quotas = tables.quotas();
             }
             Change::Access(change) => tables.access.apply(*change),
             Change::ApiKeySet { id, key } => {
@@ -271,9 +277,14 @@ impl ClusterView {
         self.tables.routes.len()
     }
 
-    /// Whether a route for `filter` fits within the cluster's limit on total route size.
-    pub(crate) fn has_capacity_for_route(&self, filter: &TopicFilter) -> bool {
-        self.tables.routes.bytes() + route_bytes(filter) <= MAX_ROUTE_BYTES
+    /// The estimated memory of all routes.
+    pub const fn route_bytes(&self) -> u64 {
+        self.tables.routes.bytes() as u64
+    }
+
+    /// The quotas in force.
+    pub const fn quotas(&self) -> &Quotas {
+        &self.quotas
     }
 
     pub fn has_route(&self, node: NodeId, filter: &TopicFilter) -> bool {
@@ -318,29 +329,29 @@ impl ClusterView {
         self.tables.retained.len()
     }
 
-    /// Checks whether `message` can be retained within `quota`. On failure, returns the exceeded
-    /// limit and its value.
+    /// Checks whether `owner` can retain `message` within the quotas.
     pub fn check_retained(
         &self,
         topic: &TopicName,
         message: &retained::Message,
-        quota: RetainedQuota,
-    ) -> Result<(), (CommandLimit, u64)> {
+        owner: &RetainedOwner,
+    ) -> Result<(), Exceeded> {
         if message.bytes() > MAX_RETAINED_PAYLOAD_BYTES {
-            let limit = MAX_RETAINED_PAYLOAD_BYTES as u64;
-            return Err((CommandLimit::RetainedMessage, limit));
+            return Err(Exceeded {
+                kind: CommandLimit::RetainedMessage,
+                limit: MAX_RETAINED_PAYLOAD_BYTES as u64,
+            });
         }
-        let replaced_bytes = self.retained(topic).map(|old| old.size(topic));
-        let max_messages = u64::from(quota.messages);
-        if replaced_bytes.is_none() && self.retained_count() as u64 >= max_messages {
-            return Err((CommandLimit::RetainedMessages, max_messages));
+        let quotas = &self.quotas;
+        let replaced = self
+            .retained(topic)
+            .map(|old| (&old.owner, old.size(topic)));
+        if replaced.is_none() {
+            let count = self.retained_count() as u64 + 1;
+            quotas.check(Resource::RetainedMessages, Scope::Ceiling, count)?;
         }
-        let max_bytes = quota.bytes.min(MAX_RETAINED_BYTES);
-        let other_bytes = self.retained_bytes() - replaced_bytes.unwrap_or(0);
-        if other_bytes + retained::row_size(topic, message) > max_bytes {
-            return Err((CommandLimit::RetainedTotal, max_bytes));
-        }
-        Ok(())
+        let size = retained::row_size(topic, message, owner);
+        self.retained_totals.check(quotas, (owner, size), replaced)
     }
 
     pub fn retained_bytes(&self) -> u64 {
@@ -446,6 +457,12 @@ impl ClusterView {
 }
 
 impl ViewTables {
+    fn quotas(&self) -> Quotas {
+        let setting = self.settings.get(&quota::SETTING_KEY.to_owned());
+        let quotas = setting.and_then(|setting| Quotas::decode(setting));
+        quotas.unwrap_or(Quotas::DEFAULT)
+    }
+
     fn count_replicants(&self) -> usize {
         let members = self.members.iter();
         members

@@ -19,7 +19,7 @@ use quorate_model::ids::{
 };
 use quorate_model::protocol::feed::{self, FeedPoll, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
-use quorate_model::retained::{Message, QoS, RetainedQuota};
+use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
@@ -166,10 +166,7 @@ fn batch() -> Batch {
         Command::Retain {
             topic,
             message,
-            quota: RetainedQuota {
-                messages: 1_000_000,
-                bytes: 1_000_000_000,
-            },
+            owner: RetainedOwner::new(Some("alice"), 7),
         },
         Command::ClearRetained {
             topic: TopicName::new("other").unwrap(),

@@ -101,6 +101,8 @@ pub enum ConnectRefusal {
     WillRetain,
     #[error("will topic is invalid")]
     WillTopic,
+    #[error("a will property contains a control character or a non-character")]
+    WillProperty,
     #[error("will payload is declared as UTF-8 but is not valid UTF-8")]
     WillPayload,
 }
@@ -114,6 +116,7 @@ impl ConnectRefusal {
             Self::WillQoS => ReasonCode::QoSNotSupported,
             Self::WillRetain => ReasonCode::RetainNotSupported,
             Self::WillTopic => ReasonCode::TopicNameInvalid,
+            Self::WillProperty => ReasonCode::MalformedPacket,
             Self::WillPayload => ReasonCode::PayloadFormatInvalid,
         }
     }
@@ -264,8 +267,14 @@ fn check_will(will: &LastWill<'_>, limits: &Limits) -> Result<Box<Will>, Connect
     if will.retain && !limits.retain_available {
         return Err(ConnectRefusal::WillRetain);
     }
-    if TopicName::new(will.topic).is_err() || limits.has_too_many_levels(will.topic) {
+    if TopicName::new(will.topic).is_err()
+        || limits.has_too_many_levels(will.topic)
+        || limits.forbids_text(will.topic)
+    {
         return Err(ConnectRefusal::WillTopic);
+    }
+    if limits.forbids_properties(&will.properties) {
+        return Err(ConnectRefusal::WillProperty);
     }
     let declared_utf8 = will.properties.payload_is_utf8 == Some(true);
     if declared_utf8 && str::from_utf8(will.payload).is_err() {

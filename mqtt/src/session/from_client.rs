@@ -84,14 +84,14 @@ impl Session {
             Packet::Subscribe(subscribe) => {
                 let requests = subscribe.requests.iter();
                 let filters = requests.map(|request| (request.filter, request.options.no_local));
-                match self.check_filters(filters) {
+                match self.check_filters(filters, context.limits) {
                     Ok(()) => Output::Subscribe(subscribe),
                     Err((reason, text)) => self.close_with_error(reason, &text, outbox),
                 }
             }
             Packet::Unsubscribe(unsubscribe) => {
                 let filters = unsubscribe.filters.iter().map(|filter| (filter, false));
-                match self.check_filters(filters) {
+                match self.check_filters(filters, context.limits) {
                     Ok(()) => Output::Unsubscribe(unsubscribe),
                     Err((reason, text)) => self.close_with_error(reason, &text, outbox),
                 }
@@ -131,6 +131,14 @@ impl Session {
         if !publish.subscription_ids.is_empty() {
             let text = "client PUBLISH contains a subscription identifier";
             return self.close_with_error(ReasonCode::ProtocolError, text, outbox);
+        }
+        if context.limits.forbids_text(publish.topic) {
+            let text = "topic contains a control character or a non-character";
+            return self.close_with_error(ReasonCode::TopicNameInvalid, text, outbox);
+        }
+        if context.limits.forbids_properties(&publish.properties) {
+            let text = "property contains a control character or a non-character";
+            return self.close_with_error(ReasonCode::MalformedPacket, text, outbox);
         }
         let mut aliased_topic = None;
         if let Some(alias) = publish.topic_alias {
@@ -428,9 +436,15 @@ impl Session {
     fn check_filters<'a>(
         &self,
         filters: impl Iterator<Item = (&'a str, bool)>,
+        limits: &Limits,
     ) -> Result<(), (ReasonCode, String)> {
         let mut count = 0;
         for (filter, no_local) in filters {
+            // The broker handles all filters of a packet in one step.
+            if count == limits.max_filters_per_packet {
+                let text = format!("more than {count} topic filters in one packet");
+                return Err((ReasonCode::QuotaExceeded, text));
+            }
             let filter = TopicFilter::new(filter)
                 .map_err(|error| (ReasonCode::TopicFilterInvalid, error.to_string()))?;
             if no_local && filter.share_group().is_some() {

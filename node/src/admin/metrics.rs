@@ -15,7 +15,9 @@ use quorate_admin::api::{Code, Problem};
 use quorate_broker::Metrics as BrokerMetrics;
 use quorate_core::{CoreMetrics, CoreNode, Role};
 use quorate_model::ids::Revision;
+use quorate_model::limits::Resource;
 use quorate_model::message_log::FullDisk;
+use quorate_model::state::ClusterState;
 use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Readiness, Replicant};
 use quorate_wiring::ClusterHandle;
@@ -83,6 +85,7 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
     // The local copy of the state may miss recent writes, which is acceptable for gauges.
     core.read_stale(|state| {
         cluster_metrics(scrape, state.view());
+        quota_metrics(scrape, state);
         scrape.gauge(
             "quorate_persistent_sessions",
             "Number of persistent sessions in the cluster.",
@@ -109,6 +112,31 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
         "Total messages that this core, as leader, dropped from the backlogs of offline \
          persistent sessions because a limit was exceeded.",
         node.dropped_messages(),
+    );
+}
+
+fn quota_metrics(scrape: &mut Scrape<'_>, state: &ClusterState) {
+    let view = state.view();
+    let usage = [
+        (Resource::RouteBytes, view.route_bytes()),
+        (Resource::SessionBytes, state.session_bytes()),
+        (Resource::WillBytes, state.will_bytes()),
+        (Resource::RetainedBytes, view.retained_bytes()),
+        (Resource::ComplexShapes, state.complex_shape_count() as u64),
+    ];
+    let series = |resource: Resource, value: u64| {
+        let value = i64::try_from(value).unwrap_or(i64::MAX);
+        ([("quota", resource.name())], ConstGauge::new(value))
+    };
+    scrape.family(
+        "quorate_quota_usage",
+        "The cluster's usage of each quota, in the unit that its name gives.",
+        usage.map(|(resource, used)| series(resource, used)),
+    );
+    scrape.family(
+        "quorate_quota_limit",
+        "The ceiling in force for each quota.",
+        usage.map(|(resource, _)| series(resource, view.quotas().ceiling(resource))),
     );
 }
 
@@ -214,7 +242,7 @@ fn cluster_metrics(scrape: &mut Scrape<'_>, view: &ClusterView) {
     );
     scrape.gauge(
         "quorate_retained_bytes",
-        "Size of the retained messages counted towards mqtt.max_retained_bytes, in bytes.",
+        "Size of the retained messages counted towards quotas.max_retained_bytes, in bytes.",
         view.retained_bytes(),
     );
 }
@@ -294,6 +322,19 @@ fn broker_metrics(scrape: &mut Scrape<'_>, broker: &BrokerMetrics) {
         "quorate_peer_invalid_frames_total",
         "Total invalid frames received from other nodes.",
         broker.rejected_frames.load(Relaxed),
+    );
+    scrape.family(
+        "quorate_quota_rejections_total",
+        "Total requests of this node's clients that exceeded a quota, by quota.",
+        Resource::ALL.map(|resource| {
+            let count = broker.quota_rejections[resource as usize].load(Relaxed);
+            ([("quota", resource.name())], ConstCounter::new(count))
+        }),
+    );
+    scrape.counter(
+        "quorate_subscriptions_refused_total",
+        "Total topic filters that were refused because of a limit per client.",
+        broker.refused_filters.load(Relaxed),
     );
     scrape.counter(
         "quorate_authentication_failures_total",

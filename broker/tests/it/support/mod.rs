@@ -36,7 +36,7 @@ pub(crate) use packets::{
     retained_message,
 };
 use quorate_broker::{Broker, BrokerConfig};
-use quorate_conf::{ByteSize, HumanDuration, Listener, MqttConfig};
+use quorate_conf::{HumanDuration, Listener, MqttConfig};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::reason::ReasonCode;
@@ -119,8 +119,6 @@ impl TestBroker {
             listeners: vec![tcp_listener()],
             mqtt: MqttConfig {
                 max_sessions: 1_000,
-                max_retained_messages: u32::MAX,
-                max_retained_bytes: ByteSize::new(u64::MAX),
                 drain_timeout: HumanDuration::new(Duration::from_secs(5)),
                 ..MqttConfig::default()
             },

@@ -7,14 +7,14 @@
 use crate::access::UserName;
 use crate::cluster::rules;
 use crate::ids::{Epoch, NodeId};
-use crate::limits::{MAX_CLAIM_BYTES, MAX_WILL_BYTES};
+use crate::limits::MAX_CLAIM_BYTES;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::session::will::{StoredWill, Will};
 use crate::state::apply::sessions;
-use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
+use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::notice::Notice;
-use crate::state::reply::{CommandLimit, Rejection, Reply};
+use crate::state::reply::{Rejection, Reply};
 
 const MAX_WILLS_PER_OFFER: usize = 1_000;
 /// An offered will that has not been taken after this delay becomes due again.
@@ -29,7 +29,7 @@ pub(super) fn claim(
     will: Option<&Will>,
 ) -> CommandResult {
     check_user(tx, client, None, false)?;
-    check_claim(tx, client, expected_epoch, will, true)?;
+    check_claim(tx, client, expected_epoch, true)?;
     sessions::delete_session(tx, client);
     Ok(grant_without_session(tx, client, None, will))
 }
@@ -81,14 +81,13 @@ pub(super) fn check_claim(
     tx: &mut Transaction<'_>,
     client: &ClientId,
     expected_epoch: Option<Epoch>,
-    will: Option<&Will>,
     touches_subscriptions: bool,
 ) -> Result<(), Rejection> {
     let current_owner = tx.core.owner(client);
     if !rules::may_claim(current_owner, expected_epoch, tx.revision) {
         return Err(claim_lost(current_owner));
     }
-    // The size of the previous connection's will, not of the new `will`.
+    // The size of the previous connection's will.
     let will_bytes = tx.core.will(client).map_or(0, |stored| stored.will.bytes());
     let claim_bytes = match touches_subscriptions {
         true => will_bytes + tx.core.subscription_bytes(client),
@@ -98,11 +97,6 @@ pub(super) fn check_claim(
         // Over budget: reject with the current epoch, so that the node retries in its next
         // request.
         return Err(claim_lost(current_owner));
-    }
-    if let Some(will) = will
-        && tx.core.will_bytes() + StoredWill::new(will, tx.revision).size(client) > MAX_WILL_BYTES
-    {
-        return Err(too_large(CommandLimit::Wills, MAX_WILL_BYTES));
     }
     tx.claimed_bytes += claim_bytes;
     Ok(())

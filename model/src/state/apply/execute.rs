@@ -3,8 +3,8 @@
 
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
-    access, admin, authorities, bans_and_settings, clients, membership, routes_and_retained,
-    sessions, tokens,
+    access, admin, authorities, bans_and_settings, clients, membership, quotas,
+    routes_and_retained, sessions, tokens,
 };
 use crate::state::command::Command;
 use crate::state::reply::{Rejection, Reply};
@@ -14,6 +14,10 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
     if !origin_may_act(tx, command) {
         let node = tx.origin.node;
         return Reply::Rejected(Rejection::NotAMember { node });
+    }
+    if let Err(exceeded) = quotas::check(tx, command) {
+        tx.was_previous_accepted = false;
+        return Reply::Rejected(exceeded.into());
     }
     let result = match command {
         Command::Form { id, name, founders } => membership::form(tx, *id, name, founders),
@@ -68,8 +72,8 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::Retain {
             topic,
             message,
-            quota,
-        } => routes_and_retained::retain(tx, topic, message, *quota),
+            owner,
+        } => routes_and_retained::retain(tx, topic, message, owner),
         Command::ClearRetained { topic } => routes_and_retained::clear_retained(tx, topic),
         Command::Ban { subject, ban } => bans_and_settings::ban(tx, subject, ban),
         Command::Unban { subject } => bans_and_settings::unban(tx, subject),

@@ -7,6 +7,7 @@
 //! - `clients`: client ID ownership and wills.
 //! - `sessions`, `groups`: persistent sessions and their shared subscriptions.
 //! - `routes_and_retained`: routes and retained messages.
+//! - `quotas`: the checks that precede claims and subscriptions.
 //! - `access`: users and ACL rules.
 //! - `admin`: API keys, operator accounts and the audit log.
 //! - `bans_and_settings`: bans and cluster-wide settings.
@@ -20,6 +21,7 @@ pub(crate) mod clients;
 pub(crate) mod execute;
 pub(crate) mod groups;
 pub(crate) mod membership;
+pub(crate) mod quotas;
 pub(crate) mod routes_and_retained;
 pub(crate) mod sessions;
 pub(crate) mod tokens;

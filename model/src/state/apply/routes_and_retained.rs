@@ -1,19 +1,17 @@
 //! Command handlers for routes and retained messages.
 
-use crate::limits::{CommandLimit, MAX_ROUTE_BYTES};
-use crate::retained::{Message, Retained, RetainedQuota};
-use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
+use crate::retained::{Message, Retained, RetainedOwner};
+use crate::state::apply::quotas;
+use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::change::Change;
-use crate::state::reply::{Rejection, Reply};
+use crate::state::reply::Reply;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
 pub(super) fn add_route(tx: &mut Transaction<'_>, filter: &TopicFilter) -> CommandResult {
     let origin = tx.origin;
     if !tx.view.has_route(origin.node, filter) {
-        if !tx.view.has_capacity_for_route(filter) {
-            return Err(too_large(CommandLimit::Routes, MAX_ROUTE_BYTES));
-        }
+        quotas::check_route(tx, filter)?;
         let filter = filter.clone();
         tx.emit(Change::RouteAdded { origin, filter });
     }
@@ -33,15 +31,14 @@ pub(super) fn retain(
     tx: &mut Transaction<'_>,
     topic: &TopicName,
     message: &Message,
-    quota: RetainedQuota,
+    owner: &RetainedOwner,
 ) -> CommandResult {
-    tx.view
-        .check_retained(topic, message, quota)
-        .map_err(|(kind, limit)| Rejection::TooLarge { kind, limit })?;
+    tx.view.check_retained(topic, message, owner)?;
     let topic = topic.clone();
     let retained = Retained {
         revision: tx.revision,
         message: message.clone(),
+        owner: owner.clone(),
     };
     tx.emit(Change::RetainedSet { topic, retained });
     Ok(Reply::Done)

@@ -18,7 +18,6 @@
 
 use crate::cluster::rules;
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, SessionId, Timestamp};
-use crate::limits::{MAX_ROUTE_BYTES, MAX_SESSION_BYTES};
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::{
@@ -26,11 +25,11 @@ use crate::session::{
     PersistentSubscription, SessionCheckpoint, SessionGrant, SessionRequest, Subscription,
     SubscriptionRequest, is_logged, is_logged_for_group,
 };
-use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
+use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::apply::{clients, groups, routes_and_retained};
 use crate::state::change::Change;
 use crate::state::notice::Notice;
-use crate::state::reply::{CommandLimit, Rejection, Reply};
+use crate::state::reply::{Rejection, Reply};
 use crate::topic::filter::TopicFilter;
 
 /// How long after a session expires the cluster deletes it, so that its owner can do so first.
@@ -65,7 +64,7 @@ pub(super) fn claim_session(
     let resumes_in_place = resumed.is_some()
         && origin_has_session
         && tx.core.reader_node(client) == Some(tx.origin.node);
-    clients::check_claim(tx, client, request.expected, will, !resumes_in_place)?;
+    clients::check_claim(tx, client, request.expected, !resumes_in_place)?;
     // The subscriptions to return to the sender, which needs them unless it has a valid copy.
     let subscriptions = match resumed.is_some() && !origin_has_session {
         true => tx.core.subscriptions_of(client).collect(),
@@ -77,13 +76,9 @@ pub(super) fn claim_session(
     {
         return Ok(Reply::HandoverPending);
     }
-    let size = PersistentSession::ROW_OVERHEAD_BYTES + client.as_str().len() + request.bytes();
     // Without a session to resume, a new one is needed only if it would outlive the connection. A
     // sender with local state is already serving the session, which is therefore created again.
     let needs_session = request.expiry_s > 0 || request.has_local_state;
-    if resumed.is_none() && needs_session && !tx.core.sessions.has_capacity_for(size) {
-        return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
-    }
     if resumed.is_none() {
         delete_session(tx, client);
     }
@@ -242,16 +237,6 @@ pub(super) fn subscribe(
     let previous = tx.core.subscription(client, filter);
     let was_logged = previous.is_some_and(|previous| is_logged(filter, previous.params));
     let is_logged = is_logged(filter, *params);
-    let size = PersistentSubscription::size(client, filter);
-    if previous.is_none() && !tx.core.sessions.has_capacity_for(size) {
-        return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
-    }
-    // In both cases a new route may be needed.
-    if (is_logged && !was_logged || is_logged_for_group(filter, *params))
-        && !tx.view.has_capacity_for_route(filter)
-    {
-        return Err(too_large(CommandLimit::Routes, MAX_ROUTE_BYTES));
-    }
     let was_for_group =
         previous.is_some_and(|previous| is_logged_for_group(filter, previous.params));
     let is_same_delivery =

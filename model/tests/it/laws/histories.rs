@@ -21,7 +21,8 @@ use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Revision, Timestamp, TokenId,
 };
 use quorate_model::protocol::wire;
-use quorate_model::retained::{Message, QoS, RetainedQuota};
+use quorate_model::quota::Quotas;
+use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::Will;
 use quorate_model::session::{
@@ -255,9 +256,10 @@ fn command() -> impl Strategy<Value = Command> {
         }),
         1 => node().prop_map(|to| Command::OfferWills { to }),
         1 => client().prop_map(|client| Command::Kick { client }),
-        4 => (topic(), message(), retained_quota()).prop_map(
-            |(topic, message, quota)| Command::Retain { topic, message, quota }
+        4 => (topic(), message(), retained_owner()).prop_map(
+            |(topic, message, owner)| Command::Retain { topic, message, owner }
         ),
+        1 => quotas().prop_map(|quotas| Command::set_quotas(&quotas)),
         2 => topic().prop_map(|topic| Command::ClearRetained { topic }),
         4 => ("[abc]", "[a-z]{0,40}").prop_map(|(key, value)| Command::SetSetting { key, value }),
         1 => "[abc]".prop_map(|key| Command::RemoveSetting { key }),
@@ -445,11 +447,18 @@ fn subscription(filter: TopicFilter) -> Subscription {
     }
 }
 
-/// Usually unlimited, otherwise small enough to cause rejections.
-fn retained_quota() -> impl Strategy<Value = RetainedQuota> {
-    let small = (0..4_u32, 0..2_000_u64);
-    let small = small.prop_map(|(messages, bytes)| RetainedQuota { messages, bytes });
-    prop_oneof![3 => Just(RetainedQuota::UNLIMITED), 1 => small]
+fn retained_owner() -> impl Strategy<Value = RetainedOwner> {
+    (prop::option::of("[ab]"), 0..3_u64)
+        .prop_map(|(user, client)| RetainedOwner::new(user.as_deref(), client))
+}
+
+/// Small enough to cause rejections.
+fn quotas() -> impl Strategy<Value = Quotas> {
+    (0..4_u64, 0..2_000_u64).prop_map(|(retained_messages, retained_bytes)| Quotas {
+        retained_messages,
+        retained_bytes,
+        ..Quotas::DEFAULT
+    })
 }
 
 fn will() -> impl Strategy<Value = Will> {

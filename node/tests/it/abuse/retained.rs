@@ -1,5 +1,5 @@
 //! Tests that a client that floods the node with retained topics is limited by
-//! `mqtt.max_retained_messages`, and that rejected messages use no memory.
+//! `quotas.max_retained_messages`, and that rejected messages use no memory.
 
 use quorate_mqtt::packet::{Packet, Publish};
 use quorate_mqtt::version::Version;
@@ -8,6 +8,7 @@ use super::target_node::{BASE_GROWTH_MB, TargetNode};
 use crate::support::client::{Client, encode_packet, to_packet_id};
 use crate::support::load::quick_or_full;
 use crate::support::mqtt::retained_message;
+use crate::support::wait::{ensure, wait_until};
 
 const MAX_RETAINED: usize = 10_000;
 /// Messages sent before waiting for their PUBACKs; below the node's Receive Maximum.
@@ -47,8 +48,12 @@ fn publish_all(client: &mut Client, topics: usize) -> usize {
 
 #[test]
 fn retained_topics_beyond_the_quota_use_no_memory() {
-    let setting = format!("mqtt.max_retained_messages={MAX_RETAINED}");
+    let setting = format!("quotas.max_retained_messages={MAX_RETAINED}");
     let mut target = TargetNode::start_cpu_heavy(&[&setting]);
+    wait_until("the quota is in force", || {
+        let log = target.node.full_log();
+        ensure(log.contains("applied this core's quotas"), "not logged")
+    });
     let mut client = target.connect(Version::V5, "hoarder");
     let topic_count = quick_or_full(30_000, 1_000_000);
     assert_eq!(publish_all(&mut client, topic_count), MAX_RETAINED);

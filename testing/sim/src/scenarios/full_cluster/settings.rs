@@ -77,8 +77,6 @@ pub fn broker(process: &Process) -> BrokerConfig {
         mqtt: MqttConfig {
             max_partial_packet_bytes: ByteSize::new(1 << 20),
             max_sessions: 1_000,
-            max_retained_messages: 1_000,
-            max_retained_bytes: ByteSize::new(1 << 20),
             drain_timeout: HumanDuration::new(Duration::from_secs(1)),
             ..MqttConfig::default()
         },

@@ -11,7 +11,7 @@ use quorate_checkers::linearizable::claims::{NodeIncarnation, Ownership};
 use quorate_checkers::rng::Rng;
 use quorate_core::{Core, ProposeError};
 use quorate_model::ids::{Epoch, NodeId, Revision};
-use quorate_model::retained::RetainedQuota;
+use quorate_model::retained::RetainedOwner;
 use quorate_model::session::SessionGrant;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
@@ -291,7 +291,7 @@ fn to_command(action: Action, process: NodeIncarnation, world: &World) -> Comman
         Action::Write(Object::Retained(number), Some(value)) => Command::Retain {
             topic: object_names::topic(number),
             message: object_names::message(value),
-            quota: RetainedQuota::UNLIMITED,
+            owner: RetainedOwner::default(),
         },
         Action::Write(Object::Retained(number), None) => Command::ClearRetained {
             topic: object_names::topic(number),

@@ -1,0 +1,178 @@
+//! Tests of the limits on filters and text, and of the quotas as clients see them.
+
+use std::sync::atomic::Ordering;
+
+use quorate_model::limits::Resource;
+use quorate_model::quota::Quotas;
+use quorate_model::retained::QoS;
+use quorate_model::state::command::Command;
+use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions, UserProperties};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+
+use crate::support::users::{broker_with_users, connect_as};
+use crate::support::{Client, TestBroker, last_will, message, retained_message, wait_until};
+
+fn requests(filters: &[String]) -> Vec<(&str, SubscriptionOptions)> {
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
+    filters
+        .iter()
+        .map(|filter| (filter.as_str(), options))
+        .collect()
+}
+
+/// Subscribes to `filters` and returns how many were granted. The rest must exceed a quota.
+fn granted(client: &mut Client, filters: impl IntoIterator<Item = String>) -> usize {
+    let filters: Vec<String> = filters.into_iter().collect();
+    let mut codes = client.subscribe(&requests(&filters));
+    codes.retain(|code| *code != ReasonCode::QuotaExceeded);
+    assert!(codes.iter().all(|code| *code == ReasonCode::Success));
+    codes.len()
+}
+
+/// A filter that matches `x/x/...`, with `+` at the first level and for each bit of `number`.
+fn overlapping(number: usize, levels: usize) -> String {
+    let is_plus = |level: usize| level < 16 && (2 * number + 1) >> level & 1 == 1;
+    let levels = (0..levels).map(|level| if is_plus(level) { "+" } else { "x" });
+    levels.collect::<Vec<_>>().join("/")
+}
+
+fn rejections(broker: &TestBroker, resource: Resource) -> u64 {
+    broker.broker().metrics().quota_rejections[resource as usize].load(Ordering::Relaxed)
+}
+
+#[test]
+fn colluding_clients_cannot_add_unbounded_shapes_or_block_ordinary_filters() {
+    let broker = TestBroker::start();
+    let mut clients = Vec::new();
+    for (number, expected) in [64, 64, 64, 64, 0].into_iter().enumerate() {
+        let mut client = broker.client(Version::V5, &format!("attacker-{number}"));
+        let filters = (0..100).map(|filter| overlapping(100 * number + filter, 128));
+        assert_eq!(granted(&mut client, filters), expected);
+        clients.push(client);
+    }
+    assert_eq!(rejections(&broker, Resource::ComplexShapes), 500 - 256);
+    let ordinary = [
+        "a/+/b/+/c/+/#".to_owned(),
+        ["+"; 10].join("/"),
+        ["a"; 128].join("/"),
+        ["a"; 127].join("/") + "/#",
+    ];
+    let mut client = broker.client(Version::V5, "ordinary");
+    assert_eq!(granted(&mut client, ordinary), 4);
+    let topic = ["t"; 10].join("/");
+    broker.publish(Version::V5, &message(&topic, QoS::AtMostOnce, b"deep"));
+    client.expect_message(&topic, b"deep");
+}
+
+#[test]
+fn client_has_few_shapes_but_many_filters_of_each() {
+    let broker = TestBroker::start();
+    let mut client = broker.client(Version::V5, "client");
+    let shapes = |levels| (0..128).map(move |number| overlapping(number, levels));
+    assert_eq!(granted(&mut client, shapes(8)), 128);
+    assert_eq!(granted(&mut client, shapes(7)), 0);
+    let same_shape = (0..5_000).map(|number| format!("+/{number}/x/x/x/x/x/x"));
+    assert_eq!(granted(&mut client, same_shape), 5_000);
+}
+
+#[test]
+fn packet_with_too_many_filters_closes_the_connection() {
+    let broker = TestBroker::start();
+    let mut client = broker.client(Version::V5, "client");
+    client.send_subscribe(1, &requests(&vec!["t".to_owned(); 10_001]));
+    client.expect_disconnect(ReasonCode::QuotaExceeded);
+}
+
+#[test]
+fn clients_of_one_principal_share_its_part_of_the_routes() {
+    let (broker, _users) = broker_with_users(true);
+    broker.control_plane.commit(Command::set_quotas(&Quotas {
+        route_bytes: 1_000_000,
+        ..Quotas::DEFAULT
+    }));
+    // Each route is charged a little over 100,000 bytes.
+    let long = |id: &'static str| (0..5).map(move |n| format!("{id}/{n}/{}", "x".repeat(50_000)));
+    let connect = |id, user, password| broker.connect(&connect_as(Version::V5, id, user, password));
+    let [mut first, mut second] = ["a", "b"].map(|id| connect(id, "alice", "pencil"));
+    assert_eq!(granted(&mut first, long("a")), 5);
+    assert_eq!(granted(&mut second, long("b")), 2);
+    let mut other = connect("c", "bob", "rubber");
+    assert_eq!(granted(&mut other, long("c").take(1)), 1);
+    drop(first);
+    wait_until(|| broker.control_plane.route_count() == 3);
+    assert_eq!(granted(&mut second, long("b")), 5);
+}
+
+#[test]
+fn route_that_the_cluster_rejects_is_reported_as_a_quota() {
+    let broker = TestBroker::start();
+    broker.control_plane.commit(Command::set_quotas(&Quotas {
+        route_bytes: 200,
+        ..Quotas::DEFAULT
+    }));
+    let mut client = broker.client(Version::V5, "client");
+    assert_eq!(granted(&mut client, ["a", "b"].map(String::from)), 1);
+    assert_eq!(rejections(&broker, Resource::RouteBytes), 1);
+}
+
+#[test]
+fn one_client_cannot_fill_the_retained_store() {
+    let broker = TestBroker::start();
+    broker.control_plane.commit(Command::set_quotas(&Quotas {
+        retained_bytes: 100_000,
+        ..Quotas::DEFAULT
+    }));
+    let retain = |client: &mut Client, topic: &str| {
+        client.publish_for_reason(&retained_message(topic, QoS::AtLeastOnce, &[0; 20_000]))
+    };
+    let [mut hoarder, mut other] = ["a", "b"].map(|id| broker.client(Version::V5, id));
+    assert!(!retain(&mut hoarder, "1").is_error());
+    assert!(!retain(&mut hoarder, "1").is_error());
+    hoarder.send_publish(&retained_message("2", QoS::AtLeastOnce, &[0; 20_000]));
+    wait_until(|| rejections(&broker, Resource::RetainedBytes) == 1);
+    assert!(!retain(&mut other, "2").is_error());
+}
+
+#[test]
+fn control_characters_are_rejected_by_default() {
+    let broker = TestBroker::start();
+    let mut watcher = broker.watcher("#");
+    for text in ["a\u{1}", "a\u{9f}", "a\u{ffff}"] {
+        let mut client = broker.client(Version::V5, "");
+        let codes = client.subscribe(&requests(&[text.to_owned()]));
+        assert_eq!(codes, [ReasonCode::TopicFilterInvalid]);
+        client.send_publish(&retained_message(text, QoS::AtLeastOnce, b"x"));
+        client.expect_disconnect(ReasonCode::TopicNameInvalid);
+
+        let mut block = Vec::new();
+        let mut publishes = [(); 3].map(|()| message("t", QoS::AtMostOnce, b"x"));
+        publishes[0].properties.content_type = Some(text);
+        publishes[1].properties.response_topic = Some(text);
+        publishes[2].properties.user_properties = UserProperties::build([("k", text)], &mut block);
+        for publish in &publishes {
+            let mut client = broker.client(Version::V5, "");
+            client.send_publish(publish);
+            client.expect_disconnect(ReasonCode::MalformedPacket);
+        }
+
+        let mut client = broker.open_socket(Version::V5);
+        client.send(&Packet::Connect(Connect {
+            will: Some(last_will(text, QoS::AtMostOnce, b"x")),
+            ..Connect::new(Version::V5, "will")
+        }));
+        match client.receive().packet() {
+            Packet::ConnAck(ack) => assert_eq!(ack.reason, ReasonCode::TopicNameInvalid),
+            other => panic!("expected a CONNACK, got {other:?}"),
+        }
+    }
+    watcher.expect_nothing_pending();
+}
+
+#[test]
+fn control_characters_can_be_allowed() {
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.allow_control_characters = true);
+    let mut watcher = broker.watcher("a\tb");
+    broker.publish(Version::V5, &message("a\tb", QoS::AtMostOnce, b"x"));
+    watcher.expect_message("a\tb", b"x");
+}

@@ -1,0 +1,94 @@
+//! The `[quotas]` section.
+
+use quorate_model::quota::Quotas;
+
+use super::declare::section;
+use crate::value::byte_size::ByteSize;
+use crate::value::syntax::{integer, size};
+
+section! {
+    /// Limits on what clients store in the cluster. Sizes are estimates of the memory on one node.
+    /// The values of the leading core apply to all nodes, so use the same values on all cores.
+    pub struct QuotasConfig {
+        /// Maximum size of all routes, which every node holds. A route is a topic filter and a node
+        /// that subscribes to it. Further subscriptions are refused.
+        #[key(size(1..=u64::MAX), default = "4GB")]
+        pub max_route_bytes: ByteSize,
+
+        /// Maximum size of all persistent sessions and their subscriptions, which every core holds.
+        /// Further sessions and subscriptions are refused.
+        #[key(size(1..=u64::MAX), default = "4GB")]
+        pub max_session_bytes: ByteSize,
+
+        /// Maximum size of all wills, which every core holds. Further connections with a will are
+        /// refused.
+        #[key(size(1..=u64::MAX), default = "2GB")]
+        pub max_will_bytes: ByteSize,
+
+        /// Maximum size of all retained messages, which every node holds. A message takes about 500
+        /// bytes more than its topic and payload. Further messages are not retained.
+        #[key(size(1..=u64::MAX), default = "1GB")]
+        pub max_retained_bytes: ByteSize,
+
+        /// Maximum number of retained messages, or "off" to limit only their size. The percentages
+        /// below do not apply to it, so a single client can reach it.
+        #[key(integer(1..=u32::MAX).or_off(), default = "off")]
+        pub max_retained_messages: Option<u32>,
+
+        /// Maximum number of distinct complex filter shapes on each node, and among all persistent
+        /// sessions. A shape is a filter's number of levels and the positions of its wildcards. It
+        /// is complex if the filter has a + and more than 8 levels, unless it has at most 12 levels
+        /// and all of its + are adjacent.
+        #[key(integer(0..=u32::MAX), default = 256)]
+        pub max_complex_shapes: u32,
+
+        /// Maximum number of clients of one principal in the cluster, or "off" for no limit. An
+        /// offline persistent session counts for as long as a node holds it.
+        #[key(integer(1..=u32::MAX).or_off(), default = "off")]
+        pub max_clients_per_principal: Option<u32>,
+
+        /// Percentage of each of the four sizes, and of mqtt.max_sessions, that one principal may
+        /// use. An anonymous client is a principal of its own.
+        #[key(integer(1..=100), default = 75)]
+        pub principal_percent: u8,
+
+        /// Percentage of quotas.max_retained_bytes and of quotas.max_complex_shapes that one client
+        /// may use.
+        #[key(integer(1..=100), default = 25)]
+        pub client_percent: u8,
+
+        /// Percentage of each of the four sizes that is reserved for principals that use at most
+        /// 16KB of it.
+        #[key(integer(0..=100), default = 10)]
+        pub reserve_percent: u8,
+    }
+}
+
+impl QuotasConfig {
+    /// The form in which the cluster replicates this section.
+    pub fn values(&self) -> Quotas {
+        let or_unlimited = |limit: Option<u32>| limit.map_or(u64::MAX, u64::from);
+        Quotas {
+            route_bytes: self.max_route_bytes.bytes(),
+            session_bytes: self.max_session_bytes.bytes(),
+            will_bytes: self.max_will_bytes.bytes(),
+            retained_bytes: self.max_retained_bytes.bytes(),
+            retained_messages: or_unlimited(self.max_retained_messages),
+            complex_shapes: self.max_complex_shapes.into(),
+            clients_per_principal: or_unlimited(self.max_clients_per_principal),
+            principal_percent: self.principal_percent.into(),
+            client_percent: self.client_percent.into(),
+            reserve_percent: self.reserve_percent.into(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_match_those_of_the_state_machine() {
+        assert_eq!(QuotasConfig::default().values(), Quotas::DEFAULT);
+    }
+}

@@ -1,0 +1,27 @@
+//! The leader's task that puts its `[quotas]` section into force for the whole cluster.
+
+use std::time::Duration;
+
+use quorate_model::state::command::Command;
+
+use crate::leader_task::leader_task;
+use crate::state::core::Core;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) async fn run(core: Core) {
+    leader_task(core.replica(), CHECK_INTERVAL, |()| check(&core)).await;
+}
+
+async fn check(core: &Core) {
+    let quotas = core.config().quotas;
+    if core.read_local(|state| *state.view().quotas() == quotas) {
+        return;
+    }
+    let command = Command::set_quotas(&quotas);
+    match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
+        Ok(_) => tracing::info!(?quotas, "applied this core's quotas to the cluster"),
+        Err(error) => tracing::warn!(%error, "failed to apply this core's quotas; will retry"),
+    }
+}

@@ -1,0 +1,200 @@
+//! Quotas on what clients store in the cluster, and the usage that is checked against them.
+//!
+//! Each table has a *ceiling*, in bytes of estimated memory. One principal may use a share of it,
+//! and the last part is a *reserve* for principals that use little. An anonymous client is a
+//! principal of its own. Only growth is checked, so lowering a quota evicts nothing.
+//!
+//! The quotas are a replicated setting, so that every replica applies the same ones.
+
+use std::collections::BTreeMap;
+
+use crate::limits::{CommandLimit, Resource, Scope};
+
+/// A principal that uses at most this much of a table is limited only by the ceiling.
+pub const SMALL_USAGE_BYTES: u64 = 16 * 1024;
+
+pub(crate) const SETTING_KEY: &str = "quotas";
+
+const GIB: u64 = 1 << 30;
+
+/// The keys of the `[quotas]` section. `u64::MAX` stands for no limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quotas {
+    pub route_bytes: u64,
+    pub session_bytes: u64,
+    pub will_bytes: u64,
+    pub retained_bytes: u64,
+    pub retained_messages: u64,
+    pub complex_shapes: u64,
+    pub clients_per_principal: u64,
+    pub principal_percent: u64,
+    pub client_percent: u64,
+    pub reserve_percent: u64,
+}
+
+/// The limit that a request would exceed, and its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Exceeded {
+    pub kind: CommandLimit,
+    pub limit: u64,
+}
+
+impl Quotas {
+    /// In force while the setting is absent.
+    pub const DEFAULT: Self = Self {
+        route_bytes: 4 * GIB,
+        session_bytes: 4 * GIB,
+        will_bytes: 2 * GIB,
+        retained_bytes: GIB,
+        retained_messages: u64::MAX,
+        complex_shapes: 256,
+        clients_per_principal: u64::MAX,
+        principal_percent: 75,
+        client_percent: 25,
+        reserve_percent: 10,
+    };
+
+    pub const fn ceiling(&self, resource: Resource) -> u64 {
+        match resource {
+            Resource::RouteBytes => self.route_bytes,
+            Resource::SessionBytes => self.session_bytes,
+            Resource::WillBytes => self.will_bytes,
+            Resource::RetainedBytes => self.retained_bytes,
+            Resource::RetainedMessages => self.retained_messages,
+            Resource::ComplexShapes => self.complex_shapes,
+            Resource::ClientsPerPrincipal => self.clients_per_principal,
+        }
+    }
+
+    /// Checks `usage` against one of the limits on `resource`.
+    pub fn check(&self, resource: Resource, scope: Scope, usage: u64) -> Result<(), Exceeded> {
+        let percent = match scope {
+            Scope::Ceiling => 100,
+            Scope::Reserve => 100_u64.saturating_sub(self.reserve_percent),
+            Scope::Principal => self.principal_percent,
+            Scope::Client => self.client_percent,
+        };
+        let limit = u128::from(self.ceiling(resource)) * u128::from(percent) / 100;
+        let limit = u64::try_from(limit).unwrap_or(u64::MAX);
+        let kind = CommandLimit::Quota(resource, scope);
+        match usage <= limit {
+            true => Ok(()),
+            false => Err(Exceeded { kind, limit }),
+        }
+    }
+
+    /// Checks whether a table may grow to `total` bytes, of which the principal that causes the
+    /// growth would then use `own`.
+    pub fn check_growth(&self, resource: Resource, total: u64, own: u64) -> Result<(), Exceeded> {
+        self.check(resource, Scope::Ceiling, total)?;
+        if own > SMALL_USAGE_BYTES {
+            self.check(resource, Scope::Principal, own)?;
+            self.check(resource, Scope::Reserve, total)?;
+        }
+        Ok(())
+    }
+
+    /// The value of the setting: decimal numbers, separated by spaces.
+    pub(crate) fn encode(&self) -> String {
+        let ceilings = Resource::ALL.map(|resource| self.ceiling(resource));
+        let shares = [
+            self.principal_percent,
+            self.client_percent,
+            self.reserve_percent,
+        ];
+        let numbers: Vec<String> = ceilings.iter().chain(&shares).map(u64::to_string).collect();
+        numbers.join(" ")
+    }
+
+    pub(crate) fn decode(setting: &str) -> Option<Self> {
+        let mut numbers = setting.split(' ');
+        let mut next = || numbers.next()?.parse::<u64>().ok();
+        Some(Self {
+            route_bytes: next()?,
+            session_bytes: next()?,
+            will_bytes: next()?,
+            retained_bytes: next()?,
+            retained_messages: next()?,
+            complex_shapes: next()?,
+            clients_per_principal: next()?,
+            principal_percent: next()?,
+            client_percent: next()?,
+            reserve_percent: next()?,
+        })
+    }
+}
+
+/// The usage of one table, in total and by principal. It is derived from the rows, and has at most
+/// one entry per row. A `user` of `None` counts only towards the total.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Usage {
+    total: u64,
+    by_user: BTreeMap<Box<str>, u64>,
+}
+
+impl Usage {
+    pub(crate) const fn total(&self) -> u64 {
+        self.total
+    }
+
+    pub(crate) fn of(&self, user: &str) -> u64 {
+        self.by_user.get(user).copied().unwrap_or(0)
+    }
+
+    /// `amount` must not be zero.
+    pub(crate) fn add(&mut self, user: Option<&str>, amount: u64) {
+        self.total += amount;
+        let Some(user) = user else {
+            return;
+        };
+        if let Some(used) = self.by_user.get_mut(user) {
+            *used += amount;
+        } else {
+            self.by_user.insert(user.into(), amount);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, user: Option<&str>, amount: u64) {
+        self.total -= amount;
+        if let Some(user) = user
+            && let Some(used) = self.by_user.get_mut(user)
+        {
+            *used -= amount;
+            if *used == 0 {
+                self.by_user.remove(user);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn setting_round_trips() {
+        let setting = "1 2 3 4 5 6 7 8 9 10";
+        assert_eq!(Quotas::decode(setting).unwrap().encode(), setting);
+        assert_eq!(Quotas::decode("1 2"), None);
+    }
+
+    #[test]
+    fn large_principal_leaves_a_share_and_all_large_ones_leave_the_reserve() {
+        let (quotas, resource) = (Quotas::DEFAULT, Resource::RetainedBytes);
+        let percent = |percent| quotas.retained_bytes / 100 * percent;
+        for (total, own, scope) in [
+            (percent(74), percent(74), None),
+            (percent(76), percent(76), Some(Scope::Principal)),
+            (percent(89), percent(10), None),
+            (percent(91), percent(10), Some(Scope::Reserve)),
+            (percent(99), SMALL_USAGE_BYTES, None),
+            (percent(101), 1, Some(Scope::Ceiling)),
+        ] {
+            let exceeded = quotas.check_growth(resource, total, own).err();
+            assert_eq!(
+                exceeded.map(|exceeded| exceeded.kind),
+                scope.map(|scope| CommandLimit::Quota(resource, scope))
+            );
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Checks claims and subscriptions against the quotas before their handlers run. The tables keep
+//! the usage up to date as rows come and go.
+
+use crate::access::UserName;
+use crate::limits::{Resource, Scope};
+use crate::quota::{Exceeded, SMALL_USAGE_BYTES};
+use crate::routing::route_bytes;
+use crate::session::client_id::ClientId;
+use crate::session::will::Will;
+use crate::session::{
+    PersistentSession, PersistentSubscription, SessionRequest, Subscription, is_logged_for_group,
+};
+use crate::state::apply::transaction::Transaction;
+use crate::state::command::Command;
+use crate::topic::filter::TopicFilter;
+use crate::topic::shape::Shape;
+
+pub(super) fn check(tx: &Transaction<'_>, command: &Command) -> Result<(), Exceeded> {
+    match command {
+        Command::ClaimWithWill { client, will, .. } => check_will(tx, client, will),
+        Command::ClaimSession { client, request } => check_claim(tx, client, request),
+        Command::Subscribe { client, request } => {
+            check_subscription(tx, client, &request.subscription)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks only the ceiling. A route serves all subscribers on its node, so the brokers enforce the
+/// principals' shares.
+pub(super) fn check_route(tx: &Transaction<'_>, filter: &TopicFilter) -> Result<(), Exceeded> {
+    let total = tx.view.route_bytes() + route_bytes(filter) as u64;
+    (tx.view.quotas()).check(Resource::RouteBytes, Scope::Ceiling, total)
+}
+
+fn check_claim(
+    tx: &Transaction<'_>,
+    client: &ClientId,
+    request: &SessionRequest,
+) -> Result<(), Exceeded> {
+    let user = request.user.as_ref().map(UserName::as_str);
+    let owner = tx.core.owner(client);
+    if let Some(user) = user
+        && owner.is_none_or(|owner| owner.user() != Some(user))
+    {
+        let clients = tx.core.clients.of(user) + 1;
+        (tx.view.quotas()).check(Resource::ClientsPerPrincipal, Scope::Ceiling, clients)?;
+    }
+    if let Some(will) = &request.will {
+        check_will(tx, client, will)?;
+    }
+    let may_create = request.expiry_s > 0 || request.has_local_state;
+    if may_create && !tx.core.rows.sessions.contains(client) {
+        let size = PersistentSession::ROW_OVERHEAD_BYTES + client.as_str().len();
+        check_session_growth(tx, user, client, size)?;
+    }
+    Ok(())
+}
+
+/// A will that is no larger than the one it replaces is always accepted.
+fn check_will(tx: &Transaction<'_>, client: &ClientId, will: &Will) -> Result<(), Exceeded> {
+    let size = will.row_size(client) as u64;
+    let freed = tx.core.will(client).map_or(0, |stored| stored.size(client)) as u64;
+    if size <= freed {
+        return Ok(());
+    }
+    let (usage, growth) = (&tx.core.will_bytes, size - freed);
+    let own = will.user().map_or(size, |user| usage.of(user) + growth);
+    (tx.view.quotas()).check_growth(Resource::WillBytes, usage.total() + growth, own)
+}
+
+fn check_subscription(
+    tx: &Transaction<'_>,
+    client: &ClientId,
+    subscription: &Subscription,
+) -> Result<(), Exceeded> {
+    let filter = &subscription.filter;
+    let previous = tx.core.subscription(client, filter);
+    let needs_routes = subscription.is_logged() || is_logged_for_group(filter, subscription.params);
+    if needs_routes && previous.is_none_or(|previous| previous.params.qos < subscription.params.qos)
+    {
+        check_route(tx, filter)?;
+    }
+    if previous.is_some() {
+        return Ok(());
+    }
+    let shapes = &tx.core.sessions.complex_shapes;
+    if Shape::if_complex(filter.pattern()).is_some_and(|shape| !shapes.contains(&shape)) {
+        let count = shapes.complex_count() as u64 + 1;
+        (tx.view.quotas()).check(Resource::ComplexShapes, Scope::Ceiling, count)?;
+    }
+    let session = tx.core.rows.sessions.get(client);
+    let size = PersistentSubscription::size(client, filter);
+    check_session_growth(tx, session.and_then(PersistentSession::user), client, size)
+}
+
+fn check_session_growth(
+    tx: &Transaction<'_>,
+    user: Option<&str>,
+    client: &ClientId,
+    growth: usize,
+) -> Result<(), Exceeded> {
+    let (usage, quotas) = (&tx.core.sessions.bytes, tx.view.quotas());
+    let total = usage.total() + growth as u64;
+    let mut own = user.map_or(0, |user| usage.of(user)) + growth as u64;
+    // The limits per client bound an anonymous session, so it only matters whether the session is
+    // small enough to use the reserve.
+    if user.is_none()
+        && quotas
+            .check(Resource::SessionBytes, Scope::Reserve, total)
+            .is_err()
+    {
+        let mut subscriptions = tx.core.subscriptions_of(client);
+        while own <= SMALL_USAGE_BYTES
+            && let Some(subscription) = subscriptions.next()
+        {
+            own += PersistentSubscription::size(client, &subscription.filter) as u64;
+        }
+    }
+    quotas.check_growth(Resource::SessionBytes, total, own)
+}

@@ -1,0 +1,178 @@
+//! Tests of the ceilings and of the shares of principals and clients. `TestCluster` checks after
+//! every entry that the usage equals that derived from the rows.
+
+use super::*;
+use crate::access::WillAuthor;
+use crate::limits::{Resource, Scope};
+use crate::quota::Quotas;
+use crate::session::will::Will;
+
+const MIB: u64 = 1 << 20;
+
+fn cluster_with(configure: impl FnOnce(&mut Quotas)) -> TestCluster {
+    let (mut cluster, mut quotas) = (TestCluster::formed(), Quotas::DEFAULT);
+    configure(&mut quotas);
+    cluster.accepts(Command::set_quotas(&quotas));
+    assert_eq!(*cluster.snapshot_round_trip().view().quotas(), quotas);
+    cluster
+}
+
+/// Runs numbered commands until one is rejected. Returns its number and the quota that it exceeded.
+fn fill(cluster: &mut TestCluster, command: impl Fn(usize) -> Command) -> (usize, Resource, Scope) {
+    for number in 0..1_000 {
+        match cluster.run(command(number)) {
+            Reply::Rejected(Rejection::TooLarge {
+                kind: CommandLimit::Quota(resource, scope),
+                ..
+            }) => return (number, resource, scope),
+            Reply::Rejected(rejection) => panic!("{rejection}"),
+            _ => {}
+        }
+    }
+    panic!("no quota was reached");
+}
+
+fn retain_as(user: Option<&str>, client: u64, name: &str, bytes: usize) -> Command {
+    let message = message(&"x".repeat(bytes));
+    retain(name, message, RetainedOwner::new(user, client))
+}
+
+fn session_of(user: &str, expected: Option<Epoch>) -> SessionRequest {
+    SessionRequest {
+        user: Some(UserName::new(user).unwrap()),
+        adopts_anonymous: true,
+        ..session(expected, 60)
+    }
+}
+
+#[test]
+fn neither_a_client_nor_a_principal_can_fill_the_retained_store() {
+    let mut cluster = cluster_with(|quotas| quotas.retained_bytes = MIB);
+    // Each message is charged 20,480 bytes, about 2 % of the ceiling.
+    let large =
+        |user, client, number| retain_as(user, client, &format!("{client}/{number}"), 20_000);
+    let (fleet, resource) = (Some("fleet"), Resource::RetainedBytes);
+    let one_client = fill(&mut cluster, |number| large(fleet, 0, number));
+    assert_eq!(one_client, (12, resource, Scope::Client));
+    let its_principal = fill(&mut cluster, |number| large(fleet, 1 + number as u64, 0));
+    assert_eq!(its_principal, (26, resource, Scope::Principal));
+    let others = fill(&mut cluster, |number| large(None, 100 + number as u64, 0));
+    assert_eq!(others, (8, resource, Scope::Reserve));
+    cluster.accepts(retain_as(None, 999, "small", 100));
+
+    // At the quota, a message can be replaced, but cannot grow until another is cleared.
+    cluster.accepts(large(fleet, 0, 0));
+    let larger = retain_as(fleet, 0, "0/0", 40_000);
+    assert!(cluster.run(larger.clone()).into_result().is_err());
+    cluster.accepts(Command::ClearRetained {
+        topic: topic("0/1"),
+    });
+    cluster.accepts(larger);
+    cluster.snapshot_round_trip();
+}
+
+#[test]
+fn lowered_retained_count_evicts_nothing_and_allows_replacement() {
+    let mut cluster = cluster_with(|quotas| quotas.retained_messages = 2);
+    let filled = fill(&mut cluster, |number| retain_bytes(&number.to_string(), 1));
+    assert_eq!(filled, (2, Resource::RetainedMessages, Scope::Ceiling));
+    cluster.accepts(Command::set_quotas(&Quotas {
+        retained_messages: 1,
+        ..Quotas::DEFAULT
+    }));
+    cluster.accepts(retain_bytes("0", 1_000));
+    assert_eq!(cluster.state.view().retained_count(), 2);
+}
+
+#[test]
+fn principal_cannot_fill_the_sessions_and_is_charged_for_adopted_ones() {
+    let mut cluster = cluster_with(|quotas| quotas.session_bytes = MIB);
+    let long = |number: usize| format!("{number}/{}", "x".repeat(60_000));
+    let epoch = cluster.grant(1, "a", session(None, 60)).epoch;
+    for number in 0..10 {
+        cluster.run(subscribe("a", epoch, &long(number), QoS::AtLeastOnce));
+    }
+    cluster.run(leave_session("a", epoch, Some(60)));
+    let epoch = cluster
+        .grant(1, "a", session_of("fleet", Some(epoch)))
+        .epoch;
+    let more = |number: usize| subscribe("a", epoch, &long(10 + number), QoS::AtLeastOnce);
+    assert_eq!(
+        fill(&mut cluster, more),
+        (3, Resource::SessionBytes, Scope::Principal)
+    );
+    let create = |number: usize| claim_session(&number.to_string(), session_of("fleet", None));
+    assert_eq!(fill(&mut cluster, create).2, Scope::Principal);
+    // Existing sessions resume, and other principals are unaffected.
+    cluster.grant(1, "a", session_of("fleet", Some(epoch)));
+    let epoch = cluster.grant(1, "b", session(None, 60)).epoch;
+    let anonymous = |number| subscribe("b", epoch, &long(number), QoS::AtLeastOnce);
+    assert_eq!(
+        fill(&mut cluster, anonymous),
+        (2, Resource::SessionBytes, Scope::Reserve)
+    );
+    cluster.grant(1, "c", session_of("other", None));
+    cluster.snapshot_round_trip();
+}
+
+#[test]
+fn principal_cannot_fill_the_wills() {
+    let mut cluster = cluster_with(|quotas| quotas.will_bytes = MIB);
+    let claim_as = |user: &str, number: usize| {
+        let request = session_of(user, None);
+        let author = WillAuthor {
+            user: request.user.clone(),
+            address: "::1".parse().unwrap(),
+            is_stored_user: true,
+            is_granted: false,
+        };
+        let will = Some(Will {
+            author: Some(Box::new(author)),
+            ..will(&"x".repeat(100_000), 0)
+        });
+        claim_session(
+            &format!("{user}{number}"),
+            SessionRequest { will, ..request },
+        )
+    };
+    let filled = fill(&mut cluster, |number| claim_as("fleet", number));
+    assert_eq!(filled, (7, Resource::WillBytes, Scope::Principal));
+    assert!(cluster.run(claim_as("other", 0)).into_result().is_ok());
+}
+
+#[test]
+fn clients_of_a_principal_are_limited_but_may_reconnect() {
+    let mut cluster = cluster_with(|quotas| quotas.clients_per_principal = 2);
+    let connect = |number: usize| claim_session(&number.to_string(), session_of("fleet", None));
+    assert_eq!(
+        fill(&mut cluster, connect),
+        (2, Resource::ClientsPerPrincipal, Scope::Ceiling)
+    );
+    let request = session_of("fleet", cluster.epoch_of("0"));
+    let epoch = cluster.grant(1, "0", request).epoch;
+    cluster.accepts(release("0", epoch));
+    cluster.grant(1, "2", session_of("fleet", None));
+}
+
+#[test]
+fn persistent_sessions_share_a_budget_of_complex_shapes() {
+    let mut cluster = TestCluster::formed();
+    let epoch = cluster.grant(1, "a", session(None, 60)).epoch;
+    let deep = |level: &str, number: usize| {
+        let filter = level.repeat(12 + number) + "+";
+        subscribe("a", epoch, &filter, QoS::AtMostOnce)
+    };
+    let filled = fill(&mut cluster, |number| deep("x/", number));
+    assert_eq!(filled, (256, Resource::ComplexShapes, Scope::Ceiling));
+    let simple = subscribe("a", epoch, "a/+/b/+/c/+/#", QoS::AtMostOnce);
+    for command in [deep("y/", 0), simple] {
+        assert!(cluster.run(command).into_result().is_ok());
+    }
+}
+
+#[test]
+fn routes_have_a_ceiling() {
+    let mut cluster = cluster_with(|quotas| quotas.route_bytes = 1_000);
+    let filled = fill(&mut cluster, |number| add_route(&number.to_string()));
+    assert_eq!(filled, (5, Resource::RouteBytes, Scope::Ceiling));
+}
