@@ -39,7 +39,7 @@ use crate::ids::{PendingAckId, SessionHandle, SessionKey};
 use crate::message_log::LogWaiter;
 use crate::peers::Transmission;
 use crate::persistent::{AppendHandler, Appender, LogReader};
-use crate::proposals::{AppendSlot, Continuation, ForwardedTo, Publisher};
+use crate::proposals::{AppendSlot, ClientWill, Continuation, ForwardedTo, Publisher};
 use crate::retained;
 use crate::routing::{GroupSelection, Router};
 use crate::session::Sessions;
@@ -182,7 +182,7 @@ impl PublishHandler<'_> {
             transmission: self.transmission(session, inbound),
             will_ack: None,
         };
-        self.publish(&message, &origin);
+        self.publish(&message, &origin, None);
         self.publishes.properties = properties;
     }
 
@@ -231,13 +231,13 @@ impl PublishHandler<'_> {
         Some(forwarded.transmission(id, inbound.publish.duplicate))
     }
 
-    fn publish(&mut self, message: &MessageRef<'_>, origin: &Origin) {
+    fn publish(&mut self, message: &MessageRef<'_>, origin: &Origin, will: Option<&ClientWill>) {
         let (shared, now) = (self.shared, self.turn.now());
         self.turn.counters().published += u64::from(!origin.is_delivered);
-        let retain = message
-            .meta
-            .retain
-            .then(|| retained::retain_command(shared, message, now));
+        let retain = message.meta.retain.then(|| {
+            let entry = origin.session.map(|session| &self.sessions[session]);
+            retained::retain_command(shared, message, retained::owner(entry, will), now)
+        });
         let retain_action = match &retain {
             None => RetainAction::NotRequested,
             Some(_) if !origin.is_delivered && shared.proposals.is_at_hard_limit() => {
@@ -420,10 +420,10 @@ impl PublishHandler<'_> {
         if plan.is_live {
             // Supersede any retained message for this topic that a peer has forwarded but that the
             // view does not show yet.
-            let (quota, control) = (self.shared.config.retained_quota(), &*self.shared.control);
+            let control = &*self.shared.control;
             self.shared
                 .pending_retained
-                .record_local(message, control, quota, self.turn.now());
+                .record_local(message, control, self.turn.now());
             forwarded_to = self.forwarder.routes().forwarded_to(&command);
         }
         let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
@@ -492,8 +492,7 @@ impl PublishHandler<'_> {
         if self.shared.not_retained_warning.should_log(self.turn.now()) {
             tracing::warn!(
                 messages = total,
-                "messages not retained: mqtt.max_retained_messages or \
-                 mqtt.max_retained_bytes reached, or message too large"
+                "messages not retained: a quota was reached, or the message is too large"
             );
         }
         let session = publisher.and_then(|publisher| self.sessions.resolve(publisher.session));

@@ -41,7 +41,7 @@ impl PublishHandler<'_> {
             will_ack: Some(ack_id),
             ..Origin::default()
         };
-        self.publish(&message, &origin);
+        self.publish(&message, &origin, Some(will));
         self.confirm(ack_id);
     }
 

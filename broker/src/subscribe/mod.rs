@@ -204,8 +204,8 @@ impl SubscribeHandler<'_> {
         }
         let is_overloaded = self.subscriptions.subscribes.is_full();
         let (shared, entry) = (self.shared, &mut self.sessions[session]);
-        let admitted =
-            admission::admit(entry, (&filter, options.qos), is_overloaded, &shared.limits);
+        let now = self.turn.now();
+        let admitted = admission::admit(entry, (&filter, options.qos), is_overloaded, shared, now);
         let client = entry.session.client_id();
         if let Err(reason) = admitted {
             if reason == ReasonCode::NotAuthorized {
@@ -330,6 +330,12 @@ impl SubscribeHandler<'_> {
             },
         };
         entry.propose(command, Continuation::Subscription(slot), self.turn);
+    }
+
+    /// Records why the cluster rejected a filter's command. The result itself follows.
+    pub(crate) fn on_quota_exceeded(&mut self, slot: FilterSlot) {
+        let pending = self.subscriptions.subscribes.get_mut(slot.subscribe);
+        pending.filters[slot.filter].reason_code = ReasonCode::QuotaExceeded.byte();
     }
 
     /// Handles the result of the `AddRoute` command for one filter of a pending SUBSCRIBE.

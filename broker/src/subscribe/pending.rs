@@ -287,8 +287,9 @@ impl PendingFilter {
         self.reason_code < ReasonCode::UnspecifiedError.byte()
     }
 
+    /// Refuses the filter, keeping any more specific error code that it already has.
     pub(super) fn refuse(&mut self) {
-        self.reason_code = ReasonCode::UnspecifiedError.byte();
+        self.reason_code = self.reason_code.max(ReasonCode::UnspecifiedError.byte());
     }
 
     /// A node that lacks this revision would acknowledge messages that the subscription misses. A

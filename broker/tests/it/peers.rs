@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use quorate_broker::{Broker, BrokerConfig, ControlPlane, Peers, ServingLease};
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::ids::{Incarnation, NodeId};
-use quorate_model::retained::{Message, QoS, RetainedQuota};
+use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::state::change::Change;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
@@ -292,7 +292,7 @@ fn retain_command(payload: &[u8]) -> Command {
             properties: Vec::new(),
             expires: None,
         },
-        quota: RetainedQuota::UNLIMITED,
+        owner: RetainedOwner::default(),
     }
 }
 

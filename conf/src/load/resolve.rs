@@ -136,6 +136,7 @@ pub(super) fn extract(layers: &mut Layers) -> Result<Config, Problem> {
         listeners: extract_listeners(layers)?,
         mqtt: layers.extract("mqtt")?,
         sessions: layers.extract("sessions")?,
+        quotas: layers.extract("quotas")?,
         auth: layers.extract("auth")?,
         auth_jwt: layers.extract("auth.jwt")?,
         auth_http: layers.extract("auth.http")?,

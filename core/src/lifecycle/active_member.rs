@@ -50,7 +50,7 @@ use crate::peers::sync::PeerSync;
 use crate::raft::membership::{FormError, form};
 use crate::raft::supervisor::CoreFailure;
 use crate::runtime::new_task_group;
-use crate::sessions::wills;
+use crate::sessions::{quotas, wills};
 use crate::state::core::Core;
 use crate::state::members::core_peers;
 
@@ -249,6 +249,7 @@ impl ActiveMember {
         let lease_deadline = lease_agent.watch_lease_deadline();
         lease_agent.spawn(&tasks);
         tasks.spawn(leases.expire_leases());
+        tasks.spawn(quotas::run(core.clone()));
         tasks.spawn(wills::run(core.clone()));
         tasks.spawn(disk_space::clear_stale_flags(core.clone()));
         tasks.spawn(disk_space::monitor(

@@ -20,3 +20,9 @@ pub struct Owner {
     /// The nodes that wait for the owner to close the client's connection.
     pub waiters: Box<[NodeId]>,
 }
+
+impl Owner {
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.user.as_ref().map(UserName::as_str)
+    }
+}

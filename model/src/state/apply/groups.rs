@@ -8,14 +8,13 @@
 //! `NodeId::LOG` is not a node: it stands for the message log in the route table.
 
 use crate::ids::{NodeId, Timestamp};
-use crate::limits::{CommandLimit, MAX_SESSION_BYTES};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
 use crate::session::{
     Cursor, PersistentSession, PersistentSubscription, SubscriptionParams, is_logged_for_group,
 };
-use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
-use crate::state::apply::{routes_and_retained, sessions};
+use crate::state::apply::transaction::{CommandResult, Transaction};
+use crate::state::apply::{quotas, routes_and_retained, sessions};
 use crate::state::reply::Reply;
 use crate::topic::filter::TopicFilter;
 
@@ -35,8 +34,8 @@ pub(super) fn add_group_route(tx: &mut Transaction<'_>, filter: &TopicFilter) ->
     let size = PersistentSession::ROW_OVERHEAD_BYTES
         + group.as_str().len()
         + PersistentSubscription::size(&group, filter);
-    if must_create && !tx.core.sessions.has_capacity_for(size) {
-        return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
+    if must_create {
+        quotas::check_session_growth(tx, None, &group, size)?;
     }
     routes_and_retained::add_route(tx, filter)?;
     if is_stale {
