@@ -43,7 +43,7 @@ pub use sections::listeners::{
 };
 pub use sections::log::{LogConfig, LogFormat};
 pub use sections::mqtt::{MqttConfig, SharedStrategy};
-pub use sections::node::NodeConfig;
+pub use sections::node::{MemoryLimit, NodeConfig};
 pub use sections::sessions::SessionsConfig;
 pub use sections::transport::{Pki, TransportConfig};
 pub use value::byte_size::{ByteSize, ByteSizeError};

@@ -11,6 +11,8 @@ pub struct Limits {
     pub max_packet_bytes: u32,
     /// Maximum number of unacknowledged QoS 1 and 2 messages sent to a client.
     pub max_inflight: NonZeroU16,
+    /// No further QoS 1 or 2 message is sent while this many bytes are kept for retransmission.
+    pub max_inflight_bytes: usize,
     /// Maximum number of unacknowledged QoS 1 and 2 messages received from an MQTT 5 client.
     pub receive_maximum: NonZeroU16,
     /// Maximum total size of the messages queued for a client.
@@ -64,6 +66,7 @@ impl Default for Limits {
         Self {
             max_packet_bytes: 1024 * 1024,
             max_inflight: non_zero(32),
+            max_inflight_bytes: 4 * 1024 * 1024,
             receive_maximum: non_zero(1024),
             max_queue_bytes: 1024 * 1024,
             max_queue_messages: 10_000,

@@ -58,6 +58,11 @@ section! {
         #[key(integer(1..=MAX_INFLIGHT), default = 32)]
         pub max_inflight: NonZeroU16,
 
+        /// Maximum total size of the unacknowledged messages that are kept for retransmission to
+        /// one client. Further messages wait in its queue. One message may exceed it.
+        #[key(size(1..=MAX_MEMORY_BYTES), default = "4MB")]
+        pub max_inflight_bytes: ByteSize,
+
         /// Maximum number of unacknowledged QoS 1 and 2 messages that one MQTT 5 client may send (1
         /// to 65535). Sent to the client as the server's Receive Maximum.
         #[key(integer(1..=65535), default = 1024)]
@@ -122,13 +127,13 @@ section! {
         #[key(size(1..=MAX_MEMORY_BYTES), default = "16MB")]
         pub max_subscription_bytes: ByteSize,
 
-        /// Maximum number of retained messages in the cluster. Further messages are delivered to
-        /// subscribers but not retained. Use the same value on all nodes that serve clients.
+        /// Maximum number of retained messages in the cluster. Further messages are refused, or at
+        /// QoS 0 delivered but not retained. Use the same value on all nodes that serve clients.
         #[key(integer(1..=u32::MAX), default = 1000000)]
         pub max_retained_messages: u32,
 
         /// Maximum total size of the retained messages in the cluster, including their topics and
-        /// properties. Further messages are delivered to subscribers but not retained. The cluster
+        /// properties. Further messages are refused, or at QoS 0 only delivered. The cluster
         /// never retains more than 1GB. Use the same value on all nodes that serve clients.
         #[key(size(1..=MAX_MEMORY_BYTES), default = "1GB")]
         pub max_retained_bytes: ByteSize,

@@ -8,13 +8,26 @@ use toml::Value;
 
 use super::declare::section;
 use crate::diagnostics::{ConfigError, Problem};
+use crate::value::byte_size::ByteSize;
 use crate::value::secret::Secret;
 use crate::value::syntax::{
-    Syntax, ValueType, items_of, node_name, path, secret, string, unknown_value,
+    Syntax, ValueType, items_of, node_name, path, secret, size, string, text_of, unknown_value,
 };
 
+/// A smaller limit would leave an idle node under memory pressure.
+const MIN_MEMORY_LIMIT_BYTES: u64 = 64 * 1024 * 1024;
+
+/// The value of `node.max_memory`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemoryLimit {
+    /// The limit of the process's cgroup, or else the machine's physical memory.
+    Auto,
+    Off,
+    Size(ByteSize),
+}
+
 section! {
-    /// The identity of this node and its credentials for joining a cluster.
+    /// The identity of this node, its resources and its credentials for joining a cluster.
     pub struct NodeConfig {
         /// Unique name of this node, as NAME@HOST. HOST is an IP address or domain name at which
         /// other nodes can reach it. The name cannot be changed once the node has data.
@@ -30,6 +43,13 @@ section! {
         /// working directory.
         #[key(path(), default = "quorate-data")]
         pub data_dir: PathBuf,
+
+        /// Memory that a node with MQTT listeners tries to stay within: a size, "off", or "auto"
+        /// for the limit of its cgroup or else the machine's physical memory. At 70% the node
+        /// disconnects the clients that hold the most memory, at 85% it refuses connections and
+        /// subscriptions, and at 92% it pauses publishers.
+        #[key(Syntax::new(ValueType::Size, memory_limit), default = "auto")]
+        pub max_memory: MemoryLimit,
 
         /// Secret shared by the cores, given inline or as file:///PATH. It admits a node with any
         /// roles without a join token, so do not give it to replicants. It must have at least 16
@@ -50,6 +70,19 @@ section! {
         /// node.replicant_secret is set. Unset by default.
         #[key(secret().optional(), example = "file:///etc/quorate/token")]
         pub token: Option<Secret>,
+    }
+}
+
+fn memory_limit(value: &Value) -> Result<(MemoryLimit, Value), ConfigError> {
+    match &*text_of(value) {
+        "auto" => Ok((MemoryLimit::Auto, value.clone())),
+        "off" => Ok((MemoryLimit::Off, value.clone())),
+        _ => {
+            let limit = size(MIN_MEMORY_LIMIT_BYTES..=u64::MAX)
+                .parse(value)
+                .map_err(|error| error.or_hint("`auto` and `off` are also accepted"))?;
+            Ok((MemoryLimit::Size(limit), Value::from(limit.to_string())))
+        }
     }
 }
 

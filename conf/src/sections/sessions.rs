@@ -37,8 +37,8 @@ section! {
         pub max_backlog_bytes: Option<ByteSize>,
 
         /// Free disk space that every core must have. Below it, messages that would be stored for
-        /// persistent sessions are rejected (MQTT 5 reason code 0x97; older clients are
-        /// disconnected) until space is freed. Use the same value on all cores.
+        /// persistent sessions are rejected (their publishers are disconnected, and
+        /// retransmit) until space is freed. Use the same value on all cores.
         #[key(size(1..=u64::MAX), default = "500MB")]
         pub min_free_disk: ByteSize,
     }

@@ -85,6 +85,13 @@ pub enum DropReason {
     NotAuthorized,
 }
 
+/// Counts of the messages that a session dropped after it had queued or sent them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LateDrops {
+    pub expired: u32,
+    pub too_large: u32,
+}
+
 /// The owned form of a `Delivery`, while it is queued or awaiting acknowledgement.
 #[derive(Clone, Debug)]
 pub(super) struct OutboundMessage {

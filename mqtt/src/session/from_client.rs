@@ -6,6 +6,9 @@
 //!     `-----> invalid --> DISCONNECT, or an ack with an error code
 //! ```
 //!
+//! Many clients ignore the reason code of an ack, so only a permanent refusal is reported in one.
+//! A temporary failure closes the connection instead, and the client retransmits.
+//!
 //! A persistent session can resume on another node, so its QoS 2 handshakes wait for the cluster: a
 //! PUBREL for a checkpoint, and a PUBCOMP until the message log, which deduplicates QoS 2 publishes
 //! by packet ID, has released the ID.
@@ -54,7 +57,7 @@ impl Session {
         outbox: &mut impl Outbox,
     ) -> Output<'a> {
         // Ignore packets that arrive after the session has started to close the connection.
-        if self.phase != Phase::Attached {
+        if self.phase != Phase::Attached || self.ignores(&packet) {
             return Output::Nothing;
         }
         self.record_activity(context.now);
@@ -114,6 +117,21 @@ impl Session {
         }
     }
 
+    /// Whether the packet would take effect ahead of a failed publish that the client has yet to
+    /// retransmit. PINGREQs are ignored too, so that the keep-alive bounds the wait for the close.
+    #[inline]
+    fn ignores(&self, packet: &Packet<'_>) -> bool {
+        let inbound = self.inbound.as_ref();
+        inbound.is_some_and(|inbound| inbound.is_close_pending)
+            && matches!(
+                packet,
+                Packet::Publish(_)
+                    | Packet::Subscribe(_)
+                    | Packet::Unsubscribe(_)
+                    | Packet::PingReq
+            )
+    }
+
     fn on_publish<'a>(
         &mut self,
         context: Context<'_>,
@@ -168,7 +186,7 @@ impl Session {
                 // The broker has already accepted the original, so only the PUBREC is needed.
                 Qos2State::Accepted => {
                     let slot = self.acks.reserve();
-                    self.send_ack_in_order(token, slot, ReasonCode::Success, outbox);
+                    return self.send_ack_in_order(token, slot, ReasonCode::Success, outbox);
                 }
                 // Subscribers already have the message, but it may not have been stored: either
                 // storing failed, or another node delivered it before the session was `Restored`
@@ -188,8 +206,7 @@ impl Session {
         self.unacked_qos1 += u16::from(publish.qos != QoS::ExactlyOnce);
         if let Some(reason) = payload_format_error(&publish) {
             // Reject only this message; the packet is well-formed, so the connection stays open.
-            self.send_ack_in_order(token, slot, reason, outbox);
-            return Output::Nothing;
+            return self.send_ack_in_order(token, slot, reason, outbox);
         }
         match publish.qos {
             // For QoS 2 the session keeps the slot, because a retransmission after a reconnect gets
@@ -270,11 +287,9 @@ impl Session {
             Err(ReasonCode::NotAuthorized) if !self.negotiated.version.is_v5() => {
                 ReasonCode::Success
             }
-            Err(reason) if !self.negotiated.version.is_v5() => return self.enter_closing(reason),
-            Err(reason) => to_ack_error_code(reason),
+            Err(reason) => to_failure_code(reason),
         };
-        self.send_ack_in_order(token, slot, reason, outbox);
-        Output::Nothing
+        self.send_ack_in_order(token, slot, reason, outbox)
     }
 
     /// Rejects a publish that reached the current subscribers but could not be stored. For QoS 2,
@@ -293,22 +308,26 @@ impl Session {
         let Some(slot) = slot.filter(|_| self.phase == Phase::Attached) else {
             return Output::Nothing;
         };
-        if !self.negotiated.version.is_v5() {
-            return self.enter_closing(reason);
-        }
-        self.send_ack_in_order(token, slot, to_ack_error_code(reason), outbox);
-        Output::Nothing
+        self.send_ack_in_order(token, slot, to_failure_code(reason), outbox)
+    }
+
+    /// Whether a publish that failed for `reason` closes the connection instead of getting an ack.
+    fn closes_connection(&self, reason: ReasonCode) -> bool {
+        reason == ReasonCode::ServerBusy || reason.is_error() && !self.negotiated.version.is_v5()
     }
 
     /// Sends the ack for `slot`, followed by any buffered acks that were waiting for it. If an
     /// earlier publish is still unacknowledged, buffers the ack instead.
+    ///
+    /// A close takes the place of its ack in this order. Closing sooner would make the client
+    /// retransmit, and so duplicate, the earlier publishes each time that this one fails.
     fn send_ack_in_order(
         &mut self,
         token: AckToken,
         slot: AckSlot,
         reason: ReasonCode,
         outbox: &mut impl Outbox,
-    ) {
+    ) -> Output<'static> {
         let ack = Ack {
             packet_id: token.packet_id,
             qos: token.qos,
@@ -316,15 +335,23 @@ impl Session {
         };
         let acks_ahead = self.acks.offset(slot);
         if acks_ahead > 0 {
-            return self.inbound().early_acks.insert(acks_ahead, ack);
+            let closes_connection = self.closes_connection(reason);
+            let inbound = self.inbound();
+            inbound.is_close_pending |= closes_connection;
+            inbound.early_acks.insert(acks_ahead, ack);
+            return Output::Nothing;
         }
         let mut next = Some(ack);
         while let Some(ack) = next {
+            if self.closes_connection(ack.reason) {
+                return self.send_disconnect_and_close(ack.reason, None, None, outbox);
+            }
             self.send_ack(ack, outbox);
             self.acks.advance();
             let inbound = self.inbound.as_mut();
             next = inbound.and_then(|inbound| inbound.early_acks.advance());
         }
+        Output::Nothing
     }
 
     fn send_ack(&mut self, ack: Ack, outbox: &mut impl Outbox) {
@@ -343,6 +370,9 @@ impl Session {
             if self.is_persistent {
                 inbound.sent_rejections.insert(ack.packet_id);
             }
+        }
+        if ack.reason.is_error() && self.is_persistent {
+            self.inbound().refused.insert(ack.packet_id);
         }
         outbox.send(&Packet::PubRec(acknowledgement));
     }
@@ -400,7 +430,11 @@ impl Session {
             }
         };
         let token = self.ack_token(id, QoS::ExactlyOnce);
-        match self.is_persistent {
+        // Some clients send a PUBREL even after an error PUBREC, and report the PUBCOMP's reason
+        // code as the result of the publish.
+        let inbound = self.inbound.as_mut();
+        let was_refused = inbound.is_some_and(|inbound| inbound.refused.remove(&id));
+        match self.is_persistent && !was_refused {
             // The message log must release the packet ID before the PUBCOMP lets the client reuse
             // it. This applies even to an unknown ID: the PUBLISH may have gone to another node.
             true => Output::Release(token, reason),
@@ -518,9 +552,11 @@ impl Session {
     }
 }
 
-/// Maps `reason` to an error code that a PUBACK or PUBREC may carry.
-fn to_ack_error_code(reason: ReasonCode) -> ReasonCode {
-    match reason.is_error() && PUBACK_PUBREC_CODES.contains(&reason) {
+/// Maps `reason` to an error code that a PUBACK or PUBREC may carry. Server Busy, which closes the
+/// connection, is kept.
+fn to_failure_code(reason: ReasonCode) -> ReasonCode {
+    let is_allowed = reason == ReasonCode::ServerBusy || PUBACK_PUBREC_CODES.contains(&reason);
+    match reason.is_error() && is_allowed {
         true => reason,
         false => ReasonCode::ImplementationSpecificError,
     }

@@ -26,6 +26,10 @@ pub(super) struct Inbound {
     /// Number of entries that count against the Receive Maximum.
     quota_used: usize,
     pub(super) early_acks: ReorderBuffer,
+    /// `early_acks` holds a failure that closes the connection once the earlier acks are sent.
+    pub(super) is_close_pending: bool,
+    /// The IDs whose latest PUBLISH on a persistent session's connection got an error PUBREC.
+    pub(super) refused: BTreeSet<PacketId>,
     /// IDs for which a persistent session has sent an error PUBREC. The broker drains them with
     /// [`super::Session::take_sent_rejections`], so that the cluster also frees them for reuse.
     pub(super) sent_rejections: BTreeSet<PacketId>,
@@ -48,8 +52,8 @@ pub(super) enum Qos2State {
     Pending,
     /// The broker accepted the message; only the PUBREL is outstanding.
     Accepted,
-    /// Current subscribers received the message, but storing it as a retained message failed. Until
-    /// the client has been sent an error PUBREC, it may retransmit the message.
+    /// Current subscribers received the message, but storing it failed. Unless the client is sent
+    /// an error PUBREC, it retransmits the message.
     DeliveredNotStored,
     /// Restored from a checkpoint: another node delivered the message, and the client may or may
     /// not have received the PUBREC.
@@ -110,6 +114,7 @@ impl Inbound {
             uses_quota: true,
             slot: Some(slot),
         };
+        self.refused.remove(&id);
         let previous = self.unreleased.insert(id, entry);
         assert!(previous.is_none(), "{id:?} is already awaiting PUBREL");
         self.quota_used += 1;
@@ -193,6 +198,8 @@ impl Inbound {
         self.aliases = Vec::new();
         self.quota_used = 0;
         self.early_acks = ReorderBuffer::default();
+        self.is_close_pending = false;
+        self.refused.clear();
         for entry in self.unreleased.values_mut() {
             entry.uses_quota = false;
             entry.slot = None;

@@ -49,6 +49,8 @@ pub(super) struct Inflight {
     /// Number of entries, always at the front, that have been sent on the current connection.
     sent_count: usize,
     quota_used: usize,
+    /// Total `memory_size` of the entries' messages.
+    bytes: usize,
     next_id: PacketId,
     /// Number of consecutive IDs, starting at `next_id`, that are known to be free.
     free_id_count: u16,
@@ -60,6 +62,7 @@ impl Inflight {
             entries: VecDeque::new(),
             sent_count: 0,
             quota_used: 0,
+            bytes: 0,
             next_id: PacketId::FIRST,
             free_id_count: 0,
         }
@@ -67,6 +70,18 @@ impl Inflight {
 
     pub(super) fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The messages whose receipt the client has not confirmed.
+    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = &OutboundMessage> {
+        let entries = self.entries.iter();
+        entries
+            .filter(|entry| matches!(entry.awaiting, Awaiting::PubAck | Awaiting::PubRec))
+            .map(|entry| &entry.outbound)
     }
 
     /// Number of unacknowledged PUBLISH packets sent on the current connection.
@@ -116,6 +131,7 @@ impl Inflight {
             self.is_fully_retransmitted(),
             "new message sent before all retransmissions"
         );
+        self.bytes += outbound.memory_size();
         self.entries.push_back(Entry {
             packet_id,
             awaiting,
@@ -142,7 +158,9 @@ impl Inflight {
 
     /// Removes the entry returned by `next_unsent`, because it cannot be sent to this client.
     pub(super) fn drop_unsent(&mut self) {
-        self.entries.remove(self.sent_count);
+        if let Some(entry) = self.entries.remove(self.sent_count) {
+            self.bytes -= entry.outbound.memory_size();
+        }
     }
 
     pub(super) fn log_position(&self, id: PacketId) -> Option<LogPosition> {
@@ -158,6 +176,7 @@ impl Inflight {
         if let Some(index) = self.find(id) {
             let entry = &mut self.entries[index];
             entry.awaiting = next;
+            self.bytes -= entry.outbound.memory_size();
             entry.outbound.discard_message();
         }
     }
@@ -192,6 +211,7 @@ impl Inflight {
     pub(super) fn remove(&mut self, id: PacketId) -> Option<Entry> {
         let index = self.find(id)?;
         let entry = self.entries.remove(index)?;
+        self.bytes -= entry.outbound.memory_size();
         if index < self.sent_count {
             self.sent_count -= 1;
             self.quota_used -= usize::from(entry.uses_quota);
@@ -215,6 +235,9 @@ impl Inflight {
         let entries = std::mem::take(&mut self.entries);
         let (retained, removed): (Vec<_>, Vec<_>) = entries.into_iter().partition(keep);
         self.entries = retained.into();
+        for entry in &removed {
+            self.bytes -= entry.outbound.memory_size();
+        }
         removed.into_iter().map(|entry| entry.outbound).collect()
     }
 
@@ -236,6 +259,11 @@ impl Inflight {
 
     pub(super) fn validate(&self) {
         assert!(self.sent_count <= self.entries.len());
+        let sizes = self
+            .entries
+            .iter()
+            .map(|entry| entry.outbound.memory_size());
+        assert_eq!(sizes.sum::<usize>(), self.bytes);
         let using_quota = self.entries.iter().filter(|entry| entry.uses_quota);
         assert_eq!(using_quota.count(), self.quota_used);
         let unsent = self.entries.iter().skip(self.sent_count);

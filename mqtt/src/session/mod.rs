@@ -40,7 +40,9 @@ use std::sync::Arc;
 
 use ack_order::AckWindow;
 pub use connect::{ConnectParams, ConnectRefusal, NegotiatedLimits};
-pub use delivery::{Delivery, DeliveryOutcome, DropReason, GroupIdentity, GroupNumber, Redispatch};
+pub use delivery::{
+    Delivery, DeliveryOutcome, DropReason, GroupIdentity, GroupNumber, LateDrops, Redispatch,
+};
 use inbound::Inbound;
 pub use lease::{AckLedger, DeliveryLease};
 pub use log_progress::LogPosition;
@@ -296,6 +298,41 @@ impl Session {
         outbound.map_or(0, |outbound| outbound.inflight_count())
     }
 
+    /// The bytes of the messages that are queued or kept for retransmission.
+    pub fn outbound_bytes(&self) -> usize {
+        let outbound = self.outbound.as_ref();
+        outbound.map_or(0, |outbound| outbound.memory_size())
+    }
+
+    /// Number of queued QoS 0 messages that are dropped when the connection ends.
+    pub fn unreliable_messages(&self) -> usize {
+        let outbound = self.outbound.as_ref();
+        outbound.map_or(0, |outbound| outbound.unreliable_count())
+    }
+
+    /// Number of messages that are lost with the session: the client has not confirmed them, and
+    /// they are not in the message log. Call it after [`Output::Ended`], which takes the messages
+    /// that other group members can get.
+    pub fn volatile_messages(&self) -> usize {
+        let outbound = self.outbound.as_ref();
+        outbound.map_or(0, |outbound| outbound.volatile_count())
+    }
+
+    /// Returns the drops since the previous call, if there were any.
+    #[inline]
+    pub fn take_late_drops(&mut self) -> Option<LateDrops> {
+        let drops = &mut self.outbound.as_mut()?.late_drops;
+        (*drops != LateDrops::default()).then(|| std::mem::take(drops))
+    }
+
+    /// Makes the end of the current connection free the log messages in flight, like the queued
+    /// ones. The caller must deliver them again as redeliveries.
+    pub fn defer_inflight_on_close(&mut self) {
+        if let Some(outbound) = &mut self.outbound {
+            outbound.defers_inflight = true;
+        }
+    }
+
     /// The earliest timer deadline, at which the caller must pass in `Input::Tick`.
     pub fn next_timeout(&self) -> MonotonicTime {
         self.timers.next_deadline()
@@ -365,6 +402,7 @@ impl Session {
         let mut sender = SendContext {
             now: context.now,
             negotiated: &self.negotiated,
+            max_inflight_bytes: context.limits.max_inflight_bytes,
             outbox,
         };
         let outbound = match &mut self.outbound {
@@ -393,6 +431,7 @@ impl Session {
         outbound.flush(&mut SendContext {
             now: context.now,
             negotiated: &self.negotiated,
+            max_inflight_bytes: context.limits.max_inflight_bytes,
             outbox,
         });
         match outbound.should_resume_delivery(context.limits) {

@@ -15,7 +15,9 @@ use quorate_model::retained::QoS;
 use quorate_model::session::Cursor;
 
 use super::connect::NegotiatedLimits;
-use super::delivery::{Delivery, DeliveryOutcome, DropReason, OutboundMessage, Redispatch};
+use super::delivery::{
+    Delivery, DeliveryOutcome, DropReason, LateDrops, OutboundMessage, Redispatch,
+};
 use super::inflight::{Awaiting, Entry, Inflight};
 use super::log_progress::{LogPosition, LogProgress};
 use super::output::Outbox;
@@ -40,6 +42,9 @@ pub(super) struct Outbound {
     log_progress: LogProgress,
     /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
+    /// Whether the end of this connection defers the log messages in flight too.
+    pub(super) defers_inflight: bool,
+    pub(super) late_drops: LateDrops,
 }
 
 impl Outbound {
@@ -50,6 +55,8 @@ impl Outbound {
             aliases: OutboundAliases::default(),
             log_progress: LogProgress::default(),
             has_deferred: false,
+            defers_inflight: false,
+            late_drops: LateDrops::default(),
         }
     }
 
@@ -67,6 +74,22 @@ impl Outbound {
 
     pub(super) fn inflight_count(&self) -> usize {
         self.inflight.len()
+    }
+
+    pub(super) fn memory_size(&self) -> usize {
+        self.queue.bytes() + self.inflight.bytes()
+    }
+
+    pub(super) fn unreliable_count(&self) -> usize {
+        self.queue.unreliable_len()
+    }
+
+    /// Number of queued and unconfirmed messages that are not in the message log.
+    pub(super) fn volatile_count(&self) -> usize {
+        let messages = self.queue.iter().chain(self.inflight.unconfirmed());
+        messages
+            .filter(|outbound| outbound.log_position.is_none() && outbound.lease.is_none())
+            .count()
     }
 
     /// Sends the message now if ordering, quota and outbox space allow, and queues it otherwise.
@@ -132,7 +155,7 @@ impl Outbound {
         let outbound = OutboundMessage::new(delivery, true);
         let size = outbound.memory_size();
         for expired in self.queue.evict_expired_if_full(size, now, limits) {
-            self.mark_done(&expired);
+            self.drop_late(&expired, DropReason::Expired);
         }
         match self.queue.push(outbound, limits) {
             PushOutcome::Queued { dropped } => {
@@ -182,9 +205,14 @@ impl Outbound {
     /// again. Returns the first removed position in each shard, where reading must resume.
     pub(super) fn defer_queued(&mut self) -> Vec<LogPosition> {
         self.has_deferred = false;
-        let deferred = self
+        let mut deferred = self
             .queue
             .take_unless(|queued| queued.log_position.is_none());
+        if std::mem::take(&mut self.defers_inflight) {
+            deferred.extend(self.inflight.take_unless(|entry| {
+                entry.outbound.log_position.is_none() || entry.outbound.message.is_none()
+            }));
+        }
         let positions = deferred.iter().filter_map(|queued| queued.log_position);
         for position in positions.clone() {
             self.log_progress.remove_outstanding(position);
@@ -249,6 +277,16 @@ impl Outbound {
         }
     }
 
+    /// Counts a message that has turned out to be expired or too large, and marks it as done.
+    fn drop_late(&mut self, outbound: &OutboundMessage, reason: DropReason) {
+        let count = match reason {
+            DropReason::TooLarge => &mut self.late_drops.too_large,
+            _ => &mut self.late_drops.expired,
+        };
+        *count = count.saturating_add(1);
+        self.mark_done(outbound);
+    }
+
     /// Whether a new QoS 1 or 2 message may be sent. All in-flight entries count against the quota
     /// here, including those from earlier connections, or a client that never sends PUBCOMP could
     /// accumulate more with every reconnect.
@@ -256,6 +294,7 @@ impl Outbound {
         let quota = usize::from(sender.negotiated.send_quota.get());
         self.inflight.is_fully_retransmitted()
             && self.inflight.len() < quota
+            && self.inflight.bytes() < sender.max_inflight_bytes
             && sender.outbox.has_room()
     }
 
@@ -315,9 +354,9 @@ impl Outbound {
         match sent {
             Ok(()) => self.inflight.mark_sent(),
             // The message exceeds the Maximum Packet Size of the new connection.
-            Err(_) => {
+            Err(reason) => {
                 self.inflight.drop_unsent();
-                self.mark_done(&outbound);
+                self.drop_late(&outbound, reason);
             }
         }
         true
@@ -343,7 +382,8 @@ impl Outbound {
             // Drop the lease without acking it: another group member may accept a packet of this
             // size.
             (Err(DropReason::TooLarge), _) if outbound.lease.is_some() => {}
-            (Ok(()), None) | (Err(_), _) => self.mark_done(&outbound),
+            (Ok(()), None) => self.mark_done(&outbound),
+            (Err(reason), _) => self.drop_late(&outbound, reason),
         }
     }
 
@@ -402,13 +442,14 @@ impl Outbound {
     /// causes redelivery.
     pub(super) fn take_for_redispatch(&mut self, session_ended: bool) -> Vec<Redispatch> {
         let can_redispatch = |entry: &Entry| {
-            let can_reassign = session_ended || entry.outbound.lease.is_some();
+            let can_reassign =
+                session_ended && entry.outbound.group.is_some() || entry.outbound.lease.is_some();
             can_reassign && entry.awaiting == Awaiting::PubAck
         };
         let mut removed = self.inflight.take_unless(|entry| !can_redispatch(entry));
         if session_ended {
-            // Only QoS 2 messages remain in flight. Ack their leases, so that dropping the session
-            // does not redeliver them to another member.
+            // Only the groups' QoS 2 messages still have leases. Ack those, so that dropping the
+            // session does not redeliver them to another member.
             self.inflight.ack_all_leases();
         }
         removed.extend(self.queue.take_unless(|outbound| outbound.group.is_none()));

@@ -18,11 +18,12 @@ use crate::reason::ReasonCode;
 pub enum Input<'a> {
     Packet(Packet<'a>),
     /// The result of an [`Output::Publish`]: either the message has reached the sessions of all its
-    /// subscribers, or it was rejected. A reason code that is not allowed in a PUBACK is sent as
-    /// Implementation Specific Error.
+    /// subscribers, or it was rejected. Server Busy means that the failure is temporary: the
+    /// connection is closed without an ack, so that the client retransmits. Any other reason code
+    /// that is not allowed in a PUBACK is sent as Implementation Specific Error.
     PublishResult(AckToken, Result<Accepted, ReasonCode>),
-    /// Replaces `PublishResult` for a retained message that reached the current subscribers but
-    /// could not be stored for later ones.
+    /// Replaces `PublishResult` for a message that reached the current subscribers but could not
+    /// be retained or written to the message log.
     DeliveredNotStored(AckToken, ReasonCode),
     Delivery(Delivery<'a>),
     /// The cluster has committed the [`checkpoint`](super::Session::checkpoint) with this sequence

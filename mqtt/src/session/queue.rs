@@ -108,6 +108,17 @@ impl Queue {
         self.reliable.messages.front()?.log_position
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &OutboundMessage> {
+        self.unreliable
+            .messages
+            .iter()
+            .chain(&self.reliable.messages)
+    }
+
+    pub(super) fn unreliable_len(&self) -> usize {
+        self.unreliable.messages.len()
+    }
+
     pub(super) fn has_unreliable(&self) -> bool {
         !self.unreliable.messages.is_empty()
     }

@@ -17,6 +17,7 @@ use crate::time::MonotonicTime;
 pub(super) struct SendContext<'a, O> {
     pub(super) now: MonotonicTime,
     pub(super) negotiated: &'a NegotiatedLimits,
+    pub(super) max_inflight_bytes: usize,
     pub(super) outbox: &'a mut O,
 }
 

@@ -26,6 +26,15 @@ impl Frame<'_> {
         matches!(self.first_byte >> 4, 8 | 10)
     }
 
+    pub const fn is_retained_publish(self) -> bool {
+        self.first_byte & 0b1111_0001 == 0b0011_0001
+    }
+
+    /// Whether this is a PUBLISH at QoS 1 or 2.
+    pub const fn is_reliable_publish(self) -> bool {
+        self.is_publish() && self.first_byte & 0b0110 != 0
+    }
+
     pub const fn is_unsubscribe(self) -> bool {
         self.first_byte >> 4 == 10
     }

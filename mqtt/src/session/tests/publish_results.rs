@@ -107,11 +107,11 @@ fn qos2_rejection_is_sent_for_retransmission() {
 
 #[test]
 fn rejection_maps_to_reason_code_allowed_in_ack() {
-    use ReasonCode::{ImplementationSpecificError, NotAuthorized, ServerBusy, Success};
+    use ReasonCode::{ImplementationSpecificError, NotAuthorized, ServerMoved, Success};
     for (reason, ack_reason) in [
         (NotAuthorized, NotAuthorized),
         (ImplementationSpecificError, ImplementationSpecificError),
-        (ServerBusy, ImplementationSpecificError),
+        (ServerMoved, ImplementationSpecificError),
         (Success, ImplementationSpecificError),
     ] {
         let mut client = v5().open();
@@ -171,4 +171,43 @@ fn v5_storage_failure_is_reported_in_ack() {
         // The error ack freed the packet ID, so this is a new message.
         assert_eq!(client.publish("b", qos, 7), format!("inbound b q{qos} #7"));
     }
+}
+
+#[test]
+fn temporary_failure_closes_the_connection_after_the_earlier_acks() {
+    for qos in [1, 2] {
+        for mut client in [v3().open(), v5().open()] {
+            for (qos, id) in [(1, 1), (qos, 2), (1, 3)] {
+                client.publish("a", qos, id);
+            }
+            assert_eq!(client.reject_publish(2, ReasonCode::ServerBusy), "");
+            assert_eq!(client.accept_publish(3), "");
+            // A later publish does not reach the broker.
+            assert_eq!(client.publish("a", 1, 4), "");
+            let trace = client.accept_publish(1);
+            assert!(trace.starts_with("PUBACK #1; "), "{trace}");
+            assert!(trace.ends_with("close (server busy)"), "{trace}");
+            assert_eq!(trace.matches('#').count(), 1, "{trace}");
+            client.reconnect();
+            assert_eq!(client.publish("a", qos, 2), format!("inbound a q{qos} #2"));
+        }
+    }
+}
+
+#[test]
+fn temporary_failure_does_not_close_the_next_connection() {
+    let mut client = v5().open();
+    client.publish("a", 1, 1);
+    client.reconnect();
+    assert_eq!(client.reject_publish(1, ReasonCode::ServerBusy), "");
+}
+
+#[test]
+fn pubrel_after_an_error_pubrec_does_not_get_a_successful_pubcomp() {
+    let mut client = v5().open();
+    client.session_mut().make_persistent(&[], &[]);
+    client.publish("a", 2, 1);
+    client.reject_publish(1, ReasonCode::QuotaExceeded);
+    let reason = ReasonCode::PacketIdentifierNotFound;
+    assert_eq!(client.pubrel(1), format!("PUBCOMP #1 ({reason})"));
 }

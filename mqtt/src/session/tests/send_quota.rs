@@ -181,3 +181,28 @@ fn retransmissions_wait_for_outbox_capacity() {
     assert_eq!(client.set_outbox_capacity(1), "PUBLISH b q1 #2 dup");
     assert_eq!(client.set_outbox_capacity(9), "PUBLISH c q1 #3 dup");
 }
+
+#[test]
+fn messages_in_flight_are_limited_in_bytes() {
+    let mut client = v5()
+        .with_limits(|limits| limits.max_inflight_bytes = 1)
+        .open();
+    assert_eq!(
+        client.deliver_all(&["a", "b"], 1),
+        "PUBLISH a q1 #1; queued"
+    );
+    assert_eq!(client.puback(1), "PUBLISH b q1 #2");
+}
+
+#[test]
+fn message_that_expires_while_it_waits_for_quota_is_counted() {
+    let mut client = client_with_quota(1);
+    client.deliver("a", 1);
+    let expires = client.time_after_s(1);
+    client.deliver_message(&test_message("b", 1).expires(expires));
+    client.wait_s(2);
+    assert_eq!(client.puback(1), "");
+    let drops = client.session_mut().take_late_drops();
+    assert_eq!(drops.map(|drops| drops.expired), Some(1));
+    assert_eq!(client.session_mut().take_late_drops(), None);
+}
