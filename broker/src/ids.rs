@@ -4,7 +4,7 @@ use quorate_mqtt::message::SessionNumber;
 
 /// Identifies a connection in its reactor's slab. The generation distinguishes successive
 /// connections in the same slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ConnectionKey {
     pub(crate) slot: u32,
     pub(crate) generation: u32,

@@ -17,16 +17,17 @@
 //! | Layer | Modules |
 //! | --- | --- |
 //! | Threads | `broker`, `reactor`, `quic` |
-//! | Input | `revocation`, `ingress`, `connect` |
+//! | Input | `revocation`, `shedding`, `ingress`, `connect` |
 //! | Operations | `ownership`, `subscribe`, `publish` |
 //! | Delivery | `persistent`, `retained`, `forwarding`, `delivery`, `authorization` |
 //! | Shared by the reactors | `shared`, `cluster`, `mailbox`, `message_log`, `peers`, `routing` |
 //! | A reactor's tables | `session`, `connection`, `turn` |
 //! | Interface to the cluster | `proposals`, `control_plane` |
 //! | Protocols and settings | `config`, `tls`, `websocket`, `proxy_protocol` |
-//! | Basics | `metrics`, `ids`, `util` |
+//! | Basics | `metrics`, `health`, `backlog`, `ids`, `util` |
 
 mod authorization;
+mod backlog;
 mod broker;
 mod cluster;
 mod config;
@@ -37,6 +38,7 @@ mod delivery;
 #[cfg(test)]
 mod fixture;
 mod forwarding;
+mod health;
 mod ids;
 mod ingress;
 mod mailbox;
@@ -55,13 +57,14 @@ mod revocation;
 mod routing;
 mod session;
 mod shared;
+mod shedding;
 mod subscribe;
 mod tls;
 mod turn;
 mod util;
 pub mod websocket;
 
-pub use broker::{Broker, StartError, SteppedBroker};
+pub use broker::{Broker, Monitor, StartError, SteppedBroker};
 pub use cluster::{Peers, ServingLease};
 pub use config::BrokerConfig;
 pub use connection::ListenerError;
@@ -69,5 +72,6 @@ pub use control_plane::{
     AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, Unavailable,
     VisibilityWait,
 };
+pub use health::{Condition, Health, MemoryUsage, Pressure};
 pub use metrics::Metrics;
 pub use tls::CertificateError;

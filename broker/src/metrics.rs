@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use quorate_mqtt::session::DropReason;
+use crate::health::Health;
 
 #[derive(Debug, Default)]
 pub struct Metrics {
@@ -17,6 +17,7 @@ pub struct Metrics {
     pub is_draining: AtomicBool,
     /// Reactor (event loop) threads that are still running.
     pub(crate) reactors: AtomicUsize,
+    pub health: Health,
     /// Clients that failed authentication.
     pub unauthenticated: AtomicU64,
     /// Pending logins, and failures of the servers that check them.
@@ -29,10 +30,16 @@ pub struct Metrics {
     pub dropped_expired: AtomicU64,
     pub dropped_too_large: AtomicU64,
     pub dropped_not_authorized: AtomicU64,
+    /// Messages held for clients that were disconnected to free memory.
+    pub dropped_memory_limit: AtomicU64,
+    /// Messages held for clients whose connection or session ended for any other reason.
+    pub dropped_disconnected: AtomicU64,
+    /// Messages held for sessions that ended while their client was offline.
+    pub dropped_session_expired: AtomicU64,
     /// Publishes and wills that were not authorised.
     pub denied_publishes: AtomicU64,
     pub denied_subscriptions: AtomicU64,
-    /// Messages with the RETAIN flag that were delivered but could not be retained.
+    /// Messages with the RETAIN flag that could not be retained.
     pub not_retained: AtomicU64,
     /// Messages received from other nodes.
     pub received: AtomicU64,
@@ -95,20 +102,5 @@ impl LocalCounters {
                 counter.fetch_add(count, Ordering::Relaxed);
             }
         }
-    }
-}
-
-impl Metrics {
-    pub(crate) fn count_dropped(&self, reason: DropReason, messages: u64) {
-        let counter = match reason {
-            DropReason::QueueFull => &self.dropped_queue_full,
-            DropReason::Expired => &self.dropped_expired,
-            DropReason::TooLarge => &self.dropped_too_large,
-            DropReason::NotAuthorized => &self.dropped_not_authorized,
-            // Not counted as a loss: the subscriber was offline, and either the message was QoS 0
-            // or the session ends with its connection.
-            DropReason::Offline => return,
-        };
-        counter.fetch_add(messages, Ordering::Relaxed);
     }
 }

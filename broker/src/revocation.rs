@@ -14,11 +14,11 @@ use quorate_model::access::Coverage;
 use quorate_model::retained::QoS;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{DropReason, Input};
+use quorate_mqtt::session::Input;
 
 use crate::connection::Connections;
 use crate::ids::{SessionHandle, SessionKey};
-use crate::session::Sessions;
+use crate::session::{Loss, Sessions};
 use crate::shared::Shared;
 use crate::turn::{Effect, Turn};
 use crate::{authorization, delivery, subscribe};
@@ -167,8 +167,8 @@ impl RevocationHandler<'_> {
         if count == 0 {
             return;
         }
-        let metrics = &self.shared.metrics;
-        metrics.count_dropped(DropReason::NotAuthorized, count as u64);
+        self.sessions
+            .record_loss(session, Loss::NotAuthorized, count);
         self.turn.emit(Effect::Redispatch(undelivered));
         (self.sessions).notify(session, Input::Writable, self.connections, self.turn);
     }

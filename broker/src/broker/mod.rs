@@ -1,6 +1,7 @@
 //! The handle to a running broker: binds the listeners, starts the reactor threads, reloads
 //! certificates, and shuts down gracefully.
 
+mod monitor;
 mod stepped;
 
 use std::io;
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpListener;
 use mio::{Poll, Waker};
+pub use monitor::Monitor;
 use quorate_auth::SetupError;
 use quorate_conf::{ListenerKind, Verify};
 use socket2::SockRef;
@@ -188,6 +190,11 @@ impl Broker {
 
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.shared.metrics
+    }
+
+    /// Returns a monitor for this broker. Use only one at a time.
+    pub fn monitor(&self) -> Monitor {
+        Monitor::new(&self.shared)
     }
 
     /// Returns whether all broker threads are still running. A thread exits on its own only after a

@@ -31,6 +31,9 @@ pub(crate) struct LogShard {
     pub(crate) writer: LogWriter,
     pub(crate) tail: Tail,
     appended: AtomicU64,
+    /// The numbers of writes and of tail fetches that have succeeded, which reveal a stall.
+    pub(crate) completed_writes: AtomicU64,
+    pub(crate) completed_fetches: AtomicU64,
 }
 
 impl LogShard {
@@ -120,8 +123,8 @@ impl LogClient {
     fn on_written(
         self: &Arc<Self>,
         shard: u8,
-        bytes: usize,
-        waiters: LogWaiters,
+        mut bytes: usize,
+        mut waiters: LogWaiters,
         outcome: Result<Committed, Unavailable>,
     ) {
         let is_rejected = |reply: &Reply| matches!(reply, Reply::Rejected(_));
@@ -129,7 +132,13 @@ impl LogClient {
             Ok(committed) => !committed.replies.iter().any(is_rejected),
             Err(_) => false,
         };
-        if !is_written {
+        let log_shard = &self.shards()[usize::from(shard)];
+        if is_written {
+            log_shard.completed_writes.fetch_add(1, Ordering::Relaxed);
+        } else {
+            let (later_waiters, later_bytes) = log_shard.writer.discard_messages();
+            waiters.extend(later_waiters);
+            bytes += later_bytes;
             tracing::warn!(
                 shard,
                 ?outcome,
@@ -138,8 +147,7 @@ impl LogClient {
         }
         for reply in outcome.iter().flat_map(|committed| &committed.replies) {
             if let Reply::Appended { end } = reply {
-                let appended = &self.shards()[usize::from(shard)].appended;
-                appended.store(end.get(), Ordering::Release);
+                log_shard.appended.store(end.get(), Ordering::Release);
             }
         }
         for (reactor, mailbox) in self.mailboxes.iter().enumerate() {
@@ -152,7 +160,7 @@ impl LogClient {
                 });
             }
         }
-        if self.shards()[usize::from(shard)].writer.finish_write(bytes) {
+        if log_shard.writer.finish_write(bytes) {
             self.mailboxes
                 .broadcast(|| ReactorEvent::BackpressureChanged);
         }
@@ -194,7 +202,11 @@ impl LogClient {
         request: FetchRequest,
         response: Result<MessageBatch, Unavailable>,
     ) {
-        let tail = &self.shards()[usize::from(shard)].tail;
+        let log_shard = &self.shards()[usize::from(shard)];
+        if response.is_ok() {
+            log_shard.completed_fetches.fetch_add(1, Ordering::Relaxed);
+        }
+        let tail = &log_shard.tail;
         match tail.on_response(shard, request, response.ok(), self.mailboxes.len()) {
             FetchOutcome::Superseded => {}
             FetchOutcome::Refetch(next) => self.send_tail_fetch(shard, next),

@@ -95,6 +95,9 @@ impl HandshakeHandler<'_> {
             // This node's lease may have expired, so it cannot own clients. Another node can.
             return self.refuse(key, connect.version, ReasonCode::ServerUnavailable);
         }
+        if self.shared.metrics.health.is_refusing() {
+            return self.refuse(key, connect.version, ReasonCode::ServerBusy);
+        }
         let identity = self
             .connections
             .get(key)

@@ -7,9 +7,11 @@
 //! - `layers`: optional rate limiting, PROXY protocol, TLS and WebSocket.
 //! - `pending_connect`: a client between CONNECT and CONNACK.
 //! - `sequencer`: a queue for incoming packets that cannot be processed yet.
+//! - `fair_share`: makes the heaviest users of a congested queue wait for their turn.
 //! - `output`: the outgoing buffer.
 //! - `partial_packets`: limits the memory for partly received packets.
 
+mod fair_share;
 #[cfg(test)]
 mod fixture;
 mod identity;
@@ -24,6 +26,8 @@ mod table;
 
 use std::net::SocketAddr;
 
+pub(crate) use fair_share::Resource;
+use fair_share::Usage;
 pub(crate) use identity::Identity;
 use layers::Layers;
 pub(crate) use listener::Listener;
@@ -71,6 +75,7 @@ pub(crate) struct Connection {
     /// Packets that have been read but must wait for earlier ones to complete. For example, a
     /// PUBLISH waits until the client's preceding SUBSCRIBE has been acknowledged.
     pub(crate) sequencer: Sequencer,
+    pub(crate) usage: Usage,
     /// The client has closed its sending side, so the connection ends once the socket is drained.
     /// This is recorded because the socket reports it only once, possibly together with the last
     /// bytes.
@@ -88,6 +93,13 @@ pub(crate) enum PauseReason {
     NodeFull,
     /// The client publishes faster than a peer or the message log can absorb.
     DestinationCongested,
+    /// The client waits for its turn at a congested queue, or for the next slice of a large
+    /// SUBSCRIBE or UNSUBSCRIBE.
+    AwaitingTurn,
+    /// The reactor's turn has used up its work budget. Reading continues in the next one.
+    Yielded,
+    /// The next packet is a PUBLISH, and the node is about to run out of memory.
+    MemoryLow,
     /// The next packet must wait, and the connection's packet queue cannot take it.
     Stalled,
 }
@@ -149,6 +161,7 @@ impl Connection {
             may_have_unread: false,
             pause: None,
             sequencer: Sequencer::default(),
+            usage: Usage::default(),
             is_half_closed: false,
             has_failed: false,
         }
@@ -216,6 +229,11 @@ impl Connection {
     /// Whether the output buffer can take more messages.
     pub(crate) fn has_capacity(&self) -> bool {
         output::has_capacity(self.output.as_deref())
+    }
+
+    /// The bytes in the connection's input and output buffers and its packet queue.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.input.len() + self.sequencer.queued_bytes() + self.pending_bytes()
     }
 
     /// Number of bytes waiting to be sent.

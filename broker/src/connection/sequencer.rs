@@ -143,6 +143,14 @@ impl Sequencer {
         self.queue.is_some()
     }
 
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.bytes)
+    }
+
+    pub(crate) const fn pending_changes(&self) -> u32 {
+        self.pending_changes
+    }
+
     /// Records that a SUBSCRIBE or UNSUBSCRIBE has started and awaits its acknowledgement.
     pub(crate) const fn begin_change(&mut self) {
         self.pending_changes += 1;
@@ -172,6 +180,12 @@ impl Sequencer {
         true
     }
 
+    /// The packet that `pop` would return.
+    pub(crate) fn peek(&self, barriers: Barriers) -> Option<Frame<'_>> {
+        let front = self.queue.as_ref()?.packets.front()?.frame();
+        (self.is_flushing || !self.is_blocked(front, barriers)).then_some(front)
+    }
+
     /// Removes the oldest packet, unless it still has to wait. While flushing, nothing waits: the
     /// caller must drop a PUBLISH that the barriers refuse.
     pub(crate) fn pop(
@@ -179,10 +193,7 @@ impl Sequencer {
         barriers: Barriers,
         budget: &mut PacketQueueBudget,
     ) -> Option<QueuedPacket> {
-        let front = self.queue.as_ref()?.packets.front()?;
-        if !self.is_flushing && self.is_blocked(front.frame(), barriers) {
-            return None;
-        }
+        self.peek(barriers)?;
         let queue = self.queue.as_mut()?;
         let packet = queue.packets.pop_front()?;
         let frame = packet.frame();

@@ -3,9 +3,11 @@
 use std::io::ErrorKind::{Interrupted, WouldBlock};
 use std::io::{self, IoSlice, Read, Write};
 use std::net::Shutdown;
+use std::time::Duration;
 
 use mio::event::Source;
 use mio::net::{TcpStream, UnixStream};
+use socket2::SockRef;
 use tokio::sync::oneshot;
 
 use crate::tls::ClientNames;
@@ -42,6 +44,14 @@ impl Socket {
         match self {
             Self::Tcp(_) => None,
             Self::Bridge { client_names, .. } => client_names.as_deref(),
+        }
+    }
+
+    /// Makes closing the socket reset the connection, so that the kernel frees the unsent data.
+    pub(crate) fn reset_on_close(&self) {
+        if let Self::Tcp(stream) = self {
+            // On failure, the data is freed when the connection times out.
+            let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
         }
     }
 

@@ -22,12 +22,13 @@ use quorate_mqtt::session::{NegotiatedLimits, Outbox};
 use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 
+use super::fair_share::Waiters;
 use super::output::WriteStatus;
 use super::partial_packets::{PRE_CONNECT_LIMIT_BYTES, PartialPacketBudget};
 use super::sequencer::PacketQueueBudget;
 use super::{
     Authenticating, Barriers, Connection, ConnectionOutbox, Listener, OutputPool,
-    PartialPacketTotals, PauseReason, PendingConnect, Phase, QueuedPacket,
+    PartialPacketTotals, PauseReason, PendingConnect, Phase, QueuedPacket, Resource,
 };
 use crate::config::BrokerConfig;
 use crate::ids::{ConnectionKey, ReactorNumber, SessionKey};
@@ -67,8 +68,12 @@ pub(crate) struct Connections {
     needs_early_flush: bool,
     /// Connections whose socket may hold unread data; read again after the next poll.
     readable: Vec<ConnectionKey>,
-    /// The paused connections, other than the stalled ones, which resume when they are woken.
+    /// The paused connections, other than the stalled ones, which resume when they are woken, and
+    /// the ones in `yielded` and `waiters`.
     paused: Vec<(ConnectionKey, PauseReason)>,
+    /// The connections that continue in the next turn.
+    yielded: Vec<ConnectionKey>,
+    waiters: Waiters,
     /// Connections whose packet queue may be able to proceed.
     woken: Vec<ConnectionKey>,
     /// Connections to move, at the end of the turn, to the reactor that their client ID hashes to.
@@ -158,6 +163,8 @@ impl Connections {
             needs_early_flush: false,
             readable: Vec::new(),
             paused: Vec::new(),
+            yielded: Vec::new(),
+            waiters: Waiters::default(),
             woken: Vec::new(),
             migrating: Vec::new(),
             queue_budget: PacketQueueBudget::default(),
@@ -186,13 +193,17 @@ impl Connections {
         connections.map(|(_, connection)| connection.key).collect()
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection> {
+        self.slots.iter().map(|(_, connection)| connection)
+    }
+
     pub(crate) const fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
 
     /// Whether there is input to handle without waiting for an event.
     pub(crate) const fn has_pending_input(&self) -> bool {
-        !self.readable.is_empty() || !self.woken.is_empty()
+        !self.readable.is_empty() || !self.woken.is_empty() || !self.yielded.is_empty()
     }
 
     // Opening and closing.
@@ -368,6 +379,17 @@ impl Connections {
         let connection = self.take(key)?;
         self.uncount(&connection);
         connection.session()
+    }
+
+    /// Resets a closing connection whose client does not take its output, instead of lingering.
+    pub(crate) fn reset_if_blocked(&mut self, key: ConnectionKey) {
+        if let Some(connection) = self.get(key)
+            && connection.is_closing()
+            && connection.pending_bytes() > 0
+        {
+            connection.socket.reset_on_close();
+            self.remove(key);
+        }
     }
 
     fn take(&mut self, key: ConnectionKey) -> Option<Connection> {
@@ -658,6 +680,8 @@ impl Connections {
             connection.pause = Some(reason);
             match reason {
                 PauseReason::Stalled => self.unblock_failed_socket(key, turn),
+                PauseReason::Yielded => self.yielded.push(key),
+                PauseReason::AwaitingTurn => {}
                 _ => self.paused.push((key, reason)),
             }
         }
@@ -665,6 +689,9 @@ impl Connections {
 
     /// Returns the connections paused for `reason`. The caller must `unpause` each.
     pub(crate) fn take_paused(&mut self, reason: PauseReason) -> Vec<ConnectionKey> {
+        if reason == PauseReason::Yielded {
+            return mem::take(&mut self.yielded);
+        }
         let paused = self.paused.extract_if(.., |(_, other)| *other == reason);
         paused.map(|(key, _)| key).collect()
     }
@@ -673,6 +700,60 @@ impl Connections {
     pub(crate) fn unpause(&mut self, key: ConnectionKey, reason: PauseReason) -> bool {
         lookup(&mut self.slots, key)
             .is_some_and(|connection| connection.pause.take_if(|other| *other == reason).is_some())
+    }
+
+    // Fair shares.
+
+    /// Records that the connection has added `cost` to a shared queue.
+    pub(crate) fn charge(
+        &mut self,
+        key: ConnectionKey,
+        resource: Resource,
+        cost: usize,
+        now: MonotonicTime,
+    ) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.usage.charge(resource, cost, now);
+        }
+    }
+
+    /// Pauses a connection that is not paused yet, until `next_waiter` returns it. `cost` is what
+    /// it is about to add to the queue.
+    pub(crate) fn await_turn(
+        &mut self,
+        key: ConnectionKey,
+        resource: Resource,
+        cost: usize,
+        turn: &Turn,
+    ) {
+        let now = turn.now();
+        let usage = self.get(key).map(|connection| &connection.usage);
+        let due_at = usage.map_or(now, |usage| usage.due_at(resource, cost, now));
+        self.waiters.add(resource, due_at, key);
+        self.pause(key, PauseReason::AwaitingTurn, turn);
+    }
+
+    pub(crate) fn awaited_resources(&self) -> impl Iterator<Item = Resource> {
+        self.waiters.resources()
+    }
+
+    /// Ends the pause of the connection whose turn it is, and returns it. It may have closed.
+    pub(crate) fn next_waiter(
+        &mut self,
+        resource: Resource,
+        is_congested: bool,
+        now: MonotonicTime,
+    ) -> Option<ConnectionKey> {
+        let key = self.waiters.pop(resource, is_congested, now)?;
+        self.unpause(key, PauseReason::AwaitingTurn);
+        Some(key)
+    }
+
+    /// Sets whether the connection's next packet is exempt from waiting, and returns the previous
+    /// value.
+    pub(crate) fn replace_has_turn(&mut self, key: ConnectionKey, has_turn: bool) -> bool {
+        lookup(&mut self.slots, key)
+            .is_some_and(|connection| mem::replace(&mut connection.usage.has_turn, has_turn))
     }
 
     // Packet queues.

@@ -28,7 +28,7 @@ use crate::peers::Transmission;
 use crate::routing::{
     GroupSelection, Recipients, RedispatchReason, RemoteMember, Router, RouterCache,
 };
-use crate::session::{LogStamp, Sessions, Target};
+use crate::session::{LogStamp, Loss, Sessions, Target};
 use crate::shared::Shared;
 use crate::turn::{Effect, Turn};
 
@@ -163,6 +163,7 @@ impl DeliveryHandler<'_> {
             };
             dispatches.add(reactor, message, member, mailboxes);
         }
+        self.turn.add_work(recipients.targets.len());
         for target in recipients.targets.drain(..) {
             self.deliver(message, target);
         }
@@ -196,7 +197,7 @@ impl DeliveryHandler<'_> {
                 .turn
                 .emit(Effect::Redispatch(vec![Redispatch { group, message }]));
         }
-        self.count_dropped(outcome);
+        self.count_dropped(target.session, outcome);
         // If retained messages are still being sent for a new subscription, record whether this
         // newly published (*live*) message was sent to the client. If so, its retained copy is
         // skipped, so that the client does not get it twice.
@@ -271,7 +272,7 @@ impl DeliveryHandler<'_> {
         if is_finished {
             lease.ack();
         }
-        self.count_dropped(outcome);
+        self.count_dropped(target.session, outcome);
     }
 
     /// If `failed` is a group member, delivers to another member on this node instead. Returns
@@ -388,9 +389,7 @@ impl DeliveryHandler<'_> {
             self.turn.counters().delivered += 1;
         }
         if evicted > 0 {
-            self.shared
-                .metrics
-                .count_dropped(DropReason::QueueFull, evicted as u64);
+            self.sessions.record_loss(session, Loss::QueueFull, evicted);
         }
         let is_busy = matches!(
             outcome,
@@ -408,9 +407,11 @@ impl DeliveryHandler<'_> {
     }
 
     #[inline]
-    pub(crate) fn count_dropped(&self, outcome: DeliveryOutcome) {
-        if let DeliveryOutcome::Dropped(reason) = outcome {
-            self.shared.metrics.count_dropped(reason, 1);
+    pub(crate) fn count_dropped(&mut self, session: SessionKey, outcome: DeliveryOutcome) {
+        if let DeliveryOutcome::Dropped(reason) = outcome
+            && let Some(loss) = Loss::from_drop(reason)
+        {
+            self.sessions.record_loss(session, loss, 1);
         }
     }
 }

@@ -482,6 +482,10 @@ impl ForwardHandler<'_> {
             self.add_to_batch(node, message, None, from_ref(filter), hops + 1);
             return Some(node);
         }
+        if group.is_none() {
+            let dropped = &self.shared.metrics.dropped_disconnected;
+            dropped.fetch_add(1, Ordering::Relaxed);
+        }
         self.delivery.route_to_group(&router, message, group?, None);
         drop(router);
         self.delivery_handler().deliver_routed(message);

@@ -5,4 +5,4 @@ mod acceptor;
 mod packets;
 
 pub(crate) use acceptor::{AcceptHandler, Acceptor, ListenerSocket};
-pub(crate) use packets::{Next, PacketHandler};
+pub(crate) use packets::{Next, PacketHandler, is_congested};

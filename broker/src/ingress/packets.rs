@@ -13,8 +13,9 @@ use quorate_mqtt::packet::Packet;
 use quorate_mqtt::version::Version;
 
 use crate::connection::{
-    Barriers, Connection, Connections, PauseReason, Phase, QueuedPacket, Received,
+    Barriers, Connection, Connections, PauseReason, Phase, QueuedPacket, Received, Resource,
 };
+use crate::health::Pressure;
 use crate::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
 use crate::persistent::LogReader;
 use crate::session::Sessions;
@@ -38,6 +39,25 @@ pub(crate) enum Next<'a> {
     /// Keep the input: the packet is incomplete, or reads are paused.
     Wait,
     Malformed(DecodeError),
+}
+
+/// Why a packet that is next in order cannot be handled yet.
+#[derive(Clone, Copy)]
+enum Hold {
+    MemoryLow,
+    /// The packet would add about this cost to a congested queue.
+    Congested(Resource, usize),
+}
+
+/// Whether the reactor's heavy users of `resource` must wait.
+#[inline]
+pub(crate) fn is_congested(shared: &Shared, resource: Resource, reactor: ReactorNumber) -> bool {
+    match resource {
+        Resource::Proposals => shared.proposals.is_congested(reactor),
+        Resource::Log(shard) => shared.log.shards()[usize::from(shard)]
+            .writer
+            .is_congested(reactor),
+    }
 }
 
 pub(crate) struct PacketHandler<'a> {
@@ -104,6 +124,13 @@ impl PacketHandler<'_> {
             Phase::Connected(session) if self.must_enqueue(connection, session, frame) => {
                 return self.enqueue(key, session, frame, len);
             }
+            Phase::Connected(_) => {
+                if let Some(hold) = self.hold_for(connection, frame)
+                    && self.hold(key, hold)
+                {
+                    return Next::Wait;
+                }
+            }
             Phase::AwaitingConnect { .. } => {
                 // The packet stays in the input buffer, for the other reactor to handle.
                 if let Some(owner) = self.other_owner(frame) {
@@ -114,6 +141,43 @@ impl PacketHandler<'_> {
             _ => {}
         }
         Next::Packet { frame, len }
+    }
+
+    #[inline]
+    fn hold_for(&self, connection: &Connection, frame: Frame<'_>) -> Option<Hold> {
+        if frame.is_publish() && self.shared.metrics.health.pressure() == Pressure::Critical {
+            return Some(Hold::MemoryLow);
+        }
+        let (usage, now) = (&connection.usage, self.turn.now());
+        let check = |resource: Resource, cost: usize| {
+            let must_wait = usage.due_at(resource, cost, now) > now
+                && is_congested(self.shared, resource, self.turn.reactor());
+            must_wait.then_some(Hold::Congested(resource, cost))
+        };
+        if (frame.is_subscription_change() || frame.is_retained_publish())
+            && let Some(hold) = check(Resource::Proposals, frame.body.len())
+        {
+            return Some(hold);
+        }
+        // Whether this message goes to the log is not known yet, so only earlier ones count.
+        let shard = usage.shard().filter(|_| frame.is_reliable_publish())?;
+        check(Resource::Log(shard), 0)
+    }
+
+    /// Pauses the connection and returns true, unless it has just waited for its turn.
+    fn hold(&mut self, key: ConnectionKey, hold: Hold) -> bool {
+        match hold {
+            Hold::MemoryLow => self
+                .connections
+                .pause(key, PauseReason::MemoryLow, self.turn),
+            Hold::Congested(resource, cost) => {
+                if self.connections.replace_has_turn(key, false) {
+                    return false;
+                }
+                self.connections.await_turn(key, resource, cost, self.turn);
+            }
+        }
+        true
     }
 
     /// Returns the reactor that must handle `frame`, if it is a CONNECT for another one. The hash
@@ -199,6 +263,12 @@ impl PacketHandler<'_> {
                 return None;
             }
             let barriers = self.barriers(session);
+            let connection = self.connections.get(key)?;
+            if let Some(hold) = self.hold_for(connection, connection.sequencer.peek(barriers)?)
+                && self.hold(key, hold)
+            {
+                return None;
+            }
             let packet = self.connections.dequeue(key, barriers)?;
             if !barriers.refuses(packet.frame()) {
                 return Some(packet);

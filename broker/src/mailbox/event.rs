@@ -95,6 +95,8 @@ pub(crate) enum ReactorEvent {
     Resync(ResyncGuard),
     /// This node's lease may have expired or been renewed.
     LeaseChanged,
+    /// The monitor checks that the reactor is running, and the memory pressure may have changed.
+    Probe,
     /// Disconnect all clients and tell them to use another server.
     RedirectClients,
     /// Shut down: accept no new clients and disconnect the existing ones.

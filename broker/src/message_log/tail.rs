@@ -123,6 +123,10 @@ impl Tail {
         (state.seq == 0).then(|| state.new_fetch(LogRead::END, false))
     }
 
+    pub(crate) fn is_started(&self) -> bool {
+        self.0.lock().seq > 0
+    }
+
     /// Returns whether a session at offset `next` is close enough to the end to join the tail.
     pub(crate) fn is_near(&self, next: Offset) -> bool {
         let end = self.0.lock().next.unwrap_or_default();

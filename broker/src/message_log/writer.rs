@@ -13,6 +13,7 @@ use quorate_model::message_log::{MessageWriter, PublishId, StoredMessage};
 use quorate_model::state::command::Command;
 use quorate_mqtt::session::AckToken;
 
+use crate::backlog::Backlog;
 use crate::ids::{PendingAckId, ReactorNumber, SessionHandle};
 
 /// The size limit of one batch, unless a single message is larger.
@@ -38,7 +39,11 @@ pub(crate) enum LogWaiter {
 pub(crate) type LogWaiters = Vec<(ReactorNumber, LogWaiter)>;
 
 #[derive(Debug, Default)]
-pub(crate) struct LogWriter(Mutex<Queue>);
+pub(crate) struct LogWriter {
+    queue: Mutex<Queue>,
+    /// The size of the queued messages for which a publisher waits.
+    backlog: Backlog,
+}
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -64,6 +69,8 @@ pub(crate) struct LogBatch {
     /// The sessions with a release in this batch, each with the epoch of its latest one.
     release_epochs: BTreeMap<SessionId, Epoch>,
     pub(crate) waiters: LogWaiters,
+    /// What the batch adds to `LogWriter::backlog`.
+    shares: Vec<(ReactorNumber, usize)>,
 }
 
 impl LogWriter {
@@ -76,7 +83,7 @@ impl LogWriter {
         view_revision: Revision,
         waiter: Option<(ReactorNumber, LogWaiter)>,
     ) -> bool {
-        let mut queue = self.0.lock();
+        let mut queue = self.queue.lock();
         if let (Some(id), Some(last)) = (message.id, queue.batches.back_mut()) {
             // A batch's releases are applied after its messages. A message with a newer epoch would
             // make the log ignore the session's releases as outdated, so it needs a new batch.
@@ -88,6 +95,10 @@ impl LogWriter {
         batch.messages.add(message);
         batch.bytes += bytes;
         batch.view_revision = batch.view_revision.max(view_revision);
+        if let Some((reactor, _)) = &waiter {
+            self.backlog.add(*reactor, bytes);
+            batch.shares.push((*reactor, bytes));
+        }
         batch.waiters.extend(waiter);
         queue.bytes += bytes;
         queue.is_full()
@@ -101,7 +112,7 @@ impl LogWriter {
         id: PublishId,
         waiter: Option<(ReactorNumber, LogWaiter)>,
     ) -> bool {
-        let mut queue = self.0.lock();
+        let mut queue = self.queue.lock();
         let batch = queue.batch_with_capacity(RELEASE_BYTES);
         batch.released_ids.push(id);
         batch.release_epochs.insert(id.unreleased.session, id.epoch);
@@ -117,19 +128,54 @@ impl LogWriter {
 
     /// Returns the next batch to write, unless one is in flight.
     pub(crate) fn start_write(&self) -> Option<LogBatch> {
-        let mut queue = self.0.lock();
+        let mut queue = self.queue.lock();
         if queue.is_in_flight {
             return None;
         }
-        let batch = queue.batches.pop_front()?;
+        let mut batch = queue.batches.pop_front()?;
         queue.is_in_flight = true;
+        self.remove_from_backlog(&mut batch);
         Some(batch)
+    }
+
+    /// Whether a full batch is waiting, so that the reactor's heavy publishers must wait too.
+    #[inline]
+    pub(crate) fn is_congested(&self, reactor: ReactorNumber) -> bool {
+        self.backlog.is_congested(reactor, MAX_BATCH_BYTES)
+    }
+
+    fn remove_from_backlog(&self, batch: &mut LogBatch) {
+        for (reactor, bytes) in batch.shares.drain(..) {
+            self.backlog.remove(reactor, bytes);
+        }
+    }
+
+    /// Discards the queued messages after a failed write, and returns their waiters. Writing them
+    /// would put them ahead of the retransmissions of the failed ones. Releases are kept. Returns
+    /// also the size of the messages, which the caller must add to that of the failed batch.
+    pub(crate) fn discard_messages(&self) -> (LogWaiters, usize) {
+        let (mut waiters, mut bytes) = (Vec::new(), 0);
+        let mut queue = self.queue.lock();
+        for batch in &mut queue.batches {
+            self.remove_from_backlog(batch);
+            batch.messages = MessageWriter::default();
+            let release_bytes = batch.released_ids.len() * RELEASE_BYTES;
+            bytes += batch.bytes - release_bytes;
+            batch.bytes = release_bytes;
+            waiters.extend(
+                batch
+                    .waiters
+                    .extract_if(.., |(_, waiter)| matches!(waiter, LogWaiter::Message(_))),
+            );
+        }
+        queue.batches.retain(|batch| batch.bytes > 0);
+        (waiters, bytes)
     }
 
     /// Records that the write in flight has succeeded or failed; `bytes` is the size of its batch.
     /// Returns whether paused publishers can resume.
     pub(crate) fn finish_write(&self, bytes: usize) -> bool {
-        let mut queue = self.0.lock();
+        let mut queue = self.queue.lock();
         let was_full = queue.is_full();
         queue.is_in_flight = false;
         queue.bytes -= bytes;
@@ -138,7 +184,7 @@ impl LogWriter {
 
     /// Returns whether no write is queued or in flight.
     pub(crate) fn is_empty(&self) -> bool {
-        let queue = self.0.lock();
+        let queue = self.queue.lock();
         queue.batches.is_empty() && !queue.is_in_flight
     }
 }
@@ -237,5 +283,28 @@ mod tests {
         writer.release(publish_id(1, 5), waiter());
         append(&writer, publish_id(2, 6));
         assert_eq!(count_batches(&writer), 2);
+    }
+
+    #[test]
+    fn failed_write_discards_the_later_messages_but_not_the_releases() {
+        let (writer, reactor) = (LogWriter::default(), ReactorNumber::new(0));
+        let body = vec![0; MAX_BATCH_BYTES];
+        let message = StoredMessage {
+            id: None,
+            topic: "t",
+            body: &body,
+        };
+        for _ in 0..3 {
+            writer.append(&message, Revision::default(), waiter());
+        }
+        writer.release(publish_id(1, 5), None);
+        let failed = writer.start_write().unwrap();
+        assert!(writer.is_congested(reactor));
+        let (waiters, bytes) = writer.discard_messages();
+        writer.finish_write(failed.bytes + bytes);
+        assert!(waiters.len() == 2 && !writer.is_congested(reactor));
+        assert_eq!(writer.queue.lock().bytes, RELEASE_BYTES);
+        let commands = writer.start_write().unwrap().into_commands();
+        assert!(matches!(commands[..], [Command::ReleaseIds { .. }]));
     }
 }

@@ -23,7 +23,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{AckToken, DisconnectReason, Input};
 
-use crate::connection::Connections;
+use crate::connection::{Connections, Resource};
 use crate::forwarding::Forwarder;
 use crate::ids::{PendingAckId, SessionHandle, SessionKey};
 use crate::message_log::LogWaiter;
@@ -225,6 +225,14 @@ impl AppendHandler<'_> {
         view_revision: Revision,
         ack_id: Option<PendingAckId>,
     ) {
+        let entry = source
+            .session
+            .and_then(|session| self.sessions.get(session));
+        if let Some(key) = entry.and_then(|entry| entry.connection) {
+            let (resource, now) = (Resource::Log(source.shard), self.turn.now());
+            self.connections
+                .charge(key, resource, message.memory_size(), now);
+        }
         let queue = self.appender.queue(source.shard);
         let is_full = match queue.entries.is_empty() {
             true => self.write_message(message, source, view_revision, ack_id),
@@ -282,15 +290,6 @@ impl AppendHandler<'_> {
         if let Some(persistent) = &mut self.sessions[session].persistent {
             persistent.unreleased.insert(packet_id);
         }
-    }
-
-    /// Whether the log may already hold this QoS 2 message. If so, it must not be rejected, because
-    /// the client would publish it again as a new message.
-    pub(crate) fn may_already_be_logged(&self, session: SessionKey, ack_token: AckToken) -> bool {
-        let persistent = self.sessions[session].persistent.as_ref();
-        ack_token.qos() == QoS::ExactlyOnce
-            && persistent
-                .is_some_and(|persistent| persistent.unreleased.contains(&ack_token.packet_id()))
     }
 
     /// Returns `id` with the session's current epoch, so that the log does not ignore the entry.

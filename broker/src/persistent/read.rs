@@ -477,7 +477,7 @@ impl ReadHandler<'_> {
             shared, turn, connections, sessions, delivery
         });
         let outcome = delivery.deliver_to_session(message, &mut target, Some(stamp));
-        delivery.count_dropped(outcome);
+        delivery.count_dropped(session, outcome);
         let is_deferred = outcome == DeliveryOutcome::Deferred;
         if let Some(persistent) = &mut self.sessions[session].persistent {
             let read_state = &mut persistent.read_states[usize::from(position.shard)];

@@ -2,11 +2,16 @@
 //!
 //! Only a few proposals are in flight at a time. Commands queued in the meantime are batched into
 //! the next proposal, in order of arrival. When the queue is full, clients are paused.
+//!
+//! Well before that, the queue is *congested*, and the connections that propose the most wait for
+//! their turn (see `connection::fair_share`). That keeps the queue short without reordering it. The
+//! one exception is the removal of routes, of which the end of a session can cause any number at
+//! once: no client waits for it, so a congested queue postpones it.
 
 mod continuation;
 mod in_flight;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -22,6 +27,7 @@ use quorate_model::state::command_size::command_bytes;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
+use crate::backlog::Backlog;
 use crate::ids::ReactorNumber;
 
 /// The maximum number of proposals in flight: enough to prepare one while another commits, and few
@@ -32,6 +38,8 @@ const MAX_IN_FLIGHT: usize = 2;
 /// expensive to apply.
 const MAX_COMMANDS: usize = 8_192;
 const MAX_BYTES: usize = 4 * 1024 * 1024;
+/// The cost at which the queue is congested: about a thousand routes, which commit in milliseconds.
+const CONGESTION_COST: usize = 256 * 1024;
 /// Once this much is queued, the broker stops reading packets that could add commands.
 const QUEUE_FULL_COMMANDS: usize = 2 * MAX_COMMANDS;
 const QUEUE_FULL_BYTES: usize = 2 * MAX_BYTES;
@@ -60,6 +68,8 @@ pub(crate) struct Proposals {
     in_flight: AtomicUsize,
     /// A copy of `Queue::is_full` that can be read without the lock.
     is_full: AtomicBool,
+    /// The cost of the queued commands, including the postponed ones.
+    backlog: Backlog,
     /// Topics with an uncommitted command that sets or clears their retained message.
     pending_retains: InFlightCommands<TopicName>,
     /// The filters of the `AddRoute` commands whose reply the proposing reactor has not yet
@@ -75,7 +85,11 @@ struct RouteHash(u32);
 #[derive(Debug, Default)]
 struct Queue {
     commands: VecDeque<QueuedCommand>,
+    /// The size of `commands`.
     bytes: usize,
+    /// `RemoveRoute` commands that fill the room left in proposals. Each filter has a route, or an
+    /// `AddRoute` in `commands`, which bounds their number.
+    postponed: BTreeMap<TopicFilter, QueuedCommand>,
 }
 
 #[derive(Debug)]
@@ -98,8 +112,13 @@ pub(crate) struct Waiter {
 }
 
 impl Proposals {
-    /// Queues a command with the standard surcharge for its type.
-    pub(crate) fn add(&self, command: Command, reactor: ReactorNumber, continuation: Continuation) {
+    /// Queues a command with the standard surcharge for its type, and returns its total cost.
+    pub(crate) fn add(
+        &self,
+        command: Command,
+        reactor: ReactorNumber,
+        continuation: Continuation,
+    ) -> usize {
         let cost = match &command {
             Command::Subscribe { .. } | Command::Unsubscribe { .. } => SUBSCRIPTION_COST,
             // With Clean Start and no expiry interval, this is the plain claim of a principal.
@@ -110,17 +129,17 @@ impl Proposals {
             }
             _ => 0,
         };
-        self.add_with_cost(command, cost, reactor, continuation);
+        self.add_with_cost(command, cost, reactor, continuation)
     }
 
-    /// Queues a command with the surcharge `cost`.
+    /// Queues a command with the surcharge `cost`, and returns its total cost.
     pub(crate) fn add_with_cost(
         &self,
         command: Command,
         cost: usize,
         reactor: ReactorNumber,
         continuation: Continuation,
-    ) {
+    ) -> usize {
         let bytes = command_bytes(&command);
         let retained_topic = match &command {
             Command::Retain { topic, .. } | Command::ClearRetained { topic } => {
@@ -138,17 +157,38 @@ impl Proposals {
             continuation,
             retained_topic,
         };
-        let mut queue = self.queue.lock();
-        queue.bytes += bytes;
-        queue.commands.push_back(QueuedCommand {
+        let cost = bytes + cost;
+        let queued = QueuedCommand {
             command,
             bytes,
-            cost: bytes + cost,
+            cost,
             waiter,
-        });
+        };
+        let mut queue = self.queue.lock();
+        let is_congested = self.is_congested(reactor);
+        self.backlog.add(reactor, cost);
+        // A later command for the same route makes a postponed removal obsolete.
+        if let Command::AddRoute { filter, .. } | Command::RemoveRoute { filter } = &queued.command
+            && let Some(obsolete) = queue.postponed.remove(filter)
+        {
+            self.backlog.remove(obsolete.waiter.reactor, obsolete.cost);
+        }
+        if is_congested && let Command::RemoveRoute { filter } = &queued.command {
+            let filter = filter.clone();
+            queue.postponed.insert(filter, queued);
+            return cost;
+        }
+        queue.bytes += bytes;
+        queue.commands.push_back(queued);
         if queue.is_full() {
             self.is_full.store(true, Ordering::Relaxed);
         }
+        cost
+    }
+
+    /// Returns whether the reactor's heavy users must wait before they cause more commands.
+    pub(crate) fn is_congested(&self, reactor: ReactorNumber) -> bool {
+        self.backlog.is_congested(reactor, CONGESTION_COST)
     }
 
     /// Returns whether clients must be paused before they cause more commands.
@@ -190,7 +230,7 @@ impl Proposals {
 
     /// Returns whether no command awaits submission. Proposals may still be in flight.
     pub(crate) fn is_empty(&self) -> bool {
-        self.queue.lock().commands.is_empty()
+        self.queue.lock().is_empty()
     }
 
     /// Passes batches of queued commands to `submit` until the queue is empty or `MAX_IN_FLIGHT` is
@@ -198,9 +238,9 @@ impl Proposals {
     /// queue stopped being full, so that paused clients can resume.
     pub(crate) fn submit_ready(&self, mut submit: impl FnMut(Vec<Command>, Vec<Waiter>)) -> bool {
         let mut queue = self.queue.lock();
-        while !queue.commands.is_empty() && self.in_flight.load(Ordering::Acquire) < MAX_IN_FLIGHT {
+        while !queue.is_empty() && self.in_flight.load(Ordering::Acquire) < MAX_IN_FLIGHT {
             self.in_flight.fetch_add(1, Ordering::Relaxed);
-            let (commands, waiters) = queue.take_batch();
+            let (commands, waiters) = queue.take_batch(&self.backlog);
             submit(commands, waiters);
         }
         self.is_full() && !queue.is_full() && {
@@ -227,8 +267,12 @@ impl Queue {
         self.commands.len() >= QUEUE_FULL_COMMANDS || self.bytes >= QUEUE_FULL_BYTES
     }
 
+    fn is_empty(&self) -> bool {
+        self.commands.is_empty() && self.postponed.is_empty()
+    }
+
     /// Removes as many of the oldest commands as fit into one proposal.
-    fn take_batch(&mut self) -> (Vec<Command>, Vec<Waiter>) {
+    fn take_batch(&mut self, backlog: &Backlog) -> (Vec<Command>, Vec<Waiter>) {
         let (mut commands, mut waiters) = (Vec::new(), Vec::new());
         let mut cost = 0;
         while let Some(next) = self.commands.front()
@@ -238,12 +282,25 @@ impl Queue {
         {
             cost += queued.cost;
             self.bytes -= queued.bytes;
+            backlog.remove(queued.waiter.reactor, queued.cost);
             commands.push(queued.command);
             waiters.push(queued.waiter);
         }
         if self.commands.is_empty() {
             // Free the capacity left over from a burst.
             self.commands = VecDeque::new();
+        }
+        // A removal must follow its `AddRoute`, so it waits until no other command is queued.
+        let cost_limit = (cost + CONGESTION_COST).min(MAX_BYTES / 2);
+        while self.commands.is_empty()
+            && commands.len() < MAX_COMMANDS
+            && cost < cost_limit
+            && let Some((_, queued)) = self.postponed.pop_first()
+        {
+            cost += queued.cost;
+            backlog.remove(queued.waiter.reactor, queued.cost);
+            commands.push(queued.command);
+            waiters.push(queued.waiter);
         }
         (commands, waiters)
     }
@@ -309,6 +366,33 @@ mod tests {
         assert_eq!(batches.len(), MAX_IN_FLIGHT);
         assert!(is_unblocked && !proposals.is_full());
         assert!(!take_ready(&proposals).1);
+    }
+
+    #[test]
+    fn mass_removal_of_routes_delays_no_other_command() {
+        const ROUTES: usize = 50_000;
+        let proposals = Proposals::default();
+        let filter = |number: usize| TopicFilter::new(number.to_string()).unwrap();
+        let removal = |number| Command::RemoveRoute {
+            filter: filter(number),
+        };
+        (0..ROUTES).for_each(|number| propose(&proposals, removal(number)));
+        assert!(!proposals.is_full());
+        add_route(&proposals, ROUTES - 1);
+        let mut batches = Vec::new();
+        while !proposals.is_empty() {
+            for commands in take_ready(&proposals).0 {
+                proposals.complete(&[]);
+                batches.push(commands);
+            }
+        }
+        let is_addition = |command: &Command| matches!(command, Command::AddRoute { .. });
+        assert!(batches[0].iter().any(is_addition));
+        // The route that was added again is not removed, but all others are.
+        let commands = batches.concat();
+        assert!(!commands.contains(&removal(ROUTES - 1)));
+        assert_eq!(commands.len(), ROUTES);
+        assert!(!proposals.is_congested(ReactorNumber::new(0)));
     }
 
     #[test]

@@ -5,6 +5,9 @@
 //! A QoS 1 or 2 publish is acknowledged only after the destination peers and the log have
 //! acknowledged it and, if it is retained, the Raft command that stores it has committed. It is not
 //! acknowledged while the node is *fenced*, that is, has no valid lease.
+//!
+//! Every temporary failure is reported to the session as Server Busy, which makes it close the
+//! connection without an ack, so that the client retransmits. See ADR 0057.
 
 mod pending_acks;
 mod plan;
@@ -101,6 +104,7 @@ struct Origin {
     publisher: Option<Publisher>,
     /// The message is a QoS 2 retransmission that live subscribers have already received.
     is_delivered: bool,
+    has_dup_flag: bool,
     /// Identifies a persistent session's QoS 2 message, so that nodes can discard a second copy.
     transmission: Option<Transmission>,
 }
@@ -174,6 +178,7 @@ impl PublishHandler<'_> {
             session: Some(session),
             publisher: self.publisher(session, inbound),
             is_delivered: inbound.already_delivered,
+            has_dup_flag: publish.duplicate,
             transmission: self.transmission(session, inbound),
         };
         self.publish(&message, &origin);
@@ -253,7 +258,9 @@ impl PublishHandler<'_> {
             Some(_) if !origin.is_delivered && shared.proposals.is_at_hard_limit() => {
                 RetainAction::Overloaded
             }
-            Some(command) if retained::exceeds_quota(shared, command) => RetainAction::OverQuota,
+            Some(command) if retained::exceeds_quota(shared, command, origin.has_dup_flag) => {
+                RetainAction::OverQuota
+            }
             Some(_) => RetainAction::Propose,
         };
         let router = shared.router.read();
@@ -447,18 +454,14 @@ impl PublishHandler<'_> {
         let Some(publisher) = &origin.publisher else {
             panic!("a publish without an ack was refused: {refusal:?}");
         };
-        let (session, ack_token) = (publisher.session.key, publisher.ack_token);
-        if refusal == Refusal::RoutesUnknown
-            || self
-                .append_handler()
-                .may_already_be_logged(session, ack_token)
-        {
-            // Disconnect without an ack, so that the client retransmits the message instead of
-            // publishing it as a new one.
-            self.sessions
-                .disconnect(session, ReasonCode::ServerBusy, self.connections, self.turn);
+        if refusal == Refusal::OverRetainedQuota {
+            self.count_not_retained();
         }
-        let input = Input::PublishResult(ack_token, Err(ReasonCode::QuotaExceeded));
+        let reason = match refusal {
+            Refusal::Temporary => ReasonCode::ServerBusy,
+            Refusal::OverRetainedQuota | Refusal::TooLargeForLog => ReasonCode::QuotaExceeded,
+        };
+        let input = Input::PublishResult(publisher.ack_token, Err(reason));
         self.answer(publisher, input);
     }
 
@@ -477,7 +480,7 @@ impl PublishHandler<'_> {
         reply: Option<&Reply>,
     ) {
         match reply {
-            None => self.on_retain_failed(publisher, ReasonCode::UnspecifiedError),
+            None => self.on_retain_failed(publisher, ReasonCode::ServerBusy),
             Some(Reply::Rejected(_)) => self.on_not_retained(publisher),
             Some(_) => {
                 if let Some(forwarded_to) = forwarded_to {
@@ -490,6 +493,11 @@ impl PublishHandler<'_> {
 
     /// Counts and logs a message that was delivered but not retained, and answers its publisher.
     fn on_not_retained(&mut self, publisher: Option<Publisher>) {
+        self.count_not_retained();
+        self.on_retain_failed(publisher, ReasonCode::QuotaExceeded);
+    }
+
+    fn count_not_retained(&self) {
         let metrics = &self.shared.metrics;
         let total = metrics.not_retained.fetch_add(1, Ordering::Relaxed) + 1;
         if self.shared.not_retained_warning.should_log(self.turn.now()) {
@@ -499,27 +507,20 @@ impl PublishHandler<'_> {
                  mqtt.max_retained_bytes reached, or message too large"
             );
         }
-        let session = publisher.and_then(|publisher| self.sessions.resolve(publisher.session));
-        let is_v5 = session.is_some_and(|entry| entry.session.negotiated().version.is_v5());
-        // MQTT 3 has no error ack, and a client that gets no ack would retransmit forever, so
-        // acknowledge the publish as a success.
-        match is_v5 {
-            true => self.on_retain_failed(publisher, ReasonCode::QuotaExceeded),
-            false => self.confirm_locally(publisher),
-        }
     }
 
     /// Tells the publisher that its message was delivered, but was not or may not have been
     /// retained.
     fn on_retain_failed(&mut self, publisher: Option<Publisher>, reason: ReasonCode) {
-        if let Some(publisher) = publisher {
-            let ack_id = publisher.pending_ack;
-            if ack_id.is_some_and(|ack_id| self.publishes.pending_acks.remove(ack_id).is_none()) {
-                // `remove` found no pending ack, so the publish has already been answered.
-                return;
-            }
-            let input = Input::DeliveredNotStored(publisher.ack_token, reason);
-            self.answer(&publisher, input);
+        let Some(publisher) = publisher else {
+            return;
+        };
+        match publisher.pending_ack {
+            Some(ack_id) => self.fail_with(ack_id, reason),
+            None => self.answer(
+                &publisher,
+                Input::DeliveredNotStored(publisher.ack_token, reason),
+            ),
         }
     }
 
@@ -564,11 +565,22 @@ impl PublishHandler<'_> {
         }
     }
 
-    /// Answers a publish with an error because its delivery cannot be confirmed.
+    /// Makes the client retransmit a publish whose delivery cannot be confirmed.
     pub(crate) fn fail(&mut self, ack_id: PendingAckId) {
+        self.fail_with(ack_id, ReasonCode::ServerBusy);
+    }
+
+    /// Fails a publish in place of one of its confirmations, unless it has been answered.
+    fn fail_with(&mut self, ack_id: PendingAckId, reason: ReasonCode) {
+        // If every other destination has confirmed a QoS 2 message, its retransmission need only be
+        // stored. Otherwise it goes everywhere again, and is deduplicated as after a node failure.
+        let is_delivered = self.publishes.pending_acks.is_last(ack_id);
         if let Some(Waiter::Publish(publisher)) = self.publishes.pending_acks.remove(ack_id) {
-            let error = Err(ReasonCode::UnspecifiedError);
-            self.answer(&publisher, Input::PublishResult(publisher.ack_token, error));
+            let input = match is_delivered {
+                true => Input::DeliveredNotStored(publisher.ack_token, reason),
+                false => Input::PublishResult(publisher.ack_token, Err(reason)),
+            };
+            self.answer(&publisher, input);
         }
     }
 

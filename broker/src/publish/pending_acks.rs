@@ -73,6 +73,12 @@ impl<P> PendingAcks<P> {
         Some(self.entries.remove(ack_id.index).publisher)
     }
 
+    /// Whether only one confirmation is missing.
+    pub(super) fn is_last(&mut self, ack_id: PendingAckId) -> bool {
+        self.find(ack_id)
+            .is_some_and(|pending| pending.remaining == 1)
+    }
+
     pub(super) fn take_withheld(&mut self) -> Vec<PendingAckId> {
         std::mem::take(&mut self.withheld)
     }

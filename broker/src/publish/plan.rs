@@ -11,7 +11,7 @@ use crate::persistent::{AppendSource, fits_into_log};
 pub(super) enum RetainAction {
     NotRequested,
     Propose,
-    /// The message is delivered but not retained.
+    /// The message cannot be retained. It is delivered only if it cannot be refused.
     OverQuota,
     /// The proposal queue is at its hard limit.
     Overloaded,
@@ -34,9 +34,12 @@ pub(super) struct Plan {
 /// Why a message cannot be stored or forwarded everywhere that it must go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// This node briefly has no view.
-    RoutesUnknown,
-    NoCapacity,
+    /// This node briefly has no view, or the log, a peer's queue or the proposal queue is full.
+    Temporary,
+    /// Delivering the message anyway would duplicate it each time that an MQTT 3 client, which
+    /// cannot be told of the refusal, retransmits it.
+    OverRetainedQuota,
+    TooLargeForLog,
 }
 
 impl Plan {
@@ -63,15 +66,20 @@ impl Plan {
         let is_will = !has_ack && message.meta.qos != QoS::AtMostOnce;
         let is_unloggable =
             append.is_some() && (destinations.is_log_full && !is_will || !fits_into_log(message));
-        if has_ack && destinations.is_unknown {
-            return Err(Refusal::RoutesUnknown);
-        }
-        if has_ack
-            && (retain_action == RetainAction::Overloaded
+        if has_ack {
+            if retain_action == RetainAction::OverQuota {
+                return Err(Refusal::OverRetainedQuota);
+            }
+            if is_unloggable && !fits_into_log(message) {
+                return Err(Refusal::TooLargeForLog);
+            }
+            if destinations.is_unknown
+                || retain_action == RetainAction::Overloaded
                 || is_unloggable
-                || destinations.is_peer_full)
-        {
-            return Err(Refusal::NoCapacity);
+                || destinations.is_peer_full
+            {
+                return Err(Refusal::Temporary);
+            }
         }
         Ok(Self {
             is_live: true,
@@ -138,10 +146,10 @@ mod tests {
         };
         let retain_action = RetainAction::NotRequested;
         let result = plan(true, retain_action, destinations);
-        assert_eq!(result, Err(Refusal::NoCapacity));
+        assert_eq!(result, Err(Refusal::Temporary));
         destinations.is_unknown = true;
         let result = plan(true, retain_action, destinations);
-        assert_eq!(result, Err(Refusal::RoutesUnknown));
+        assert_eq!(result, Err(Refusal::Temporary));
         // A will goes to both peers and even to a full log.
         assert_eq!(plan(false, retain_action, destinations), Ok(3));
     }
@@ -150,9 +158,11 @@ mod tests {
     fn retained_message_waits_for_the_log_without_a_known_subscription() {
         let none = Destinations::default();
         assert_eq!(plan(true, RetainAction::Propose, none), Ok(1));
-        assert_eq!(plan(true, RetainAction::OverQuota, none), Ok(0));
+        assert_eq!(plan(false, RetainAction::OverQuota, none), Ok(0));
+        let result = plan(true, RetainAction::OverQuota, none);
+        assert_eq!(result, Err(Refusal::OverRetainedQuota));
         let result = plan(true, RetainAction::Overloaded, none);
-        assert_eq!(result, Err(Refusal::NoCapacity));
+        assert_eq!(result, Err(Refusal::Temporary));
     }
 
     #[test]

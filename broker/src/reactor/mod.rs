@@ -22,7 +22,7 @@ use std::{io, mem};
 
 use mio::{Events, Poll, Token};
 use quorate_model::ids::{Epoch, Revision};
-use quorate_model::message_log::Assignment;
+use quorate_model::message_log::{Assignment, FullDisk};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::notice::Notice;
 use quorate_model::state::reply::Reply;
@@ -36,11 +36,12 @@ use quorate_mqtt::time::MonotonicTime;
 
 use crate::cluster::{DeliveredQos2, NOTICE_TIMEOUT};
 use crate::connect::{ClaimHandler, HandshakeHandler, Handshakes, WaitingClaims};
-use crate::connection::{Connections, PauseReason, Received, key_for_token};
+use crate::connection::{Connections, PauseReason, Received, Resource, key_for_token};
 use crate::delivery::{self, DeliveryHandler, LocalDelivery};
 use crate::forwarding::{ForwardHandler, Forwarder};
+use crate::health::Pressure;
 use crate::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
-use crate::ingress::{AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandler};
+use crate::ingress::{AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandler, is_congested};
 use crate::mailbox::{Dispatch, ReactorEvent, Recipient};
 use crate::message_log::TailBatch;
 use crate::ownership::{self, LifecycleHandler, Ownership, OwnershipHandler, Releases};
@@ -52,8 +53,9 @@ use crate::proposals::{Continuation, ProposalResult};
 use crate::publish::{PublishHandler, Publishes};
 use crate::retained::{ReplayHandler, Replays};
 use crate::revocation::{RevocationHandler, Sweep};
-use crate::session::Sessions;
+use crate::session::{Loss, Sessions};
 use crate::shared::Shared;
+use crate::shedding::Shedder;
 use crate::subscribe::{SubscribeHandler, Subscriptions};
 use crate::turn::{Effect, Timer, Turn};
 use crate::util::handler;
@@ -63,6 +65,8 @@ pub(crate) const WAKER: Token = Token(usize::MAX);
 const MAX_EVENTS_PER_POLL: usize = 1024;
 /// Non-blocking polls made before writing, so that input arriving meanwhile shares the writes.
 const EXTRA_POLLS_PER_TURN: usize = 2;
+/// The work of handling a packet, apart from its deliveries, in the units of `Turn::add_work`.
+const PACKET_WORK: usize = 4;
 /// How often to poll for conditions that have no wake-up, such as progress during shutdown.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a reactor without connections waits for the other conditions in `is_finished`, counted
@@ -91,6 +95,9 @@ pub(crate) struct Reactor {
     claims: WaitingClaims,
     acceptor: Acceptor,
     sweep: Sweep,
+    shedder: Shedder,
+    /// False while a connection's input must be handled regardless of the turn's work budget.
+    may_yield: bool,
     is_redispatching: bool,
     /// Group messages that a redispatch has displaced or failed to place. See `redispatch`.
     postponed_redispatches: Vec<Redispatch>,
@@ -144,6 +151,8 @@ impl Reactor {
             claims: WaitingClaims::default(),
             acceptor: Acceptor::new(listeners, poll.registry())?,
             sweep: Sweep::default(),
+            shedder: Shedder::default(),
+            may_yield: true,
             is_redispatching: false,
             postponed_redispatches: Vec::new(),
             withheld_events: Vec::new(),
@@ -185,13 +194,19 @@ impl Reactor {
         self.poll(events, timeout)?;
         self.replays.start_turn();
         self.sweep.start_turn();
-        self.handle_events(events);
+        self.turn.reset_work();
+        let yielded = self.connections.take_paused(PauseReason::Yielded);
+        self.handle_events(events, yielded);
+        self.serve_waiters();
         for _ in 0..EXTRA_POLLS_PER_TURN {
+            if self.turn.is_over_budget() {
+                break;
+            }
             self.poll(events, Some(Duration::ZERO))?;
             if events.is_empty() {
                 break;
             }
-            self.handle_events(events);
+            self.handle_events(events, Vec::new());
         }
         self.run_expired_timers();
         self.advance_sweep();
@@ -202,8 +217,9 @@ impl Reactor {
         for key in self.connections.take_woken() {
             self.drain_packet_queue(key);
         }
-        let overflowed = self.delivery.take_overflowed();
-        self.disconnect_each(overflowed, DisconnectReason::new(ReasonCode::QuotaExceeded));
+        for session in self.delivery.take_overflowed() {
+            self.evict(session, Loss::QueueFull);
+        }
         self.checkpoint_handler().run_urgent();
         self.send_queued();
         // A connection is *dirty* if it has output to write. A write can let its session send more,
@@ -236,7 +252,10 @@ impl Reactor {
 
     /// Returns `None` to block until an event arrives.
     fn poll_timeout(&self) -> Option<Duration> {
+        let reactor = self.turn.reactor();
+        let has_room = |resource| !is_congested(&self.shared, resource, reactor);
         if self.connections.has_pending_input()
+            || self.connections.awaited_resources().any(has_room)
             || self.replays.has_scheduled()
             || self.sweep.is_active()
             || !self.postponed_redispatches.is_empty()
@@ -247,8 +266,10 @@ impl Reactor {
         let next_timer = self.turn.next_deadline();
         let next_timer =
             next_timer.map(|deadline| Duration::from_millis(now.millis_until(deadline)));
-        // No event signals that the other reactors have drained, or that a replay is unblocked.
-        let must_poll = self.turn.is_draining() || self.replays.has_blocked();
+        // No event signals that the other reactors have drained, that a replay is unblocked, or
+        // that a queue is no longer congested.
+        let has_waiters = self.connections.awaited_resources().next().is_some();
+        let must_poll = self.turn.is_draining() || self.replays.has_blocked() || has_waiters;
         next_timer
             .into_iter()
             .chain(must_poll.then_some(POLL_INTERVAL))
@@ -270,7 +291,8 @@ impl Reactor {
         is_idle || self.turn.now() >= self.all_drained_at.plus_millis(MAX_DRAIN_WAIT_MS)
     }
 
-    fn handle_events(&mut self, events: &Events) {
+    /// `yielded` are the connections that the previous turn left with unhandled input.
+    fn handle_events(&mut self, events: &Events, yielded: Vec<ConnectionKey>) {
         let (previous_poll, now) = (self.turn.now(), self.shared.clock.now());
         self.turn.set_now(now);
         if !self.turn.is_fenced() && !self.shared.lease.is_valid_at(now) {
@@ -283,6 +305,9 @@ impl Reactor {
             // have stalled for that long, so its clients may be on other nodes by now. Handle the
             // mailbox before any socket.
             self.drain_mailbox();
+        }
+        for key in yielded {
+            self.resume(key, PauseReason::Yielded);
         }
         for event in events {
             if event.token() == WAKER {
@@ -325,7 +350,9 @@ impl Reactor {
         // The process may have been suspended since the poll, and this input sent much later.
         self.check_policy_freshness();
         let (bytes, mut consumed) = (received.bytes(), 0);
+        let started_at = self.turn.work();
         while consumed < bytes.len() {
+            self.yield_if_over_budget(key, started_at);
             match self.packet_handler().next(key, &bytes[consumed..]) {
                 Next::Packet { frame, len } => {
                     self.handle_packet(key, frame);
@@ -345,11 +372,69 @@ impl Reactor {
         self.run_effects();
     }
 
+    /// Leaves a client's remaining packets for the next turn if this one has done enough work.
+    #[inline]
+    fn yield_if_over_budget(&mut self, key: ConnectionKey, started_at: usize) {
+        if self.turn.must_yield(started_at)
+            && self.may_yield
+            && self.connections.session(key).is_some()
+        {
+            self.connections
+                .pause(key, PauseReason::Yielded, &self.turn);
+        }
+    }
+
+    /// Handles the input that a connection has left for the next turn, and runs `then`, without
+    /// yielding. The connection is about to end, and that input may include a DISCONNECT.
+    fn finish_input(&mut self, key: ConnectionKey, then: impl FnOnce(&mut Self)) {
+        let may_yield = mem::replace(&mut self.may_yield, false);
+        self.resume(key, PauseReason::Yielded);
+        then(self);
+        self.may_yield = may_yield;
+    }
+
+    /// Gives the connections that wait for a shared queue their turn while it has room.
+    fn serve_waiters(&mut self) {
+        let resources: Vec<Resource> = self.connections.awaited_resources().collect();
+        for resource in resources {
+            // Serve one even if the budget is spent, so that other work cannot starve them.
+            while self.serve_next_waiter(resource) && !self.turn.is_over_budget() {}
+        }
+    }
+
+    fn serve_next_waiter(&mut self, resource: Resource) -> bool {
+        let must_wait = is_congested(&self.shared, resource, self.turn.reactor());
+        let Some(key) = self
+            .connections
+            .next_waiter(resource, must_wait, self.turn.now())
+        else {
+            return false;
+        };
+        let had_slice = self.subscribe_handler().handle_next_slice(key);
+        self.run_effects();
+        if self
+            .connections
+            .get(key)
+            .is_some_and(|connection| !connection.is_paused())
+        {
+            self.connections.replace_has_turn(key, !had_slice);
+            self.drain_packet_queue(key);
+            self.resume_reads(key);
+            self.connections.replace_has_turn(key, false);
+            self.settle();
+        }
+        true
+    }
+
     /// Handles a packet, and applies backpressure if it added to a full proposal queue.
     #[inline]
     fn handle_packet(&mut self, key: ConnectionKey, frame: Frame<'_>) {
-        // Clear the flag, so that the check below sees only this packet's proposals.
-        self.turn.take_has_proposed();
+        // Clear the cost, so that the check below sees only this packet's proposals.
+        self.turn.take_proposed_cost();
+        self.turn.add_work(match frame.is_subscription_change() {
+            true => PACKET_WORK + frame.body.len(),
+            false => PACKET_WORK,
+        });
         let session = self.connections.session(key);
         match session {
             Some(session) => self.handle_session_packet(key, session, frame),
@@ -360,9 +445,14 @@ impl Reactor {
             // An acknowledgement may have let the session send more of its queue.
             self.on_session_progress(session, frame.is_acknowledgement());
         }
-        if self.turn.take_has_proposed() && self.shared.proposals.is_full() {
+        let cost = self.turn.take_proposed_cost();
+        if cost > 0 {
             self.connections
-                .pause(key, PauseReason::NodeFull, &self.turn);
+                .charge(key, Resource::Proposals, cost, self.turn.now());
+            if self.shared.proposals.is_full() {
+                self.connections
+                    .pause(key, PauseReason::NodeFull, &self.turn);
+            }
         }
     }
 
@@ -427,9 +517,11 @@ impl Reactor {
     /// Handles queued packets until one must wait or backpressure sets in.
     fn drain_packet_queue(&mut self, key: ConnectionKey) {
         let was_stalled = self.connections.unpause(key, PauseReason::Stalled);
+        let started_at = self.turn.work();
         while let Some(packet) = self.packet_handler().next_queued(key) {
             self.handle_packet(key, packet.frame());
             self.settle();
+            self.yield_if_over_budget(key, started_at);
         }
         if self.connections.is_close_deferred(key) && !self.connections.has_queued_packets(key) {
             self.run_effect(Effect::Close(key));
@@ -441,14 +533,16 @@ impl Reactor {
     /// Handles the queued packets of a connection that is about to end, as far as backpressure
     /// allows. If the connection's close was deferred, also closes it.
     fn flush_packet_queue(&mut self, key: ConnectionKey) {
-        if self.connections.has_queued_packets(key) {
-            self.connections.set_flushing(key, true);
-            self.drain_packet_queue(key);
-            self.connections.set_flushing(key, false);
-            if self.connections.is_close_deferred(key) {
-                self.run_effect(Effect::Close(key));
+        self.finish_input(key, |reactor| {
+            if reactor.connections.has_queued_packets(key) {
+                reactor.connections.set_flushing(key, true);
+                reactor.drain_packet_queue(key);
+                reactor.connections.set_flushing(key, false);
+                if reactor.connections.is_close_deferred(key) {
+                    reactor.run_effect(Effect::Close(key));
+                }
             }
-        }
+        });
     }
 
     /// Flushes the packet queue of `client`'s current connection before a newer one takes over.
@@ -474,10 +568,15 @@ impl Reactor {
 
     fn unpause(&mut self, reason: PauseReason) {
         for key in self.connections.take_paused(reason) {
-            if self.connections.unpause(key, reason) {
-                self.connections.wake(key);
-                self.resume_reads(key);
-            }
+            self.resume(key, reason);
+        }
+    }
+
+    fn resume(&mut self, key: ConnectionKey, reason: PauseReason) {
+        if self.connections.unpause(key, reason) {
+            self.connections.wake(key);
+            self.resume_reads(key);
+            self.settle();
         }
     }
 
@@ -490,6 +589,7 @@ impl Reactor {
         self.delivery.dispatches().flush(&self.shared.mailboxes);
         self.forward_handler().send_batches();
         self.run_effects();
+        self.sessions.drops.flush_to(&self.shared.metrics);
     }
 
     fn write(&mut self, key: ConnectionKey) {
@@ -734,6 +834,7 @@ impl Reactor {
                 self.set_fenced(!self.shared.lease.is_valid_at(self.shared.clock.now()));
                 self.check_policy_freshness();
             }
+            ReactorEvent::Probe => self.on_probe(),
             ReactorEvent::RedirectClients => self.disconnect_all(ReasonCode::UseAnotherServer),
             ReactorEvent::Drain => self.drain(),
         }
@@ -897,7 +998,7 @@ impl Reactor {
         if let Some(previous) = self.claim_handler().admit(key) {
             // An unread DISCONNECT on the client's previous connection would otherwise be missed,
             // and its will published by mistake.
-            self.read(previous);
+            self.finish_input(previous, |reactor| reactor.read(previous));
             if self.connections.is_close_deferred(previous) {
                 self.flush_packet_queue(previous);
             }
@@ -969,6 +1070,60 @@ impl Reactor {
 
     fn advance_sweep(&mut self) {
         while self.revocation_handler().sweep_next() {
+            self.run_effects();
+        }
+    }
+
+    /// Answers the monitor, and acts on the memory pressure.
+    fn on_probe(&mut self) {
+        let (shared, now) = (Arc::clone(&self.shared), self.turn.now());
+        let health = &shared.metrics.health;
+        if self.turn.reactor().index() == 0 {
+            // The monitor must not wait for the lock on the view itself.
+            shared.control.view(&mut |view| {
+                health
+                    .is_log_full
+                    .store(FullDisk::is_any_active(view), Ordering::Relaxed);
+            });
+        }
+        for session in self
+            .shedder
+            .choose(&shared, &self.connections, &self.sessions, now)
+        {
+            self.shed(session);
+            health.shed_clients.fetch_add(1, Ordering::Relaxed);
+        }
+        self.sessions.drops.report(now);
+        health.answer_probe(self.turn.reactor());
+        if health.pressure() < Pressure::Critical {
+            self.unpause(PauseReason::MemoryLow);
+        }
+    }
+
+    /// Disconnects a client, and frees its buffers and the messages that are also in the log.
+    fn shed(&mut self, session: SessionHandle) {
+        let Some(entry) = self.sessions.resolve_mut(session) else {
+            return;
+        };
+        let Some(key) = entry.connection else {
+            return;
+        };
+        if let Some(persistent) = &mut entry.persistent {
+            persistent.assume_sent(self.log_reader.dispatched(), self.shared.clock.wall_now());
+            entry.session.defer_inflight_on_close();
+        }
+        self.evict(session, Loss::MemoryLimit);
+        self.write(key);
+        self.connections.reset_if_blocked(key);
+    }
+
+    /// Disconnects a client because of the messages held for it, which count as lost to `loss`.
+    fn evict(&mut self, session: SessionHandle, loss: Loss) {
+        if self.sessions.contains(session) {
+            self.sessions.drops.close_reason = loss;
+            let reason = DisconnectReason::new(ReasonCode::QuotaExceeded);
+            self.lifecycle_handler().disconnect(session.key, reason);
+            self.sessions.drops.close_reason = Loss::default();
             self.run_effects();
         }
     }

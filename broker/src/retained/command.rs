@@ -36,8 +36,9 @@ pub(crate) fn retain_command(
 
 /// Whether the cluster is certain to reject `command`, so that proposing it to Raft can be skipped.
 /// The quota is checked against the view and only while no other retain commands are in flight,
-/// since those could free quota.
-pub(crate) fn exceeds_quota(shared: &Shared, command: &Command) -> bool {
+/// since those could free quota. A retransmission is always checked: otherwise a busy node would
+/// deliver it and then reject it for as long as its client repeats it.
+pub(crate) fn exceeds_quota(shared: &Shared, command: &Command, is_retransmission: bool) -> bool {
     let Command::Retain {
         topic,
         message,
@@ -48,7 +49,7 @@ pub(crate) fn exceeds_quota(shared: &Shared, command: &Command) -> bool {
     };
     // A larger message would not fit into a proposal.
     let mut exceeds_quota = message.bytes() > MAX_RETAINED_PAYLOAD_BYTES;
-    if !exceeds_quota && !shared.proposals.has_pending_retains() {
+    if !exceeds_quota && (is_retransmission || !shared.proposals.has_pending_retains()) {
         shared.control.view(&mut |view| {
             // Expired messages stay in the state for a grace period. The next Raft entries
             // delete those that expired before this time. That frees quota, so rejection is not
@@ -78,8 +79,8 @@ mod tests {
         let command =
             |payload: &[u8]| retain_command(&shared, &message(QoS::AtMostOnce, payload), now);
         assert!(matches!(command(b""), Command::ClearRetained { .. }));
-        assert!(!exceeds_quota(&shared, &command(b"1")));
+        assert!(!exceeds_quota(&shared, &command(b"1"), false));
         let oversized = vec![0; MAX_RETAINED_PAYLOAD_BYTES + 1];
-        assert!(exceeds_quota(&shared, &command(&oversized)));
+        assert!(exceeds_quota(&shared, &command(&oversized), false));
     }
 }

@@ -340,7 +340,7 @@ impl ReplayHandler<'_> {
             shared, turn, connections, sessions, delivery
         });
         let outcome = delivery.deliver_to_session(&message_ref, &mut target, None);
-        delivery.count_dropped(outcome);
+        delivery.count_dropped(session, outcome);
     }
 }
 

@@ -4,6 +4,7 @@
 //! The other modules hold the parts of a [`SessionEntry`], which higher layers advance.
 
 mod access;
+mod drops;
 mod filter_set;
 mod forwarded_qos2;
 mod persistent;
@@ -15,6 +16,8 @@ use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use access::SessionAccess;
+use drops::Drops;
+pub(crate) use drops::Loss;
 pub(crate) use filter_set::FilterSet;
 use foldhash::fast::FixedState;
 pub(crate) use forwarded_qos2::PendingRelease;
@@ -176,6 +179,7 @@ pub(crate) struct Sessions {
     /// The stamp that `next_match_stamp` last returned. Zero is never a message's stamp.
     last_match_stamp: u32,
     limits: Limits,
+    pub(crate) drops: Drops,
 }
 
 impl Sessions {
@@ -187,6 +191,7 @@ impl Sessions {
             hasher: FixedState::with_seed(hash_seed),
             last_match_stamp: 0,
             limits,
+            drops: Drops::default(),
         }
     }
 
@@ -236,6 +241,12 @@ impl Sessions {
 
     pub(crate) fn remove(&mut self, key: SessionKey) -> SessionEntry {
         let entry = self.entries.remove(key.0);
+        let loss = match entry.session.is_attached() {
+            true => self.drops.close_reason,
+            false => Loss::SessionExpired,
+        };
+        self.drops
+            .record(&entry.session, loss, entry.session.volatile_messages());
         let hash = self.hasher.hash_one(entry.session.client_id());
         if let Ok(occupied) = self
             .by_client
@@ -244,6 +255,12 @@ impl Sessions {
             occupied.remove();
         }
         entry
+    }
+
+    /// Counts and logs messages that the session will never get.
+    pub(crate) fn record_loss(&mut self, key: SessionKey, loss: Loss, messages: usize) {
+        self.drops
+            .record(&self.entries[key.0].session, loss, messages);
     }
 
     pub(crate) fn get(&self, key: SessionKey) -> Option<&SessionEntry> {
@@ -314,10 +331,22 @@ impl Sessions {
         };
         let negotiated = session.negotiated();
         let format = (negotiated.version, negotiated.max_packet_bytes);
-        connections.with_outbox(*connection, format, |outbox| match outbox {
+        if matches!(input, Input::Closed) {
+            let loss = self.drops.close_reason;
+            self.drops
+                .record(session, loss, session.unreliable_messages());
+        }
+        let output = connections.with_outbox(*connection, format, |outbox| match outbox {
             Some(outbox) => session.handle(context, input, outbox),
             None => session.handle(context, input, &mut NullOutbox),
-        })
+        });
+        if let Some(late) = session.take_late_drops() {
+            self.drops
+                .record(session, Loss::Expired, late.expired as usize);
+            self.drops
+                .record(session, Loss::TooLarge, late.too_large as usize);
+        }
+        output
     }
 
     /// Like `drive`, for the inputs whose only consequences are effects: any but a packet, a

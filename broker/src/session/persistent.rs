@@ -157,6 +157,16 @@ impl PersistentSession {
                 && published_at <= self.last_served_at.plus_millis(MAX_CLOCK_SKEW_MS)
     }
 
+    /// Treats every message that the session has read as possibly sent, like a node that resumes
+    /// it. `dispatched` is as for `next_offsets`.
+    pub(crate) fn assume_sent(&mut self, dispatched: &[Offset], now: Timestamp) {
+        for (shard, next) in self.next_offsets(dispatched).into_iter().enumerate() {
+            self.maybe_sent[shard] = self.maybe_sent[shard].max(next);
+            self.checkpointed_sent[shard] = self.checkpointed_sent[shard].max(next);
+        }
+        self.last_served_at = self.last_served_at.max(now);
+    }
+
     /// Raises `sent` to `maybe_sent` in the cursors of a new checkpoint, so that the next node to
     /// serve the session also learns what earlier nodes may have sent.
     pub(crate) fn carry_over_sent_offsets(&self, cursors: &mut [Cursor]) {

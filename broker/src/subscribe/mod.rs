@@ -11,10 +11,13 @@
 mod admission;
 mod pending;
 mod routes;
+mod slices;
 
+use std::collections::HashMap;
 use std::mem;
 use std::num::NonZeroU32;
 
+use foldhash::fast::RandomState;
 use pending::{
     PendingFilter, PendingSubscribe, PendingSubscribes, PendingUnsubscribe, RepeatedRequests,
     RouteRequest,
@@ -31,6 +34,7 @@ use quorate_mqtt::reason::ReasonCode;
 pub(crate) use routes::{
     drop_unused_routes, remove_from_router, restore_subscription, resync_route,
 };
+use slices::{Change, FILTERS_PER_SLICE, Remainder};
 
 use crate::authorization::{self, Denied};
 use crate::connection::Connections;
@@ -50,6 +54,7 @@ pub(crate) struct Subscriptions {
     subscribes: PendingSubscribes,
     unsubscribes: Slab<PendingUnsubscribe>,
     repeated_requests: RepeatedRequests,
+    remainders: HashMap<ConnectionKey, Remainder, RandomState>,
     /// Removals to propose again when the retry timer fires.
     retries: Vec<Unsubscription>,
 }
@@ -84,7 +89,8 @@ impl SubscribeHandler<'_> {
         let subscribe_slot = self.subscriptions.subscribes.next_slot();
         let mut filters = Vec::new();
         let mut pending_commands = 0;
-        for request in subscribe.requests.iter() {
+        let mut requests = subscribe.requests.iter();
+        for request in requests.by_ref().take(FILTERS_PER_SLICE) {
             let subscription_id = subscribe.subscription_id;
             let slot = FilterSlot {
                 subscribe: subscribe_slot,
@@ -94,6 +100,9 @@ impl SubscribeHandler<'_> {
             pending_commands += filter.pending_commands;
             filters.push(filter);
         }
+        let rest = requests.map(|request| (request.filter, Some(request.options)));
+        let change = Change::Subscribe(subscribe_slot);
+        pending_commands += usize::from(self.defer_filters(connection, change, rest));
         self.subscriptions.subscribes.insert(PendingSubscribe {
             session: self.sessions.handle(session),
             connection,
@@ -132,7 +141,7 @@ impl SubscribeHandler<'_> {
             // disconnected in mid-exchange.
             options.qos = options.qos.min(QoS::AtLeastOnce);
         }
-        let is_overloaded = self.subscriptions.subscribes.is_full();
+        let is_overloaded = self.is_overloaded(session, slot);
         let (shared, entry) = (self.shared, &mut self.sessions[session]);
         let admitted =
             admission::admit(entry, (&filter, options.qos), is_overloaded, &shared.limits);
@@ -398,30 +407,22 @@ impl SubscribeHandler<'_> {
         session: SessionKey,
         unsubscribe: &Unsubscribe<'_>,
     ) {
-        let is_persistent = self.sessions[session].persistent.is_some();
         self.connections.begin_subscription_change(connection);
-        // The index that `insert` below will use. The commands need it before then.
-        let unsubscribe_slot = self.subscriptions.unsubscribes.next_index();
-        let (mut codes, mut pending_commands) = (Vec::new(), 0);
-        for filter in unsubscribe.filters.iter() {
-            let filter = TopicFilter::new(filter)
-                .unwrap_or_else(|error| panic!("filter was validated by the session: {error}"));
-            let existed = self.remove_subscription(session, &filter, Some(unsubscribe_slot));
-            pending_commands += usize::from(existed && is_persistent);
-            codes.push(match existed {
-                true => ReasonCode::Success.byte(),
-                false => ReasonCode::NoSubscriptionExisted.byte(),
-            });
-        }
-        self.subscriptions.unsubscribes.insert(PendingUnsubscribe {
+        let slot = self.subscriptions.unsubscribes.insert(PendingUnsubscribe {
             session: self.sessions.handle(session),
             connection,
             packet_id: unsubscribe.packet_id,
-            reason_codes: codes,
-            pending_commands,
+            reason_codes: Vec::new(),
+            // Stands for the filters that have not been handled yet.
+            pending_commands: 1,
         });
-        if pending_commands == 0 {
-            self.send_unsuback(unsubscribe_slot);
+        let mut filters = unsubscribe.filters.iter();
+        for filter in filters.by_ref().take(FILTERS_PER_SLICE) {
+            self.remove_filter(session, slot, filter);
+        }
+        let rest = filters.map(|filter| (filter, None));
+        if !self.defer_filters(connection, Change::Unsubscribe(slot), rest) {
+            self.on_unsubscribe_done(Some(slot));
         }
     }
 

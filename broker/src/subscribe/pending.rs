@@ -73,6 +73,13 @@ impl PendingSubscribes {
         self.entries.insert(pending);
     }
 
+    pub(super) fn push_filter(&mut self, slot: u32, filter: PendingFilter) {
+        self.bytes += filter.memory_size();
+        let pending = &mut self.entries[slot];
+        pending.pending_commands += filter.pending_commands;
+        pending.filters.push(filter);
+    }
+
     pub(super) fn get_mut(&mut self, slot: u32) -> &mut PendingSubscribe {
         &mut self.entries[slot]
     }
@@ -98,9 +105,7 @@ pub(super) struct PendingSubscribe {
 
 impl PendingSubscribe {
     fn memory_size(&self) -> usize {
-        let filters = self.filters.iter();
-        let filters =
-            filters.map(|pending| size_of::<PendingFilter>() + pending.filter.as_str().len());
+        let filters = self.filters.iter().map(PendingFilter::memory_size);
         size_of::<Self>() + filters.sum::<usize>()
     }
 }
@@ -141,6 +146,10 @@ impl PendingFilter {
             logged_since: Subscriber::LIVE,
             reason_code,
         }
+    }
+
+    fn memory_size(&self) -> usize {
+        size_of::<Self>() + self.filter.as_str().len()
     }
 
     /// Whether to send retained messages after the SUBACK. Shared subscriptions get none.

@@ -18,6 +18,11 @@ use crate::metrics::LocalCounters;
 use crate::proposals::{Continuation, Proposals};
 
 const RETRY_DELAY_MS: u64 = 200;
+/// The *work* after which a turn should end, about 20 ms. One unit is the delivery of a message to
+/// one session. A smaller budget would cost throughput, because each turn writes to every socket.
+const WORK_BUDGET: usize = 128 * 1024;
+/// The work that each connection may still cause once the budget is spent.
+const WORK_ALLOWANCE: usize = 256;
 
 /// Holds no component, so it gives no access to one.
 pub(crate) struct Turn {
@@ -30,7 +35,8 @@ pub(crate) struct Turn {
     effects: Vec<Effect>,
     deadlines: Deadlines,
     proposals: Arc<Proposals>,
-    has_proposed: bool,
+    proposed_cost: usize,
+    work: usize,
     counters: LocalCounters,
 }
 
@@ -49,7 +55,8 @@ impl Turn {
             effects: Vec::new(),
             deadlines: Deadlines::default(),
             proposals,
-            has_proposed: false,
+            proposed_cost: 0,
+            work: 0,
             counters: LocalCounters::default(),
         }
     }
@@ -149,19 +156,41 @@ impl Turn {
 
     /// Queues a command, to be submitted to the cluster at the end of the turn.
     pub(crate) fn propose(&mut self, command: Command, continuation: Continuation) {
-        self.has_proposed = true;
-        self.proposals.add(command, self.reactor, continuation);
+        self.proposed_cost += self.proposals.add(command, self.reactor, continuation);
     }
 
     /// Queues a command whose reply is ignored. `cost` counts towards the size of its proposal.
     pub(crate) fn propose_with_cost(&mut self, command: Command, cost: usize) {
-        self.has_proposed = true;
-        self.proposals
-            .add_with_cost(command, cost, self.reactor, Continuation::Nothing);
+        self.proposed_cost +=
+            self.proposals
+                .add_with_cost(command, cost, self.reactor, Continuation::Nothing);
     }
 
-    /// Whether a command has been queued since the previous call.
-    pub(crate) fn take_has_proposed(&mut self) -> bool {
-        mem::take(&mut self.has_proposed)
+    /// The cost of the commands queued since the previous call.
+    pub(crate) fn take_proposed_cost(&mut self) -> usize {
+        mem::take(&mut self.proposed_cost)
+    }
+
+    pub(crate) const fn reset_work(&mut self) {
+        self.work = 0;
+    }
+
+    pub(crate) const fn add_work(&mut self, work: usize) {
+        self.work += work;
+    }
+
+    /// The work done in this turn so far.
+    pub(crate) const fn work(&self) -> usize {
+        self.work
+    }
+
+    pub(crate) const fn is_over_budget(&self) -> bool {
+        self.work >= WORK_BUDGET
+    }
+
+    /// Whether a connection that has been served since `work` was `started_at` must leave its
+    /// remaining packets for the next turn.
+    pub(crate) const fn must_yield(&self, started_at: usize) -> bool {
+        self.is_over_budget() && self.work - started_at >= WORK_ALLOWANCE
     }
 }

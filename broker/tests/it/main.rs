@@ -10,6 +10,7 @@
 //! - `catch_up`: persistent sessions that resume with a large backlog.
 //! - `external_auth`: authentication by JWT and by an HTTP backend.
 //! - `operator`: broker-wide settings such as bans.
+//! - `overload`: temporary failures, floods, memory pressure, lost messages and health.
 //! - `peers`: messages forwarded by other nodes, and losing contact with the cluster.
 //! - `reactors`: a broker with several event-loop threads.
 //! - `replays`: bulk deliveries of retained or retransmitted messages.
@@ -25,6 +26,7 @@ mod catch_up;
 mod conformance;
 mod external_auth;
 mod operator;
+mod overload;
 mod packet_order;
 mod passwords;
 mod peers;

@@ -50,17 +50,20 @@ fn retained_quota_limits_count_and_bytes() {
             let reason = client.publish_for_reason(&retained("d", qos));
             assert_eq!(reason, ReasonCode::QuotaExceeded);
         }
-        // QoS 0 and MQTT 3 cannot report an error, so the message is delivered but not retained.
-        client.publish(&retained("d", QoS::AtMostOnce));
+        // A QoS 0 message cannot be refused, so it is delivered but not retained.
+        client.publish_and_ping(&retained("d", QoS::AtMostOnce));
+        // MQTT 3 has no error ack, so the client is disconnected without one.
         for version in [Version::V3_1, Version::V3_1_1] {
-            let mut v3_client = broker.client(version, "old");
-            v3_client.publish(&retained("d", QoS::AtLeastOnce));
-            v3_client.publish(&retained("d", QoS::ExactlyOnce));
+            for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
+                let mut v3_client = broker.client(version, "old");
+                v3_client.send_publish(&retained("d", qos));
+                v3_client.expect_closed();
+            }
         }
-        // All seven messages on `d` are delivered, including the two whose ack reported the error.
-        for topic in ["a", "b", "c"].into_iter().chain(["d"; 7]) {
+        for topic in ["a", "b", "c", "d"] {
             watcher.expect_and_ack(topic, &payload);
         }
+        watcher.expect_nothing_pending();
         assert_eq!(retained_count(&broker), 3);
         let metrics = broker.broker().metrics();
         assert_eq!(metrics.not_retained.load(Ordering::SeqCst), 7);

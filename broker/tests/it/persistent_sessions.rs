@@ -138,25 +138,22 @@ fn publish_is_not_acked_without_a_cluster_view() {
 fn publishers_are_refused_while_a_disk_is_nearly_full() {
     let broker = broker_with_log();
     let mut subscriber = subscribe(&broker, "logged");
-    let mut publisher = broker.client(Version::V5, "publisher");
-    let mut publish = |topic, qos| publisher.publish_for_reason(&message(topic, qos, b"x"));
     // An alarm in the cluster state, which reports that node 1 is short of disk space.
     let disk = FullDisk::for_node(NodeId::new(1));
     broker.control_plane.commit(disk.raise_command());
+    let connect = persistent_connect(Version::V5, "publisher");
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-        assert_eq!(publish("logged", qos), ReasonCode::QuotaExceeded);
+        let mut publisher = broker.connect(&connect);
+        // Messages that need not be logged are still accepted.
+        publisher.publish(&message("other", QoS::AtLeastOnce, b"x"));
+        // Clients may ignore a reason code, but they retransmit after a disconnect.
+        publisher.send_publish(&message("logged", qos, b"x"));
+        publisher.expect_disconnect(ReasonCode::ServerBusy);
     }
-    // Messages that need not be logged are still accepted.
-    assert!(!publish("other", QoS::AtLeastOnce).is_error());
-    // A retransmission may already be in the log. Refusing it could make the client republish it as
-    // a new message, so the broker disconnects instead.
-    let mut retransmitter = broker.connect(&persistent_connect(Version::V5, "retransmitter"));
-    let mut resent = message("logged", QoS::ExactlyOnce, b"again");
-    resent.duplicate = true;
-    retransmitter.send(&Packet::Publish(resent));
-    retransmitter.expect_disconnect(ReasonCode::ServerBusy);
     broker.control_plane.commit(disk.clear_command());
-    assert_eq!(publish("logged", QoS::AtLeastOnce), ReasonCode::Success);
+    let mut resent = message("logged", QoS::ExactlyOnce, b"x");
+    resent.duplicate = true;
+    broker.connect(&connect).publish(&resent);
     subscriber.expect_and_ack("logged", b"x");
     subscriber.expect_nothing_pending();
 }

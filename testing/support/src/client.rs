@@ -266,7 +266,12 @@ impl Client {
         }
         UnsubscribeFilters::write(filters.iter().copied(), &mut body);
         // The fixed header of an UNSUBSCRIBE.
-        let mut bytes = vec![0xa2, u8::try_from(body.len()).unwrap()];
+        let (mut bytes, mut length) = (vec![0xa2], body.len());
+        while length >= 0x80 {
+            bytes.push(length as u8 | 0x80);
+            length >>= 7;
+        }
+        bytes.push(length as u8);
         bytes.extend(body);
         self.send_bytes(&bytes);
     }

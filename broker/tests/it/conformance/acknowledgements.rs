@@ -46,10 +46,9 @@ fn expect_only_valid_codes_accepted(first_byte: u8, valid_codes: &[u8]) {
 }
 
 /// Returns the broker's reason codes for five publishes: with a subscriber, without one, with an
-/// invalid UTF-8 payload, retained while the cluster is unreachable, and retained without a
-/// subscriber.
+/// invalid UTF-8 payload, retained without a subscriber, and retained beyond the quota.
 fn collect_publish_reason_codes(qos: QoS, ack_first_byte: u8) -> Vec<u8> {
-    let broker = TestBroker::start();
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_retained_messages = 1);
     let mut client = broker.client(Version::V5, "client");
     let _watcher = broker.watcher("subscribed");
     let flags = (qos as u8) << 1;
@@ -63,32 +62,29 @@ fn collect_publish_reason_codes(qos: QoS, ack_first_byte: u8) -> Vec<u8> {
         // The reason code follows the packet ID, and may be omitted for Success.
         received.body.get(2).copied().unwrap_or(0)
     };
-    let mut codes = vec![
+    vec![
         code_for(flags, "subscribed", &[], b"x"),
         code_for(flags, "unsubscribed", &[], b"x"),
         // Property 0x01, the Payload Format Indicator, declares that the payload is UTF-8.
         code_for(flags, "subscribed", &[0x01, 1], b"\xff"),
-    ];
-    broker.control_plane.set_unavailable(true);
-    codes.push(code_for(flags | 1, "subscribed", &[], b"x"));
-    broker.control_plane.set_unavailable(false);
-    codes.push(code_for(flags | 1, "unsubscribed", &[], b"x"));
-    codes
+        code_for(flags | 1, "unsubscribed", &[], b"x"),
+        code_for(flags | 1, "subscribed", &[], b"x"),
+    ]
 }
 
 fn puback_uses_only_valid_reason_codes() {
     expect_only_valid_codes_accepted(PUBACK, &PUBACK_PUBREC_CODES);
     let codes = collect_publish_reason_codes(QoS::AtLeastOnce, PUBACK);
-    // Success, No matching subscribers, Payload format invalid, Unspecified error, and No matching
-    // subscribers again.
-    assert_eq!(codes, [0x00, 0x10, 0x99, 0x80, 0x10]);
+    // Success, No matching subscribers, Payload format invalid, No matching subscribers again,
+    // and Quota exceeded.
+    assert_eq!(codes, [0x00, 0x10, 0x99, 0x10, 0x97]);
 }
 
 fn pubrec_uses_only_valid_reason_codes() {
     expect_only_valid_codes_accepted(PUBREC, &PUBACK_PUBREC_CODES);
     let codes = collect_publish_reason_codes(QoS::ExactlyOnce, PUBREC);
     // The same codes as for PUBACK.
-    assert_eq!(codes, [0x00, 0x10, 0x99, 0x80, 0x10]);
+    assert_eq!(codes, [0x00, 0x10, 0x99, 0x10, 0x97]);
 }
 
 fn pubrel_uses_only_valid_reason_codes() {

@@ -2,10 +2,11 @@
 //! which limit what the broker may send.
 //!
 //! The reason codes used here are No matching subscribers (0x10), No subscription existed (0x11),
-//! Unspecified error (0x80) and Packet Identifier not found (0x92).
+//! Unspecified error (0x80), Packet Identifier not found (0x92) and Quota exceeded (0x97).
 
 use std::num::{NonZeroU16, NonZeroU32};
 
+use quorate_conf::ByteSize;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
@@ -184,16 +185,19 @@ fn expect_ack_fits(client: &mut Client, limit: u32, request: &[u8], first_byte: 
     assert!(packet_size(&received) <= limit, "{received:?}");
 }
 
+fn broker_that_retains_nothing() -> TestBroker {
+    TestBroker::with_mqtt(|mqtt| mqtt.max_retained_bytes = ByteSize::new(1))
+}
+
 fn expect_publish_acks_fit(flags: u8, first_byte: u8) {
-    let broker = TestBroker::start();
+    let broker = broker_that_retains_nothing();
     let (mut client, limit) = connect_with_small_limit(&broker);
     let retained = simple_publish(Version::V5, flags | 1, 9);
-    for (request, is_unavailable, reason) in [
-        (simple_publish(Version::V5, flags, 8), false, 0x10),
-        (invalid_utf8_publish(flags, 9), false, 0x99),
-        (retained, true, 0x80),
+    for (request, reason) in [
+        (simple_publish(Version::V5, flags, 8), 0x10),
+        (invalid_utf8_publish(flags, 9), 0x99),
+        (retained, 0x97),
     ] {
-        broker.control_plane.set_unavailable(is_unavailable);
         expect_ack_fits(&mut client, limit, &request, first_byte, reason);
     }
 }
@@ -294,7 +298,7 @@ fn disconnect_omits_reason_string_to_fit() {
 /// expected body is the packet ID (9), an empty Property Length in a SUBACK or UNSUBACK, and the
 /// reason code.
 fn problem_information_is_omitted_on_request() {
-    let broker = TestBroker::start();
+    let broker = broker_that_retains_nothing();
     let mut connect = clean_start_connect(Version::V5, "client");
     connect.request_problem_information = false;
     let mut client = broker.connect(&connect);
@@ -304,10 +308,10 @@ fn problem_information_is_omitted_on_request() {
     client.expect_reply_body(&acknowledgement(PUBREC, 9), &[0, 9, 0x92]);
     client.expect_reply_body(&acknowledgement(PUBREL, 9), &[0, 9, 0x92]);
     client.expect_reply_body(&unsubscribe(Version::V5, 9, &[b"never"]), &[0, 9, 0, 0x11]);
+    client.expect_reply_body(&simple_publish(Version::V5, 0b0011, 9), &[0, 9, 0x97]);
     broker.control_plane.set_unavailable(true);
     client.send_bytes(&subscribe(Version::V5, 9, &[], &[(b"t", 0)]));
     assert_eq!(client.receive().body, [0, 9, 0, 0x80]);
-    client.expect_reply_body(&simple_publish(Version::V5, 0b0011, 9), &[0, 9, 0x80]);
     // A PUBREC with an error code gets no response at all.
     broker.control_plane.set_unavailable(false);
     client.subscribe_to("t", QoS::ExactlyOnce);

@@ -4,6 +4,7 @@
 //! The body of an acknowledgement is its two-byte packet ID and an optional reason code. For
 //! example, `[0, 9]` reports success for packet ID 9.
 
+use quorate_conf::ByteSize;
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
@@ -125,7 +126,7 @@ fn pubrec_transfers_ownership_to_broker() {
 }
 
 fn packet_id_reused_after_error_is_new_message() {
-    let broker = TestBroker::start();
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_retained_bytes = ByteSize::new(1));
     let mut client = broker.subscriber(Version::V5, "client", "t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.send_bytes(&invalid_utf8_publish(0b0100, 9));
@@ -136,12 +137,10 @@ fn packet_id_reused_after_error_is_new_message() {
         client.expect_and_ack("t", b"x");
         publisher.expect_reply_body(&acknowledgement(PUBREL, 9), &[0, 9]);
     }
-    // The packet ID is also freed when the error, Unspecified error (0x80), comes from an
-    // unreachable cluster. This message has RETAIN set, so it needs a commit.
-    broker.control_plane.set_unavailable(true);
+    // The packet ID is also freed by Quota exceeded (0x97), which this message gets for its RETAIN
+    // flag.
     publisher.send_bytes(&publish(Version::V5, 0b0101, "u", Some(9), &[], b"x"));
-    publisher.expect_packet(PUBREC, &[0, 9, 0x80]);
-    broker.control_plane.set_unavailable(false);
+    publisher.expect_packet(PUBREC, &[0, 9, 0x97]);
     publisher.send_bytes(&publish(Version::V5, 0b0100, "t", Some(9), &[], b"y"));
     assert_eq!(publisher.receive().body, [0, 9]);
     client.expect_and_ack("t", b"y");

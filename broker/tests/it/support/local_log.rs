@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use quorate_broker::{AssignmentCallback, Committed, ProposalCallback, ReadCallback};
+use quorate_broker::{AssignmentCallback, Committed, ProposalCallback, ReadCallback, Unavailable};
 use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{
     Assignment, FetchedMessage, GroupFetch, LogRead, MessageBatch, MessageBatchWriter, ShardState,
@@ -29,6 +29,8 @@ struct State {
     sequence: u64,
     /// Whether reads wait for the next write even if there are messages to return.
     is_stalled: bool,
+    /// Whether the next write is reported as failed, although it commits.
+    loses_next_reply: bool,
     /// Number of QoS 2 packet IDs that the log no longer needs to remember for deduplication.
     released_id_count: usize,
     messages: Vec<StoredMessage>,
@@ -57,6 +59,10 @@ impl LocalLog {
         self.0.lock().unwrap().is_stalled = true;
     }
 
+    pub(crate) fn lose_next_reply(&self) {
+        self.0.lock().unwrap().loses_next_reply = true;
+    }
+
     pub(crate) fn pending_read_count(&self) -> usize {
         self.0.lock().unwrap().pending_reads.len()
     }
@@ -67,7 +73,13 @@ impl LocalLog {
 
     pub(crate) fn write(&self, commands: Vec<Command>, done: ProposalCallback) {
         let (committed, completed_reads) = self.0.lock().unwrap().write(commands);
-        done(Ok(committed));
+        let is_lost = std::mem::take(&mut self.0.lock().unwrap().loses_next_reply);
+        let reason = "reply dropped by the test".to_owned();
+        done(if is_lost {
+            Err(Unavailable { reason })
+        } else {
+            Ok(committed)
+        });
         for (batch, done) in completed_reads {
             done(Ok(batch));
         }

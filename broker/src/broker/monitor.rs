@@ -1,0 +1,120 @@
+//! Watches a running broker from outside its reactors.
+//!
+//! Each tick sends a *probe* to every reactor that has answered the previous one. An idle reactor
+//! answers like a busy one, and acts on the memory pressure when it does.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::health::{Condition, MemoryUsage};
+use crate::ids::ReactorNumber;
+use crate::mailbox::ReactorEvent;
+use crate::shared::Shared;
+use crate::util::LogThrottle;
+
+/// Far longer than any turn takes.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
+/// Longer than several elections. A tail fetch returns within a second even without messages.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
+
+/// Keeps the broker's `Health` current. Call [`tick`](Self::tick) several times a
+/// second, and drop the monitor before draining the broker.
+pub struct Monitor {
+    shared: Arc<Shared>,
+    /// How long each reactor has left its probe unanswered.
+    reactors: Vec<Duration>,
+    /// The writes and the tail fetches of each shard.
+    shards: Vec<[Progress; 2]>,
+    warning: LogThrottle,
+}
+
+/// Measures how long a counter has stood still although there was work.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    count: u64,
+    stalled_for: Duration,
+}
+
+impl Progress {
+    /// Returns the length of the stall in seconds, once it is worth reporting.
+    fn observe(&mut self, count: u64, has_work: bool, elapsed: Duration) -> Option<u64> {
+        self.stalled_for = match has_work && count == self.count {
+            true => self.stalled_for + elapsed,
+            false => Duration::ZERO,
+        };
+        self.count = count;
+        (self.stalled_for >= STALLED_AFTER).then_some(self.stalled_for.as_secs())
+    }
+}
+
+impl Monitor {
+    pub(super) fn new(shared: &Arc<Shared>) -> Self {
+        Self {
+            shared: Arc::clone(shared),
+            reactors: vec![Duration::ZERO; shared.mailboxes.len()],
+            shards: Vec::new(),
+            warning: LogThrottle::default(),
+        }
+    }
+
+    /// `elapsed` is the time since the previous tick, excluding any for which the process was
+    /// suspended. `memory` is `None` if the node has no memory limit.
+    pub fn tick(&mut self, elapsed: Duration, memory: Option<MemoryUsage>) {
+        self.shared.metrics.health.set_memory(memory);
+        let mut conditions = Vec::new();
+        self.probe_reactors(elapsed, &mut conditions);
+        self.check_log(elapsed, &mut conditions);
+        let health = &self.shared.metrics.health;
+        if let Some(usage) = memory.filter(|_| health.is_refusing()) {
+            let percent = usage.percent();
+            conditions.push(Condition::LowMemory { percent });
+        }
+        if !conditions.is_empty() && self.warning.should_log(self.shared.clock.now()) {
+            for condition in &conditions {
+                tracing::warn!(%condition, "node is not ready");
+            }
+        }
+        // The cores log this one.
+        if health.is_log_full.load(Ordering::Relaxed) {
+            conditions.push(Condition::LogFull);
+        }
+        health.set_conditions(conditions);
+    }
+
+    fn probe_reactors(&mut self, elapsed: Duration, conditions: &mut Vec<Condition>) {
+        let health = &self.shared.metrics.health;
+        for (reactor, unanswered_for) in self.reactors.iter_mut().enumerate() {
+            if health.start_probe(ReactorNumber::new(reactor)) {
+                *unanswered_for = Duration::ZERO;
+                self.shared.mailboxes[reactor].push(ReactorEvent::Probe);
+                continue;
+            }
+            *unanswered_for += elapsed;
+            if *unanswered_for >= STUCK_AFTER {
+                let seconds = unanswered_for.as_secs();
+                conditions.push(Condition::StuckReactor { reactor, seconds });
+            }
+        }
+    }
+
+    fn check_log(&mut self, elapsed: Duration, conditions: &mut Vec<Condition>) {
+        let log_shards = self.shared.log.shards();
+        self.shards.resize(log_shards.len(), Default::default());
+        // A fenced node suspends delivery on purpose, and is reported as fenced.
+        let is_serving = self.shared.lease.is_valid_at(self.shared.clock.now());
+        for (shard, log_shard) in log_shards.iter().enumerate() {
+            let [writes, fetches] = &mut self.shards[shard];
+            let count = log_shard.completed_writes.load(Ordering::Relaxed);
+            let has_work = is_serving && !log_shard.writer.is_empty();
+            if let Some(seconds) = writes.observe(count, has_work, elapsed) {
+                conditions.push(Condition::StalledWrites { shard, seconds });
+            }
+            let count = log_shard.completed_fetches.load(Ordering::Relaxed);
+            let has_work = is_serving && log_shard.tail.is_started();
+            if let Some(seconds) = fetches.observe(count, has_work, elapsed) {
+                conditions.push(Condition::StalledReads { shard, seconds });
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Chooses the clients to disconnect when the node is short of memory.
+
+use std::cmp::Reverse;
+
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::connection::Connections;
+use crate::health::Pressure;
+use crate::ids::SessionHandle;
+use crate::session::Sessions;
+use crate::shared::Shared;
+use crate::util::LogThrottle;
+
+/// Disconnecting a client that holds less would free no more than its reconnection costs.
+const MIN_HELD_BYTES: u64 = 16 * 1024;
+/// The clients may always hold this fraction of the limit between them. If the cluster state alone
+/// causes the pressure, clients with an ordinary backlog then stay connected.
+const RESERVED_FRACTION: u64 = 32;
+/// Spaces out the searches, each of which visits every connection.
+const CONNECTIONS_PER_MS: u64 = 1_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Shedder {
+    next_search_ms: u64,
+    warning: LogThrottle,
+}
+
+impl Shedder {
+    /// Returns the connected clients that hold the most memory, as many as it takes to free this
+    /// reactor's part of the excess. A message counts in full for each session that holds it, so
+    /// less may be freed; the next call then chooses more.
+    pub(crate) fn choose(
+        &mut self,
+        shared: &Shared,
+        connections: &Connections,
+        sessions: &Sessions,
+        now: MonotonicTime,
+    ) -> Vec<SessionHandle> {
+        let health = &shared.metrics.health;
+        let is_due = health.pressure() >= Pressure::Elevated && now.millis() >= self.next_search_ms;
+        let Some(usage) = health.memory().filter(|_| is_due) else {
+            return Vec::new();
+        };
+        let (mut holders, mut visited) = (Vec::new(), 0_u64);
+        for connection in connections.iter() {
+            visited += 1;
+            let Some(session) = connection.session() else {
+                continue;
+            };
+            let bytes = connection.buffered_bytes() + sessions[session].session.outbound_bytes();
+            if bytes as u64 >= MIN_HELD_BYTES {
+                holders.push((bytes as u64, sessions.handle(session)));
+            }
+        }
+        self.next_search_ms = now.millis() + visited / CONNECTIONS_PER_MS;
+        holders.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        let reactors = shared.mailboxes.len() as u64;
+        let reserved = usage.limit / RESERVED_FRACTION / reactors;
+        let held: u64 = holders.iter().map(|(bytes, _)| *bytes).sum();
+        let mut to_free = held.saturating_sub(reserved).min(usage.excess() / reactors);
+        holders.retain(|(bytes, _)| {
+            let is_needed = to_free > 0;
+            to_free = to_free.saturating_sub(*bytes);
+            is_needed
+        });
+        if let Some((bytes, largest)) = holders.first()
+            && self.warning.should_log(now)
+        {
+            tracing::warn!(
+                used_bytes = usage.used,
+                limit_bytes = usage.limit,
+                clients = holders.len(),
+                largest = %sessions[largest.key].session.client_id(),
+                largest_bytes = *bytes,
+                "nearing node.max_memory; disconnecting the clients that hold the most memory"
+            );
+        }
+        holders.into_iter().map(|(_, session)| session).collect()
+    }
+}
