@@ -236,6 +236,16 @@ impl SessionsSnapshot {
         self.lagging_sessions(shard, limit, |_, _, cursor| cursor.next < end)
     }
 
+    /// Returns how many offsets of `range` in `shard` are still ahead of a cursor, summed over all
+    /// sessions.
+    pub fn unread_offsets(&self, shard: u8, range: Range<Offset>) -> u64 {
+        let unread = self.sessions.iter().filter_map(|(_, session)| {
+            let next = session.cursors.get(shard)?.next.max(range.start);
+            Some(range.end.get().saturating_sub(next.get()))
+        });
+        unread.sum()
+    }
+
     /// Returns up to `limit` sessions that satisfy `predicate`, lowest cursor in `shard` first.
     fn lagging_sessions(
         &self,

@@ -209,11 +209,12 @@ impl Requirements {
     }
 }
 
-/// The undelivered messages that a trim drops. The counts are lower bounds, because counting stops
-/// after a limited time and number of sessions.
+/// The undelivered messages that a trim drops. Counting stops after a limited time and number of
+/// sessions; `messages` is then extrapolated, and `sessions` is a lower bound.
 #[derive(Debug, Default)]
 struct MessageLoss {
     messages: u64,
+    is_estimate: bool,
     sessions: usize,
     /// One affected client, for the log message.
     example_client: Option<ClientId>,
@@ -229,17 +230,19 @@ impl MessageLoss {
     ) -> Self {
         let (mut loss, deadline) = (Self::default(), Instant::now() + LOSS_COUNT_TIME_LIMIT);
         let lagging = sessions.with_cursor_below(shard.number, before, MAX_SCANNED_SESSIONS);
+        let (trim_offset, mut scanned) = (shard.trim_offset(), 0);
         for session in lagging {
-            let from = session.next.max(shard.trim_offset());
+            let from = session.next.max(trim_offset);
             let max_messages = usize::try_from(before.get().saturating_sub(from.get()));
             let limits = (max_messages.unwrap_or(usize::MAX), deadline);
             let mut filter_set = FilterSet::from_revisions(&session.filters);
-            let Ok((backlog, _)) = shard
+            let Ok((backlog, scanned_to)) = shard
                 .scan_backlog(from, revision, &mut filter_set, limits)
                 .await
             else {
                 break;
             };
+            scanned += scanned_to.min(before).get().saturating_sub(from.get());
             let messages = backlog
                 .iter()
                 .filter(|message| message.offset < before)
@@ -253,13 +256,27 @@ impl MessageLoss {
                 break;
             }
         }
+        loss.extrapolate(
+            scanned,
+            sessions.unread_offsets(shard.number, trim_offset..before),
+        );
         loss
+    }
+
+    /// Scales the count from the `scanned` offsets to all `unread` ones, both summed over sessions.
+    fn extrapolate(&mut self, scanned: u64, unread: u64) {
+        if 0 < scanned && scanned < unread {
+            let estimate = u128::from(self.messages) * u128::from(unread) / u128::from(scanned);
+            self.messages = u64::try_from(estimate).unwrap_or(u64::MAX);
+            self.is_estimate = true;
+        }
     }
 
     fn warn(&self, shard: u8) {
         tracing::warn!(
             shard,
             messages = self.messages,
+            is_estimate = self.is_estimate,
             sessions = self.sessions,
             client = self.example_client.as_ref().map(ClientId::as_str),
             "message log limit reached (sessions.max_log_bytes or sessions.max_message_age); \
@@ -356,5 +373,17 @@ mod tests {
             ended_sessions: vec![SessionId::new(5)],
         };
         assert_eq!(command, Some(expected));
+    }
+
+    #[test]
+    fn loss_that_is_too_large_to_count_is_extrapolated() {
+        let mut loss = MessageLoss {
+            messages: 30,
+            ..MessageLoss::default()
+        };
+        loss.extrapolate(100, 100);
+        assert_eq!((loss.messages, loss.is_estimate), (30, false));
+        loss.extrapolate(100, 1_000);
+        assert_eq!((loss.messages, loss.is_estimate), (300, true));
     }
 }
