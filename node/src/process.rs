@@ -82,6 +82,17 @@ pub(crate) fn pin_malloc_thresholds() {
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub(crate) fn pin_malloc_thresholds() {}
 
+/// Returns the free pages inside glibc's heaps to the system. On its own, glibc returns only the
+/// free space at the end of a heap.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+pub(crate) fn release_free_memory() {
+    // SAFETY: `malloc_trim` takes only an integer, and locks each heap that it visits.
+    unsafe { libc::malloc_trim(0) };
+}
+
+#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+pub(crate) fn release_free_memory() {}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -94,7 +94,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     let pki = pki.map_err(|error| problems::from_pki_error(&error))?;
     // The broker starts last, but other components already need its metrics and its links to other
     // nodes (`peers`). Both handles start empty and are passed to the broker later.
-    let metrics = BrokerMetricsHandle::default();
+    let metrics = BrokerMetricsHandle::new(&config);
     let peers = Peers::default();
     let platform = Arc::new(OsPlatform::new(dir, config.transport.bind));
     let (cookie, replicant_secret) = derive_shared_keys(&config);
@@ -273,6 +273,10 @@ fn transport_config(config: &Config) -> TransportConfig {
 /// batches, and enough to spread their leaders over the cores.
 const MESSAGE_LOG_SHARDS: u8 = 4;
 
+fn problems_source(metrics: BrokerMetricsHandle) -> Arc<dyn Fn() -> Vec<String> + Send + Sync> {
+    Arc::new(move || metrics.problems())
+}
+
 fn core_settings(config: &Config, components: Components) -> NodeSettings {
     let Components { metrics, peers, .. } = components;
     let (sessions, cluster) = (config.sessions.clone(), config.cluster.clone());
@@ -295,6 +299,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         transport: transport_config(config),
         environment: Environment::system(random_seed()),
         forward_handler: Arc::new(peers),
+        broker_problems: problems_source(metrics.clone()),
         client_count: Arc::new(move || metrics.client_count()),
         adjust_config: Box::new(move |core| CoreConfig {
             sessions: sessions.clone(),
@@ -335,6 +340,7 @@ fn replicant_settings(
         hash_seed: random_seed(),
         observer: Arc::new(BrokerObserver::new(peers.clone())),
         forward_handler: Arc::new(peers),
+        broker_problems: problems_source(metrics.clone()),
         client_count: Arc::new(move || metrics.client_count()),
     })
 }

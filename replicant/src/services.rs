@@ -50,6 +50,7 @@ impl Services {
             authority: credentials.map_or(0, |credentials| credentials.issuer_serial()),
             trusted: credentials.map_or(0, |credentials| credentials.newest_ca_serial()),
             clients: (self.settings.client_count)(),
+            broker_problems: (self.settings.broker_problems)(),
         }
     }
 

@@ -37,6 +37,8 @@ pub struct ReplicantSettings {
     pub observer: Arc<dyn ViewObserver>,
     /// Receives the messages that other brokers forward to this node.
     pub forward_handler: Arc<dyn ForwardHandler>,
+    /// Describes what keeps this node's broker from serving its clients.
+    pub broker_problems: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     /// Returns the number of connected MQTT clients, or `None` if the broker has not started.
     pub client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
 }

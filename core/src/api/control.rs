@@ -176,6 +176,7 @@ impl ControlService {
             authority: self.certificates.signing_ca_serial(),
             trusted: self.certificates.newest_trusted_ca_serial(),
             clients: (self.context.settings.client_count)(),
+            broker_problems: (self.context.settings.broker_problems)(),
         }
     }
 }

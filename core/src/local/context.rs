@@ -45,6 +45,8 @@ pub struct NodeSettings {
     pub transport: TransportConfig,
     pub environment: Environment,
     pub forward_handler: Arc<dyn ForwardHandler>,
+    /// Describes what keeps this node's broker from serving its clients.
+    pub broker_problems: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     /// Returns the number of connected MQTT clients, or `None` if this node has no broker.
     pub client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
     /// Adjusts the default `CoreConfig` before each incarnation starts.

@@ -119,6 +119,7 @@ fn report_response() -> ControlResponse {
         authority: 1,
         trusted: 2,
         clients: Some(12),
+        broker_problems: vec!["stuck".to_owned()],
     })
 }
 

@@ -176,6 +176,8 @@ pub struct NodeReport {
     pub trusted: u32,
     /// The number of connected clients, or `None` if the node does not serve clients.
     pub clients: Option<u64>,
+    /// What keeps the node's broker from serving its clients, in words for an operator.
+    pub broker_problems: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]

@@ -226,6 +226,7 @@ fn member_status(member: &Member, report: Option<&NodeReport>, max_applied: u64)
         revision: report.map(|report| report.applied),
         lag: report.map(|report| max_applied.saturating_sub(report.applied)),
         clients: report.and_then(|report| report.clients),
+        problems: report.map_or_else(Vec::new, |report| report.broker_problems.clone()),
         version: report
             .map_or(&member.version, |report| &report.version)
             .clone(),

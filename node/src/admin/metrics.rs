@@ -235,6 +235,28 @@ fn broker_metrics(scrape: &mut Scrape<'_>, broker: &BrokerMetrics) {
         "Number of sessions on this node, connected or offline.",
         broker.sessions.load(Relaxed),
     );
+    let memory = broker.health.memory();
+    scrape.gauge(
+        "quorate_memory_used_bytes",
+        "Memory counted towards node.max_memory, in bytes; 0 without a limit.",
+        memory.map_or(0, |memory| memory.used),
+    );
+    scrape.gauge(
+        "quorate_memory_limit_bytes",
+        "Effective value of node.max_memory, in bytes; 0 without a limit.",
+        memory.map_or(0, |memory| memory.limit),
+    );
+    scrape.gauge(
+        "quorate_memory_pressure",
+        "Memory pressure: none (0), disconnecting the largest clients (1), also refusing \
+         connections and subscriptions (2), or also pausing publishers (3).",
+        broker.health.pressure() as u64,
+    );
+    scrape.counter(
+        "quorate_clients_shed_total",
+        "Total clients disconnected to stay within node.max_memory.",
+        broker.health.shed_clients.load(Relaxed),
+    );
     scrape.counter(
         "quorate_messages_published_total",
         "Total messages published by clients of this node.",
@@ -256,12 +278,18 @@ fn broker_metrics(scrape: &mut Scrape<'_>, broker: &BrokerMetrics) {
                 "not_authorized",
                 broker.dropped_not_authorized.load(Relaxed),
             ),
+            ("memory_limit", broker.dropped_memory_limit.load(Relaxed)),
+            ("disconnected", broker.dropped_disconnected.load(Relaxed)),
+            (
+                "session_expired",
+                broker.dropped_session_expired.load(Relaxed),
+            ),
         ]
         .map(|(reason, count)| ([("reason", reason)], ConstCounter::new(count))),
     );
     scrape.counter(
         "quorate_messages_retain_failed_total",
-        "Total messages that were delivered but could not be stored as retained messages.",
+        "Total messages that could not be stored as retained messages.",
         broker.not_retained.load(Relaxed),
     );
     scrape.counter(

@@ -17,15 +17,21 @@ pub(super) fn router() -> Router {
     Router::new().routes(routes!(livez)).routes(routes!(readyz))
 }
 
-/// Liveness probe. Ignores the state of the cluster, which restarting this node would not fix.
+/// Liveness probe. Fails if a broker thread stays stuck, but ignores the state of the cluster.
 #[utoipa::path(
     get,
     path = "/livez",
     tag = "probes",
-    responses((status = OK, description = "Alive", body = String, content_type = "text/plain"))
+    responses(
+        (status = OK, description = "Alive", body = String, content_type = "text/plain"),
+        (status = 503, description = "Stuck", body = String, content_type = "text/plain")
+    )
 )]
-async fn livez() -> &'static str {
-    "ok\n"
+async fn livez(State(node): HandlerState) -> (StatusCode, String) {
+    match node.broker.fatal_condition() {
+        Some(condition) => (StatusCode::SERVICE_UNAVAILABLE, format!("{condition}\n")),
+        None => (StatusCode::OK, "ok\n".to_owned()),
+    }
 }
 
 #[derive(Deserialize)]
@@ -58,8 +64,10 @@ async fn readyz(
     };
     let discovery = node.discovery.as_ref();
     checks.extend(discovery.map(|discovery| discovery.health_check(is_member)));
-    checks.extend(node.broker.health_check());
-    report(&checks, query.verbose.is_some())
+    checks.extend(node.broker.health_checks());
+    let (status, text) = report(&checks, query.verbose.is_some());
+    let warning = node.broker.warning().filter(|_| query.verbose.is_some());
+    (status, warning.unwrap_or_default() + &text)
 }
 
 fn report(checks: &[HealthCheck], is_verbose: bool) -> (StatusCode, String) {

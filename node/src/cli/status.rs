@@ -31,6 +31,12 @@ pub(super) fn render(status: &ClusterStatus, palette: Palette) -> String {
         text.push_str(&header(status, palette));
         text.push_str(&table(&status.nodes).render(palette));
     }
+    for node in &status.nodes {
+        for problem in &node.problems {
+            let line = format!("{}: {}", one_line(&node.name), one_line(problem));
+            text.push_str(&format!("{}\n", palette.paint(Tone::Bad, &line)));
+        }
+    }
     if let Some(description) = describe_this_node(status) {
         text.push_str(&description);
     }
@@ -177,6 +183,7 @@ mod tests {
             revision,
             lag: revision.map(|revision| 16_726 - revision),
             clients: (role == "replicant").then_some(12),
+            problems: Vec::new(),
             version: "0.1.0".to_owned(),
             address: "127.0.0.1:4370".to_owned(),
         }
@@ -232,6 +239,17 @@ rep1@127.0.0.1   replicant  catching up     15910  816       12  0.1.0
 ";
         assert_eq!(render(&healthy_status(), PLAIN), expected);
         assert_eq!(stale_warning(&healthy_status()), None);
+    }
+
+    #[test]
+    fn problems_of_each_node_follow_the_table() {
+        let mut status = healthy_status();
+        status.nodes[2].problems = vec!["a thread is stuck".to_owned()];
+        let text = render(&status, PLAIN);
+        assert!(
+            text.ends_with("\nrep1@127.0.0.1: a thread is stuck\n"),
+            "{text}"
+        );
     }
 
     #[test]

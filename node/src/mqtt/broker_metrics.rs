@@ -5,22 +5,36 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use quorate_admin::HealthCheck;
-use quorate_broker::Metrics;
+use quorate_broker::{Condition, Metrics};
+use quorate_conf::Config;
 
-#[derive(Clone, Debug, Default)]
+/// How long a broker thread must be stuck before only a restart is likely to help.
+const DEAD_AFTER_S: u64 = 60;
+
+#[derive(Clone, Debug)]
 pub(crate) struct BrokerMetricsHandle {
+    /// Whether the node is configured to start a broker.
+    has_listeners: bool,
     broker: Arc<OnceLock<Arc<Metrics>>>,
     /// The broker's start was delayed because no access file had been applied.
     has_awaited_file: Arc<AtomicBool>,
 }
 
 impl BrokerMetricsHandle {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            has_listeners: !config.listeners.enabled.is_empty(),
+            broker: Arc::default(),
+            has_awaited_file: Arc::default(),
+        }
+    }
+
     pub(super) fn attach(&self, metrics: &Arc<Metrics>) {
         // A process starts at most one broker, so the cell is still empty.
         let _ = self.broker.set(Arc::clone(metrics));
     }
 
-    /// Makes the node unready until the broker starts. Returns true the first time.
+    /// Records why the broker has not started. Returns true the first time.
     pub(super) fn start_awaiting_file(&self) -> bool {
         !self.has_awaited_file.swap(true, Ordering::Relaxed)
     }
@@ -30,9 +44,9 @@ impl BrokerMetricsHandle {
         self.broker.get().map(|metrics| &**metrics)
     }
 
-    /// Returns the `serving` health check, which fails while the node waits for its access file and
-    /// once the broker starts to shut down. Otherwise returns `None` if no broker has started.
-    pub(crate) fn health_check(&self) -> Option<HealthCheck> {
+    /// Returns the `serving` health check, which fails until the listeners are open and once the
+    /// broker starts to shut down. Returns `None` if the node has no listeners.
+    fn serving_check(&self) -> Option<HealthCheck> {
         let (ok, detail) = match self.get() {
             Some(broker) if broker.is_draining.load(Ordering::Relaxed) => {
                 (false, "this node is shutting down")
@@ -41,6 +55,7 @@ impl BrokerMetricsHandle {
             None if self.has_awaited_file.load(Ordering::Relaxed) => {
                 (false, "no core has applied auth.file yet")
             }
+            None if self.has_listeners => (false, "the MQTT listeners are not open yet"),
             None => return None,
         };
         Some(HealthCheck {
@@ -50,8 +65,75 @@ impl BrokerMetricsHandle {
         })
     }
 
+    /// Returns the `serving` check, and a failed check for each condition that makes this node a
+    /// worse choice for a client than another.
+    pub(crate) fn health_checks(&self) -> Vec<HealthCheck> {
+        let failed = self.conditions().into_iter().filter_map(|condition| {
+            let name = match condition {
+                Condition::StuckReactor { .. } => "threads",
+                Condition::StalledWrites { .. } | Condition::StalledReads { .. } => "delivery",
+                Condition::LowMemory { .. } => "memory",
+                Condition::LogFull => return None,
+            };
+            Some(HealthCheck {
+                name: String::from(name),
+                ok: false,
+                detail: Some(condition.to_string()),
+            })
+        });
+        self.serving_check().into_iter().chain(failed).collect()
+    }
+
+    /// Returns a line for `/readyz` if the message log refuses writes. That concerns all nodes
+    /// alike, so failing their probes would only stop the traffic that needs no log.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let condition = Condition::LogFull;
+        let is_active = self.conditions().contains(&condition);
+        is_active.then(|| format!("[!] log writes: {condition}\n"))
+    }
+
+    /// Returns the condition that fails the liveness probe, if any.
+    pub(crate) fn fatal_condition(&self) -> Option<Condition> {
+        self.conditions().into_iter().find(|condition| {
+            matches!(condition, Condition::StuckReactor { seconds, .. } if *seconds >= DEAD_AFTER_S)
+        })
+    }
+
+    /// Describes everything that keeps the broker from serving, for the cluster status.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let not_serving = self.serving_check().filter(|check| !check.ok);
+        let mut problems = Vec::from_iter(not_serving.and_then(|check| check.detail));
+        problems.extend(self.conditions().iter().map(ToString::to_string));
+        problems
+    }
+
+    fn conditions(&self) -> Vec<Condition> {
+        self.get()
+            .map_or_else(Vec::new, |broker| broker.health.conditions())
+    }
+
     /// Returns the number of connected clients, or `None` if no broker has started.
     pub(crate) fn client_count(&self) -> Option<u64> {
         Some(self.get()?.clients.load(Ordering::Relaxed) as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_with_listeners_is_not_ready_until_they_are_open() {
+        let handle = |has_listeners| BrokerMetricsHandle {
+            has_listeners,
+            broker: Arc::default(),
+            has_awaited_file: Arc::default(),
+        };
+        assert!(handle(false).health_checks().is_empty());
+        let handle = handle(true);
+        assert!(!handle.health_checks()[0].ok);
+        assert_eq!(handle.problems(), ["the MQTT listeners are not open yet"]);
+        handle.attach(&Arc::default());
+        assert!(handle.health_checks()[0].ok && handle.problems().is_empty());
     }
 }

@@ -1,10 +1,12 @@
 //! Runs the node's MQTT broker: starts it once the node holds a lease, and drains it on shutdown.
 //!
 //! `file_reload` reloads certificates, and `broker_metrics` exposes the broker's counters to the
-//! admin API.
+//! admin API. `monitor` watches the broker's health, with the measurements of `memory`.
 
 mod broker_metrics;
 mod file_reload;
+mod memory;
+mod monitor;
 
 use std::time::Duration;
 
@@ -55,6 +57,8 @@ pub(crate) async fn serve(
     let mut proposer = tokio::spawn(proposer);
     let broker = Broker::start_with_peers(broker_config, control_plane, peers);
     let broker = broker.map_err(|error| start_problem(&error))?;
+    let monitor = monitor::start(&broker, config.node.max_memory);
+    let monitor = monitor.map_err(|error| start_problem(&StartError::System(error)))?;
     metrics.attach(broker.metrics());
     for (listener, address) in config.listeners.enabled.iter().zip(broker.addresses()) {
         tracing::info!(listener = %listener.id, %address, "MQTT listener started");
@@ -64,6 +68,7 @@ pub(crate) async fn serve(
         never = file_reload::watch(&config, &broker) => match never {},
         () = wait_for_broker_exit(&broker) => {}
     }
+    drop(monitor);
     let drain_result = tokio::task::spawn_blocking(move || broker.drain()).await;
     // Dropping the broker dropped the control plane, so the proposer exits after its last proposal.
     // Without a quorum the proposals never commit and it would not exit, hence the timeout.

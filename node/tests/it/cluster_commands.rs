@@ -29,6 +29,7 @@ fn status() -> ClusterStatus {
         revision: Some(42),
         lag: Some(0),
         clients: None,
+        problems: Vec::new(),
         version: "0.1.0".to_owned(),
         address: "127.0.0.1:4370".to_owned(),
     };

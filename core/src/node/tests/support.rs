@@ -274,6 +274,7 @@ impl TestMachine {
                 ..Environment::system(7)
             },
             forward_handler: Arc::new(NoForwarding),
+            broker_problems: Arc::new(Vec::new),
             client_count: Arc::new(|| None),
             // No session reads the message log in these tests, so it must not be trimmed.
             adjust_config: Box::new(|config| CoreConfig {

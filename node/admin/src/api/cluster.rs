@@ -54,6 +54,8 @@ pub struct NodeStatus {
     pub lag: Option<u64>,
     /// Number of connected MQTT clients; null if the node runs no broker or did not respond.
     pub clients: Option<u64>,
+    /// What keeps the node from serving MQTT clients properly, such as a stuck thread.
+    pub problems: Vec<String>,
     /// Quorate version of the node.
     pub version: String,
     /// Transport addresses at which other nodes reach it, separated by commas.

@@ -176,3 +176,35 @@ fn topic_alias_amplification_uses_bounded_memory() {
     // Without a bound, 4,000 copies of the topic alone would take 250 MB.
     target.assert_growth_below(BASE_GROWTH_MB + 80);
 }
+
+/// Each subscriber may hold 4.5 MB, so together they would take far more than the node's limit.
+#[test]
+fn subscribers_that_never_acknowledge_are_shed_at_the_memory_limit() {
+    const LIMIT_MB: u64 = 256;
+    let mut target = TargetNode::start_cpu_heavy(&[&format!("node.max_memory={LIMIT_MB}MB")]);
+    let mut publisher = target.connect(Version::V5, "publisher");
+    let payload = vec![1; 500_000];
+    let mut subscribers = Vec::new();
+    for number in 0..100 {
+        // A group member's messages are kept until they are acknowledged.
+        let topic = number.to_string();
+        let mut subscriber = target.connect(Version::V5, &topic);
+        subscriber.subscribe_to(&format!("$share/g/{topic}"), QoS::AtLeastOnce);
+        subscribers.push((topic, subscriber));
+    }
+    for (topic, subscriber) in &mut subscribers {
+        for _ in 0..9 {
+            publisher.publish(&message(topic, QoS::AtLeastOnce, &payload));
+            if subscriber
+                .try_receive()
+                .is_none_or(|packet| packet.first_byte >> 4 != 3)
+            {
+                break;
+            }
+        }
+    }
+    assert!(target.node.metric("quorate_clients_shed_total") > 0);
+    target.node.wait_for_log("nearing node.max_memory");
+    target.assert_serves();
+    target.assert_growth_below(LIMIT_MB);
+}

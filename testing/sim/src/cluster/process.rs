@@ -128,6 +128,7 @@ impl<S: Scenario> Process<S> {
             transport: transport(),
             environment: environment(),
             forward_handler: Arc::new(NoForwarding),
+            broker_problems: Arc::new(Vec::new),
             client_count: Arc::new(|| None),
             adjust_config: Box::new(move |config| {
                 adjust(CoreConfig {

@@ -62,6 +62,7 @@ pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
         hash_seed: NodeContext::current().with_rng(Rng::next_u64),
         observer: Arc::new(BrokerObserver::new(peers.clone())),
         forward_handler: Arc::new(peers.clone()),
+        broker_problems: Arc::new(Vec::new),
         client_count: Arc::new(|| None),
     }
 }

@@ -1,0 +1,67 @@
+//! The thread that drives the broker's monitor. It does not run on the async runtime, which may be
+//! overloaded at the very time when memory is running out.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::time::{Duration, Instant};
+
+use quorate_broker::{Broker, Metrics, Monitor, Pressure};
+use quorate_conf::MemoryLimit;
+
+use super::memory::MemoryMeter;
+use crate::process;
+
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Applies once the free memory is below `FAST_BELOW_FREE_BYTES`, which clients on a fast network
+/// can fill in a second.
+const FAST_INTERVAL: Duration = Duration::from_millis(20);
+const FAST_BELOW_FREE_BYTES: u64 = 1 << 30;
+/// A longer gap between ticks means that the whole process was suspended.
+const MAX_TICK_GAP: Duration = Duration::from_secs(1);
+/// How often the allocator's free memory is released under pressure while no client is shed.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Stops the thread when it is dropped.
+pub(super) struct MonitorGuard {
+    _stop: SyncSender<()>,
+}
+
+pub(super) fn start(broker: &Broker, limit: MemoryLimit) -> io::Result<MonitorGuard> {
+    let meter = MemoryMeter::new(limit);
+    match &meter {
+        Some(meter) => tracing::debug!(limit_bytes = meter.limit, "memory limit set"),
+        None if limit == MemoryLimit::Off => {}
+        None => tracing::warn!("cannot determine the available memory; set node.max_memory"),
+    }
+    let (monitor, metrics) = (broker.monitor(), Arc::clone(broker.metrics()));
+    let (stop, stopped) = mpsc::sync_channel(0);
+    std::thread::Builder::new()
+        .name("monitor".to_owned())
+        .spawn(move || run(monitor, &metrics, meter.as_ref(), &stopped))?;
+    Ok(MonitorGuard { _stop: stop })
+}
+
+fn run(mut monitor: Monitor, metrics: &Metrics, meter: Option<&MemoryMeter>, stop: &Receiver<()>) {
+    let health = &metrics.health;
+    let (mut ticked_at, mut released_at, mut shed_clients) = (Instant::now(), Instant::now(), 0);
+    loop {
+        // Memory that has been freed must not count, or more clients would be shed for it.
+        let shed_now = health.shed_clients.load(Ordering::Relaxed);
+        let is_release_due =
+            health.pressure() > Pressure::Normal && released_at.elapsed() >= RELEASE_INTERVAL;
+        if shed_now != shed_clients || is_release_due {
+            process::release_free_memory();
+            (released_at, shed_clients) = (Instant::now(), shed_now);
+        }
+        let (usage, now) = (meter.and_then(MemoryMeter::sample), Instant::now());
+        monitor.tick(now.duration_since(ticked_at).min(MAX_TICK_GAP), usage);
+        ticked_at = now;
+        let is_tight = usage.is_some_and(|usage| usage.used + FAST_BELOW_FREE_BYTES > usage.limit);
+        let interval = if is_tight { FAST_INTERVAL } else { INTERVAL };
+        if stop.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
+            return;
+        }
+    }
+}
