@@ -51,6 +51,7 @@ impl Services {
             trusted: credentials.map_or(0, |credentials| credentials.newest_ca_serial()),
             clients: (self.settings.client_count)(),
             disk: None,
+            broker_problems: (self.settings.broker_problems)(),
         }
     }
 

@@ -144,8 +144,12 @@ impl Sequencer {
         self.queue.is_some()
     }
 
-    pub(crate) const fn has_pending_changes(&self) -> bool {
-        self.pending_changes > 0
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.bytes)
+    }
+
+    pub(crate) const fn pending_changes(&self) -> u32 {
+        self.pending_changes
     }
 
     /// Records that a SUBSCRIBE or UNSUBSCRIBE has started and awaits its acknowledgement.
@@ -177,6 +181,12 @@ impl Sequencer {
         true
     }
 
+    /// The packet that `pop` would return.
+    pub(crate) fn peek(&self, barriers: Barriers) -> Option<Frame<'_>> {
+        let front = self.queue.as_ref()?.packets.front()?.frame();
+        (self.is_flushing || !self.is_blocked(front, barriers)).then_some(front)
+    }
+
     /// Removes the oldest packet, unless it still has to wait. While flushing, nothing waits: the
     /// caller must drop a PUBLISH that the barriers refuse.
     pub(crate) fn pop(
@@ -184,10 +194,7 @@ impl Sequencer {
         barriers: Barriers,
         budget: &mut PacketQueueBudget,
     ) -> Option<QueuedPacket> {
-        let front = self.queue.as_ref()?.packets.front()?;
-        if !self.is_flushing && self.is_blocked(front.frame(), barriers) {
-            return None;
-        }
+        self.peek(barriers)?;
         let queue = self.queue.as_mut()?;
         let packet = queue.packets.pop_front()?;
         let frame = packet.frame();

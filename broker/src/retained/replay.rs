@@ -493,7 +493,7 @@ impl ReplayHandler<'_> {
             shared, turn, connections, sessions, delivery
         });
         let outcome = delivery.deliver_to_session(&message_ref, &mut target, stamp);
-        delivery.count_dropped(outcome);
+        delivery.count_dropped(target.session, outcome);
         outcome
     }
 }

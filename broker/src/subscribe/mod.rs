@@ -19,13 +19,16 @@ mod admission;
 mod deferred_batches;
 mod pending;
 mod routes;
+mod slices;
 
+use std::collections::HashMap;
 use std::mem;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub(crate) use deferred_batches::DeferredBatches;
+use foldhash::fast::RandomState;
 use pending::{
     OpenRequests, PendingFilter, PendingSubscribe, PendingSubscribes, PendingUnsubscribe, Stage,
     Wait,
@@ -44,6 +47,7 @@ use quorate_mqtt::time::MonotonicTime;
 pub(crate) use routes::{
     drop_unused_routes, record_route, remove_from_router, restore_subscription, resync_route,
 };
+use slices::{Change, FILTERS_PER_SLICE, Remainder};
 
 use crate::authorization::{self, Denied};
 use crate::connection::Connections;
@@ -65,6 +69,7 @@ pub(crate) struct Subscriptions {
     subscribes: PendingSubscribes,
     unsubscribes: Slab<PendingUnsubscribe>,
     open_requests: OpenRequests,
+    remainders: HashMap<ConnectionKey, Remainder, RandomState>,
     /// The SUBSCRIBEs that share the barrier proposed at the end of this turn.
     barrier_waiters: Vec<u32>,
     /// The deadline of the earliest `Timer::Subscribe` that has not fired.
@@ -123,46 +128,61 @@ impl SubscribeHandler<'_> {
             return;
         }
         self.connections.begin_subscription_change(connection);
-        let subscribe_slot = self.subscriptions.subscribes.next_slot();
-        let handle = self.sessions.handle(session);
-        let mut filters = Vec::new();
-        let mut pending_commands = 0;
-        for request in subscribe.requests.iter() {
-            let subscription_id = subscribe.subscription_id;
-            let slot = FilterSlot {
-                subscribe: subscribe_slot,
-                filter: filters.len(),
-            };
-            let mut filter = self.add_subscription(session, &request, subscription_id, slot);
-            if filter.is_granted() {
-                filter.is_open = true;
-                let open_requests = &mut self.subscriptions.open_requests;
-                open_requests.open((handle, filter.filter.clone()), filter.survives_rejection);
-            }
-            pending_commands += filter.pending_commands;
-            filters.push(filter);
-        }
-        let lacks_barrier =
-            |filter: &PendingFilter| filter.wants_retained() && !filter.has_own_barrier;
-        let awaits_barrier = filters.iter().any(lacks_barrier) && self.may_miss_retained();
-        if awaits_barrier {
-            self.subscriptions.barrier_waiters.push(subscribe_slot);
-        }
         let timeout_ms = self.shared.config.timing.failover_timeout.as_millis() as u64;
-        self.subscriptions.subscribes.insert(PendingSubscribe {
-            session: handle,
+        let slot = self.subscriptions.subscribes.insert(PendingSubscribe {
+            session: self.sessions.handle(session),
             is_persistent: self.sessions[session].persistent.is_some(),
             connection,
             packet_id: subscribe.packet_id,
             subscription_id: subscribe.subscription_id,
-            filters,
-            pending_commands,
-            awaits_barrier,
+            filter_count: subscribe.requests.iter().count(),
+            filters: Vec::new(),
+            // Stands for the filters that have not been handled yet.
+            pending_commands: 1,
+            awaits_barrier: false,
             stage: Stage::Committing,
             deadline: self.turn.now().plus_millis(timeout_ms),
             wait: None,
         });
-        self.advance(subscribe_slot);
+        let mut requests = subscribe.requests.iter();
+        for request in requests.by_ref().take(FILTERS_PER_SLICE) {
+            self.add_filter(session, slot, &request);
+        }
+        let rest = requests.map(|request| (request.filter, Some(request.options)));
+        match self.defer_filters(connection, Change::Subscribe(slot), rest) {
+            // Starts the timeout.
+            true => self.advance(slot),
+            false => self.on_last_slice(slot),
+        }
+    }
+
+    fn add_filter(&mut self, session: SessionKey, subscribe: u32, request: &FilterRequest<'_>) {
+        let pending = self.subscriptions.subscribes.get_mut(subscribe);
+        let (subscription_id, filter) = (pending.subscription_id, pending.filters.len());
+        let slot = FilterSlot { subscribe, filter };
+        let mut filter = self.add_subscription(session, request, subscription_id, slot);
+        if filter.is_granted() {
+            filter.is_open = true;
+            let request = (self.sessions.handle(session), filter.filter.clone());
+            let open_requests = &mut self.subscriptions.open_requests;
+            open_requests.open(request, filter.survives_rejection);
+        }
+        self.subscriptions.subscribes.push_filter(subscribe, filter);
+    }
+
+    /// Continues a SUBSCRIBE to which no more filters will be added.
+    fn on_last_slice(&mut self, slot: u32) {
+        let mut filters = self.subscriptions.subscribes.get_mut(slot).filters.iter();
+        let lacks_barrier =
+            filters.any(|filter| filter.wants_retained() && !filter.has_own_barrier);
+        let awaits_barrier = lacks_barrier && self.may_miss_retained();
+        if awaits_barrier {
+            self.subscriptions.barrier_waiters.push(slot);
+        }
+        let pending = self.subscriptions.subscribes.get_mut(slot);
+        pending.awaits_barrier = awaits_barrier;
+        pending.pending_commands -= 1;
+        self.advance(slot);
     }
 
     /// Whether the view may lack a retained message that was published before now. The cluster's
@@ -202,7 +222,7 @@ impl SubscribeHandler<'_> {
             // disconnected in mid-exchange (MQTT-4.8.2-5).
             options.qos = options.qos.min(QoS::AtLeastOnce);
         }
-        let is_overloaded = self.subscriptions.subscribes.is_full();
+        let is_overloaded = self.is_overloaded(session, slot);
         let (shared, entry) = (self.shared, &mut self.sessions[session]);
         let now = self.turn.now();
         let admitted = admission::admit(entry, (&filter, options.qos), is_overloaded, shared, now);
@@ -555,6 +575,8 @@ impl SubscribeHandler<'_> {
                 undone.push(request.1);
             }
         }
+        // After a timeout, the remaining slices are refused too.
+        codes.resize(pending.filter_count, ReasonCode::UnspecifiedError.byte());
         let suback = SubAck {
             packet_id: pending.packet_id,
             reasons: reason_codes(&codes),
@@ -591,30 +613,22 @@ impl SubscribeHandler<'_> {
         session: SessionKey,
         unsubscribe: &Unsubscribe<'_>,
     ) {
-        let is_persistent = self.sessions[session].persistent.is_some();
         self.connections.begin_subscription_change(connection);
-        // The index that `insert` below will use. The commands need it before then.
-        let unsubscribe_slot = self.subscriptions.unsubscribes.next_index();
-        let (mut codes, mut pending_commands) = (Vec::new(), 0);
-        for filter in unsubscribe.filters.iter() {
-            let filter = TopicFilter::new(filter)
-                .unwrap_or_else(|error| panic!("filter was validated by the session: {error}"));
-            let existed = self.remove_subscription(session, &filter, Some(unsubscribe_slot));
-            pending_commands += usize::from(existed && is_persistent);
-            codes.push(match existed {
-                true => ReasonCode::Success.byte(),
-                false => ReasonCode::NoSubscriptionExisted.byte(),
-            });
-        }
-        self.subscriptions.unsubscribes.insert(PendingUnsubscribe {
+        let slot = self.subscriptions.unsubscribes.insert(PendingUnsubscribe {
             session: self.sessions.handle(session),
             connection,
             packet_id: unsubscribe.packet_id,
-            reason_codes: codes,
-            pending_commands,
+            reason_codes: Vec::new(),
+            // Stands for the filters that have not been handled yet.
+            pending_commands: 1,
         });
-        if pending_commands == 0 {
-            self.send_unsuback(unsubscribe_slot);
+        let mut filters = unsubscribe.filters.iter();
+        for filter in filters.by_ref().take(FILTERS_PER_SLICE) {
+            self.remove_filter(session, slot, filter);
+        }
+        let rest = filters.map(|filter| (filter, None));
+        if !self.defer_filters(connection, Change::Unsubscribe(slot), rest) {
+            self.on_unsubscribe_done(Some(slot));
         }
     }
 

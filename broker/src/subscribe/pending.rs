@@ -89,14 +89,16 @@ impl PendingSubscribes {
         self.bytes >= MAX_PENDING_SUBSCRIBE_BYTES
     }
 
-    /// The slot that the next `insert` will use.
-    pub(super) fn next_slot(&self) -> u32 {
-        self.entries.next_index()
+    pub(super) fn insert(&mut self, pending: PendingSubscribe) -> u32 {
+        self.bytes += pending.memory_size();
+        self.entries.insert(pending)
     }
 
-    pub(super) fn insert(&mut self, pending: PendingSubscribe) {
-        self.bytes += pending.memory_size();
-        self.entries.insert(pending);
+    pub(super) fn push_filter(&mut self, slot: u32, filter: PendingFilter) {
+        self.bytes += filter.memory_size();
+        let pending = &mut self.entries[slot];
+        pending.pending_commands += filter.pending_commands;
+        pending.filters.push(filter);
     }
 
     pub(super) fn get_mut(&mut self, slot: u32) -> &mut PendingSubscribe {
@@ -152,6 +154,8 @@ pub(super) struct PendingSubscribe {
     pub(super) connection: ConnectionKey,
     pub(super) packet_id: PacketId,
     pub(super) subscription_id: Option<NonZeroU32>,
+    /// The number of filters in the packet. `filters` has the ones handled so far.
+    pub(super) filter_count: usize,
     pub(super) filters: Vec<PendingFilter>,
     /// Commands still in flight, summed over all filters.
     pub(super) pending_commands: usize,
@@ -179,9 +183,7 @@ pub(super) enum Stage {
 
 impl PendingSubscribe {
     fn memory_size(&self) -> usize {
-        let filter_size = size_of::<PendingFilter>() + size_of::<(Request, OpenRequest)>();
-        let filters = self.filters.iter();
-        let filters = filters.map(|pending| filter_size + pending.filter.as_str().len());
+        let filters = self.filters.iter().map(PendingFilter::memory_size);
         size_of::<Self>() + filters.sum::<usize>()
     }
 
@@ -281,6 +283,10 @@ impl PendingFilter {
             stored_since: Revision::default(),
             reason_code,
         }
+    }
+
+    fn memory_size(&self) -> usize {
+        size_of::<Self>() + size_of::<(Request, OpenRequest)>() + self.filter.as_str().len()
     }
 
     pub(super) fn is_granted(&self) -> bool {

@@ -11,6 +11,7 @@
 //! - `external_auth`: authentication by JWT and by an HTTP backend.
 //! - `operator`: broker-wide settings such as bans.
 //! - `ownership`: takeovers between nodes, and wills that must outlast a failure.
+//! - `overload`: temporary failures, floods, memory pressure, lost messages and health.
 //! - `peers`: messages forwarded by other nodes, and losing contact with the cluster.
 //! - `reactors`: a broker with several event-loop threads.
 //! - `replays`: bulk deliveries of retained or retransmitted messages.
@@ -26,6 +27,7 @@ mod catch_up;
 mod conformance;
 mod external_auth;
 mod operator;
+mod overload;
 mod ownership;
 mod packet_order;
 mod passwords;

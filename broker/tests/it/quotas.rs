@@ -6,7 +6,8 @@ use quorate_model::limits::Resource;
 use quorate_model::quota::Quotas;
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
-use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions, UserProperties};
+use quorate_mqtt::codec::UserProperties;
+use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 

@@ -58,6 +58,11 @@ section! {
         #[key(integer(1..=MAX_INFLIGHT), default = 32)]
         pub max_inflight: NonZeroU16,
 
+        /// Maximum total size of the unacknowledged messages that are kept for retransmission to
+        /// one client. Further messages wait in its queue. One message may exceed it.
+        #[key(size(1..=MAX_MEMORY_BYTES), default = "4MB")]
+        pub max_inflight_bytes: ByteSize,
+
         /// Maximum number of unacknowledged QoS 1 and 2 messages that one MQTT 5 client may send (1
         /// to 65535). Sent to the client as the server's Receive Maximum.
         #[key(integer(1..=65535), default = 1024)]

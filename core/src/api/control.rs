@@ -183,6 +183,7 @@ impl ControlService {
             trusted: self.certificates.newest_trusted_ca_serial(),
             clients: (self.context.settings.client_count)(),
             disk: Some(self.health.disk()),
+            broker_problems: (self.context.settings.broker_problems)(),
         }
     }
 }

@@ -120,6 +120,7 @@ fn report_response() -> ControlResponse {
         trusted: 2,
         clients: Some(12),
         disk: Some(DiskState::Low),
+        broker_problems: vec!["stuck".to_owned()],
     })
 }
 

@@ -193,6 +193,8 @@ pub struct NodeReport {
     pub clients: Option<u64>,
     /// `None` if the node is not a core.
     pub disk: Option<DiskState>,
+    /// What keeps the node's broker from serving its clients, in words for an operator.
+    pub broker_problems: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]

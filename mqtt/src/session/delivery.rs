@@ -85,6 +85,13 @@ pub enum DropReason {
     NotAuthorized,
 }
 
+/// Counts of the messages that a session dropped after it had queued or sent them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LateDrops {
+    pub expired: u32,
+    pub too_large: u32,
+}
+
 /// The owned form of a `Delivery`, while it is queued or awaiting acknowledgement.
 #[derive(Clone, Debug)]
 pub(super) struct OutboundMessage {
@@ -181,11 +188,6 @@ impl OutboundMessage {
     pub(super) fn memory_size(&self) -> usize {
         let message = self.message.as_ref();
         message.map_or(0, |message| message.memory_size()) + self.subscription_ids.heap_size()
-    }
-
-    /// The memory use if this is a shared subscription message, and otherwise 0.
-    pub(super) fn group_bytes(&self) -> usize {
-        self.group.as_ref().map_or(0, |_| self.memory_size())
     }
 
     pub(super) fn expires(&self) -> MonotonicTime {

@@ -34,6 +34,12 @@ pub(super) fn render(status: &ClusterStatus, palette: Palette) -> String {
             text.push_str(&format!("{}\n", palette.paint(Tone::Warning, &alarm)));
         }
     }
+    for node in &status.nodes {
+        for problem in &node.problems {
+            let line = format!("{}: {}", one_line(&node.name), one_line(problem));
+            text.push_str(&format!("{}\n", palette.paint(Tone::Bad, &line)));
+        }
+    }
     if let Some(description) = describe_this_node(status) {
         text.push_str(&description);
     }
@@ -188,6 +194,7 @@ mod tests {
             revision,
             lag: revision.map(|revision| 16_726 - revision),
             clients: (role == "replicant").then_some(12),
+            problems: Vec::new(),
             version: "0.1.0".to_owned(),
             address: "127.0.0.1:4370".to_owned(),
             disk_alarm: None,
@@ -252,6 +259,17 @@ rep1@127.0.0.1   replicant  catching up     15910  816       12  0.1.0
         status.nodes[1].disk_alarm = Some(DiskAlarm::Low);
         let expected = "core2@127.0.0.1: disk nearly full; not storing messages";
         assert_eq!(render(&status, PLAIN).lines().last(), Some(expected));
+    }
+
+    #[test]
+    fn problems_of_each_node_follow_the_table() {
+        let mut status = healthy_status();
+        status.nodes[2].problems = vec!["a thread is stuck".to_owned()];
+        let text = render(&status, PLAIN);
+        assert!(
+            text.ends_with("\nrep1@127.0.0.1: a thread is stuck\n"),
+            "{text}"
+        );
     }
 
     #[test]
