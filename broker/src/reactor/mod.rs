@@ -966,7 +966,7 @@ impl Reactor {
                 .subscribe_handler()
                 .on_route_result(slot, is_granted.then_some(revision)),
             Continuation::Subscription(slot) => {
-                self.subscribe_handler()
+                self.subscribe_handler();
                     .on_subscription_result(slot, reply.as_ref(), revision)
             }
             Continuation::Barrier(slots) => self

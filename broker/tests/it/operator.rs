@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use quorate_broker::ControlPlane;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::ids::Timestamp;
-use quorate_model::quota::Quotas;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
@@ -16,16 +15,6 @@ use quorate_mqtt::version::Version;
 
 use crate::support::users::{broker_with_users, connect_as};
 use crate::support::{TestBroker, VERSIONS, retained_message, to_packet_id};
-
-fn broker_with_retained_quota(messages: u32, bytes: u64) -> TestBroker {
-    let broker = TestBroker::start();
-    broker.control_plane.commit(Command::set_quotas(&Quotas {
-        retained_messages: messages.into(),
-        retained_bytes: bytes,
-        ..Quotas::DEFAULT
-    }));
-    broker
-}
 
 fn retained_count(broker: &TestBroker) -> usize {
     let mut count = 0;
@@ -39,7 +28,7 @@ fn retained_count(broker: &TestBroker) -> usize {
 fn retained_quota_limits_count_and_bytes() {
     // Each retained message counts as 512 bytes, so both quotas allow three.
     for (messages, bytes) in [(3, 10_000), (100, 1_536)] {
-        let broker = broker_with_retained_quota(messages, bytes);
+        let broker = TestBroker::with_retained_quota(messages, bytes);
         let mut watcher = broker.watcher("#");
         let mut client = broker.client(Version::V5, "client");
         let payload = [b'x'; 35];
@@ -82,7 +71,7 @@ fn retained_quota_limits_count_and_bytes() {
 #[test]
 fn retained_quota_holds_for_pipelined_publishes() {
     const MAX_RETAINED: usize = 100;
-    let broker = broker_with_retained_quota(MAX_RETAINED as u32, 1_000_000);
+    let broker = TestBroker::with_retained_quota(MAX_RETAINED as u32, 1_000_000);
     let mut client = broker.client(Version::V5, "client");
     let topics: Vec<String> = (1..=300).map(|number| format!("t/{number}")).collect();
     for (topic, number) in topics.iter().zip(1..) {

@@ -48,7 +48,7 @@ fn expect_only_valid_codes_accepted(first_byte: u8, valid_codes: &[u8]) {
 /// Returns the broker's reason codes for five publishes: with a subscriber, without one, with an
 /// invalid UTF-8 payload, retained without a subscriber, and retained beyond the quota.
 fn collect_publish_reason_codes(qos: QoS, ack_first_byte: u8) -> Vec<u8> {
-    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_retained_messages = 1);
+    let broker = TestBroker::with_retained_quota(1, 1 << 20);
     let mut client = broker.client(Version::V5, "client");
     let _watcher = broker.watcher("subscribed");
     let flags = (qos as u8) << 1;

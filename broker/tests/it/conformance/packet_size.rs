@@ -6,7 +6,6 @@
 
 use std::num::{NonZeroU16, NonZeroU32};
 
-use quorate_conf::ByteSize;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
@@ -186,7 +185,7 @@ fn expect_ack_fits(client: &mut Client, limit: u32, request: &[u8], first_byte: 
 }
 
 fn broker_that_retains_nothing() -> TestBroker {
-    TestBroker::with_mqtt(|mqtt| mqtt.max_retained_bytes = ByteSize::new(1))
+    TestBroker::with_retained_quota(1, 1)
 }
 
 fn expect_publish_acks_fit(flags: u8, first_byte: u8) {

@@ -4,7 +4,6 @@
 //! The body of an acknowledgement is its two-byte packet ID and an optional reason code. For
 //! example, `[0, 9]` reports success for packet ID 9.
 
-use quorate_conf::ByteSize;
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
@@ -126,7 +125,7 @@ fn pubrec_transfers_ownership_to_broker() {
 }
 
 fn packet_id_reused_after_error_is_new_message() {
-    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_retained_bytes = ByteSize::new(1));
+    let broker = TestBroker::with_retained_quota(1, 1);
     let mut client = broker.subscriber(Version::V5, "client", "t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.send_bytes(&invalid_utf8_publish(0b0100, 9));

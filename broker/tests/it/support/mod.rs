@@ -37,7 +37,9 @@ pub(crate) use packets::{
 };
 use quorate_broker::{Broker, BrokerConfig};
 use quorate_conf::{HumanDuration, Listener, MqttConfig};
+use quorate_model::quota::Quotas;
 use quorate_model::retained::QoS;
+use quorate_model::state::command::Command;
 use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -86,6 +88,16 @@ pub(crate) struct TestBroker {
 impl TestBroker {
     pub(crate) fn start() -> Self {
         Self::with_config(|_| {})
+    }
+
+    pub(crate) fn with_retained_quota(messages: u32, bytes: u64) -> Self {
+        let broker = Self::start();
+        broker.control_plane.commit(Command::set_quotas(&Quotas {
+            retained_messages: messages.into(),
+            retained_bytes: bytes,
+            ..Quotas::DEFAULT
+        }));
+        broker
     }
 
     pub(crate) fn with_mqtt(configure: impl FnOnce(&mut MqttConfig)) -> Self {
