@@ -966,8 +966,8 @@ impl Reactor {
                 .subscribe_handler()
                 .on_route_result(slot, is_granted.then_some(revision)),
             Continuation::Subscription(slot) => {
-                self.subscribe_handler();
-                    .on_subscription_result(slot, reply.as_ref(), revision)
+                self.subscribe_handler()
+                    .on_subscription_result(slot, reply.as_ref(), revision);
             }
             Continuation::Barrier(slots) => self
                 .subscribe_handler()
