@@ -173,6 +173,9 @@ impl PersistentSession {
             self.checkpointed_sent[shard] = self.checkpointed_sent[shard].max(next);
         }
         self.last_served_at = self.last_served_at.max(now);
+        if let Some(window) = &mut self.replay {
+            window.assume_sent();
+        }
     }
 
     /// Raises `sent` to `maybe_sent` in the cursors of a new checkpoint, so that the next node to

@@ -141,6 +141,11 @@ impl ReplayWindow {
         }
     }
 
+    /// Treats every message that has been passed to the session as possibly sent.
+    pub(super) fn assume_sent(&mut self) {
+        self.maybe_sent = self.maybe_sent.max(self.next_unsent);
+    }
+
     pub(super) fn may_have_been_sent(&self, offset: Offset) -> bool {
         offset < self.maybe_sent
     }

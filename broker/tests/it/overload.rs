@@ -167,6 +167,29 @@ fn memory_pressure_sheds_the_largest_holder_which_loses_no_logged_message() {
 }
 
 #[test]
+fn retained_messages_of_a_shed_client_are_resent_as_duplicates() {
+    let broker = single_reactor();
+    broker.control_plane.enable_message_log();
+    let (topics, payload) = (["t/1", "t/2", "t/3"], vec![0; 400_000]);
+    let mut publisher = broker.client(Version::V5, "publisher");
+    for topic in topics {
+        publisher.publish(&retained_message(topic, QoS::AtLeastOnce, &payload));
+    }
+    let connect = persistent_connect(Version::V5, "slow");
+    let mut slow = broker.subscriber_with(&connect, "t/+", QoS::AtLeastOnce);
+    let unacknowledged = topics.map(|_| slow.receive());
+    let mut monitor = broker.broker().monitor();
+    report_memory(&mut monitor, 75);
+    slow.expect_disconnect(ReasonCode::QuotaExceeded);
+    let mut slow = broker.connect(&connect);
+    for sent in &unacknowledged {
+        let resent = slow.receive_and_ack();
+        assert!(resent.as_publish().duplicate);
+        assert_eq!(resent.as_publish().packet_id, sent.as_publish().packet_id);
+    }
+}
+
+#[test]
 fn rising_memory_pressure_refuses_clients_and_then_pauses_publishers() {
     let broker = single_reactor();
     let mut monitor = broker.broker().monitor();
