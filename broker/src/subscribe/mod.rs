@@ -139,7 +139,8 @@ impl SubscribeHandler<'_> {
             filters: Vec::new(),
             // Stands for the filters that have not been handled yet.
             pending_commands: 1,
-            awaits_barrier: false,
+            // The barrier follows the last slice, so a timeout before that must not skip it.
+            awaits_barrier: true,
             stage: Stage::Committing,
             deadline: self.turn.now().plus_millis(timeout_ms),
             wait: None,
