@@ -26,6 +26,7 @@ use super::fair_share::Waiters;
 use super::output::WriteStatus;
 use super::partial_packets::{PRE_CONNECT_LIMIT_BYTES, PartialPacketBudget};
 use super::sequencer::PacketQueueBudget;
+use super::socket::Peeked;
 use super::{
     Authenticating, Barriers, Connection, ConnectionOutbox, Listener, OutputPool,
     PartialPacketTotals, PauseReason, PendingConnect, Phase, QueuedPacket, Resource,
@@ -40,6 +41,8 @@ use crate::util::{LogThrottle, Slab};
 const FIRST_CONNECTION_TOKEN: usize = 1 << 16;
 /// Size of the read buffer, which limits a single read from one connection.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
+/// Bounds both the reads of one `read_ahead` and, in read buffers, the input that it accumulates.
+const MAX_READS_AHEAD: usize = 4;
 /// An output buffer of this size is written without waiting for the end of the turn.
 const EARLY_FLUSH_BYTES: usize = 64 * 1024;
 /// The *remainder* is the input left over from the previous read, usually a partial packet. Up to
@@ -504,7 +507,6 @@ impl Connections {
         buffers: &'a mut ReadBuffers,
         turn: &mut Turn,
     ) -> Option<Received<'a>> {
-        let ReadBuffers { raw, plaintext } = buffers;
         let connection = lookup(&mut self.slots, key)?;
         // Reads pause while too much output is unsent. A failed socket is exempt: its output will
         // never be sent, and its remaining input is bounded by the receive buffer.
@@ -516,6 +518,40 @@ impl Connections {
             connection.may_have_unread = true;
             return None;
         }
+        self.read_socket(key, buffers, turn)
+    }
+
+    /// Reads a connected client's socket regardless of backpressure, and returns its unhandled
+    /// input. That input stays buffered until the connection's pause ends.
+    pub(crate) fn read_ahead(&mut self, key: ConnectionKey, turn: &mut Turn) -> &[u8] {
+        // Reading the end of the stream would close the connection ahead of its buffered input.
+        let may_read = |connection: &Connection| {
+            connection.input.len() < MAX_READS_AHEAD * READ_BUFFER_BYTES
+                && matches!(connection.socket.peek(), Peeked::Byte(_))
+        };
+        for _ in 0..MAX_READS_AHEAD {
+            if !self.get(key).is_some_and(may_read) {
+                break;
+            }
+            self.pause(key, PauseReason::Yielded, turn);
+            let mut buffers = self.take_read_buffers();
+            if let Some(received) = self.read_socket(key, &mut buffers, turn) {
+                self.keep_remainder(key, received, 0);
+            }
+            self.recycle_read_buffers(buffers);
+        }
+        let input = self.get(key).map(|connection| connection.input.as_slice());
+        input.unwrap_or_default()
+    }
+
+    fn read_socket<'a>(
+        &mut self,
+        key: ConnectionKey,
+        buffers: &'a mut ReadBuffers,
+        turn: &mut Turn,
+    ) -> Option<Received<'a>> {
+        let ReadBuffers { raw, plaintext } = buffers;
+        let connection = lookup(&mut self.slots, key)?;
         let (is_closing, remainder_len) = (connection.is_closing(), connection.input.len());
         let (start, end) = match &mut connection.layers {
             None if remainder_len <= SMALL_REMAINDER_BYTES => (remainder_len, raw.len()),

@@ -18,7 +18,7 @@ use crate::connection::{
 use crate::health::Pressure;
 use crate::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
 use crate::persistent::LogReader;
-use crate::session::Sessions;
+use crate::session::{SessionEntry, Sessions};
 use crate::shared::Shared;
 use crate::turn::{Effect, Turn};
 
@@ -234,19 +234,33 @@ impl PacketHandler<'_> {
             return self.pause(key, PauseReason::Stalled);
         }
         if frame.is_disconnect() {
-            // If this DISCONNECT cancels the will, discard the will now, here and in the cluster
-            // state. Otherwise a reconnect to any node would publish it while the packet is queued.
-            let state = &mut self.sessions[session].session;
-            if let Ok(Packet::Disconnect(disconnect)) = decode(state.negotiated().version, frame) {
-                state.preview_disconnect(&disconnect, &self.shared.limits);
-            }
-            self.sessions[session].drop_cancelled_will(self.turn);
+            preview_disconnect(&mut self.sessions[session], frame, self.shared, self.turn);
             self.sessions.defer_close(key, self.connections, self.turn);
         }
         // A queued packet counts as activity from the client, although it has not been handled.
         self.sessions
             .extend_keep_alive(key, self.connections, self.turn);
         Next::Skip(len)
+    }
+
+    /// Previews a DISCONNECT in the input that a connection has not handled, for example because of
+    /// backpressure. Called when the connection is about to be closed with that input.
+    pub(crate) fn look_for_disconnect(&mut self, key: ConnectionKey) {
+        let Some(session) = self.connections.session(key) else {
+            return;
+        };
+        let entry = &mut self.sessions[session];
+        if entry.session.will().is_none() {
+            return;
+        }
+        let max_packet_bytes = self.shared.limits.max_packet_bytes as usize;
+        let mut input = self.connections.read_ahead(key, self.turn);
+        while let Ok(Split::Complete { frame, len }) = frame::split(input, max_packet_bytes) {
+            if frame.is_disconnect() {
+                return preview_disconnect(entry, frame, self.shared, self.turn);
+            }
+            input = &input[len..];
+        }
     }
 
     fn pause(&mut self, key: ConnectionKey, reason: PauseReason) -> Next<'static> {
@@ -313,6 +327,21 @@ impl PacketHandler<'_> {
         }
         evicted
     }
+}
+
+/// If a DISCONNECT that has to wait cancels the will, discards the will now, here and in the
+/// cluster state. Otherwise a reconnect to any node would publish it.
+fn preview_disconnect(
+    entry: &mut SessionEntry,
+    frame: Frame<'_>,
+    shared: &Shared,
+    turn: &mut Turn,
+) {
+    let state = &mut entry.session;
+    if let Ok(Packet::Disconnect(disconnect)) = decode(state.negotiated().version, frame) {
+        state.preview_disconnect(&disconnect, &shared.limits);
+    }
+    entry.drop_cancelled_will(turn);
 }
 
 fn is_reliable_publish(version: Version, frame: Frame<'_>) -> bool {

@@ -582,7 +582,13 @@ impl Reactor {
             if !(is_persistent && self.connections.has_queued_qos2(key)) {
                 self.flush_packet_queue(key);
             }
+            self.look_for_disconnect(key);
         }
+    }
+
+    fn look_for_disconnect(&mut self, key: ConnectionKey) {
+        self.packet_handler().look_for_disconnect(key);
+        self.run_effects();
     }
 
     fn unpause(&mut self, reason: PauseReason) {
@@ -1101,6 +1107,7 @@ impl Reactor {
             if self.connections.is_close_deferred(previous) {
                 self.flush_packet_queue(previous);
             }
+            self.look_for_disconnect(previous);
         }
         self.claim_handler().claim(key);
     }
@@ -1264,6 +1271,7 @@ impl Reactor {
                 .and_then(|entry| entry.connection)
             {
                 self.flush_packet_queue(key);
+                self.look_for_disconnect(key);
             }
         }
         self.disconnect_each(self.sessions.handles(), disconnect);

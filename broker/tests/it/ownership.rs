@@ -4,6 +4,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_broker::MemoryUsage;
 use quorate_model::ids::{Epoch, Incarnation, NodeId, Timestamp};
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
@@ -14,7 +15,7 @@ use quorate_mqtt::packet::{Connect, LastWill};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, last_will, persistent_connect, wait_until};
+use crate::support::{Client, TestBroker, last_will, message, persistent_connect, wait_until};
 
 const ID: &str = "device";
 
@@ -117,6 +118,23 @@ fn reconnect_to_another_node_does_not_publish_a_cancelled_will() {
     client.expect_closed();
     wait_until(|| owner(&broker).is_none());
     assert!(matches!(claim_remotely(&broker), Reply::Claimed { .. }));
+    watcher.expect_nothing_pending();
+}
+
+#[test]
+fn handover_finds_a_disconnect_that_backpressure_has_left_unread() {
+    let broker = broker();
+    let mut watcher = broker.watcher("will");
+    let mut client = broker.connect(&with_will(Connect::new(Version::V5, ID)));
+    // Critical memory pressure pauses a connection at its next PUBLISH.
+    let (used, limit) = (16 << 20, 16 << 20);
+    let mut monitor = broker.broker().monitor();
+    monitor.tick(Duration::ZERO, Some(MemoryUsage { used, limit }));
+    client.send_publish(&message("t", QoS::AtMostOnce, b"held"));
+    watcher.expect_nothing_pending();
+    client.send_disconnect();
+    claim_remotely(&broker);
+    wait_until(|| owner(&broker).is_none() && !has_unfinished_wills(&broker));
     watcher.expect_nothing_pending();
 }
 
