@@ -25,9 +25,9 @@ pub(crate) fn set_connection(
     }
     let mut shared_filters = entry.filters.shared().peekable();
     if shared_filters.peek().is_some() {
-        let router = shared.router.read();
+        let is_connected = connection.is_some();
+        shared.router.read().set_connected(addr, is_connected);
         for filter in shared_filters {
-            router.set_connected(addr, filter, connection.is_some());
             shared.mailboxes.notify_group_changed(filter);
         }
     }
@@ -41,10 +41,7 @@ pub(super) fn set_busy(
     since: Option<MonotonicTime>,
 ) {
     entry.busy_since = since;
-    let router = shared.router.read();
-    for filter in entry.filters.shared() {
-        router.set_busy(addr, filter, since.is_some());
-    }
+    shared.router.read().set_busy(addr, since.is_some());
 }
 
 /// Marks a busy member as idle if its queue is empty. Otherwise an ack from its client shows that

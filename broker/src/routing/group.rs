@@ -43,7 +43,14 @@ pub(super) struct Member {
     /// Distinguishes the session from a later one with the same `subscriber.addr`. That address is
     /// a slot in a reactor's session table, and slots are reused.
     pub(super) session_number: SessionNumber,
-    pub(super) is_connected: AtomicBool,
+    state: Arc<MemberState>,
+}
+
+/// Shared by all memberships of a session, so that a change costs the same however many groups the
+/// session has joined. The default is a connected member without queued messages.
+#[derive(Debug, Default)]
+pub(super) struct MemberState {
+    is_offline: AtomicBool,
     /// Zero if no messages are queued for the member. Otherwise it is one more than the number of
     /// messages assigned since `set_busy` last reset it. It is not the queue length: it is
     /// reset as the member consumes messages, so it grows large only for a stalled member.
@@ -54,21 +61,35 @@ pub(super) struct Member {
 const MAX_CANDIDATES: usize = 64;
 
 impl Member {
-    pub(super) const fn new(subscriber: Subscriber, session_number: SessionNumber) -> Self {
+    pub(super) const fn new(
+        subscriber: Subscriber,
+        session_number: SessionNumber,
+        state: Arc<MemberState>,
+    ) -> Self {
         Self {
             subscriber,
             session_number,
-            is_connected: AtomicBool::new(true),
-            load: AtomicU32::new(0),
+            state,
         }
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        self.is_connected.load(Ordering::Relaxed)
+        !self.state.is_offline.load(Ordering::Relaxed)
     }
 
     fn load(&self) -> u32 {
-        self.load.load(Ordering::Relaxed)
+        self.state.load.load(Ordering::Relaxed)
+    }
+}
+
+impl MemberState {
+    pub(super) fn set_connected(&self, is_connected: bool) {
+        self.is_offline.store(!is_connected, Ordering::Relaxed);
+    }
+
+    /// Resets the load to 1 if messages are queued for the member, and to 0 otherwise.
+    pub(super) fn set_busy(&self, is_busy: bool) {
+        self.load.store(u32::from(is_busy), Ordering::Relaxed);
     }
 }
 
@@ -134,23 +155,6 @@ impl Group {
         self.members.is_empty()
     }
 
-    pub(super) fn set_connected(&self, addr: SessionAddr, is_connected: bool) {
-        if let Some(index) = self.index_of(addr) {
-            let member = &self.members[index];
-            member.is_connected.store(is_connected, Ordering::Relaxed);
-        }
-    }
-
-    /// Resets a member's load to 1 if messages are queued for it, and to 0 otherwise.
-    /// Called when the member's queue becomes non-empty or empty, and periodically in between as
-    /// long as its client acknowledges messages.
-    pub(super) fn set_busy(&self, addr: SessionAddr, is_busy: bool) {
-        if let Some(index) = self.index_of(addr) {
-            let load = u32::from(is_busy);
-            self.members[index].load.store(load, Ordering::Relaxed);
-        }
-    }
-
     pub(super) fn has_connected_member(&self) -> bool {
         self.members.iter().any(Member::is_connected)
     }
@@ -210,7 +214,8 @@ impl Group {
         let index = index.or_else(|| eligible.clone().next()).unwrap_or(start);
         // A member that is not busy stays at zero until its reactor calls `set_busy`.
         if load(&index) > 0 {
-            self.members[index].load.fetch_add(1, Ordering::Relaxed);
+            let state = &self.members[index].state;
+            state.load.fetch_add(1, Ordering::Relaxed);
         }
         let next_index = match context.strategy {
             SharedStrategy::Sticky => index,

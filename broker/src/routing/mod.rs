@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use group::{Group, Member, SelectionContext};
+use group::{Group, Member, MemberState, SelectionContext};
 use pattern::Pattern;
 use quorate_conf::SharedStrategy;
 use quorate_model::ids::Revision;
@@ -69,6 +69,8 @@ pub(crate) struct Router {
     patterns: Slab<Pattern>,
     /// The pattern and shared filter of each group with local members.
     groups: BTreeMap<GroupNumber, (PatternKey, TopicFilter)>,
+    /// The state of each session that is a member of some group.
+    members: BTreeMap<SessionAddr, Arc<MemberState>>,
     /// The number given to the newest group. Group numbers are local to this node and never reused.
     last_group_number: NonZeroU64,
 }
@@ -126,6 +128,7 @@ impl Router {
             index: FilterIndex::new(hash_seed),
             patterns: Slab::new(),
             groups: BTreeMap::new(),
+            members: BTreeMap::new(),
             last_group_number: NonZeroU64::MIN,
         }
     }
@@ -139,8 +142,8 @@ impl Router {
         RouterCache::new(MATCH_CACHE_CAPACITY)
     }
 
-    /// Adds or replaces a subscription. A group member starts out as connected, and keeps
-    /// `session_number` to detect that its session key has been reused.
+    /// Adds or replaces a subscription. A session that joins its first group counts as connected. A
+    /// member keeps `session_number` to detect that its session key has been reused.
     pub(crate) fn subscribe(
         &mut self,
         subscriber: Subscriber,
@@ -158,7 +161,8 @@ impl Router {
                 is_last: was_live && !pattern.has_live_subscribers(),
             };
         };
-        let member = Member::new(subscriber, session_number);
+        let state = Arc::clone(self.members.entry(subscriber.addr).or_default());
+        let member = Member::new(subscriber, session_number, state);
         let (last_group_number, groups) = (&mut self.last_group_number, &mut self.groups);
         let (existed, is_first) = pattern.join(group, member, || {
             *last_group_number = last_group_number.saturating_add(1);
@@ -196,6 +200,9 @@ impl Router {
             }
             Some(group) => {
                 let emptied = pattern.leave(group, addr);
+                if self.members.get(&addr).map(Arc::strong_count) == Some(1) {
+                    self.members.remove(&addr);
+                }
                 emptied.is_some_and(|number| self.groups.remove(&number).is_some())
             }
         };
@@ -208,23 +215,18 @@ impl Router {
 
     /// Records whether a group member's client is connected, and resets the member to having no
     /// queued messages.
-    pub(crate) fn set_connected(
-        &self,
-        addr: SessionAddr,
-        filter: &TopicFilter,
-        is_connected: bool,
-    ) {
-        if let Some(group) = self.group_by_filter(filter) {
-            group.set_connected(addr, is_connected);
-            group.set_busy(addr, false);
+    pub(crate) fn set_connected(&self, addr: SessionAddr, is_connected: bool) {
+        if let Some(state) = self.members.get(&addr) {
+            state.set_connected(is_connected);
+            state.set_busy(false);
         }
     }
 
     /// Records whether messages are queued for a group member. Called when the first message is
     /// queued, and again whenever the member consumes one, to show that it is making progress.
-    pub(crate) fn set_busy(&self, addr: SessionAddr, filter: &TopicFilter, is_busy: bool) {
-        if let Some(group) = self.group_by_filter(filter) {
-            group.set_busy(addr, is_busy);
+    pub(crate) fn set_busy(&self, addr: SessionAddr, is_busy: bool) {
+        if let Some(state) = self.members.get(&addr) {
+            state.set_busy(is_busy);
         }
     }
 

@@ -82,13 +82,11 @@ impl Fixture {
     }
 
     fn set_connected(&self, member: SessionKey, is_connected: bool) {
-        self.router
-            .set_connected(local_addr(member), &filter(GROUP), is_connected);
+        self.router.set_connected(local_addr(member), is_connected);
     }
 
     fn set_busy(&self, member: SessionKey, is_busy: bool) {
-        self.router
-            .set_busy(local_addr(member), &filter(GROUP), is_busy);
+        self.router.set_busy(local_addr(member), is_busy);
     }
 
     /// Returns the members that get the next `count` messages.
@@ -310,6 +308,20 @@ fn group_prefers_connected_members() {
     assert_eq!(fixture.receivers("t", 9).len(), 1);
     fixture.set_connected(members[2], true);
     assert_eq!(fixture.choose(8), [members[2]; 8]);
+}
+
+#[test]
+fn memberships_share_one_state_that_ends_with_the_last() {
+    let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
+    let member = fixture.add_member(1);
+    fixture.subscribe(member, "$share/other/t", with_qos(QoS::AtLeastOnce));
+    fixture.set_busy(member, true);
+    for group in [GROUP, "$share/other/t"].map(filter) {
+        assert!(!fixture.router.has_ready_member(&group));
+        assert_eq!(fixture.router.members.len(), 1);
+        fixture.router.unsubscribe(local_addr(member), &group);
+    }
+    assert!(fixture.router.members.is_empty());
 }
 
 /// A member is busy while messages are queued for it.

@@ -266,7 +266,7 @@ impl SubscribeHandler<'_> {
         let outcome = router.subscribe(subscriber, handle.number, &filter);
         // A session that has unsent messages joins the group as a busy member.
         if self.sessions[session].busy_since.is_some() {
-            router.set_busy(self.turn.addr(session), &filter, true);
+            router.set_busy(self.turn.addr(session), true);
         }
         // `outcome.is_last` means that this logged subscription has replaced the filter's last live
         // one on this node. Only live subscriptions need the route.
