@@ -21,10 +21,18 @@ const MAX_VEC_LEN: usize = 1_024;
 /// A full vector grows by its length divided by this number. The default doubling would leave up to
 /// half of the vector unused.
 const GROWTH_DIVISOR: usize = 16;
-/// Up to this many filters, the length of the shared ones is added up on demand.
+/// Up to this many filters, the cost of the shared ones is added up on demand.
 const MAX_SCANNED_FILTERS: usize = 32;
 /// The prefix of shared subscription filters.
 const SHARE_PREFIX: &str = "$share/";
+const MIN_GROUP_COST: usize = 32;
+
+/// The length of a shared filter's group name, but at least `MIN_GROUP_COST`; 0 for other filters.
+/// The pattern is free, because it is about as long as the topics that it matches, or shorter.
+pub(crate) fn group_cost(filter: &TopicFilter) -> usize {
+    let name = filter.share_group();
+    name.map_or(0, |name| name.len().max(MIN_GROUP_COST))
+}
 
 #[derive(Debug)]
 pub(crate) struct FilterSet {
@@ -43,8 +51,8 @@ pub(crate) struct FilterSet {
 struct Summary {
     /// The shapes of the wildcard filters.
     shapes: ShapeSet,
-    /// The total length of the shared filters.
-    shared_bytes: usize,
+    /// The sum of `group_cost` over all filters.
+    group_cost: usize,
 }
 
 /// The filters in lexicographic order. Most sessions have only a few filters, and a vector holds
@@ -101,11 +109,11 @@ impl FilterSet {
         &self.summary().shapes
     }
 
-    /// Returns the total length of the shared filters.
-    pub(crate) fn shared_bytes(&self) -> usize {
+    /// Returns the sum of `group_cost` over all filters.
+    pub(crate) fn group_cost(&self) -> usize {
         match self.len() <= MAX_SCANNED_FILTERS {
-            true => self.shared().map(|filter| filter.as_str().len()).sum(),
-            false => self.summary().shared_bytes,
+            true => self.shared().map(group_cost).sum(),
+            false => self.summary().group_cost,
         }
     }
 
@@ -212,14 +220,14 @@ impl Summary {
         if filter.is_wildcard() {
             self.shapes.add(Shape::of(filter.pattern()));
         }
-        self.shared_bytes += filter.share_group().map_or(0, |_| filter.as_str().len());
+        self.group_cost += group_cost(filter);
     }
 
     fn remove(&mut self, filter: &TopicFilter) {
         if filter.is_wildcard() {
             self.shapes.remove(&Shape::of(filter.pattern()));
         }
-        self.shared_bytes -= filter.share_group().map_or(0, |_| filter.as_str().len());
+        self.group_cost -= group_cost(filter);
     }
 }
 
@@ -308,8 +316,7 @@ mod tests {
             let bytes = tree.iter().map(|filter| filter.as_str().len());
             prop_assert_eq!(set.bytes(), bytes.sum::<usize>());
             let shared: Vec<_> = set.shared().collect();
-            let bytes = shared.iter().map(|filter| filter.as_str().len());
-            prop_assert_eq!(set.shared_bytes(), bytes.sum::<usize>());
+            prop_assert_eq!(set.group_cost(), shared.len() * MIN_GROUP_COST);
             let expected = tree.iter().filter(|filter| filter.share_group().is_some());
             prop_assert_eq!(shared, expected.collect::<Vec<_>>());
             prop_assert!(set.take().into_iter().eq(tree));

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use access::SessionAccess;
 use drops::Drops;
 pub(crate) use drops::Loss;
-pub(crate) use filter_set::FilterSet;
+pub(crate) use filter_set::{FilterSet, group_cost};
 use foldhash::fast::FixedState;
 pub(crate) use forwarded_qos2::PendingRelease;
 use hashbrown::HashTable;

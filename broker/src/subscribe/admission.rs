@@ -9,12 +9,12 @@ use quorate_model::topic::shape::{MAX_DEEP_BYTES, Shape, is_deep_wildcard};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::session::{FilterSet, SessionEntry};
+use crate::session::{FilterSet, SessionEntry, group_cost};
 use crate::shared::Shared;
 
-/// Limits the total length of one client's shared filters, which are attached to every message
-/// forwarded for them.
-const MAX_SHARED_FILTER_BYTES: usize = 64 * 1024;
+/// Limits the sum of `group_cost` over one client's filters. A single message can match all of its
+/// groups, and then costs a delivery for each and is forwarded with all of their names.
+const MAX_GROUP_COST: usize = 320 * 1024;
 
 /// The reason code for a filter that exceeds a limit per client, and the name of that limit.
 type ClientLimit = (ReasonCode, &'static str);
@@ -85,9 +85,9 @@ fn check_client_limits(
     } else if filters.bytes() + bytes > limits.max_subscription_bytes {
         "mqtt.max_subscription_bytes"
     } else if filter.share_group().is_some()
-        && filters.shared_bytes() + bytes > MAX_SHARED_FILTER_BYTES
+        && filters.group_cost() + group_cost(filter) > MAX_GROUP_COST
     {
-        "the limit of 64KB on a client's shared filters"
+        "the limit of 10,240 shared subscriptions and 320KB of group names per client"
     } else if filters.len() >= max_shapes
         && filter.is_wildcard()
         && filters.shapes().len() >= max_shapes

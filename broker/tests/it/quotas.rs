@@ -78,6 +78,17 @@ fn client_has_few_shapes_but_many_filters_of_each() {
 }
 
 #[test]
+fn client_joins_thousands_of_groups_unless_their_names_are_long() {
+    let broker = TestBroker::start();
+    let [mut first, mut second] = ["a", "b"].map(|id| broker.client(Version::V5, id));
+    let ordinary = (0..10_241).map(|n| format!("$share/workers-{n}/tenants/{n}/jobs/#"));
+    assert_eq!(granted(&mut first, ordinary), 10_240);
+    let long = (0..6).map(|n| format!("$share/{n}{}/#", "x".repeat(60_000)));
+    assert_eq!(granted(&mut second, long), 5);
+    assert_eq!(granted(&mut second, ["x".repeat(60_000)]), 1);
+}
+
+#[test]
 fn packet_with_too_many_filters_closes_the_connection() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");

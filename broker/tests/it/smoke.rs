@@ -166,21 +166,6 @@ fn max_subscription_bytes_is_enforced() {
     assert_eq!(codes, [granted]);
 }
 
-/// The names of shared subscription groups are included in messages forwarded between nodes, so a
-/// client's shared filters are limited to 64 KiB in total. That limit does not apply to plain
-/// filters.
-#[test]
-fn shared_subscriptions_have_their_own_size_limit() {
-    let broker = TestBroker::start();
-    let mut client = broker.client(Version::V5, "client");
-    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
-    let [a, b] = ["a", "b"].map(|letter| letter.repeat(40_000));
-    let filters = [format!("$share/{a}/t"), format!("$share/{b}/t"), a];
-    let codes = client.subscribe(&filters.each_ref().map(|filter| (filter.as_str(), options)));
-    let (granted, refused) = (ReasonCode::Success, ReasonCode::QuotaExceeded);
-    assert_eq!(codes, [granted, refused, granted]);
-}
-
 #[test]
 fn suback_gives_a_reason_for_each_rejected_filter() {
     let broker = TestBroker::with_mqtt(|mqtt| {

@@ -123,8 +123,8 @@ section! {
         #[key(integer(1..=u32::MAX), default = 100000)]
         pub max_subscriptions: u32,
 
-        /// Maximum total size of one client's topic filters. The filters of its shared
-        /// subscriptions are additionally limited to 64KB in total.
+        /// Maximum total size of one client's topic filters. Its shared subscriptions are also
+        /// limited to 10,240, and their group names to 320KB in total.
         #[key(size(1..=MAX_MEMORY_BYTES), default = "16MB")]
         pub max_subscription_bytes: ByteSize,
 

@@ -3,8 +3,7 @@
 use self::Node::{First, Second};
 use crate::client::Session::{self, Clean, Persistent, PersistentV3};
 
-/// The members of `many-groups`, and the groups of each. One client's shared filters are limited
-/// to 64 KB.
+/// The members of `many-groups`, and the groups of each.
 pub(crate) const GROUP_MEMBERS: usize = 45;
 pub(crate) const GROUPS_PER_MEMBER: usize = 100;
 
