@@ -74,7 +74,6 @@ impl BrokerConfig {
             max_topic_levels: usize::from(mqtt.max_topic_levels),
             max_subscriptions: mqtt.max_subscriptions as usize,
             max_subscription_bytes: mqtt.max_subscription_bytes.bytes() as usize,
-            max_filters_per_packet: mqtt.max_filters_per_packet as usize,
             allows_control_characters: mqtt.allow_control_characters,
             response_prefix: mqtt.response_prefix.as_deref().map(Into::into),
             max_qos: mqtt.max_qos,

@@ -40,8 +40,6 @@ pub struct Limits {
     pub max_subscriptions: usize,
     /// Maximum total size of a client's topic filters.
     pub max_subscription_bytes: usize,
-    /// Maximum number of filters in one SUBSCRIBE or UNSUBSCRIBE.
-    pub max_filters_per_packet: usize,
     /// Whether text that is passed on to subscribers may contain control characters and Unicode
     /// non-characters.
     pub allows_control_characters: bool,
@@ -104,7 +102,6 @@ impl Default for Limits {
             max_topic_levels: 128,
             max_subscriptions: 100_000,
             max_subscription_bytes: 16 * 1024 * 1024,
-            max_filters_per_packet: 10_000,
             allows_control_characters: false,
             max_qos: QoS::ExactlyOnce,
             retain_available: true,

@@ -148,7 +148,9 @@ impl SubscribeHandler<'_> {
         for request in requests.by_ref().take(FILTERS_PER_SLICE) {
             self.add_filter(session, slot, &request);
         }
-        let rest = requests.map(|request| (request.filter, Some(request.options)));
+        // Bounds the work of the SUBACK, which refuses the further filters without a look at them.
+        let rest = requests.take(self.shared.limits.max_subscriptions);
+        let rest = rest.map(|request| (request.filter, Some(request.options)));
         match self.defer_filters(connection, Change::Subscribe(slot), rest) {
             // Starts the timeout.
             true => self.advance(slot),
@@ -575,8 +577,12 @@ impl SubscribeHandler<'_> {
                 undone.push(request.1);
             }
         }
-        // After a timeout, the remaining slices are refused too.
-        codes.resize(pending.filter_count, ReasonCode::UnspecifiedError.byte());
+        // The remaining filters were left unhandled because of a limit or the timeout.
+        let unhandled = match self.turn.now() < pending.deadline {
+            true => ReasonCode::QuotaExceeded,
+            false => ReasonCode::UnspecifiedError,
+        };
+        codes.resize(pending.filter_count, unhandled.byte());
         let suback = SubAck {
             packet_id: pending.packet_id,
             reasons: reason_codes(&codes),

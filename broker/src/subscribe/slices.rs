@@ -126,12 +126,12 @@ impl SubscribeHandler<'_> {
 
     fn handle_slice(&mut self, session: SessionKey, remainder: &mut Remainder) {
         // An overloaded reactor refuses the rest at once, which frees the packet's memory.
-        let is_refused = matches!(remainder.change, Change::Subscribe(_))
-            && self.subscriptions.subscribes.is_full();
-        let count = match is_refused {
-            true => remainder.filters.len(),
-            false => remainder.filters.len().min(FILTERS_PER_SLICE),
-        };
+        if matches!(remainder.change, Change::Subscribe(_))
+            && self.subscriptions.subscribes.is_full()
+        {
+            return remainder.filters.clear();
+        }
+        let count = remainder.filters.len().min(FILTERS_PER_SLICE);
         let (Change::Subscribe(slot) | Change::Unsubscribe(slot)) = remainder.change;
         for (len, options) in remainder.filters.drain(..count) {
             let filter = &remainder.text[remainder.offset..][..len as usize];

@@ -89,11 +89,11 @@ fn client_joins_thousands_of_groups_unless_their_names_are_long() {
 }
 
 #[test]
-fn packet_with_too_many_filters_closes_the_connection() {
-    let broker = TestBroker::start();
+fn large_packet_is_granted_up_to_the_limit_on_subscriptions() {
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_subscriptions = 11_000);
     let mut client = broker.client(Version::V5, "client");
-    client.send_subscribe(1, &requests(&vec!["t".to_owned(); 10_001]));
-    client.expect_disconnect(ReasonCode::QuotaExceeded);
+    let filters = (0..12_000).map(|number| format!("t/{number}"));
+    assert_eq!(granted(&mut client, filters), 11_000);
 }
 
 #[test]

@@ -134,11 +134,6 @@ section! {
         #[key(integer(1..=u32::MAX), default = 128)]
         pub max_filter_shapes: u32,
 
-        /// Maximum number of topic filters in one SUBSCRIBE or UNSUBSCRIBE packet. A client that
-        /// sends more is disconnected.
-        #[key(integer(1..=u32::MAX), default = 10000)]
-        pub max_filters_per_packet: u32,
-
         /// Whether topics, topic filters and the text properties of messages may contain control
         /// characters and Unicode non-characters. Some clients, such as mosquitto_sub, drop their
         /// connection when they receive one.

@@ -33,7 +33,6 @@ fn unset_keys_have_expected_defaults() {
         max_subscriptions: 100_000,
         max_subscription_bytes: size("16MB"),
         max_filter_shapes: 128,
-        max_filters_per_packet: 10_000,
         allow_control_characters: false,
         max_qos: QoS::ExactlyOnce,
         retain_available: true,

@@ -87,14 +87,14 @@ impl Session {
             Packet::Subscribe(subscribe) => {
                 let requests = subscribe.requests.iter();
                 let filters = requests.map(|request| (request.filter, request.options.no_local));
-                match self.check_filters(filters, context.limits) {
+                match self.check_filters(filters) {
                     Ok(()) => Output::Subscribe(subscribe),
                     Err((reason, text)) => self.close_with_error(reason, &text, outbox),
                 }
             }
             Packet::Unsubscribe(unsubscribe) => {
                 let filters = unsubscribe.filters.iter().map(|filter| (filter, false));
-                match self.check_filters(filters, context.limits) {
+                match self.check_filters(filters) {
                     Ok(()) => Output::Unsubscribe(unsubscribe),
                     Err((reason, text)) => self.close_with_error(reason, &text, outbox),
                 }
@@ -470,15 +470,9 @@ impl Session {
     fn check_filters<'a>(
         &self,
         filters: impl Iterator<Item = (&'a str, bool)>,
-        limits: &Limits,
     ) -> Result<(), (ReasonCode, String)> {
         let mut count = 0;
         for (filter, no_local) in filters {
-            // The broker handles all filters of a packet in one step.
-            if count == limits.max_filters_per_packet {
-                let text = format!("more than {count} topic filters in one packet");
-                return Err((ReasonCode::QuotaExceeded, text));
-            }
             let filter = TopicFilter::new(filter)
                 .map_err(|error| (ReasonCode::TopicFilterInvalid, error.to_string()))?;
             if no_local && filter.share_group().is_some() {
