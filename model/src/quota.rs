@@ -94,6 +94,21 @@ impl Quotas {
         Ok(())
     }
 
+    /// Checks whether a complex shape may be added to the `in_use` ones. The reserve is left for
+    /// the first complex shape of each client, so that a few clients cannot use up the budget.
+    pub fn check_new_shape(
+        &self,
+        in_use: usize,
+        is_first: impl FnOnce() -> bool,
+    ) -> Result<(), Exceeded> {
+        let (resource, count) = (Resource::ComplexShapes, in_use as u64 + 1);
+        self.check(resource, Scope::Ceiling, count)?;
+        match self.check(resource, Scope::Reserve, count) {
+            Err(exceeded) if !is_first() => Err(exceeded),
+            _ => Ok(()),
+        }
+    }
+
     /// The value of the setting: decimal numbers, separated by spaces.
     pub(crate) fn encode(&self) -> String {
         let ceilings = Resource::ALL.map(|resource| self.ceiling(resource));

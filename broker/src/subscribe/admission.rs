@@ -118,7 +118,7 @@ fn check_complex_shapes(
     let on_node = router.deep_shapes();
     match on_node.contains(&shape) {
         true => Ok(()),
-        false => quotas.check(resource, Scope::Ceiling, on_node.complex_count() as u64 + 1),
+        false => quotas.check_new_shape(on_node.complex_count(), || own == 0),
     }
 }
 

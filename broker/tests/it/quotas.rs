@@ -46,21 +46,22 @@ fn rejections(broker: &TestBroker, resource: Resource) -> u64 {
 fn colluding_clients_cannot_add_unbounded_shapes_or_block_ordinary_filters() {
     let broker = TestBroker::start();
     let mut clients = Vec::new();
-    for (number, expected) in [64, 64, 64, 64, 0].into_iter().enumerate() {
+    for (number, expected) in [64, 64, 64, 38, 1].into_iter().enumerate() {
         let mut client = broker.client(Version::V5, &format!("attacker-{number}"));
         let filters = (0..100).map(|filter| overlapping(100 * number + filter, 128));
         assert_eq!(granted(&mut client, filters), expected);
         clients.push(client);
     }
-    assert_eq!(rejections(&broker, Resource::ComplexShapes), 500 - 256);
+    assert_eq!(rejections(&broker, Resource::ComplexShapes), 500 - 231);
     let ordinary = [
         "a/+/b/+/c/+/#".to_owned(),
         ["+"; 10].join("/"),
         ["a"; 128].join("/"),
         ["a"; 127].join("/") + "/#",
+        "a/+/b/+/c/+/d/+/complex".to_owned(),
     ];
     let mut client = broker.client(Version::V5, "ordinary");
-    assert_eq!(granted(&mut client, ordinary), 4);
+    assert_eq!(granted(&mut client, ordinary), 5);
     let topic = ["t"; 10].join("/");
     broker.publish(Version::V5, &message(&topic, QoS::AtMostOnce, b"deep"));
     client.expect_message(&topic, b"deep");

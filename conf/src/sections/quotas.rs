@@ -58,7 +58,8 @@ section! {
         pub client_percent: u8,
 
         /// Percentage of each of the four sizes that is reserved for principals that use at most
-        /// 16KB of it.
+        /// 16KB of it. The same part of quotas.max_complex_shapes is reserved for each client's
+        /// first complex shape.
         #[key(integer(0..=100), default = 10)]
         pub reserve_percent: u8,
     }

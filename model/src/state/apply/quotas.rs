@@ -86,12 +86,22 @@ fn check_subscription(
     }
     let shapes = &tx.core.sessions.complex_shapes;
     if Shape::if_complex(filter.pattern()).is_some_and(|shape| !shapes.contains(&shape)) {
-        let count = shapes.complex_count() as u64 + 1;
-        (tx.view.quotas()).check(Resource::ComplexShapes, Scope::Ceiling, count)?;
+        let is_first = || is_small_and_simple(tx, client);
+        (tx.view.quotas()).check_new_shape(shapes.complex_count(), is_first)?;
     }
     let session = tx.core.rows.sessions.get(client);
     let size = PersistentSubscription::size(client, filter);
     check_session_growth(tx, session.and_then(PersistentSession::user), client, size)
+}
+
+/// Whether the session has no complex shape. A large session is assumed to have one, which bounds
+/// the work.
+fn is_small_and_simple(tx: &Transaction<'_>, client: &ClientId) -> bool {
+    let (mut subscriptions, mut bytes) = (tx.core.subscriptions_of(client), 0);
+    subscriptions.all(|Subscription { filter, .. }| {
+        bytes += PersistentSubscription::size(client, &filter) as u64;
+        bytes <= SMALL_USAGE_BYTES && Shape::if_complex(filter.pattern()).is_none()
+    })
 }
 
 pub(super) fn check_session_growth(

@@ -163,7 +163,13 @@ fn persistent_sessions_share_a_budget_of_complex_shapes() {
         subscribe("a", epoch, &filter, QoS::AtMostOnce)
     };
     let filled = fill(&mut cluster, |number| deep("x/", number));
-    assert_eq!(filled, (256, Resource::ComplexShapes, Scope::Ceiling));
+    assert_eq!(filled, (230, Resource::ComplexShapes, Scope::Reserve));
+    for number in 0..27 {
+        let (client, filter) = (number.to_string(), "x/".repeat(300 + number) + "+");
+        let epoch = cluster.grant(1, &client, session(None, 60)).epoch;
+        let reply = cluster.run(subscribe(&client, epoch, &filter, QoS::AtMostOnce));
+        assert_eq!(reply.into_result().is_ok(), 230 + number < 256);
+    }
     let simple = subscribe("a", epoch, "a/+/b/+/c/+/#", QoS::AtMostOnce);
     for command in [deep("y/", 0), simple] {
         assert!(cluster.run(command).into_result().is_ok());
