@@ -6,7 +6,7 @@
 //! just one, at the end of the shard. A group whose queue is full leaves its cohort, and later
 //! forms a new one where it stopped.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
@@ -39,8 +39,9 @@ const MAX_SCAN_MATCHES: usize = 16_384;
 /// `MIN_SKIP_LAG` messages.
 const MAX_SKIP_GROUPS: usize = 64;
 const MIN_SKIP_LAG: u64 = 4_096;
-/// Limits the cost of the deliveries in one response, and separately the size of its cursors.
+/// Limits each of the messages, the group names and the cursors in one response.
 const MAX_POLL_BYTES: u64 = 1 << 20;
+const MAX_POLL_DELIVERIES: usize = 4_096;
 /// Limits the Raft entries that one poll reads.
 const MAX_POLL_READ_BYTES: usize = 4 << 20;
 /// Assigned messages that are at most this many offsets apart are read together.
@@ -318,7 +319,9 @@ impl Dispatcher {
         Ok((assignment, wake))
     }
 
-    /// Removes as many assignments from the outbox as fit into a response, and sorts them.
+    /// Removes as many assignments from the outbox as fit into a response, and sorts them. Each
+    /// message counts once and is taken for all of its groups, so that a large one for thousands of
+    /// groups does not delay the other groups by thousands of polls.
     fn take_outbox(
         &mut self,
         source: &impl Source,
@@ -326,10 +329,21 @@ impl Dispatcher {
         session: u64,
     ) -> Result<Vec<(Offset, GroupId)>, FeedRefusal> {
         let mut outbox = mem::take(&mut self.session(consumer, session)?.outbox);
-        let (mut taken, mut validated, mut bytes) = (Vec::new(), BTreeSet::new(), 0_u64);
-        while bytes < MAX_POLL_BYTES
+        let (mut taken, mut offsets, mut validated) =
+            (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let (mut skipped, mut skipped_groups) = (VecDeque::new(), BTreeSet::new());
+        let (mut bytes, mut name_bytes) = (0_u64, 0_u64);
+        while taken.len() < MAX_POLL_DELIVERIES
+            && name_bytes < MAX_POLL_BYTES
             && let Some((id, offset)) = outbox.pop_front()
         {
+            // A message must not overtake a skipped one of the same group.
+            let is_free = offsets.contains(&offset) && !skipped_groups.contains(&id);
+            if bytes >= MAX_POLL_BYTES && !is_free {
+                skipped_groups.insert(id);
+                skipped.push_back((id, offset));
+                continue;
+            }
             // Once a group has been deleted, its members may get the same messages directly.
             let is_first = validated.insert(id);
             if is_first {
@@ -338,12 +352,15 @@ impl Dispatcher {
             if let Some(group) = self.groups.get(&id)
                 && let Some(cost) = group.unsent_cost(consumer, offset)
             {
-                let name_bytes = u64::from(is_first) * group.filter.as_str().len() as u64;
-                bytes = bytes.saturating_add(cost).saturating_add(name_bytes);
+                name_bytes += u64::from(is_first) * group.filter.as_str().len() as u64;
+                if offsets.insert(offset) {
+                    bytes = bytes.saturating_add(cost);
+                }
                 taken.push((offset, id));
             }
         }
-        self.session(consumer, session)?.outbox = outbox;
+        skipped.append(&mut outbox);
+        self.session(consumer, session)?.outbox = skipped;
         taken.sort_unstable();
         Ok(taken)
     }

@@ -270,6 +270,26 @@ fn many_groups_share_one_scan_and_bounded_checkpoints() {
 }
 
 #[test]
+fn large_message_counts_once_for_all_of_its_groups() {
+    let mut fixture = Fixture::new();
+    let names: Vec<String> = (0..100)
+        .map(|number| format!("$share/{number}/#"))
+        .collect();
+    let paused = names.iter().map(|name| registration(name, 0, &[], &[]));
+    fixture.report(1, paused.collect());
+    fixture.append(&"t".repeat(60_000), 20);
+    assert!(fixture.receive(1).is_empty());
+    // The outbox now lists all messages of one group before those of the next.
+    let resumed = names.iter().map(|name| progress(name, UNLIMITED, &[], &[]));
+    fixture.report(1, resumed.collect());
+    for messages in [18, 2] {
+        let assignment = fixture.poll(1);
+        assert_eq!(assignment.batch.messages().count(), messages);
+        assert_eq!(assignment.deliveries.len(), messages * names.len());
+    }
+}
+
+#[test]
 fn stuck_group_delays_no_other_and_catches_up_later() {
     const STUCK: &str = "$share/stuck/#";
     let (mut fixture, count) = (Fixture::new(), 3 * MAX_QUEUED);
