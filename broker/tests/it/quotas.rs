@@ -46,21 +46,22 @@ fn rejections(broker: &TestBroker, resource: Resource) -> u64 {
 fn colluding_clients_cannot_add_unbounded_shapes_or_block_ordinary_filters() {
     let broker = TestBroker::start();
     let mut clients = Vec::new();
-    for (number, expected) in [64, 64, 64, 64, 0].into_iter().enumerate() {
+    for (number, expected) in [64, 64, 64, 38, 1].into_iter().enumerate() {
         let mut client = broker.client(Version::V5, &format!("attacker-{number}"));
         let filters = (0..100).map(|filter| overlapping(100 * number + filter, 128));
         assert_eq!(granted(&mut client, filters), expected);
         clients.push(client);
     }
-    assert_eq!(rejections(&broker, Resource::ComplexShapes), 500 - 256);
+    assert_eq!(rejections(&broker, Resource::ComplexShapes), 500 - 231);
     let ordinary = [
         "a/+/b/+/c/+/#".to_owned(),
         ["+"; 10].join("/"),
         ["a"; 128].join("/"),
         ["a"; 127].join("/") + "/#",
+        "a/+/b/+/c/+/d/+/complex".to_owned(),
     ];
     let mut client = broker.client(Version::V5, "ordinary");
-    assert_eq!(granted(&mut client, ordinary), 4);
+    assert_eq!(granted(&mut client, ordinary), 5);
     let topic = ["t"; 10].join("/");
     broker.publish(Version::V5, &message(&topic, QoS::AtMostOnce, b"deep"));
     client.expect_message(&topic, b"deep");
@@ -78,11 +79,22 @@ fn client_has_few_shapes_but_many_filters_of_each() {
 }
 
 #[test]
-fn packet_with_too_many_filters_closes_the_connection() {
+fn client_joins_thousands_of_groups_unless_their_names_are_long() {
     let broker = TestBroker::start();
+    let [mut first, mut second] = ["a", "b"].map(|id| broker.client(Version::V5, id));
+    let ordinary = (0..10_241).map(|n| format!("$share/workers-{n}/tenants/{n}/jobs/#"));
+    assert_eq!(granted(&mut first, ordinary), 10_240);
+    let long = (0..6).map(|n| format!("$share/{n}{}/#", "x".repeat(60_000)));
+    assert_eq!(granted(&mut second, long), 5);
+    assert_eq!(granted(&mut second, ["x".repeat(60_000)]), 1);
+}
+
+#[test]
+fn large_packet_is_granted_up_to_the_limit_on_subscriptions() {
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_subscriptions = 11_000);
     let mut client = broker.client(Version::V5, "client");
-    client.send_subscribe(1, &requests(&vec!["t".to_owned(); 10_001]));
-    client.expect_disconnect(ReasonCode::QuotaExceeded);
+    let filters = (0..12_000).map(|number| format!("t/{number}"));
+    assert_eq!(granted(&mut client, filters), 11_000);
 }
 
 #[test]

@@ -123,8 +123,8 @@ section! {
         #[key(integer(1..=u32::MAX), default = 100000)]
         pub max_subscriptions: u32,
 
-        /// Maximum total size of one client's topic filters. The filters of its shared
-        /// subscriptions are additionally limited to 64KB in total.
+        /// Maximum total size of one client's topic filters. Its shared subscriptions are also
+        /// limited to 10,240, and their group names to 320KB in total.
         #[key(size(1..=MAX_MEMORY_BYTES), default = "16MB")]
         pub max_subscription_bytes: ByteSize,
 
@@ -133,11 +133,6 @@ section! {
         /// the same one. A message matches at most one filter of each shape.
         #[key(integer(1..=u32::MAX), default = 128)]
         pub max_filter_shapes: u32,
-
-        /// Maximum number of topic filters in one SUBSCRIBE or UNSUBSCRIBE packet. A client that
-        /// sends more is disconnected.
-        #[key(integer(1..=u32::MAX), default = 10000)]
-        pub max_filters_per_packet: u32,
 
         /// Whether topics, topic filters and the text properties of messages may contain control
         /// characters and Unicode non-characters. Some clients, such as mosquitto_sub, drop their
