@@ -131,9 +131,9 @@ impl ControlService {
             ControlRequest::SessionsByBacklog { limit } => {
                 self.list_sessions(SessionOrder::ByBacklog, limit).await
             }
-            ControlRequest::LedShards => {
-                Ok(ControlResponse::LedShards(self.shards.leader_reports()))
-            }
+            ControlRequest::LedShards => Ok(ControlResponse::LedShards(
+                self.shards.leader_reports().await,
+            )),
             ControlRequest::Time => Ok(ControlResponse::Time(self.context.clock.now())),
             ControlRequest::DescribeClients { clients } => {
                 let handler = &self.context.settings.forward_handler;

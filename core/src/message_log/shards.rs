@@ -21,13 +21,14 @@ use crate::clock::WallClock;
 use crate::local::error::NodeError;
 use crate::local::platform::{Platform, run_blocking};
 use crate::message_log::{Shard, split_shard_number};
-use crate::metrics::Role;
 use crate::peers::client::{Peers, REPORT_TIMEOUT};
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
 /// How long an append is held before it is refused for lack of space. The leader retries at once,
 /// and each attempt reads and sends megabytes.
 const REFUSAL_DELAY: Duration = Duration::from_secs(2);
+/// How long a leader may take to confirm its quorum for a report. Must be below `REPORT_TIMEOUT`.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The shards on this core, indexed by shard number. Empty until all are open.
 #[derive(Default)]
@@ -77,18 +78,21 @@ impl Shards {
         !open.is_empty() && open.iter().all(is_voter)
     }
 
-    /// Reports the membership of each shard that this core leads.
-    pub(crate) fn leader_reports(&self) -> Vec<ShardLeaderReport> {
-        let open = self.open.borrow();
-        let reports = open.iter().filter_map(|shard| {
+    /// Reports the membership of each shard that this core leads. A quorum must confirm that now:
+    /// an earlier acknowledgement may have come from a core that is about to delete its replica.
+    pub(crate) async fn leader_reports(&self) -> Vec<ShardLeaderReport> {
+        let reports = self.all().into_iter().map(|shard| async move {
+            shard.replica.leader_term()?;
+            let confirmation = shard.replica.confirm_leadership();
+            let confirmation = tokio::time::timeout(CONFIRMATION_TIMEOUT, confirmation);
+            confirmation.await.ok()?.ok()?;
             let metrics = shard.replica.metrics();
-            let is_leader = metrics.role == Role::Leader && !metrics.has_lost_quorum();
-            is_leader.then(|| ShardLeaderReport {
+            Some(ShardLeaderReport {
                 shard: shard.number,
                 nodes: metrics.voters.union(&metrics.learners).copied().collect(),
             })
         });
-        reports.collect()
+        join_all(reports).await.into_iter().flatten().collect()
     }
 
     pub(crate) fn set_refuses_messages(&self, refuses: bool) {
@@ -151,10 +155,11 @@ impl Shards {
                 _ => None,
             }
         });
-        let remote_reports = join_all(calls).await.into_iter().flatten().flatten();
+        let (local_reports, responses) = tokio::join!(self.leader_reports(), join_all(calls));
+        let remote_reports = responses.into_iter().flatten().flatten();
         let shards = layout.map_or(0, |layout| usize::from(layout.shards));
         let mut reports = vec![Vec::new(); shards];
-        for report in self.leader_reports().into_iter().chain(remote_reports) {
+        for report in local_reports.into_iter().chain(remote_reports) {
             if let Some(reports) = reports.get_mut(usize::from(report.shard)) {
                 reports.push(report);
             }

@@ -1,6 +1,8 @@
 //! Tests that a core with lost or restored data rejoins under a new node ID, and only when that is
 //! safe.
 
+use std::sync::Arc;
+
 use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::NodeId;
@@ -8,7 +10,7 @@ use quorate_transport::NodeKey;
 use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
 
 use super::support::*;
-use crate::Phase;
+use crate::{Phase, Role};
 
 /// The lost Raft store may have held a vote, so the node must not use its old ID again.
 #[tokio::test(flavor = "multi_thread")]
@@ -77,4 +79,39 @@ async fn name_alone_does_not_prove_membership() {
     };
     assert_eq!(refusal, AdmissionRefusal::InvalidProof);
     stop_all([node, member]).await;
+}
+
+/// Starts three cores. The third votes in the metadata group, but cannot open its shards until the
+/// block on its machine is lifted.
+async fn start_with_incomplete_core() -> (Arc<TestMachine>, [Node; 3]) {
+    let (seed, joiner, node1) = start_seed().await;
+    let node2 = start_and_join(&joiner, &seed, &node1).await;
+    let machine = TestMachine::new("three");
+    let node3 = start_single_node(&machine).await;
+    wait_until("the shards are open", || node3.is_message_log_open()).await;
+    machine.set_block_shard_open(true);
+    let token = create_core_token(&node1).await;
+    node3.join(join_options(&seed, token)).await.unwrap();
+    wait_until("the third core votes in the metadata group", || {
+        let metrics = node3.core().map(|core| core.metrics());
+        metrics.is_some_and(|metrics| {
+            metrics.role == Role::Follower && metrics.voters.len() == 3 && !metrics.is_joint
+        })
+    })
+    .await;
+    (machine, [node1, node2, node3])
+}
+
+/// The stopped core has one of only two replicas of each shard, and acknowledged a heartbeat
+/// moments ago.
+#[tokio::test(flavor = "multi_thread")]
+async fn core_that_a_shard_needs_is_not_replaceable() {
+    let (machine, [node1, node2, node3]) = start_with_incomplete_core().await;
+    let stopped = node2.core().unwrap().node();
+    node2.shutdown().await;
+    let removals = Arc::clone(&node1.active().unwrap().control.removals);
+    let result = removals.check_replacement(stopped).await;
+    machine.set_block_shard_open(false);
+    assert!(result.is_err(), "{result:?}");
+    stop_all([node1, node3]).await;
 }
