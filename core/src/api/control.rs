@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
+use quorate_model::message_log::LogLayout;
 use quorate_model::protocol::control::{
     ClientReports, ControlRefusal, ControlRequest, ControlResponse, NodeReport,
 };
@@ -18,6 +19,7 @@ use crate::local::context::NodeContext;
 use crate::membership::certificates::Certificates;
 use crate::membership::removal::RemovalService;
 use crate::message_log::shards::Shards;
+use crate::metrics::Role;
 use crate::peers::client::{Peers, not_allowed, unavailable};
 use crate::sessions::list::{self, MAX_CLIENTS_PER_RESPONSE, SessionOrder};
 
@@ -169,11 +171,18 @@ impl ControlService {
     }
 
     pub(crate) fn report(&self) -> NodeReport {
-        let metrics = self.peers.core().metrics();
+        let core = self.peers.core();
+        let metrics = core.metrics();
+        let has_message_log = core.read_local(|state| LogLayout::from_view(state.view()).is_some());
+        // A core adds to the cluster's fault tolerance only once it votes in every Raft group.
+        let role = match metrics.role {
+            Role::Follower if has_message_log && !self.shards.is_voter_in_all() => Role::Learner,
+            role => role,
+        };
         NodeReport {
             node: metrics.node,
             name: self.context.settings.name.clone(),
-            role: metrics.role,
+            role,
             term: metrics.term,
             leader: metrics.leader,
             applied: metrics.applied.map_or(0, Revision::get),

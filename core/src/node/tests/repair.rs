@@ -115,3 +115,14 @@ async fn core_that_a_shard_needs_is_not_replaceable() {
     assert!(result.is_err(), "{result:?}");
     stop_all([node1, node3]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn core_is_a_learner_until_it_votes_in_every_shard() {
+    let (machine, nodes) = start_with_incomplete_core().await;
+    let role = || nodes[2].active().unwrap().control.report().role;
+    let incomplete = (role(), nodes[2].phase());
+    machine.set_block_shard_open(false);
+    assert_eq!(incomplete, (Role::Learner, Phase::Joining));
+    wait_until("the core is complete", || role() != Role::Learner).await;
+    stop_all(nodes).await;
+}
