@@ -79,7 +79,8 @@ pub(crate) struct ActiveMember {
 pub(crate) struct Damage {
     pub(crate) reason: String,
     /// Whether opening the store might not reveal the damage again, so that it must be recorded.
-    /// Other damage is not recorded, because it may be temporary, like a missing mount.
+    /// Other damage may be temporary, like a missing mount, so it is recorded only once the cluster
+    /// can do without this core.
     pub(crate) is_latent: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Rebuilds a core whose store is damaged, by joining its own cluster again under a new node ID.
 //!
-//! The node keeps its key, which proves that it is the core that it asks to replace. Nothing is
-//! written or deleted until the cluster has admitted it, which requires a quorum in every Raft
-//! group. After a crash the repair starts again, and replaces whichever ID then has the name.
+//! The node keeps its key, which proves that it is the core that it asks to replace. It records the
+//! damage once every Raft group has a quorum without it, and deletes its store once it is admitted.
+//! After a crash the repair starts again, and replaces whichever ID then has the name.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,13 +21,21 @@ use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
 use crate::local::identity::{MemberStage, Membership};
 use crate::local::identity_store::IdentityStore;
-use crate::local::platform::FaultPoint;
+use crate::local::platform::{DiskError, FaultPoint};
 use crate::membership::join_error::JoinError;
 use crate::membership::operation::{OperationStatus, OperationStep};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Attempts between warnings while the repair cannot proceed.
 const WARNING_INTERVAL: usize = 30;
+
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    #[error(transparent)]
+    Admission(#[from] AdmissionError),
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+}
 
 pub(crate) struct Repairer {
     pub(crate) context: Arc<NodeContext>,
@@ -72,7 +80,10 @@ impl Repairer {
         while self.lifecycle.awaits_repair() {
             let result = match self.identity.is_joining() {
                 true => None,
-                false => Some(self.request(&former, &credentials, node, attempt).await),
+                false => Some(
+                    self.request(&former, &credentials, node, &reason, attempt)
+                        .await,
+                ),
             };
             match result {
                 Some(Ok(grant)) => {
@@ -84,7 +95,8 @@ impl Repairer {
                         ..former
                     }));
                 }
-                Some(Err(error)) if !self.identity.is_joining() => {
+                Some(Err(AttemptError::Disk(error))) => return Err(error.into()),
+                Some(Err(AttemptError::Admission(error))) if !self.identity.is_joining() => {
                     self.record_failure(&reason, error, attempt)?;
                 }
                 // The operator's join takes precedence, and reports its own progress.
@@ -102,8 +114,9 @@ impl Repairer {
         former: &Membership,
         credentials: &Credentials,
         node: NodeId,
+        reason: &str,
         attempt: usize,
-    ) -> Result<AdmissionGrant, AdmissionError> {
+    ) -> Result<AdmissionGrant, AttemptError> {
         let settings = &self.context.settings;
         let discovery = settings.bootstrap_mode.discovery();
         let discovered = discovery.and_then(|discovery| discovery.addresses().borrow().clone());
@@ -113,11 +126,12 @@ impl Repairer {
         let mut targets = join_targets(&discovered, &former.peers, overrides);
         let target = targets.swap_remove(attempt % targets.len());
         let key = &former.credentials.key;
+        let node_key = NodeKey::restore(key.as_bytes()).map_err(AdmissionError::from)?;
         let candidate = Candidate {
             id: node,
             name: settings.name.clone(),
             roles: former.roles,
-            key: *NodeKey::restore(key.as_bytes())?.public().bytes(),
+            key: *node_key.public().bytes(),
             addresses: settings.advertise.clone(),
             version: settings.version.clone(),
         };
@@ -141,7 +155,17 @@ impl Repairer {
             error: JoinConnectionError::Endpoint(error.to_string()),
         })?;
         let client = AdmissionClient::connect(applicant, target, socket).await?;
-        client.request_admission().await
+        // A core responds with the list only if the cluster can replace this node now.
+        client.list_cores().await?;
+        // Admission removes the old ID. If a restart used that ID again, the node would conclude
+        // that an operator had removed it.
+        let update = self.identity.update(|identity| {
+            if identity.membership().map(|membership| membership.node) == Some(former.node) {
+                identity.damage = Some(reason.to_owned());
+            }
+        });
+        update.await?;
+        Ok(client.request_admission().await?)
     }
 
     /// Publishes why an attempt failed. Fails if another process is running as this core: retrying

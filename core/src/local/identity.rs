@@ -24,8 +24,8 @@ pub struct NodeIdentity {
     pub state: MembershipState,
     /// A join that has started and has neither succeeded nor been refused.
     pub pending_join: Option<PendingJoin>,
-    /// Why the stores on disk must not be used again, if opening them would not reveal it. They are
-    /// kept until a cluster has admitted this node under a new ID.
+    /// Why the stores on disk must not be used again. They are kept until a cluster has admitted
+    /// this node under a new ID.
     pub damage: Option<String>,
 }
 

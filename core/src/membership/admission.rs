@@ -114,9 +114,15 @@ impl AdmissionService {
         supported_protocols.check(request.application().protocols)?;
         let credential = self.authenticate(session, request.application()).await?;
         match request {
-            AdmissionRequest::ListCores(application) => Ok(AdmissionResponse::Cores(
-                self.known_cores(session, &application)?,
-            )),
+            AdmissionRequest::ListCores(application) => {
+                // A damaged core abandons its store on receiving this response.
+                if credential == JoinCredential::Certificate {
+                    self.find_predecessor(&application.candidate, credential)
+                        .await?;
+                }
+                let cores = self.known_cores(session, &application)?;
+                Ok(AdmissionResponse::Cores(cores))
+            }
             AdmissionRequest::Admit(application) => {
                 let admitted = self.admit(application.candidate, credential).await?;
                 Ok(AdmissionResponse::Admitted(Box::new(admitted)))
@@ -180,6 +186,25 @@ impl AdmissionService {
             |member: &Member| member.name == candidate.name && member.is_staying_core();
         let namesake = self.removals.find_member(is_namesake).await;
         namesake.map_err(unavailable)
+    }
+
+    /// Returns the core that `candidate` would replace, if any. Fails unless that is safe now.
+    async fn find_predecessor(
+        &self,
+        candidate: &Candidate,
+        credential: JoinCredential,
+    ) -> Result<Option<Origin>, AdmissionRefusal> {
+        let namesake = self.find_namesake(candidate).await?;
+        if credential == JoinCredential::Certificate {
+            // The member may have changed since the candidate was authenticated.
+            check_member_key(namesake.as_ref(), candidate)?;
+        }
+        let Some(holder) = namesake.filter(|namesake| namesake.id != candidate.id) else {
+            return Ok(None);
+        };
+        self.check_replacement(&holder, candidate).await?;
+        let (node, incarnation) = (holder.id, holder.incarnation);
+        Ok(Some(Origin { node, incarnation }))
     }
 
     /// Has the leader confirm that `candidate` may replace `holder`. A candidate without the
@@ -294,21 +319,12 @@ impl AdmissionService {
         candidate: Candidate,
         credential: JoinCredential,
     ) -> Result<Admitted, AdmissionRefusal> {
-        let namesake = self.find_namesake(&candidate).await?;
-        if credential == JoinCredential::Certificate {
-            // The member may have changed since the candidate was authenticated.
-            check_member_key(namesake.as_ref(), &candidate)?;
-        }
-        let command = match namesake.filter(|namesake| namesake.id != candidate.id) {
-            Some(holder) => {
-                self.check_replacement(&holder, &candidate).await?;
-                let (node, incarnation) = (holder.id, holder.incarnation);
-                Command::ReplaceMember {
-                    candidate: candidate.clone(),
-                    credential,
-                    replaced: Origin { node, incarnation },
-                }
-            }
+        let command = match self.find_predecessor(&candidate, credential).await? {
+            Some(replaced) => Command::ReplaceMember {
+                candidate: candidate.clone(),
+                credential,
+                replaced,
+            },
             None => Command::AddMember {
                 candidate: candidate.clone(),
                 credential,

@@ -10,7 +10,7 @@ use quorate_transport::NodeKey;
 use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
 
 use super::support::*;
-use crate::{Phase, Role};
+use crate::{FaultPoint, Phase, Role};
 
 /// The lost Raft store may have held a vote, so the node must not use its old ID again.
 #[tokio::test(flavor = "multi_thread")]
@@ -125,4 +125,21 @@ async fn core_is_a_learner_until_it_votes_in_every_shard() {
     assert_eq!(incomplete, (Role::Learner, Phase::Joining));
     wait_until("the core is complete", || role() != Role::Learner).await;
     stop_all(nodes).await;
+}
+
+/// A restart must resume the repair instead of using the ID that the admission has removed.
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_is_recorded_before_admission() {
+    let (machines, [node1, node2, node3]) = start_three_nodes().await;
+    node3.shutdown().await;
+    machines[2].lose_stores();
+    let old_id = machines[2].stored_membership().node;
+    let (admitted, resume) = machines[2].pause_at(FaultPoint::JoinAdmitted);
+    let node3 = machines[2].start().await;
+    admitted.await;
+    let damage = machines[2].stored_identity().damage;
+    resume.send(()).unwrap();
+    assert!(damage.is_some());
+    wait_until_rebuilt(&node3, old_id).await;
+    stop_all([node1, node2, node3]).await;
 }
