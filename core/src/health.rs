@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use quorate_model::protocol::control::DiskState;
 use tokio::time::{Instant, timeout};
 
+use crate::metrics::{CoreMetrics, Role};
 use crate::peers::client::Peers;
 use crate::raft::group::Group;
 
@@ -22,6 +23,8 @@ const LAG_THRESHOLD: Duration = Duration::from_millis(200);
 const SLOW_THRESHOLD: Duration = Duration::from_secs(1);
 /// A replica of the metadata group that lags for this long is stalled.
 const STALL_THRESHOLD: Duration = Duration::from_secs(2);
+/// A core that has had no contact with the metadata group's majority for this long may be cut off.
+const CUT_OFF_THRESHOLD: Duration = Duration::from_millis(400);
 /// How long one observation of lag counts.
 const LAG_MEMORY: Duration = Duration::from_secs(1);
 /// How long one observation of a slow disk counts. No leadership returns to the core meanwhile,
@@ -39,6 +42,7 @@ pub(crate) struct Health(Mutex<State>);
 struct State {
     is_disk_low: bool,
     is_stalled: bool,
+    may_be_cut_off: bool,
     slow_until: Option<Instant>,
     lagging_until: Option<Instant>,
 }
@@ -69,6 +73,12 @@ impl Health {
         self.0.lock().is_stalled
     }
 
+    /// Whether this core is cut off from the majority, or the cluster has no leader. The core
+    /// cannot tell which.
+    pub(crate) fn may_be_cut_off(&self) -> bool {
+        self.0.lock().may_be_cut_off
+    }
+
     /// Samples this core's replica of `group` until it stops, and hands over its leadership while
     /// the disk is bad.
     pub(crate) async fn watch(self: Arc<Self>, peers: Peers, group: Arc<Group>) {
@@ -82,6 +92,10 @@ impl Health {
             let (lag, disk_delay) = match timeout(LAG_THRESHOLD, group.log_position()).await {
                 Ok(Some(position)) => {
                     blocked_for = Duration::ZERO;
+                    if is_metadata {
+                        let silence = silence(&peers.core().metrics(), position.leader_silence);
+                        self.0.lock().may_be_cut_off = silence >= CUT_OFF_THRESHOLD;
+                    }
                     // Entries that were committed at the first sample may predate this process.
                     synced = position.synced.max(synced.or(position.received));
                     (
@@ -118,6 +132,15 @@ impl Health {
             let delay_ms = disk_delay.as_millis() as u64;
             tracing::warn!(delay_ms, "disk is slow; avoiding Raft leadership");
         }
+    }
+}
+
+/// The time since a follower last heard from its leader, or a leader from a majority.
+fn silence(metrics: &CoreMetrics, leader_silence: Duration) -> Duration {
+    match metrics.role {
+        Role::Leader if metrics.voters.len() == 1 => Duration::ZERO,
+        Role::Leader => Duration::from_millis(metrics.millis_since_quorum.unwrap_or_default()),
+        _ => leader_silence,
     }
 }
 

@@ -71,6 +71,18 @@ impl CoreSelector {
         alternative.is_some()
     }
 
+    /// Treats `core` as failed and moves to the best of the cores that are known to be `ahead` of
+    /// it, even to one that has failed recently. Returns `false` if there is none.
+    pub(crate) fn move_ahead(&mut self, core: NodeId, ahead: &[NodeId], now: Instant) -> bool {
+        let Some(next) = self.best(ahead, |_| true) else {
+            return false;
+        };
+        self.mark_failed(core, now);
+        self.failed.retain(|(failed, _)| *failed != next);
+        self.current = Some((next, now));
+        true
+    }
+
     /// How long to stay on a working core before moving to a preferred one. Varies by node, so that
     /// replicants that failed over together do not return together.
     fn min_stay(&self) -> Duration {
@@ -150,6 +162,19 @@ mod tests {
         assert!(!selector.avoid(second, &cores, now));
         assert_eq!(selector.choose(&cores, now), Some(second));
         assert!(selector.avoid(second, &cores, now + COOLDOWN));
+    }
+
+    #[test]
+    fn leaves_a_cut_off_core_only_for_one_that_is_ahead() {
+        let (cores, now) = (cores(&[11, 12, 13]), Instant::now());
+        let mut selector = CoreSelector::new(NodeId::new(7));
+        let failed = selector.choose(&cores, now).unwrap();
+        selector.mark_failed(failed, now);
+        let cut_off = selector.choose(&cores, now).unwrap();
+        assert!(!selector.move_ahead(cut_off, &[], now));
+        assert_eq!(selector.choose(&cores, now), Some(cut_off));
+        assert!(selector.move_ahead(cut_off, &[failed], now));
+        assert_eq!(selector.choose(&cores, now), Some(failed));
     }
 
     #[test]

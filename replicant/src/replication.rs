@@ -8,7 +8,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use quorate_model::ids::NodeId;
+use futures::future::join_all;
+use quorate_model::ids::{NodeId, Revision};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::{FeedRequest, FeedResponse, FeedUpdate, ResyncReason};
 use quorate_model::state::RestoringView;
 use quorate_model::state::view::ClusterView;
@@ -36,6 +38,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// An upstream that obtains no lease renewal for this long may be cut off from the leader. The
 /// timeout leaves time to switch cores before the lease expires.
 const RENEWAL_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// How long to wait for the other cores' revisions. Short, because polling pauses meanwhile.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Minimum interval between repeats of a log message. Metrics count every occurrence.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -198,6 +202,7 @@ impl Replication<'_> {
             partial.reassemble(&mut update);
             let is_caught_up = update.revision >= update.core_revision;
             let is_core_lagging = update.is_core_lagging;
+            let cut_off_at = update.may_core_be_cut_off.then_some(update.core_revision);
             if let Err(divergence) = self.process_update(update).await {
                 self.view.count_divergence();
                 self.invalidate_view(InvalidView::Unusable);
@@ -220,6 +225,13 @@ impl Replication<'_> {
                 tracing::info!(%core, "the upstream core is lagging; switching to another");
                 return None;
             }
+            if let Some(revision) = cut_off_at {
+                let ahead = self.cores_ahead_of(core, revision).await;
+                if selector.move_ahead(core, &ahead, Instant::now()) {
+                    tracing::info!(%core, "the upstream core has no leader; switching to another");
+                    return None;
+                }
+            }
             // Only this core is sure to hold the changes that this node still lacks, so switch to a
             // preferred core only after catching up.
             let should_rebalance = is_caught_up
@@ -228,6 +240,21 @@ impl Replication<'_> {
                 return None;
             }
         }
+    }
+
+    /// The other cores that respond promptly and have applied more than `revision`.
+    async fn cores_ahead_of(&self, core: NodeId, revision: Revision) -> Vec<NodeId> {
+        let mut others = self.view.cores(self.identity);
+        others.retain(|other| *other != core);
+        let probes = others.into_iter().map(|other| async move {
+            let request = ControlRequest::Report;
+            let call = self.upstream.call_control(other, request, PROBE_TIMEOUT);
+            let Ok(ControlResponse::Report(report)) = call.await else {
+                return None;
+            };
+            (report.applied > revision.get()).then_some(other)
+        });
+        join_all(probes).await.into_iter().flatten().collect()
     }
 
     /// Applies the changes in `update` to the view, has the broker carry out the notices, and

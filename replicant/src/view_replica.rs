@@ -145,6 +145,7 @@ mod tests {
     fn update(revision: u64, changes: Vec<Vec<u8>>, digest: Option<Digest>) -> FeedUpdate {
         FeedUpdate {
             is_core_lagging: false,
+            may_core_be_cut_off: false,
             revision: Revision::new(revision),
             chain_hash: Digest::new(u128::from(revision)),
             digest,

@@ -23,7 +23,7 @@ use crate::state::core::Core;
 /// How long a poll is held when there is nothing to send. Must stay well below the timeout after
 /// which a replicant switches to another core.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(300);
-/// The same on a lagging core, so that the replicant soon learns that it should switch.
+/// The same on a core that lags or may be cut off, so that the replicant can switch soon.
 const LAGGING_POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// With this many routes, encoding a snapshot on the leader would delay commits.
@@ -142,7 +142,7 @@ impl FeedServer {
             .record_poll(from.origin(), poll.poll_seq, processed);
         // A replicant that polls no longer needs its snapshot.
         self.transfers.finish(from.node);
-        let deadline = match self.health.is_lagging() {
+        let deadline = match self.health.is_lagging() || self.health.may_be_cut_off() {
             true => Instant::now() + LAGGING_POLL_TIMEOUT,
             false => Instant::now() + LONG_POLL_TIMEOUT,
         };
@@ -175,6 +175,7 @@ impl FeedServer {
                     watermark: visible,
                     leased_poll_seq: granted_seq,
                     is_core_lagging: self.health.is_lagging(),
+                    may_core_be_cut_off: self.health.may_be_cut_off(),
                 };
                 return FeedResponse::Update(match range {
                     None => empty_update,

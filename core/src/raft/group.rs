@@ -36,6 +36,8 @@ pub(crate) struct LogPosition {
     pub(crate) received: Option<u64>,
     /// The last entry that this replica has synced for the current leader.
     pub(crate) synced: Option<u64>,
+    /// On a follower, the time since it last heard from a leader or voted.
+    pub(crate) leader_silence: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -137,15 +139,18 @@ impl Group {
     pub(crate) async fn log_position(&self) -> Option<LogPosition> {
         let indexes = self.raft.with_raft_state(|state| {
             let committed = state.cluster_committed().map(|id| id.index);
-            (committed, state.local_committed().map(|id| id.index))
+            let received = state.local_committed().map(|id| id.index);
+            let silence = state.vote_last_modified().map(|at| at.elapsed());
+            (committed, received, silence)
         });
-        let (committed, received) = indexes.await.ok()?;
+        let (committed, received, silence) = indexes.await.ok()?;
         let synced = self.raft.watch_log_progress().get();
         let synced = synced.and_then(|synced| synced.last_log_id);
         Some(LogPosition {
             committed,
             received,
             synced: synced.map(|id| id.index),
+            leader_silence: silence.unwrap_or(Duration::MAX),
         })
     }
 

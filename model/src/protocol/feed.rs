@@ -106,6 +106,9 @@ pub struct FeedUpdate {
     /// Whether the core trails the majority in some Raft group, so that another core would serve
     /// the replicant sooner.
     pub is_core_lagging: bool,
+    /// Whether the core has lost contact with the majority, as it also does during an election. The
+    /// replicant should switch if another core is ahead of `core_revision`.
+    pub may_core_be_cut_off: bool,
 }
 
 /// Why a replicant cannot continue from its current revision.

@@ -296,6 +296,7 @@ fn feed_v1() {
         watermark: Revision::new(15),
         leased_poll_seq: Some(98),
         is_core_lagging: false,
+        may_core_be_cut_off: false,
     });
     let golden = assert_golden("steps.v1.bin", &update.encode());
     assert_eq!(FeedResponse::decode(&golden), Ok(update));
