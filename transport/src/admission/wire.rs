@@ -21,7 +21,8 @@ const RESPONSE_FORMAT: Format = Format::new(*b"QADM", 1);
 /// `Proof`, because the cores' addresses would be useful to an attacker.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum AdmissionRequest {
-    /// Lists the cores, so that the node can retry with another one.
+    /// Lists the cores, so that the node can retry with another one. With `Proof::MemberKey`, it
+    /// succeeds only if the cluster can replace that member now.
     ListCores(JoinApplication),
     /// Requests membership.
     Admit(JoinApplication),
