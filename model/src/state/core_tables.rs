@@ -8,7 +8,7 @@ use std::ops::Bound;
 use crate::admin::{AuditLog, Operators};
 use crate::cluster::event::Event;
 use crate::digest::RowHasher;
-use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, Timestamp};
+use crate::ids::{Digest, Epoch, NodeId, Offset, Origin, Revision, Timestamp};
 use crate::limits::MAX_EVENTS;
 use crate::quota::Usage;
 use crate::session::client_id::ClientId;
@@ -220,11 +220,16 @@ impl CoreTables {
         Some(taken)
     }
 
-    /// The oldest of the client's wills that are being published.
-    pub(super) fn first_taken_will(&self, client: &ClientId) -> Option<(&WillId, &TakenWill)> {
+    /// The client's oldest taken will whose publisher is not `origin`.
+    pub(super) fn will_taken_by_other(
+        &self,
+        client: &ClientId,
+        origin: Origin,
+    ) -> Option<(&WillId, &TakenWill)> {
         let from = (client.clone(), Epoch::new(Revision::default()));
-        let first = self.rows.taken_wills.range(from..).next();
-        first.filter(|(id, _)| id.0 == *client)
+        let wills = self.rows.taken_wills.range(from..);
+        let mut wills = wills.take_while(|(id, _)| id.0 == *client);
+        wills.find(|(_, taken)| taken.publisher != origin)
     }
 
     /// The taken will whose next offer has been due the longest at `time`, if any.

@@ -91,8 +91,7 @@ pub(super) fn request_handover(
 /// Makes a claim wait for a will of the client that another node has taken. Otherwise that will
 /// could follow, and as a retained message replace, the messages of the new connection.
 fn await_will(tx: &mut Transaction<'_>, client: &ClientId) -> Option<Origin> {
-    let first = tx.core.first_taken_will(client);
-    let (id, taken) = first.filter(|(_, taken)| taken.publisher != tx.origin)?;
+    let (id, taken) = tx.core.will_taken_by_other(client, tx.origin)?;
     let (id, mut taken) = (id.clone(), taken.clone());
     let is_abandoned = !is_up(tx, taken.publisher);
     // Beyond the budget, the will is left to the leader's next offer.

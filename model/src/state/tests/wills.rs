@@ -98,6 +98,20 @@ fn claim_waits_for_a_will_that_another_node_has_taken() {
 }
 
 #[test]
+fn own_taken_will_does_not_hide_a_later_one_from_a_claim() {
+    let mut cluster = TestCluster::formed_by(Roles::Both);
+    let [first, _] = ["x", "y"].map(|text| {
+        let claimed = granted_epoch(&cluster.run(claim_with_will("c", None, will(text, 0))));
+        cluster.accepts(take_will("c", claimed));
+        cluster.accepts(release("c", claimed));
+        claimed
+    });
+    cluster.execute(2, 1, member_down(1, 1));
+    cluster.execute(2, 1, take_will("c", first));
+    assert_eq!(cluster.execute(2, 1, claim("c", None)), waits_for(2));
+}
+
+#[test]
 fn many_due_wills_are_offered_in_bounded_batches() {
     let mut cluster = TestCluster::formed_by(Roles::Both);
     let claims =
