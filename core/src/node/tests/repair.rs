@@ -1,6 +1,8 @@
 //! Tests that a core with lost or restored data rejoins under a new node ID, and only when that is
 //! safe.
 
+use std::sync::Arc;
+
 use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::NodeId;
@@ -8,7 +10,7 @@ use quorate_transport::NodeKey;
 use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
 
 use super::support::*;
-use crate::Phase;
+use crate::{FaultPoint, Phase, Role};
 
 /// The lost Raft store may have held a vote, so the node must not use its old ID again.
 #[tokio::test(flavor = "multi_thread")]
@@ -77,4 +79,67 @@ async fn name_alone_does_not_prove_membership() {
     };
     assert_eq!(refusal, AdmissionRefusal::InvalidProof);
     stop_all([node, member]).await;
+}
+
+/// Starts three cores. The third votes in the metadata group, but cannot open its shards until the
+/// block on its machine is lifted.
+async fn start_with_incomplete_core() -> (Arc<TestMachine>, [Node; 3]) {
+    let (seed, joiner, node1) = start_seed().await;
+    let node2 = start_and_join(&joiner, &seed, &node1).await;
+    let machine = TestMachine::new("three");
+    let node3 = start_single_node(&machine).await;
+    wait_until("the shards are open", || node3.is_message_log_open()).await;
+    machine.set_block_shard_open(true);
+    let token = create_core_token(&node1).await;
+    node3.join(join_options(&seed, token)).await.unwrap();
+    wait_until("the third core votes in the metadata group", || {
+        let metrics = node3.core().map(|core| core.metrics());
+        metrics.is_some_and(|metrics| {
+            metrics.role == Role::Follower && metrics.voters.len() == 3 && !metrics.is_joint
+        })
+    })
+    .await;
+    (machine, [node1, node2, node3])
+}
+
+/// The stopped core has one of only two replicas of each shard, and acknowledged a heartbeat
+/// moments ago.
+#[tokio::test(flavor = "multi_thread")]
+async fn core_that_a_shard_needs_is_not_replaceable() {
+    let (machine, [node1, node2, node3]) = start_with_incomplete_core().await;
+    let stopped = node2.core().unwrap().node();
+    node2.shutdown().await;
+    let removals = Arc::clone(&node1.active().unwrap().control.removals);
+    let result = removals.check_replacement(stopped).await;
+    machine.set_block_shard_open(false);
+    assert!(result.is_err(), "{result:?}");
+    stop_all([node1, node3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn core_is_a_learner_until_it_votes_in_every_shard() {
+    let (machine, nodes) = start_with_incomplete_core().await;
+    let role = || nodes[2].active().unwrap().control.report().role;
+    let incomplete = (role(), nodes[2].phase());
+    machine.set_block_shard_open(false);
+    assert_eq!(incomplete, (Role::Learner, Phase::Joining));
+    wait_until("the core is complete", || role() != Role::Learner).await;
+    stop_all(nodes).await;
+}
+
+/// A restart must resume the repair instead of using the ID that the admission has removed.
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_is_recorded_before_admission() {
+    let (machines, [node1, node2, node3]) = start_three_nodes().await;
+    node3.shutdown().await;
+    machines[2].lose_stores();
+    let old_id = machines[2].stored_membership().node;
+    let (admitted, resume) = machines[2].pause_at(FaultPoint::JoinAdmitted);
+    let node3 = machines[2].start().await;
+    admitted.await;
+    let damage = machines[2].stored_identity().damage;
+    resume.send(()).unwrap();
+    assert!(damage.is_some());
+    wait_until_rebuilt(&node3, old_id).await;
+    stop_all([node1, node2, node3]).await;
 }
