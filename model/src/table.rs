@@ -87,6 +87,13 @@ impl<S: Schema> Table<S> {
         Some(removed)
     }
 
+    /// Removes the first row and returns its key.
+    pub(crate) fn pop_first(&mut self) -> Option<S::Key> {
+        let key = self.first()?.0.clone();
+        self.remove(&key);
+        Some(key)
+    }
+
     /// Clones the rows after `last_key`, in order, until their size reaches `max_bytes`. Returns at
     /// least one row if any remain.
     pub(crate) fn rows_after(

@@ -1,6 +1,7 @@
 //! The leader's task that expires persistent sessions and arranges the publication of due will
 //! messages, such as those of a failed node's clients. For the wills it commits *offers*, each of
-//! which assigns some of them to one live node for publishing.
+//! which assigns some of them to one live node for publishing. A failed node's clients are
+//! released a bounded number per entry, so the task also keeps entries coming until none is left.
 //!
 //! Stale reads are safe here, because each command works out what is due when it is applied.
 
@@ -35,21 +36,27 @@ async fn check(core: &Core, mut round: usize) -> usize {
     {
         tracing::warn!(%error, "failed to expire sessions; will retry");
     }
-    while let Some(node) = next_publisher(core, round) {
-        round += 1;
-        tokio::time::sleep(OFFER_INTERVAL).await;
-        let command = Command::OfferWills { to: node };
+    while core.metrics().role == Role::Leader {
+        let command = if let Some(node) = next_publisher(core, round) {
+            round += 1;
+            tokio::time::sleep(OFFER_INTERVAL).await;
+            Command::OfferWills { to: node }
+        } else if core.read_local(|state| state.has_orphans()) {
+            Command::Barrier
+        } else {
+            break;
+        };
         match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
             Ok(committed) => {
                 // The node has gone down or left since it was chosen. The next check picks
                 // another.
                 if let Reply::Rejected(rejection) = committed.reply {
-                    tracing::debug!(%node, %rejection, "will offer rejected");
+                    tracing::debug!(%rejection, "will offer rejected");
                     break;
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "failed to assign due will messages to a node; will retry");
+                tracing::warn!(%error, "failed to offer wills or release clients; will retry");
                 break;
             }
         }
@@ -57,12 +64,8 @@ async fn check(core: &Core, mut round: usize) -> usize {
     round
 }
 
-/// The node to offer wills to. `None` if this core is not the leader, no wills are due, or no node
-/// serves clients.
+/// The node to offer wills to. `None` if no wills are due, or no node serves clients.
 fn next_publisher(core: &Core, round: usize) -> Option<NodeId> {
-    if core.metrics().role != Role::Leader {
-        return None;
-    }
     let now = core.entry_time();
     core.read_local(|state| {
         if !state.has_due_wills(now) {

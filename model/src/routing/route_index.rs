@@ -2,14 +2,14 @@
 //! filter without any `$share/GROUP/` prefix. A `node` below may be any holder.
 //!
 //! When a node goes down or restarts, all its routes are *dropped*. Freeing them at once could take
-//! long, so they are only hidden, and later *swept*: freed a few at a time. Each non-shared route
-//! is stamped with the *generation* in which it was inserted, and is *live* (visible to lookups)
-//! unless its holder has been dropped since.
+//! long, so they are only hidden, and later *swept*: freed a few at a time. Each route is stamped
+//! with the *generation* in which it was inserted, and is *live* (visible to lookups) unless its
+//! holder has been dropped since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::NodeId;
-use crate::routing::route_table::{RouteKey, Routes};
+use crate::routing::route_table::Routes;
 use crate::table::Table;
 use crate::topic::filter::TopicFilter;
 use crate::topic::index::{FilterIndex, MatchCache};
@@ -70,7 +70,7 @@ struct Subscribers {
     nodes: Vec<(NodeId, Generation)>,
     /// The member nodes of each shared subscription, keyed by the full `$share/GROUP/FILTER`
     /// filter.
-    groups: BTreeMap<TopicFilter, Vec<NodeId>>,
+    groups: BTreeMap<TopicFilter, Vec<(NodeId, Generation)>>,
 }
 
 impl RouteIndex {
@@ -94,15 +94,6 @@ impl RouteIndex {
 
     /// Hides all `routes` of `node` at once and leaves their removal to [`Self::sweep`].
     pub(crate) fn drop_holder(&mut self, node: NodeId, routes: Table<Routes>) {
-        // Remove the shared routes, which sort together from this bound, right away: lookups borrow
-        // a group's member list, so it cannot contain hidden members.
-        let filter = TopicFilter::shared_lower_bound();
-        for (key, _) in routes.range(RouteKey { node, filter }..) {
-            if key.filter.share_group().is_none() {
-                break;
-            }
-            self.remove(&key.filter, node);
-        }
         self.generation += 1;
         self.live_from.insert(node, self.generation);
         self.unswept.push(routes);
@@ -116,17 +107,15 @@ impl RouteIndex {
                 self.live_from.clear();
                 return;
             };
-            let Some(key) = routes.first().map(|(key, _)| key.clone()) else {
+            let Some(key) = routes.pop_first() else {
                 self.unswept.pop();
                 continue;
             };
-            routes.remove(&key);
             // Keep the route if the holder has added it again since the drop: it then has a live
-            // stamp. Shared routes were already removed by `drop_holder`.
+            // stamp.
             let targets = self.index.get(key.filter.pattern());
-            let generation = targets.and_then(|targets| targets.generation_of(key.node));
-            let is_hidden = generation.is_some_and(|stamp| !self.is_live(key.node, stamp));
-            if is_hidden && key.filter.share_group().is_none() {
+            let stamp = targets.and_then(|targets| targets.generation_of(&key.filter, key.node));
+            if stamp.is_some_and(|stamp| !self.is_live(key.node, stamp)) {
                 self.remove(&key.filter, key.node);
             }
         }
@@ -138,7 +127,7 @@ impl RouteIndex {
             .is_none_or(|oldest_live| generation >= *oldest_live)
     }
 
-    fn for_each_live<'a>(&self, targets: &'a Targets, visit: &mut impl FnMut(Target<'a>)) {
+    fn for_each_live(&self, targets: &Targets, visit: &mut impl FnMut(Target<'_>)) {
         match targets {
             Targets::One(node, generation) => {
                 if self.is_live(*node, *generation) {
@@ -151,17 +140,28 @@ impl RouteIndex {
                         visit(Target::from_holder(*node));
                     }
                 }
-                for (filter, members) in &subscribers.groups {
-                    visit(Target::Group { filter, members });
+                let mut live = Vec::new();
+                for (filter, stamped) in &subscribers.groups {
+                    live.clear();
+                    for (node, generation) in stamped {
+                        if self.is_live(*node, *generation) {
+                            live.push(*node);
+                        }
+                    }
+                    if !live.is_empty() {
+                        let members = live.as_slice();
+                        visit(Target::Group { filter, members });
+                    }
                 }
             }
         }
     }
 
-    fn live_targets<'a>(&self, targets: Option<&'a Targets>) -> Vec<Target<'a>> {
+    fn describe_live(&self, targets: Option<&Targets>) -> Vec<String> {
         let mut live = Vec::new();
         if let Some(targets) = targets {
-            self.for_each_live(targets, &mut |target| live.push(target));
+            let mut describe = |target: Target<'_>| live.push(format!("{target:?}"));
+            self.for_each_live(targets, &mut describe);
         }
         live
     }
@@ -211,8 +211,8 @@ impl RouteIndex {
         for pattern in patterns {
             let (actual, expected_targets) = (self.index.get(pattern), expected.get(pattern));
             assert_eq!(
-                self.live_targets(actual),
-                self.live_targets(expected_targets),
+                self.describe_live(actual),
+                self.describe_live(expected_targets),
                 "{pattern}"
             );
             // A single non-shared route must be stored as `Targets::One`.
@@ -268,32 +268,33 @@ impl Targets {
         }
     }
 
-    /// The generation of the node's non-shared route.
-    fn generation_of(&self, node: NodeId) -> Option<Generation> {
-        match self {
-            Self::One(existing, generation) => (*existing == node).then_some(*generation),
-            Self::Many(subscribers) => {
-                let index = subscribers
-                    .nodes
-                    .binary_search_by_key(&node, |entry| entry.0);
-                index.ok().map(|index| subscribers.nodes[index].1)
+    /// The generation of the node's route for `filter`.
+    fn generation_of(&self, filter: &TopicFilter, node: NodeId) -> Option<Generation> {
+        let is_shared = filter.share_group().is_some();
+        let stamped = match self {
+            Self::One(existing, generation) => {
+                return (*existing == node && !is_shared).then_some(*generation);
             }
-        }
+            Self::Many(subscribers) if is_shared => subscribers.groups.get(filter)?,
+            Self::Many(subscribers) => &subscribers.nodes,
+        };
+        let index = stamped.binary_search_by_key(&node, |entry| entry.0);
+        index.ok().map(|index| stamped[index].1)
     }
 }
 
 impl Subscribers {
     fn add(&mut self, filter: &TopicFilter, node: NodeId, generation: Generation) {
-        if filter.share_group().is_none() {
-            match self.nodes.binary_search_by_key(&node, |entry| entry.0) {
-                Ok(index) => self.nodes[index].1 = generation,
-                Err(index) => self.nodes.insert(index, (node, generation)),
-            }
-            return;
-        }
-        let nodes = self.groups.entry(filter.clone()).or_default();
-        if let Err(index) = nodes.binary_search(&node) {
-            nodes.insert(index, node);
+        let stamped = if filter.share_group().is_some() {
+            // Most groups have members on one or two nodes.
+            let members = self.groups.entry(filter.clone());
+            members.or_insert_with(|| Vec::with_capacity(2))
+        } else {
+            &mut self.nodes
+        };
+        match stamped.binary_search_by_key(&node, |entry| entry.0) {
+            Ok(index) => stamped[index].1 = generation,
+            Err(index) => stamped.insert(index, (node, generation)),
         }
     }
 
@@ -302,7 +303,7 @@ impl Subscribers {
             return self.nodes.retain(|(existing, _)| *existing != node);
         }
         if let Some(members) = self.groups.get_mut(filter) {
-            members.retain(|existing| *existing != node);
+            members.retain(|(existing, _)| *existing != node);
             if members.is_empty() {
                 self.groups.remove(filter);
             }
@@ -318,6 +319,25 @@ impl Subscribers {
 mod tests {
     use super::*;
     use crate::ids::Incarnation;
+    use crate::routing::route_table::RouteKey;
+
+    #[test]
+    fn dropped_shared_routes_are_hidden_without_being_visited() {
+        let (node, other) = (NodeId::new(1), NodeId::new(2));
+        let filters = ["$share/g/a", "$share/g/b"].map(|text| TopicFilter::new(text).unwrap());
+        let (mut index, mut routes) = (RouteIndex::new(1), Table::<Routes>::default());
+        for filter in filters.clone() {
+            index.insert(&filter, node);
+            routes.insert(RouteKey { node, filter }, Incarnation::new(1));
+        }
+        index.insert(&filters[0], other);
+        index.drop_holder(node, routes);
+        for (patterns, swept) in [(2, 0), (1, 2)] {
+            index.sweep(swept);
+            assert_eq!(index.index.len(), patterns);
+            index.validate([(&filters[0], other)].into_iter());
+        }
+    }
 
     #[test]
     fn dropped_routes_vanish_at_once_and_are_freed_gradually() {

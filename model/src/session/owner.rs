@@ -3,7 +3,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::UserName;
-use crate::ids::{Epoch, Incarnation, NodeId};
+use crate::ids::{Epoch, Incarnation, NodeId, Origin};
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Owner {
@@ -22,6 +22,13 @@ pub struct Owner {
 }
 
 impl Owner {
+    pub(crate) const fn origin(&self) -> Origin {
+        Origin {
+            node: self.node,
+            incarnation: self.incarnation,
+        }
+    }
+
     pub(crate) fn user(&self) -> Option<&str> {
         self.user.as_ref().map(UserName::as_str)
     }

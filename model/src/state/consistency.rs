@@ -2,7 +2,7 @@
 //! and are checked when a snapshot is restored.
 
 use crate::cluster::token::TokenRole;
-use crate::ids::{Incarnation, NodeId};
+use crate::ids::{Incarnation, NodeId, Origin};
 use crate::limits::{MAX_AUTHORITIES, MAX_CORES, MAX_EVENTS, MAX_TOKENS};
 use crate::state::Progress;
 use crate::state::core_tables::CoreRows;
@@ -47,14 +47,12 @@ fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     None
 }
 
-/// - Routes and client IDs belong to nodes that are up, in their current incarnation.
+/// - Routes belong to nodes that are up, in their current incarnation.
+/// - Client IDs belong to incarnations that have started. Those of an ended one are orphans.
 /// - A will without a `due` time comes from the claim of the current owner.
 /// - Requests that are cached to deduplicate retries come from members.
 fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
-    let is_live = |node: NodeId, incarnation: Incarnation| {
-        let member = view.members.get(&node);
-        member.is_some_and(|member| member.is_up() && member.incarnation == incarnation)
-    };
+    let is_live = |node: NodeId, incarnation: Incarnation| view.is_up(Origin { node, incarnation });
     for (key, incarnation) in view.routes.iter() {
         // `session_violation` checks the routes of pseudo nodes.
         if !key.node.is_real_node() {
@@ -68,9 +66,13 @@ fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
         }
     }
     for (client, owner) in core.owners.iter() {
-        if !is_live(owner.node, owner.incarnation) {
+        let has_started = match view.members.get(&owner.node) {
+            Some(member) => owner.incarnation <= member.incarnation,
+            None => core.tombstones.contains(&owner.node),
+        };
+        if !has_started {
             return Some(format!(
-                "client {client} is owned by {owner:?}, which is not up"
+                "client {client} is owned by {owner:?}, which has never been up"
             ));
         }
     }
@@ -110,7 +112,7 @@ fn session_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
             ));
         }
     }
-    let ref_counts = session_index::count_route_refs(core);
+    let ref_counts = session_index::count_route_refs(core, view);
     let routes = view.routes.iter().map(|(key, _)| (key.node, &key.filter));
     let actual_routes = routes.filter(|(holder, _)| !holder.is_real_node());
     let expected_routes = ref_counts.keys().map(|(holder, filter)| (*holder, filter));

@@ -1,14 +1,17 @@
 //! The part of the cluster state that only cores hold: client owners, tombstones of removed nodes,
 //! applied requests, join tokens, certificate authorities, the event history, wills, persistent
 //! sessions, operator accounts and the audit log.
+//!
+//! When a node goes down or restarts, its clients become *orphans*: their rows still name the ended
+//! incarnation, but lookups find no owner. Each entry releases a bounded number of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use crate::admin::{AuditLog, Operators};
 use crate::cluster::event::Event;
 use crate::digest::RowHasher;
-use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, Timestamp};
+use crate::ids::{Digest, Epoch, NodeId, Offset, Origin, Revision, Timestamp};
 use crate::limits::MAX_EVENTS;
 use crate::quota::Usage;
 use crate::session::client_id::ClientId;
@@ -19,20 +22,29 @@ use crate::state::schema::{
     Authorities, Events, Owners, Requests, Sessions, Subscriptions, TakenWills, Tokens, Tombstones,
     Wills,
 };
-use crate::state::session_index::SessionIndex;
+use crate::state::session_index::{RefCounts, SessionIndex};
+use crate::state::view::ViewTables;
 use crate::table::Table;
 use crate::topic::filter::TopicFilter;
 
 /// Digest tag of the voter set; distinct from the tags of all tables.
 const VOTERS_TAG: u8 = 12;
+/// How many orphans one entry releases, and how many dropped reference counts it frees.
+const MAX_SWEPT_PER_ENTRY: usize = 1_000;
+/// The same limit in bytes of the orphans' wills and sessions, which are hashed again.
+const MAX_SWEPT_BYTES_PER_ENTRY: usize = 4 * 1024 * 1024;
 
 /// The core-only rows together with the indexes derived from them.
 #[derive(Debug)]
 pub(super) struct CoreTables {
     pub(super) rows: CoreRows,
-    /// Index of the owners table by node.
-    clients_by_node: BTreeSet<(NodeId, ClientId)>,
-    /// The number of client IDs that have an owner.
+    /// Index of the owners table by incarnation. No set is empty.
+    clients_by_owner: BTreeMap<Origin, BTreeSet<ClientId>>,
+    /// The keys of `clients_by_owner` that have ended, and whose clients are therefore orphans.
+    ended_owners: BTreeSet<Origin>,
+    /// The reference counts of dropped routes. Freeing them all at once could take long.
+    dropped_refs: Vec<RefCounts>,
+    /// The number of client IDs that have an owner or are orphans.
     pub(super) clients: Usage,
     /// The size of the stored and the taken wills.
     pub(super) will_bytes: Usage,
@@ -113,13 +125,16 @@ impl CoreRows {
 }
 
 impl CoreTables {
-    pub(super) fn from_rows(rows: CoreRows) -> Self {
-        let owners = rows.owners.iter();
-        let clients_by_node = owners.map(|(client, owner)| (owner.node, client.clone()));
+    pub(super) fn from_rows(rows: CoreRows, view: &ViewTables) -> Self {
+        let mut clients_by_owner = BTreeMap::<Origin, BTreeSet<ClientId>>::new();
         let (mut clients, mut will_bytes) = (Usage::default(), Usage::default());
-        for (_, owner) in rows.owners.iter() {
+        for (client, owner) in rows.owners.iter() {
             clients.add(owner.user(), 1);
+            let owned = clients_by_owner.entry(owner.origin()).or_default();
+            owned.insert(client.clone());
         }
+        let owners = clients_by_owner.keys().copied();
+        let ended_owners = owners.filter(|origin| !view.is_up(*origin)).collect();
         for (client, stored) in rows.wills.iter() {
             will_bytes.add(stored.will.user(), stored.size(client) as u64);
         }
@@ -130,18 +145,31 @@ impl CoreTables {
         }
         let offer_entry = |(id, taken): (&WillId, &TakenWill)| (taken.next_offer, id.clone());
         Self {
-            clients_by_node: clients_by_node.collect(),
+            clients_by_owner,
+            ended_owners,
+            dropped_refs: Vec::new(),
             clients,
             will_bytes,
             will_offers: rows.taken_wills.iter().map(offer_entry).collect(),
             due_wills: rows.wills.iter().filter_map(due_entry).collect(),
-            sessions: SessionIndex::from_rows(&rows),
+            sessions: SessionIndex::from_rows(&rows, view),
             rows,
         }
     }
 
     pub(super) fn owner(&self, client: &ClientId) -> Option<&Owner> {
-        self.rows.owners.get(client)
+        let owner = self.rows.owners.get(client);
+        owner.filter(|owner| !self.has_ended(owner))
+    }
+
+    fn has_ended(&self, owner: &Owner) -> bool {
+        self.ended_owners.contains(&owner.origin())
+    }
+
+    pub(super) fn owner_count(&self) -> usize {
+        let ended = self.ended_owners.iter();
+        let orphans = ended.map(|origin| self.clients_by_owner[origin].len());
+        self.rows.owners.len() - orphans.sum::<usize>()
     }
 
     /// Lists clients and their owners in client ID order, starting at `client` if it is given.
@@ -150,27 +178,37 @@ impl CoreTables {
         client: Option<&ClientId>,
     ) -> impl Iterator<Item = (&ClientId, &Owner)> {
         let from = client.cloned().map_or(Bound::Unbounded, Bound::Included);
-        self.rows.owners.range((from, Bound::Unbounded))
+        let rows = self.rows.owners.range((from, Bound::Unbounded));
+        rows.filter(|(_, owner)| !self.has_ended(owner))
     }
 
     pub(super) fn set_owner(&mut self, client: &ClientId, owner: Owner) {
         // To save memory, share the allocation of the client ID with its session, if it has one.
-        let (client, node) = (self.intern_client_id(client), owner.node);
+        let (client, origin) = (self.intern_client_id(client), owner.origin());
         self.clients.add(owner.user(), 1);
         if let Some(previous) = self.rows.owners.insert(client.clone(), owner) {
-            self.clients.remove(previous.user(), 1);
-            self.clients_by_node
-                .remove(&(previous.node, client.clone()));
+            self.remove_from_owner_index(&client, &previous);
         }
-        self.clients_by_node.insert((node, client));
+        let owned = self.clients_by_owner.entry(origin).or_default();
+        owned.insert(client);
     }
 
     /// Removes the client's owner. Its will and session are left unchanged.
     pub(super) fn release(&mut self, client: &ClientId) {
         if let Some(previous) = self.rows.owners.remove(client) {
-            self.clients.remove(previous.user(), 1);
-            self.clients_by_node
-                .remove(&(previous.node, client.clone()));
+            self.remove_from_owner_index(client, &previous);
+        }
+    }
+
+    fn remove_from_owner_index(&mut self, client: &ClientId, owner: &Owner) {
+        self.clients.remove(owner.user(), 1);
+        let origin = owner.origin();
+        if let Some(owned) = self.clients_by_owner.get_mut(&origin) {
+            owned.remove(client);
+            if owned.is_empty() {
+                self.clients_by_owner.remove(&origin);
+                self.ended_owners.remove(&origin);
+            }
         }
     }
 
@@ -233,22 +271,62 @@ impl CoreTables {
         Some((id.clone(), self.rows.taken_wills.get(id)?.clone()))
     }
 
-    /// Calls `orphan_client` for every client of `node`, which has gone down or restarted.
-    pub(super) fn orphan_clients_of(&mut self, node: NodeId, time: Timestamp) {
-        let clients: Vec<ClientId> = self
-            .clients_by_node
-            .range((node, ClientId::min_value())..)
-            .take_while(|(owner_node, _)| *owner_node == node)
-            .map(|(_, client)| client.clone())
-            .collect();
-        for client in &clients {
-            self.orphan_client(client, time);
+    /// Makes orphans of the clients of `origin`, which has gone down or restarted, and forgets the
+    /// references to its reader routes. Visits neither.
+    pub(super) fn end_incarnation(&mut self, origin: Origin) {
+        if self.clients_by_owner.contains_key(&origin) {
+            self.ended_owners.insert(origin);
         }
+        let refs = self.sessions.take_route_refs(origin.node.reader());
+        self.dropped_refs.extend(refs);
+    }
+
+    pub(super) fn has_orphans(&self) -> bool {
+        !self.ended_owners.is_empty()
+    }
+
+    /// Must precede a command that takes over or inspects the client's will or session.
+    pub(super) fn release_if_orphan(&mut self, client: &ClientId, time: Timestamp) {
+        if self.has_orphans()
+            && let Some(owner) = self.rows.owners.get(client)
+            && self.has_ended(owner)
+        {
+            self.abandon(client, time);
+        }
+    }
+
+    /// Does one entry's share of the work that `end_incarnation` has left. The order depends only
+    /// on the rows, so a core that has restored a snapshot releases the same orphans.
+    pub(super) fn sweep(&mut self, time: Timestamp) {
+        let (mut count, mut bytes) = (0, 0);
+        while count < MAX_SWEPT_PER_ENTRY
+            && bytes < MAX_SWEPT_BYTES_PER_ENTRY
+            && let Some(client) = self.first_orphan()
+        {
+            let session = self.rows.sessions.get(&client);
+            bytes += session.map_or(0, |session| session.size(&client));
+            bytes += self.will(&client).map_or(0, |stored| stored.size(&client));
+            count += 1;
+            self.abandon(&client, time);
+        }
+        for _ in 0..MAX_SWEPT_PER_ENTRY {
+            let Some(refs) = self.dropped_refs.last_mut() else {
+                break;
+            };
+            if refs.pop_first().is_none() {
+                self.dropped_refs.pop();
+            }
+        }
+    }
+
+    fn first_orphan(&self) -> Option<ClientId> {
+        let origin = self.ended_owners.first()?;
+        self.clients_by_owner.get(origin)?.first().cloned()
     }
 
     /// Releases a client that its owner no longer serves, and starts its will delay and session
     /// expiry at `time`.
-    pub(super) fn orphan_client(&mut self, client: &ClientId, time: Timestamp) {
+    pub(super) fn abandon(&mut self, client: &ClientId, time: Timestamp) {
         self.release(client);
         if let Some(stored) = self.will(client).cloned()
             && stored.due.is_none()
@@ -274,13 +352,18 @@ impl CoreTables {
         self.owner(client).map(|owner| owner.node)
     }
 
-    pub(super) fn subscription_bytes(&self, client: &ClientId) -> usize {
+    /// The size of the client's subscriptions. Counting stops once the size exceeds `limit`.
+    pub(super) fn subscription_bytes(&self, client: &ClientId, limit: usize) -> usize {
         if !self.rows.sessions.contains(client) {
             return 0;
         }
-        self.subscriptions_of(client)
-            .map(|subscription| PersistentSubscription::size(client, &subscription.filter))
-            .sum()
+        let (mut subscriptions, mut bytes) = (self.subscriptions_of(client), 0);
+        while bytes <= limit
+            && let Some(subscription) = subscriptions.next()
+        {
+            bytes += PersistentSubscription::size(client, &subscription.filter);
+        }
+        bytes
     }
 
     pub(super) fn subscription(
@@ -355,7 +438,7 @@ impl CoreTables {
             self.sessions.remove_session(&client, previous);
             // A principal that adopts an anonymous session takes on its subscriptions too.
             if previous.user != session.user
-                && let bytes @ 1.. = self.subscription_bytes(&client) as u64
+                && let bytes @ 1.. = self.subscription_bytes(&client, usize::MAX) as u64
             {
                 self.sessions.bytes.remove(previous.user(), bytes);
                 self.sessions.bytes.add(session.user(), bytes);
@@ -416,15 +499,16 @@ impl CoreTables {
     }
 
     /// Panics if a table or a derived index is inconsistent with the rows.
-    pub(super) fn validate(&self) {
+    pub(super) fn validate(&self, view: &ViewTables) {
         self.rows.validate();
-        let derived = Self::from_rows(self.rows.clone());
+        let derived = Self::from_rows(self.rows.clone(), view);
         assert_eq!(self.clients, derived.clients);
         assert_eq!(self.will_bytes, derived.will_bytes);
         assert_eq!(self.due_wills, derived.due_wills);
         assert_eq!(self.will_offers, derived.will_offers);
         assert_eq!(self.sessions, derived.sessions);
-        assert_eq!(self.clients_by_node, derived.clients_by_node);
+        assert_eq!(self.clients_by_owner, derived.clients_by_owner);
+        assert_eq!(self.ended_owners, derived.ended_owners);
     }
 }
 

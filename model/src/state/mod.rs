@@ -111,7 +111,7 @@ impl ClusterState {
     /// Creates an empty state. `hash_seed` seeds the topic index and does not affect results.
     pub fn new(hash_seed: u64) -> Self {
         let view = ClusterView::new(hash_seed);
-        let core = CoreTables::from_rows(CoreRows::default());
+        let core = CoreTables::from_rows(CoreRows::default(), &view.tables);
         Self::from_parts(Progress::default(), view, core, hash_seed)
     }
 
@@ -166,6 +166,7 @@ impl ClusterState {
             let outcome = self.apply_request(request, &mut applied);
             applied.outcomes.push(outcome);
         }
+        self.core.sweep(self.progress.time);
         applied
     }
 
@@ -317,8 +318,14 @@ impl ClusterState {
         self.core.oldest_due_will(now).is_some() || self.core.oldest_overdue_will(now).is_some()
     }
 
+    /// Whether clients of a node that has gone down or restarted remain to be released. Their will
+    /// delays and session expiry start only then, and every entry releases some.
+    pub fn has_orphans(&self) -> bool {
+        self.core.has_orphans()
+    }
+
     pub fn owner_count(&self) -> usize {
-        self.core.rows.owners.len()
+        self.core.owner_count()
     }
 
     /// The estimated memory of all persistent sessions and their subscriptions.
@@ -435,7 +442,7 @@ impl ClusterState {
     /// Asserts all invariants of the state. Visits every row.
     pub fn validate(&self) {
         self.view.validate();
-        self.core.validate();
+        self.core.validate(&self.view.tables);
         let violation =
             consistency::find_violation(&self.progress, &self.view.tables, &self.core.rows);
         assert_eq!(violation, None);

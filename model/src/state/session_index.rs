@@ -12,6 +12,7 @@ use crate::quota::Usage;
 use crate::session::client_id::ClientId;
 use crate::session::{PersistentSession, PersistentSubscription, is_logged, is_logged_for_group};
 use crate::state::core_tables::CoreRows;
+use crate::state::view::ViewTables;
 use crate::topic::filter::TopicFilter;
 use crate::topic::shape::{Shape, ShapeSet};
 
@@ -23,16 +24,20 @@ pub(super) struct SessionIndex {
     pub(super) complex_shapes: ShapeSet,
     /// Offline sessions, ordered by expiry time.
     expiry_queue: BTreeSet<(Timestamp, ClientId)>,
-    /// References to each route beyond the first. Most routes have only one and are not listed.
-    extra_refs: RouteRefCounts,
+    /// References to each route beyond the first, by holder. Most routes have only one and are not
+    /// listed. No holder's map is empty.
+    extra_refs: BTreeMap<NodeId, RefCounts>,
 }
+
+/// The reference counts of one holder's routes.
+pub(super) type RefCounts = BTreeMap<TopicFilter, u32>;
 
 /// Reference counts by route holder and filter. `apply::sessions` explains which routes a
 /// subscription needs.
 type RouteRefCounts = BTreeMap<(NodeId, TopicFilter), u32>;
 
 /// Computes the full reference counts, including first references, from the tables in `rows`.
-pub(super) fn count_route_refs(rows: &CoreRows) -> RouteRefCounts {
+pub(super) fn count_route_refs(rows: &CoreRows, view: &ViewTables) -> RouteRefCounts {
     let mut routes = RouteRefCounts::new();
     let mut add_ref = |holder, filter: &TopicFilter| {
         *routes.entry((holder, filter.clone())).or_default() += 1;
@@ -49,7 +54,9 @@ pub(super) fn count_route_refs(rows: &CoreRows) -> RouteRefCounts {
         }
         if is_logged(filter, subscription.params) {
             add_ref(NodeId::LOG, filter);
-            if let Some(owner) = rows.owners.get(client) {
+            if let Some(owner) = rows.owners.get(client)
+                && view.is_up(owner.origin())
+            {
                 add_ref(owner.node.reader(), filter);
             }
         }
@@ -58,7 +65,7 @@ pub(super) fn count_route_refs(rows: &CoreRows) -> RouteRefCounts {
 }
 
 impl SessionIndex {
-    pub(super) fn from_rows(rows: &CoreRows) -> Self {
+    pub(super) fn from_rows(rows: &CoreRows, view: &ViewTables) -> Self {
         let mut index = Self::default();
         for (client, session) in rows.sessions.iter() {
             index.add_session(client, session);
@@ -67,9 +74,12 @@ impl SessionIndex {
             let user = rows.sessions.get(client).and_then(PersistentSession::user);
             index.add_subscription(user, client, filter);
         }
-        let routes = count_route_refs(rows).into_iter();
-        let extra_refs = routes.map(|(route, count)| (route, count - 1));
-        index.extra_refs = extra_refs.filter(|(_, count)| *count > 0).collect();
+        for ((holder, filter), count) in count_route_refs(rows, view) {
+            if count > 1 {
+                let refs = index.extra_refs.entry(holder).or_default();
+                refs.insert(filter, count - 1);
+            }
+        }
         index
     }
 
@@ -122,35 +132,35 @@ impl SessionIndex {
     }
 
     pub(super) fn add_extra_ref(&mut self, holder: NodeId, filter: &TopicFilter) {
-        *self.extra_refs.entry((holder, filter.clone())).or_default() += 1;
+        let refs = self.extra_refs.entry(holder).or_default();
+        *refs.entry(filter.clone()).or_default() += 1;
     }
 
     pub(super) fn has_extra_refs(&self, holder: NodeId, filter: &TopicFilter) -> bool {
-        self.extra_refs.contains_key(&(holder, filter.clone()))
+        let refs = self.extra_refs.get(&holder);
+        refs.is_some_and(|refs| refs.contains_key(filter))
     }
 
     /// Removes a reference beyond the first. Returns `false` if there is none.
     pub(super) fn remove_extra_ref(&mut self, holder: NodeId, filter: &TopicFilter) -> bool {
-        let key = (holder, filter.clone());
-        let Some(extra_refs) = self.extra_refs.get_mut(&key) else {
+        let Some(refs) = self.extra_refs.get_mut(&holder) else {
             return false;
         };
-        *extra_refs -= 1;
-        if *extra_refs == 0 {
-            self.extra_refs.remove(&key);
+        let Some(count) = refs.get_mut(filter) else {
+            return false;
+        };
+        *count -= 1;
+        if *count == 0 {
+            refs.remove(filter);
+        }
+        if refs.is_empty() {
+            self.extra_refs.remove(&holder);
         }
         true
     }
 
-    /// Forgets all references to the routes of `holder`, which the caller is about to remove.
-    pub(super) fn clear_route_refs(&mut self, holder: NodeId) {
-        let range = (holder, TopicFilter::min_value())..;
-        let keys = self.extra_refs.range(range).map(|(key, _)| key.clone());
-        let keys: Vec<_> = keys
-            .take_while(|(key_holder, _)| *key_holder == holder)
-            .collect();
-        for key in keys {
-            self.extra_refs.remove(&key);
-        }
+    /// Detaches all references to the routes of `holder`, which the caller is about to remove.
+    pub(super) fn take_route_refs(&mut self, holder: NodeId) -> Option<RefCounts> {
+        self.extra_refs.remove(&holder)
     }
 }

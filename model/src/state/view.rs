@@ -15,7 +15,7 @@ use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::hints::{Hints, HintsByNode};
 use crate::cluster::member::Member;
 use crate::digest::RowHasher;
-use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Revision, Timestamp};
+use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Origin, Revision, Timestamp};
 use crate::limits::{MAX_RETAINED_PAYLOAD_BYTES, Resource, Scope};
 use crate::quota::{self, Exceeded, Quotas};
 use crate::retained::scan::{self, ScanResult};
@@ -23,7 +23,7 @@ use crate::retained::totals::RetainedTotals;
 use crate::retained::{self, Retained, RetainedMessages, RetainedOwner};
 use crate::routing::route_index::{RouteIndex, Target};
 use crate::routing::route_list::RouteList;
-use crate::routing::route_table::{RouteKey, RouteTable};
+use crate::routing::route_table::{RouteKey, RouteTable, Routes};
 use crate::state::change::Change;
 use crate::state::reply::CommandLimit;
 use crate::state::schema::{Bans, Members, Settings};
@@ -35,8 +35,7 @@ use crate::topic::name::TopicName;
 /// Hashed together with the cluster's identity, so that the digest cannot confuse that identity
 /// with a table row.
 const CLUSTER_TAG: u8 = 0;
-/// `drop_routes` only hides routes in the route index. This many of them are deleted from the index
-/// each time the revision advances.
+/// `drop_routes` only hides routes. This many of them are freed each time the revision advances.
 const SWEEP_BATCH_SIZE: usize = 512;
 
 #[derive(Debug)]
@@ -46,6 +45,8 @@ pub struct ClusterView {
     /// and a node without clients may never need it, so it is built only on the first lookup or
     /// when a route held by a pseudo node is added.
     route_index: OnceLock<RouteIndex>,
+    /// Routes that were dropped while there was no index to sweep them, and are not yet freed.
+    dropped_routes: Vec<Table<Routes>>,
     /// The last Raft entry whose changes have all been applied.
     revision: Revision,
     /// The node on which this copy of the view lives. That node's routes are not indexed, since its
@@ -93,6 +94,7 @@ impl ClusterView {
             quotas: tables.quotas(),
             tables,
             route_index: OnceLock::new(),
+            dropped_routes: Vec::new(),
             revision: Revision::default(),
             local_node: None,
             excludes_log_routes: false,
@@ -133,6 +135,18 @@ impl ClusterView {
         self.revision = revision;
         if let Some(index) = self.route_index.get_mut() {
             index.sweep(SWEEP_BATCH_SIZE);
+        }
+        self.free_dropped_routes(SWEEP_BATCH_SIZE);
+    }
+
+    fn free_dropped_routes(&mut self, limit: usize) {
+        for _ in 0..limit {
+            let Some(routes) = self.dropped_routes.last_mut() else {
+                return;
+            };
+            if routes.pop_first().is_none() {
+                self.dropped_routes.pop();
+            }
         }
     }
 
@@ -193,6 +207,8 @@ impl ClusterView {
                 tables
                     .routes
                     .insert(RouteKey { node, filter }, origin.incarnation);
+                // Memory must not grow while dropped routes remain.
+                self.free_dropped_routes(1);
                 if is_indexed && !node.is_real_node() {
                     // A pseudo node's route means that a persistent session is using the message
                     // log, so lookups will follow. Build the index now and keep it up to date.
@@ -246,13 +262,13 @@ impl ClusterView {
         }
     }
 
-    /// Removes all routes of `node` at once. They are deleted from the index gradually, in
-    /// `advance`.
+    /// Removes all routes of `node` at once. They are freed gradually, in `advance`.
     fn drop_routes(&mut self, node: NodeId) {
-        if let Some(routes) = self.tables.routes.remove_holder(node)
-            && let Some(index) = self.route_index.get_mut()
-        {
-            index.drop_holder(node, routes);
+        if let Some(routes) = self.tables.routes.remove_holder(node) {
+            match self.route_index.get_mut() {
+                Some(index) => index.drop_holder(node, routes),
+                None => self.dropped_routes.push(routes),
+            }
         }
     }
 
@@ -470,6 +486,12 @@ impl ClusterView {
 }
 
 impl ViewTables {
+    /// Whether `origin` is the current incarnation of a member that is up.
+    pub(crate) fn is_up(&self, origin: Origin) -> bool {
+        let member = self.members.get(&origin.node);
+        member.is_some_and(|member| member.is_up() && member.incarnation == origin.incarnation)
+    }
+
     fn quotas(&self) -> Quotas {
         let setting = self.settings.get(&quota::SETTING_KEY.to_owned());
         let quotas = setting.and_then(|setting| Quotas::decode(setting));

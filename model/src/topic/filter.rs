@@ -49,11 +49,6 @@ impl TopicFilter {
         Self(Arc::from("\u{1}"))
     }
 
-    /// A range bound directly before all shared filters. Not a valid filter itself.
-    pub(crate) fn shared_lower_bound() -> Self {
-        Self(Arc::from("$share/"))
-    }
-
     /// The group name of a shared subscription, or `None` for a plain one.
     pub fn share_group(&self) -> Option<&str> {
         split_share(&self.0).map(|(group, _)| group)

@@ -141,8 +141,7 @@ pub(super) fn disconnect(tx: &mut Transaction<'_>, client: &ClientId) -> Box<[No
 }
 
 fn is_up(tx: &Transaction<'_>, origin: Origin) -> bool {
-    let member = tx.view.member(origin.node);
-    member.is_some_and(|member| member.is_up() && member.incarnation == origin.incarnation)
+    tx.view.tables.is_up(origin)
 }
 
 /// Grants a claim without a session. The reply carries the previous connection's will, if any.
@@ -178,8 +177,9 @@ pub(super) fn check_claim(
     }
     // The size of the previous connection's will.
     let will_bytes = tx.core.will(client).map_or(0, |stored| stored.will.bytes());
+    let budget = MAX_CLAIM_BYTES.saturating_sub(tx.claimed_bytes);
     let claim_bytes = match touches_subscriptions {
-        true => will_bytes + tx.core.subscription_bytes(client),
+        true => will_bytes + tx.core.subscription_bytes(client, budget),
         false => will_bytes,
     };
     if claim_bytes > 0 && tx.claimed_bytes > 0 && tx.claimed_bytes + claim_bytes > MAX_CLAIM_BYTES {

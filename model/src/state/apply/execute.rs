@@ -15,6 +15,16 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         let node = tx.origin.node;
         return Reply::Rejected(Rejection::NotAMember { node });
     }
+    // The other commands about a client come from its owner, so they are rejected for an orphan.
+    if let Command::Claim { client, .. }
+    | Command::ClaimWithWill { client, .. }
+    | Command::ClaimSession { client, .. }
+    | Command::TakeWill { client, .. }
+    | Command::RemoveWill { client, .. }
+    | Command::Kick { client } = command
+    {
+        tx.core.release_if_orphan(client, tx.time);
+    }
     if let Err(exceeded) = quotas::check(tx, command) {
         tx.was_previous_accepted = false;
         return Reply::Rejected(exceeded.into());

@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, ClusterName, rules};
 use crate::ids::{ClusterId, Incarnation, NodeId, Origin, Revision};
 use crate::limits::{MAX_CORES, MAX_MEMBERS};
 use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
-use crate::state::apply::{hints, sessions, tokens};
+use crate::state::apply::{hints, tokens};
 use crate::state::change::Change;
 use crate::state::reply::{Rejection, Reply};
 
@@ -253,15 +253,19 @@ fn check_not_last_core(tx: &Transaction<'_>, member: &Member) -> Result<(), Reje
     Ok(())
 }
 
-/// Drops the routes and releases the clients of the node's current incarnation.
+/// Drops the routes of the node's current incarnation and makes orphans of its clients. The cost is
+/// independent of how many it has.
 fn end_incarnation(tx: &mut Transaction<'_>, node: NodeId) {
     hints::end_incarnation(tx, node);
-    // The clients lose their owner, which starts their will delays and session expiry.
-    tx.core.orphan_clients_of(node, tx.time);
-    if tx.view.tables.routes.has_holder(node) {
-        tx.emit(Change::RoutesDropped { node });
+    if let Some(member) = tx.view.member(node) {
+        let incarnation = member.incarnation;
+        tx.core.end_incarnation(Origin { node, incarnation });
     }
-    sessions::drop_reader_routes(tx, node);
+    for holder in [node, node.reader()] {
+        if tx.view.tables.routes.has_holder(holder) {
+            tx.emit(Change::RoutesDropped { node: holder });
+        }
+    }
 }
 
 fn check_founders(founders: &[Member]) -> Result<(), Rejection> {

@@ -278,7 +278,7 @@ pub(super) fn leave_session(
             remove_reader_routes(tx, client, reader);
         }
         // Leaves the client without an owner, and starts the delay of its will.
-        tx.core.orphan_client(client, time);
+        tx.core.abandon(client, time);
     }
     clients::complete_handover(tx, client, &waiters);
     Ok(Reply::Done)
@@ -315,14 +315,14 @@ pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
             rows += 1;
             continue;
         }
-        bytes += client.as_str().len() + tx.core.subscription_bytes(&client);
+        bytes += client.as_str().len() + tx.core.subscription_bytes(&client, MAX_EXPIRED_BYTES);
         rows += 1 + delete_session(tx, &client);
         if let Some(owner) = tx.core.owner(&client).cloned() {
             let (client, epoch) = (client.clone(), owner.epoch);
             tx.notices
                 .push((owner.node, Notice::Kicked { client, epoch }));
         }
-        tx.core.orphan_client(&client, tx.time);
+        tx.core.abandon(&client, tx.time);
     }
     Ok(Reply::Done)
 }
@@ -343,13 +343,4 @@ pub(super) fn delete_session(tx: &mut Transaction<'_>, client: &ClientId) -> usi
         remove_route_ref(tx, NodeId::LOG, &group);
     }
     subscriptions.len()
-}
-
-/// Drops all reader routes of a node that has gone down or restarted.
-pub(super) fn drop_reader_routes(tx: &mut Transaction<'_>, node: NodeId) {
-    let reader = node.reader();
-    tx.core.sessions.clear_route_refs(reader);
-    if tx.view.tables.routes.has_holder(reader) {
-        tx.emit(Change::RoutesDropped { node: reader });
-    }
 }

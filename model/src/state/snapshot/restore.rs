@@ -172,7 +172,8 @@ impl Restorer {
         }
         let mut view = ClusterView::from_tables(self.view, hash_seed);
         view.advance(self.progress.revision);
-        Ok((self.progress, view, CoreTables::from_rows(self.core)))
+        let core = CoreTables::from_rows(self.core, &view.tables);
+        Ok((self.progress, view, core))
     }
 }
 

@@ -107,3 +107,60 @@ fn expiry_is_bounded_by_bytes() {
         assert_eq!(cluster.state.session_count(), remaining);
     }
 }
+
+/// Node 1 restarts while it owns 3,500 clients, more than three entries release. The last two
+/// clients, "y" and "z", have a will and a session with the same subscription.
+fn cluster_with_orphans() -> TestCluster {
+    let mut cluster = TestCluster::formed_by(Roles::Both);
+    let claims = (0..3_498).map(|number| claim(&format!("c{number}"), None));
+    cluster.submit(1, 1, claims.collect()).unwrap();
+    for name in ["y", "z"] {
+        let request = SessionRequest {
+            will: Some(will("x", 0)),
+            ..session(None, 60)
+        };
+        let epoch = cluster.grant(1, name, request).epoch;
+        cluster.run(subscribe(name, epoch, "t", QoS::AtLeastOnce));
+    }
+    cluster.start(1, 2);
+    cluster
+}
+
+#[test]
+fn clients_of_a_dead_node_have_no_owner_at_once_and_are_released_in_bounded_steps() {
+    let mut cluster = cluster_with_orphans();
+    assert_eq!(cluster.owner_of("z"), None);
+    assert_eq!(cluster.state.owner_count(), 0);
+    assert_eq!(cluster.state.owners_from(None).count(), 0);
+    assert_eq!(cluster.targets("t"), ["Log"]);
+    for remaining in [2_500, 1_500, 500] {
+        assert_eq!(cluster.state.core.rows.owners.len(), remaining);
+        assert!(cluster.state.has_orphans());
+        // A core that restores a snapshot must release the same clients.
+        let mut restored = cluster.snapshot_round_trip();
+        let revision = cluster.apply(Vec::new()).revision;
+        let (time, requests) = (Timestamp::new(cluster.time), Vec::new());
+        restored.apply(revision, &Batch { time, requests }, &[]);
+        assert_eq!(restored.digest(), cluster.state.digest());
+    }
+    assert!(!cluster.state.has_orphans());
+    assert!(cluster.state.has_due_wills(Timestamp::new(cluster.time)));
+}
+
+#[test]
+fn orphan_is_claimed_like_a_released_client() {
+    let mut cluster = cluster_with_orphans();
+    let Reply::SessionClaimed(grant) = cluster.execute(1, 2, claim_session("z", session(None, 60)))
+    else {
+        panic!("the claim was not granted");
+    };
+    assert!(cluster.state.has_orphans());
+    assert!(grant.will.is_some());
+    // The previous owner may have sent any message.
+    assert_eq!(grant.checkpoint.cursors[0].sent, Offset::MAX);
+    while cluster.state.has_orphans() {
+        cluster.apply(Vec::new());
+    }
+    assert_eq!(cluster.owner_of("z"), Some((1, grant.epoch)));
+    assert_eq!(cluster.targets("t"), ["Log", &reader(1)]);
+}
