@@ -38,7 +38,7 @@ use crate::persistent::LogReader;
 use crate::proposals::Continuation;
 use crate::session::{PersistentSession, Sessions, awaiting_pubrel, received_qos2_positions};
 use crate::shared::Shared;
-use crate::turn::{Effect, Timer, Turn};
+use crate::turn::{Effect, FILTER_WORK, Timer, Turn};
 use crate::util::handler;
 use crate::{authorization, delivery, publish, subscribe};
 
@@ -728,6 +728,7 @@ impl ClaimHandler<'_> {
         entry.persistent = Some(Box::new(persistent));
         // The session's log positions have been reset, so cancel any read of older messages.
         self.log_reader.cancel_catch_up(session);
+        self.turn.add_work(grant.subscriptions.len() * FILTER_WORK);
         for subscription in grant.subscriptions {
             subscribe::restore_subscription(session, entry, subscription, self.shared, self.turn);
         }

@@ -66,6 +66,8 @@ pub(crate) enum ReactorEvent {
     LogEndKnown,
     /// New messages from a log shard, for the sessions that are up to date with it.
     TailBatch(Arc<TailBatch>),
+    /// A tail batch of which an earlier turn has delivered this many messages.
+    TailRemainder(Arc<TailBatch>, usize),
     /// The response to a log read for sessions that lag behind; `None` if the read failed.
     CatchUp {
         shard: u8,
@@ -113,7 +115,10 @@ pub(crate) enum ReactorEvent {
 impl ReactorEvent {
     /// Returns whether the event carries messages from the log for persistent sessions.
     pub(crate) const fn is_for_persistent_sessions(&self) -> bool {
-        matches!(self, Self::TailBatch(_) | Self::CatchUp { .. })
+        matches!(
+            self,
+            Self::TailBatch(_) | Self::TailRemainder(..) | Self::CatchUp { .. }
+        )
     }
 }
 

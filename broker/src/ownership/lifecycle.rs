@@ -20,7 +20,7 @@ use crate::persistent::LogReader;
 use crate::proposals::{Continuation, release_cost};
 use crate::session::Sessions;
 use crate::shared::Shared;
-use crate::turn::{Effect, Turn};
+use crate::turn::{Effect, FILTER_WORK, Turn};
 use crate::{delivery, subscribe};
 
 pub(crate) struct LifecycleHandler<'a> {
@@ -200,6 +200,7 @@ impl LifecycleHandler<'_> {
             Some(_) => release_cost(entry.filters.len(), entry.filters.bytes()),
             None => 0,
         };
+        self.turn.add_work(entry.filters.len() * FILTER_WORK);
         for filter in entry.filters.take() {
             subscribe::remove_from_router(session, filter, self.shared, self.turn);
         }

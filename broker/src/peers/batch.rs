@@ -315,11 +315,23 @@ pub(crate) fn read_entries(
     now: MonotonicTime,
     mut on_entry: impl FnMut(BatchEntry<'_>),
 ) -> Result<(), BatchError> {
+    let result = read_entries_while(bytes, now, |entry| {
+        on_entry(entry);
+        true
+    });
+    result.map(drop)
+}
+
+/// Like [`read_entries`], but stops once `on_entry` returns false. Returns the number of bytes
+/// read. The rest of `bytes` is a valid batch.
+pub(crate) fn read_entries_while(
+    bytes: &[u8],
+    now: MonotonicTime,
+    mut on_entry: impl FnMut(BatchEntry<'_>) -> bool,
+) -> Result<usize, BatchError> {
     let mut reader = Reader(split_revision(bytes).1);
-    while !reader.0.is_empty() {
-        on_entry(reader.read_entry(now)?);
-    }
-    Ok(())
+    while !reader.0.is_empty() && on_entry(reader.read_entry(now)?) {}
+    Ok(bytes.len() - reader.0.len())
 }
 
 fn put_u16_prefixed(bytes: &mut Vec<u8>, data: &[u8]) {
@@ -527,6 +539,20 @@ mod tests {
                 ));
             }).unwrap();
             prop_assert_eq!(decoded, inputs);
+        }
+
+        #[test]
+        fn batch_can_be_read_in_parts(inputs in prop::collection::vec(message_fields(), 1..5)) {
+            let Ok(Frame::Batch { messages, .. }) = Frame::decode(&encode_batch(&inputs)) else {
+                panic!("expected a batch");
+            };
+            let (mut whole, mut parts, mut rest) = (0, 0, &messages[..]);
+            read_entries(rest, NOW, |_| whole += 1).unwrap();
+            while !rest.is_empty() {
+                rest = &rest[read_entries_while(rest, NOW, |_| false).unwrap()..];
+                parts += 1;
+            }
+            prop_assert_eq!(parts, whole);
         }
 
         /// Whatever another node sends is either decoded or rejected.

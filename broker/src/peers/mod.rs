@@ -22,7 +22,7 @@ mod sender;
 
 pub(crate) use batch::{
     BatchEntry, BatchWriter, Frame, MAX_HOPS, ReceivedMessage, Transmission, read_entries,
-    split_revision,
+    read_entries_while, split_revision,
 };
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};
 pub(crate) use sender::{Load, PeerEvents, PeerSender, Queued, TICK_INTERVAL, UnackedBatch};

@@ -316,7 +316,7 @@ pub(crate) struct ReadHandler<'a> {
 
 impl ReadHandler<'_> {
     /// Starts a tail batch. Call `deliver_tail_message` for each of its messages, then
-    /// `finish_tail_batch`.
+    /// `finish_tail_batch`. That may take several turns, but no other batch may start meanwhile.
     pub(crate) fn start_tail_batch(&mut self, batch: &TailBatch) {
         self.log_reader.open(self.shared, self.turn);
         self.log_reader.delivering_shard = Some(batch.shard);
@@ -349,6 +349,7 @@ impl ReadHandler<'_> {
         recipients: &mut Recipients,
     ) {
         let (shard, offset) = (usize::from(batch.shard), logged.stamp.position.offset);
+        self.turn.add_work(recipients.targets.len());
         for target in recipients.targets.drain(..) {
             let entry = &mut self.sessions[target.session];
             let claim_revision = entry.epoch.revision();
@@ -546,6 +547,7 @@ impl ReadHandler<'_> {
                 }
             }
         }
+        self.turn.add_work(deliveries);
         self.log_reader.recipients = recipients;
         for (session, offset) in readers {
             if let Some(persistent) = &mut self.sessions[session].persistent {
@@ -594,7 +596,7 @@ impl ReadHandler<'_> {
             }
             break;
         }
-        let entry = &mut self.sessions[session];
+        let (handle, entry) = (self.sessions.handle(session), &mut self.sessions[session]);
         let claim_revision = entry.epoch.revision();
         let Some(persistent) = &mut entry.persistent else {
             return;
@@ -605,6 +607,12 @@ impl ReadHandler<'_> {
             if let (ReadState::JoiningTail(_), Some(merged_offset)) =
                 (*read_state, merge.end(shard))
             {
+                if self.log_reader.delivering_shard == Some(shard as u8) {
+                    // The rest of the current batch must not overtake messages that were rewound.
+                    *read_state = ReadState::catching_up(merged_offset);
+                    self.log_reader.postponed_reads.push(handle);
+                    continue;
+                }
                 *read_state = ReadState::JoiningTail(merged_offset);
                 let tail = &self.shared.log.shards()[shard].tail;
                 // If the tail has moved on during the merge, the gap must be fetched.

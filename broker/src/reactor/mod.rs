@@ -14,6 +14,7 @@
 //! must stop between two items to do so. A session never leaves its reactor; reactors interact only
 //! through their mailboxes and the parts in [`Shared`].
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -45,7 +46,7 @@ use crate::ingress::{AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandle
 use crate::mailbox::{Dispatch, GroupResponse, ReactorEvent, Recipient};
 use crate::message_log::TailBatch;
 use crate::ownership::{self, LifecycleHandler, Ownership, OwnershipHandler, Releases};
-use crate::peers::{BatchEntry, ReceivedBatch, read_entries};
+use crate::peers::{BatchEntry, ReceivedBatch, read_entries_while};
 use crate::persistent::{
     Appender, CheckpointHandler, Checkpoints, GroupConsumers, GroupHandler, LogReader, ReadHandler,
 };
@@ -67,6 +68,8 @@ const MAX_EVENTS_PER_POLL: usize = 1024;
 const EXTRA_POLLS_PER_TURN: usize = 2;
 /// The work of handling a packet, apart from its deliveries, in the units of `Turn::add_work`.
 const PACKET_WORK: usize = 4;
+/// The length of topic that takes one unit of work to check and match.
+const TOPIC_BYTES_PER_WORK: usize = 32;
 /// How often to poll for conditions that have no wake-up, such as progress during shutdown.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a reactor without connections waits for the other conditions in `is_finished`, counted
@@ -107,6 +110,13 @@ pub(crate) struct Reactor {
     /// Messages from the log that are held back while this node is fenced, because other nodes may
     /// own their sessions by now.
     withheld_events: Vec<ReactorEvent>,
+    /// Events taken from the mailbox that the work budget has left for a later turn. No more are
+    /// taken meanwhile, so that the mailbox becomes congested and its senders pause.
+    unhandled_events: VecDeque<ReactorEvent>,
+    /// Peer batches that have passed `deferred_batches`. They precede `unhandled_events`.
+    admitted_batches: VecDeque<ReceivedBatch>,
+    /// The mailbox has woken this reactor, and does not do so again until it has been emptied.
+    has_mail: bool,
     /// When this reactor found that every reactor had drained or failed.
     all_drained_at: MonotonicTime,
     drain_guard: Option<DrainGuard>,
@@ -161,6 +171,9 @@ impl Reactor {
             is_redispatching: false,
             postponed_redispatches: Vec::new(),
             withheld_events: Vec::new(),
+            unhandled_events: VecDeque::new(),
+            admitted_batches: VecDeque::new(),
+            has_mail: false,
             all_drained_at: MonotonicTime::NEVER,
             drain_guard: Some(DrainGuard(Arc::clone(&shared))),
             poll,
@@ -273,6 +286,7 @@ impl Reactor {
             || self.checkpoints.has_urgent()
             || self.subscriptions.needs_barrier()
             || self.sweep.is_active()
+            || self.has_unhandled_mail()
             || !self.postponed_redispatches.is_empty()
         {
             return Some(Duration::ZERO);
@@ -299,6 +313,7 @@ impl Reactor {
             return false;
         }
         let is_idle = self.shared.mailboxes[self.turn.reactor().index()].is_empty()
+            && !self.has_unhandled_mail()
             && self.postponed_redispatches.is_empty()
             && !self.releases.has_active_wills()
             && !self.sessions.is_any_going_offline();
@@ -315,11 +330,14 @@ impl Reactor {
             self.set_fenced(true);
         }
         self.check_policy_freshness();
+        // Leftover events go first, because unlike connections they have no allowance.
+        self.drain_mailbox();
         for key in yielded {
             self.resume(key, PauseReason::Yielded);
         }
         for event in events {
             if event.token() == WAKER {
+                self.has_mail = true;
                 self.drain_mailbox();
             } else if let Some(key) = key_for_token(event.token()) {
                 if self.connections.on_event(key, event, &mut self.turn) {
@@ -481,7 +499,12 @@ impl Reactor {
             .drive(session, input, &mut self.connections, self.turn.now())
         {
             Output::Nothing => {}
-            Output::Publish(inbound) => self.publish_handler().on_publish(session, &inbound),
+            Output::Publish(inbound) => {
+                // With a topic alias, a packet of a few bytes can name a topic of 64 KB.
+                self.turn
+                    .add_work(inbound.topic().len() / TOPIC_BYTES_PER_WORK);
+                self.publish_handler().on_publish(session, &inbound);
+            }
             Output::Subscribe(request) => self
                 .subscribe_handler()
                 .on_subscribe(key, session, &request),
@@ -742,9 +765,8 @@ impl Reactor {
                 self.order_after_subscribes();
             }
             Timer::DeferredBatches => {
-                for batch in self.deferred_batches.on_timer(&self.shared, &mut self.turn) {
-                    self.on_peer_batch(&batch);
-                }
+                let batches = self.deferred_batches.on_timer(&self.shared, &mut self.turn);
+                self.admitted_batches.extend(batches);
             }
             Timer::UnsubscribeRetry => self.subscribe_handler().on_retry_timer(),
             Timer::ResumeMerge(session, _) => self.read_handler().on_merge_timer(session, timer),
@@ -761,7 +783,27 @@ impl Reactor {
         self.forward_handler().require_revision(revision);
     }
 
+    fn has_unhandled_mail(&self) -> bool {
+        self.has_mail || !self.unhandled_events.is_empty() || !self.admitted_batches.is_empty()
+    }
+
+    /// Handles events in order until the work budget is spent. A batch of messages that spends it
+    /// returns its remainder to the front of its queue.
     fn drain_mailbox(&mut self) {
+        while !self.turn.is_over_budget() {
+            if let Some(batch) = self.admitted_batches.pop_front() {
+                self.on_peer_batch(batch);
+            } else if let Some(event) = self.unhandled_events.pop_front() {
+                self.on_mailbox_event(event);
+            } else if mem::take(&mut self.has_mail) {
+                self.take_mail();
+            } else {
+                break;
+            }
+        }
+    }
+
+    fn take_mail(&mut self) {
         let batch = self.shared.mailboxes[self.turn.reactor().index()].take();
         if batch.was_congested {
             // Senders may have paused because this mailbox was full.
@@ -769,9 +811,7 @@ impl Reactor {
                 .peers
                 .notify_capacity_available(&self.shared.mailboxes);
         }
-        for event in batch.events {
-            self.on_mailbox_event(event);
-        }
+        self.unhandled_events = batch.events;
     }
 
     fn on_mailbox_event(&mut self, event: ReactorEvent) {
@@ -817,9 +857,8 @@ impl Reactor {
             ReactorEvent::Dispatches(dispatches) => self.on_dispatches(dispatches),
             ReactorEvent::PeerBatch(batch) => {
                 let deferred = &mut self.deferred_batches;
-                if let Some(batch) = deferred.admit(batch, &self.shared, &mut self.turn) {
-                    self.on_peer_batch(&batch);
-                }
+                let admitted = deferred.admit(batch, &self.shared, &mut self.turn);
+                self.admitted_batches.extend(admitted);
             }
             ReactorEvent::PeerAcked(ack_ids) => {
                 let mut handler = self.publish_handler();
@@ -841,7 +880,8 @@ impl Reactor {
                 }
             }
             ReactorEvent::LogEndKnown => self.claim_handler().on_log_end_known(),
-            ReactorEvent::TailBatch(batch) => self.on_tail_batch(&batch),
+            ReactorEvent::TailBatch(batch) => self.on_tail_batch(&batch, 0),
+            ReactorEvent::TailRemainder(batch, delivered) => self.on_tail_batch(&batch, delivered),
             ReactorEvent::CatchUp { shard, response } => {
                 self.read_handler().on_catch_up(shard, response.as_ref());
             }
@@ -966,8 +1006,8 @@ impl Reactor {
                 .subscribe_handler()
                 .on_route_result(slot, is_granted.then_some(revision)),
             Continuation::Subscription(slot) => {
-                self.subscribe_handler();
-                    .on_subscription_result(slot, reply.as_ref(), revision)
+                self.subscribe_handler()
+                    .on_subscription_result(slot, reply.as_ref(), revision);
             }
             Continuation::Barrier(slots) => self
                 .subscribe_handler()
@@ -1018,7 +1058,10 @@ impl Reactor {
     // Batches of messages, during which large outputs are written.
 
     fn on_dispatches(&mut self, dispatches: Vec<Dispatch>) {
-        for Dispatch { message, recipient } in dispatches {
+        let mut dispatches = dispatches.into_iter();
+        while !self.turn.is_over_budget()
+            && let Some(Dispatch { message, recipient }) = dispatches.next()
+        {
             let message = MessageRef::from_shared(&message);
             match recipient {
                 Recipient::Subscribers => self.delivery_handler().deliver_dispatched(&message),
@@ -1031,19 +1074,31 @@ impl Reactor {
             }
             self.settle();
         }
+        if !dispatches.as_slice().is_empty() {
+            let remainder = ReactorEvent::Dispatches(dispatches.collect());
+            self.unhandled_events.push_front(remainder);
+        }
     }
 
-    fn on_peer_batch(&mut self, batch: &ReceivedBatch) {
+    fn on_peer_batch(&mut self, mut batch: ReceivedBatch) {
         let from = batch.key.receiver.node;
-        let result = read_entries(&batch.messages, self.turn.now(), |entry| match entry {
-            BatchEntry::Message(received) => {
-                self.forward_handler().receive(from, &received);
-                self.settle();
+        let result = read_entries_while(&batch.messages, self.turn.now(), |entry| {
+            match entry {
+                BatchEntry::Message(received) => {
+                    self.forward_handler().receive(from, &received);
+                    self.settle();
+                }
+                BatchEntry::Release(id) => self.shared.delivered_qos2.lock().release(id),
             }
-            BatchEntry::Release(id) => self.shared.delivered_qos2.lock().release(id),
+            !self.turn.is_over_budget()
         });
-        if let Err(error) = result {
-            self.shared.inbox.report_rejected_frame(from, &error);
+        match result {
+            Ok(read) if read < batch.messages.len() => {
+                batch.messages = batch.messages.slice(read..);
+                return self.admitted_batches.push_front(batch);
+            }
+            Ok(_) => {}
+            Err(error) => self.shared.inbox.report_rejected_frame(from, &error),
         }
         // Ack without waiting for messages passed on to a third node: two nodes waiting for each
         // other would deadlock.
@@ -1064,9 +1119,13 @@ impl Reactor {
         self.disconnect_each(subscribers, reason);
     }
 
-    fn on_tail_batch(&mut self, batch: &TailBatch) {
+    fn on_tail_batch(&mut self, batch: &Arc<TailBatch>, delivered: usize) {
         self.read_handler().start_tail_batch(batch);
-        for fetched in batch.batch.messages() {
+        for (index, fetched) in batch.batch.messages().enumerate().skip(delivered) {
+            if self.turn.is_over_budget() {
+                let remainder = ReactorEvent::TailRemainder(Arc::clone(batch), index);
+                return self.unhandled_events.push_front(remainder);
+            }
             self.read_handler().deliver_tail_message(batch, &fetched);
             self.settle();
         }
@@ -1161,8 +1220,8 @@ impl Reactor {
         for ack_id in self.publishes.take_withheld() {
             self.publish_handler().confirm(ack_id);
         }
-        for event in mem::take(&mut self.withheld_events) {
-            self.on_mailbox_event(event);
+        for event in mem::take(&mut self.withheld_events).into_iter().rev() {
+            self.unhandled_events.push_front(event);
         }
     }
 
@@ -1371,5 +1430,57 @@ impl Reactor {
             log_reader: &self.log_reader,
             is_mailbox_congested: self.delivery.dispatches().is_congested(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::retained::QoS;
+    use quorate_model::session::{Subscription, SubscriptionParams};
+    use quorate_model::topic::filter::TopicFilter;
+
+    use super::*;
+    use crate::fixture::{Fixture, message};
+
+    #[test]
+    fn fan_out_of_mailbox_events_stops_at_the_work_budget_and_resumes_in_order() {
+        let mut fixture = Fixture::new();
+        for number in 0..64 {
+            let session = fixture.session(&format!("c{number}"));
+            let subscription = Subscription {
+                filter: TopicFilter::new("t").unwrap(),
+                since: Revision::default(),
+                params: SubscriptionParams {
+                    qos: QoS::AtMostOnce,
+                    no_local: false,
+                    retain_as_published: false,
+                    was_logged: false,
+                    id: 0,
+                },
+            };
+            let (entry, turn) = (&mut fixture.sessions[session], &mut fixture.turn);
+            subscribe::restore_subscription(session, entry, subscription, &fixture.shared, turn);
+        }
+        let (shared, poll) = (Arc::new(fixture.shared), Poll::new().unwrap());
+        let number = ReactorNumber::new(0);
+        let mut reactor = Reactor::new(number, poll, Arc::clone(&shared), Vec::new()).unwrap();
+        reactor.sessions = fixture.sessions;
+        // One and a half budgets of deliveries.
+        let dispatches = (0..3 * 1024).map(|_| Dispatch {
+            message: message(QoS::AtMostOnce, b"x").to_shared(),
+            recipient: Recipient::Subscribers,
+        });
+        shared.mailboxes[0].push(ReactorEvent::Dispatches(dispatches.collect()));
+        shared.mailboxes[0].push(ReactorEvent::Drain);
+        reactor.has_mail = true;
+
+        reactor.drain_mailbox();
+        assert_eq!(reactor.turn.work(), 64 * 2 * 1024);
+        assert!(!reactor.turn.is_draining());
+        assert_eq!(reactor.poll_timeout(), Some(Duration::ZERO));
+        reactor.turn.reset_work();
+        reactor.drain_mailbox();
+        assert_eq!(reactor.turn.work(), 64 * 1024);
+        assert!(reactor.turn.is_draining() && !reactor.has_unhandled_mail());
     }
 }

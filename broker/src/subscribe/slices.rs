@@ -14,10 +14,9 @@ use crate::authorization;
 use crate::connection::Resource;
 use crate::ids::{ConnectionKey, SessionKey};
 use crate::proposals::FilterSlot;
+use crate::turn::FILTER_WORK;
 
 pub(super) const FILTERS_PER_SLICE: usize = 64;
-/// The work of adding or removing one subscription, in the units of `Turn::add_work`.
-const FILTER_WORK: usize = 32;
 /// Up to this many unanswered packets, a client is not blamed for the reactor's pending ones.
 const MAX_EXEMPT_CHANGES: u32 = 16;
 

@@ -24,6 +24,8 @@ const RETRY_DELAY_MS: u64 = 200;
 const WORK_BUDGET: usize = 128 * 1024;
 /// The work that each connection may still cause once the budget is spent.
 const WORK_ALLOWANCE: usize = 256;
+/// The work of adding or removing one subscription.
+pub(crate) const FILTER_WORK: usize = 32;
 
 /// Holds no component, so it gives no access to one.
 pub(crate) struct Turn {
