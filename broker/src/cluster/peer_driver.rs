@@ -108,7 +108,7 @@ async fn send_loop(inner: &PeersInner, sender: &PeerSender) {
             .await
         {
             Ok(stream) => tokio::select! {
-                () = send_frames(sender, stream) => true,
+                () = send_frames(inner, sender, stream) => true,
                 () = wait_until_unresponsive(sender, &transport) => false,
             },
             Err(error) => {
@@ -187,13 +187,16 @@ async fn send_via_relay(
         }
     };
     tokio::select! {
-        () = send_frames(sender, stream) => {}
+        () = send_frames(inner, sender, stream) => {}
         () = direct_route_restored => {}
     }
 }
 
 /// Writes frames to `stream` until the connection is lost or the link is closed.
-async fn send_frames(sender: &PeerSender, mut stream: OneWaySender) {
+async fn send_frames(inner: &PeersInner, sender: &PeerSender, mut stream: OneWaySender) {
+    if let Some((transport, _)) = inner.network() {
+        inner.notify_reactors(sender.on_stream_opened(transport.incarnation()));
+    }
     let mut lost = std::pin::pin!(stream.closed());
     let mut frames = vec![Frame::encode_open(sender.link_id, sender.peer.incarnation)];
     while !sender.is_closed() {

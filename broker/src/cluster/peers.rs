@@ -291,7 +291,7 @@ impl PeersInner {
     fn new_sender(&self, incarnation: Incarnation, peer: Origin) -> Arc<PeerSender> {
         let counter = self.link_counter.fetch_add(1, Ordering::Relaxed) + 1;
         let link_id = incarnation.get() << 32 | u64::from(counter);
-        let sender = Arc::new(PeerSender::new(peer, link_id));
+        let sender = Arc::new(PeerSender::new(peer, link_id, incarnation));
         // The peer may have sent batches before this link existed; acknowledge them now.
         if let Some(receiver) = self.receivers.lock().get(&peer.node) {
             sender.queue_acks(&receiver.acks());

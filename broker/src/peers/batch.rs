@@ -298,6 +298,21 @@ impl Frame {
     }
 }
 
+/// Copies a locally encoded batch frame, leaving out its QoS 0 messages.
+pub(super) fn without_qos0(frame: &[u8]) -> Bytes {
+    let mut reader = Reader(split_revision(&frame[HEADER_BYTES..]).1);
+    let mut kept = frame[..frame.len() - reader.0.len()].to_vec();
+    while !reader.0.is_empty() {
+        let rest = reader.0;
+        match reader.read_entry(MonotonicTime::NEVER) {
+            Ok(BatchEntry::Message(entry)) if entry.message.meta.qos == QoS::AtMostOnce => {}
+            Ok(_) => kept.extend_from_slice(&rest[..rest.len() - reader.0.len()]),
+            Err(error) => panic!("failed to decode a locally encoded batch: {error}"),
+        }
+    }
+    kept.into()
+}
+
 /// Splits a batch into the revision that it requires, if any, and its entries.
 pub(crate) fn split_revision(bytes: &[u8]) -> (Option<Revision>, &[u8]) {
     if let Some((&TAG_REVISION, rest)) = bytes.split_first()

@@ -17,10 +17,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_model::cluster::hints::HintStatus;
-use quorate_model::ids::Origin;
+use quorate_model::ids::{Incarnation, Origin};
 use tokio::sync::Notify;
 
-use super::batch::{BatchAcks, BatchWriter, Frame, HEADER_BYTES};
+use super::batch::{BatchAcks, BatchWriter, Frame, HEADER_BYTES, without_qos0};
 use super::hints::{Condition, HintRecord};
 use crate::ids::{PendingAckId, ReactorNumber};
 
@@ -122,6 +122,8 @@ struct State {
     /// Whether any lane is stalled.
     is_stalled: bool,
     hint_record: HintRecord,
+    /// The incarnation of this node that the buffered batches date from.
+    incarnation: Incarnation,
     /// The last lane that `take_frames` served.
     last_served: Option<ReactorNumber>,
     is_closed: bool,
@@ -150,11 +152,15 @@ struct Batch {
 }
 
 impl PeerSender {
-    pub(crate) fn new(peer: Origin, link_id: u64) -> Self {
+    pub(crate) fn new(peer: Origin, link_id: u64, incarnation: Incarnation) -> Self {
+        let state = State {
+            incarnation,
+            ..State::default()
+        };
         Self {
             peer,
             link_id,
-            state: Mutex::default(),
+            state: Mutex::new(state),
             changed: Notify::new(),
             unsettled: Notify::new(),
         }
@@ -238,6 +244,22 @@ impl PeerSender {
         for lane in self.state.lock().lanes.values_mut() {
             lane.sent = 0;
         }
+    }
+
+    /// Called before sending on a new stream, with this node's incarnation. If that has changed,
+    /// the node was marked down, and a client that got the buffered QoS 0 messages here may have
+    /// moved to the peer. They are discarded, because QoS 0 must not be duplicated.
+    pub(crate) fn on_stream_opened(&self, incarnation: Incarnation) -> PeerEvents {
+        self.state.lock().update(|state| {
+            if mem::replace(&mut state.incarnation, incarnation) == incarnation {
+                return;
+            }
+            for batch in state.lanes.values_mut().flat_map(|lane| &mut lane.batches) {
+                let kept = without_qos0(&batch.bytes);
+                state.bytes -= batch.bytes.len() - kept.len();
+                batch.bytes = kept;
+            }
+        })
     }
 
     /// Returns whether any ack or batch is waiting to be sent.
@@ -441,7 +463,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::ids::{Incarnation, NodeId};
+    use quorate_model::ids::NodeId;
     use quorate_model::retained::QoS;
     use quorate_mqtt::time::MonotonicTime;
 
@@ -473,7 +495,7 @@ mod tests {
             node: NodeId::new(1),
             incarnation: Incarnation::new(1),
         };
-        PeerSender::new(peer, 8)
+        PeerSender::new(peer, 8, Incarnation::new(1))
     }
 
     fn batch(payload_len: usize) -> BatchWriter {
@@ -592,6 +614,31 @@ mod tests {
         assert_eq!(returned.messages, unacked[0].messages);
         assert_eq!(returned.waiters, [waiter(6)]);
         assert_eq!(take_batches(&sender), []);
+    }
+
+    #[test]
+    fn qos_0_messages_are_discarded_after_a_rejoin() {
+        let sender = new_sender();
+        let mut mixed = batch(1);
+        let groups = std::iter::empty::<&str>();
+        mixed.add(
+            &message(QoS::AtMostOnce, b"0"),
+            groups,
+            0,
+            MonotonicTime::NEVER,
+        );
+        sender.send(REACTOR_0, mixed, Vec::new()).unwrap();
+        let [same, next] = [1, 2].map(|incarnation| {
+            let mut frames = Vec::new();
+            sender.rewind();
+            sender.on_stream_opened(Incarnation::new(incarnation));
+            sender.take_frames(&mut frames);
+            frames
+        });
+        assert_eq!(next, [batch(1).into_frame(0, 1)]);
+        assert_ne!(same, next);
+        receive_ack(&sender, 0, 1);
+        assert!(sender.is_empty());
     }
 
     #[test]

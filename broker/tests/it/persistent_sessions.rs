@@ -265,10 +265,10 @@ fn shared_subscription_is_granted_at_most_qos_1() {
     assert_eq!(codes, [ReasonCode::GrantedQoS1]);
 }
 
-/// The member that never acknowledges holds about 1 MiB in flight and 1 MiB in its queue.
+/// The member that never acknowledges holds 4 MB in flight and 1 MB in its queue: 9 messages.
 #[test]
 fn stuck_member_holds_few_large_messages_and_does_not_block_its_group() {
-    const MESSAGES: usize = 24;
+    const MESSAGES: usize = 32;
     let broker = broker_with_log();
     let _stuck = join_group(&broker, "stuck");
     let mut healthy = join_group(&broker, "healthy");
@@ -277,7 +277,7 @@ fn stuck_member_holds_few_large_messages_and_does_not_block_its_group() {
     for _ in 0..MESSAGES {
         publisher.publish(&message("t", QoS::AtLeastOnce, &payload));
     }
-    for _ in 0..MESSAGES - 3 {
+    for _ in 0..MESSAGES - 9 {
         healthy.receive_and_ack();
     }
 }

@@ -327,7 +327,7 @@ fn dev_fails_if_a_node_cannot_start() {
     // Corrupt the identity file, so that the node itself fails to start.
     std::fs::write(base_dir.path().join("core2/identity"), "nobody").unwrap();
     let output = run(&["dev", "--dir", &dir]);
-    let expected_error = "error: core2@127.0.0.1 did not start: could not read ";
+    let expected_error = "error: core2@127.0.0.1 did not start: the identity file is damaged";
     assert_contains(output.expect_failure(EXIT_CONFIG), expected_error);
-    assert_contains(&output.stderr, "hint: check the disk");
+    assert_contains(&output.stderr, "hint: if the file was moved, put it back");
 }

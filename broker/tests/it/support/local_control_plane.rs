@@ -255,9 +255,10 @@ impl LocalControlPlane {
             addresses: Vec::new(),
             version: String::new(),
         };
+        self.apply_as(1, 2, vec![member_up]);
         let offer = Command::OfferWills { to: node };
         // The state machine emits one notice for each will that it offers.
-        self.apply_as(1, 2, vec![member_up, offer]).notices.len()
+        self.apply_as(1, 2, vec![offer]).notices.len()
     }
 
     fn apply(&self, commands: Vec<Command>) -> Committed {

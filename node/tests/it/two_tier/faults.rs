@@ -19,9 +19,7 @@ use crate::support::assertions::assert_contains;
 use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
 use crate::support::load::quick_or_full;
-use crate::support::mqtt::{
-    ALL_QOS, connect_with, last_will, qos1_packet, receive_payload, subscribed,
-};
+use crate::support::mqtt::{ALL_QOS, connect_with, last_will, qos1_packet, subscribed};
 use crate::support::node::Node;
 use crate::support::wait::{WAIT_TIMEOUT, block_on_timeout, ensure, wait_for_value, wait_until};
 
@@ -320,16 +318,15 @@ pub(crate) fn wait_fenced(cluster: &Cluster) {
     }
 }
 
-/// Pauses a replicant. A subscription whose route it already has does not wait for it. Publishers
-/// to the paused node's clients get backpressure; other publishers are unaffected.
+/// Pauses a replicant. A subscription whose route it already has does not wait for it. Neither do
+/// publishers, even if they flood its clients.
 pub(crate) fn replicant_pause(cluster: &Cluster) {
     let mut paused_subscriber = subscribed(cluster.address(2), "slow", "slow");
     let _route_holder = subscribed(cluster.address(0), "route-holder", "unaffected");
     let mut flood_publisher = connect_v5(cluster.address(0), "flood");
     cluster.replicants[2].pause();
     let flood_thread = std::thread::spawn(move || {
-        // 40 MiB in total: several times what the queue for forwarding to the paused node and the
-        // socket buffers can hold.
+        // 40 MiB in total: several times the amount at which a responsive peer causes backpressure.
         let payload = vec![0; 40 * 1024 * 1024 / usize::from(FLOOD_MESSAGES)];
         for number in 1..=FLOOD_MESSAGES {
             flood_publisher.send(&qos1_packet(number, "slow", &payload));
@@ -349,17 +346,19 @@ pub(crate) fn replicant_pause(cluster: &Cluster) {
         publisher.publish(&message("unaffected", QoS::AtLeastOnce, &payload));
         subscriber.expect_and_ack("unaffected", &payload);
     }
-    // Marking the paused node down would have unblocked the flood. The flood is still blocked, so
-    // the other clients did not have to wait for that node's lease to expire.
-    assert!(!flood_thread.is_finished());
-    cluster.replicants[2].resume();
-    for _ in 0..FLOOD_MESSAGES {
-        receive_payload(&mut paused_subscriber);
-    }
     let mut flood_publisher = flood_thread.join().unwrap();
     for _ in 0..FLOOD_MESSAGES {
         let received = flood_publisher.receive();
         assert!(matches!(received.packet(), Packet::PubAck(_)));
+    }
+    cluster.replicants[2].resume();
+    // The backlog arrives at once and overflows the subscriber's queue. Had the flood waited for
+    // the node to be marked down, the reason would be Use Another Server.
+    loop {
+        if let Packet::Disconnect(disconnect) = paused_subscriber.receive().packet() {
+            assert_eq!(disconnect.reason, ReasonCode::QuotaExceeded);
+            break;
+        }
     }
     cluster.replicants[2].wait_ready();
 }
@@ -372,8 +371,7 @@ fn connect_with_will(address: SocketAddr, id: &str) -> Client {
     connect_with(address, &connect)
 }
 
-/// Kills a replicant. Publishers to its clients wait until the cluster marks it down; other
-/// publishers do not. Its clients can reconnect elsewhere, and each of their wills is published
+/// Kills a replicant. Its clients can reconnect elsewhere, and each of their wills is published
 /// once.
 pub(crate) fn replicant_crash(cluster: &mut Cluster) {
     let _victim_subscriber = subscribed(cluster.address(2), "victim", "to/victim");
@@ -397,13 +395,9 @@ pub(crate) fn replicant_crash(cluster: &mut Cluster) {
         let reconnected = connect_with_will(cluster.address(1), "returns");
         will_watcher.expect_and_ack("will/returns", b"gone");
         reconnected.disconnect();
-        let mut publisher = connect_v5(cluster.address(0), "waits");
-        let start = Instant::now();
-        // The PUBACK arrives only once the subscriber's node is marked down, which also removes its
-        // routes.
+        let mut publisher = connect_v5(cluster.address(0), "unmatched");
+        // The takeover has waited until the node was marked down, which also removed its routes.
         publisher.publish(&message("to/victim", QoS::AtLeastOnce, b"?"));
-        let elapsed = start.elapsed();
-        println!("the node was marked down after {elapsed:?}");
         let admin = cluster.replicants[0].admin_client();
         // Check that no route is left for the topic. The page size is arbitrary.
         let page_request = PageRequest {

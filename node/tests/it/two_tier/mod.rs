@@ -103,7 +103,7 @@ fn traffic_survives_a_replicant_crash() {
 }
 
 #[test]
-fn paused_replicant_blocks_only_its_publishers() {
+fn paused_replicant_blocks_no_publisher() {
     with_cluster(|cluster| faults::replicant_pause(cluster));
 }
 

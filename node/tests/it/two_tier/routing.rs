@@ -92,6 +92,7 @@ pub(crate) fn retained_message_is_visible_on_every_node(cluster: &Cluster) {
 /// With a group member and a publisher on every node, each message is delivered exactly once.
 pub(crate) fn shared_subscription_delivers_once(cluster: &Cluster) {
     const TOTAL: usize = 300;
+    const ROUND: usize = 30;
     let node_count = cluster.replicants.len();
     let mut members: Vec<Client> = (0..node_count)
         .map(|node| {
@@ -102,28 +103,31 @@ pub(crate) fn shared_subscription_delivers_once(cluster: &Cluster) {
     let mut publishers: Vec<Client> = (0..node_count)
         .map(|node| connect_v5(cluster.address(node), &format!("producer{node}")))
         .collect();
-    for number in 0..TOTAL {
-        let payload = (number as u32).to_be_bytes();
-        let job = message("work/a", QoS::AtLeastOnce, &payload);
-        publishers[number % node_count].publish(&job);
-    }
     let mut received_by_member = vec![Vec::<u32>::new(); node_count];
-    wait_until("every message is delivered", || {
-        for (member, numbers) in members.iter_mut().zip(&mut received_by_member) {
-            let socket = member.socket.as_ref().unwrap();
-            socket
-                .set_read_timeout(Some(Duration::from_millis(500)))
-                .unwrap();
-            while let Some(received) = member.receive_unless_timed_out() {
-                let publish = received.as_publish();
-                numbers.push(u32::from_be_bytes(publish.payload.try_into().unwrap()));
-                member.acknowledge(&publish);
-            }
+    // A round fits any member's send quota. A backlog would go to whichever member reads first.
+    for end in (ROUND..=TOTAL).step_by(ROUND) {
+        for number in end - ROUND..end {
+            let payload = (number as u32).to_be_bytes();
+            let job = message("work/a", QoS::AtLeastOnce, &payload);
+            publishers[number % node_count].publish(&job);
         }
-        let count: usize = received_by_member.iter().map(Vec::len).sum();
-        ensure(count >= TOTAL, count)
-    });
-    // Members are chosen at random, so each gets a substantial share.
+        // The last round waits longer, to catch duplicates.
+        let timeout = Duration::from_millis(if end == TOTAL { 500 } else { 20 });
+        wait_until("every message is delivered", || {
+            for (member, numbers) in members.iter_mut().zip(&mut received_by_member) {
+                let socket = member.socket.as_ref().unwrap();
+                socket.set_read_timeout(Some(timeout)).unwrap();
+                while let Some(received) = member.receive_unless_timed_out() {
+                    let publish = received.as_publish();
+                    numbers.push(u32::from_be_bytes(publish.payload.try_into().unwrap()));
+                    member.acknowledge(&publish);
+                }
+            }
+            let count: usize = received_by_member.iter().map(Vec::len).sum();
+            ensure(count >= end, count)
+        });
+    }
+    // Each member gets a substantial share.
     for numbers in &received_by_member {
         assert!(
             numbers.len() > TOTAL / node_count / 3,
