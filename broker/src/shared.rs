@@ -114,6 +114,11 @@ impl Shared {
         }
     }
 
+    /// Whether the cluster, the peers and the log have acknowledged all that was sent to them.
+    pub(crate) fn is_flushed(&self) -> bool {
+        !self.proposals.has_in_flight() && self.peers.is_flushed() && self.log.is_flushed()
+    }
+
     /// The visibility watermark, for comparison with revisions that the view includes. If the view
     /// has no other serving node, those are all visible: a node applies them before it serves.
     pub(crate) fn watermark(&self) -> Revision {

@@ -33,7 +33,7 @@ use crate::reactor::{POLL_INTERVAL, Reactor, WAKER};
 use crate::shared::Shared;
 use crate::util::Clock;
 
-/// How long a stopping broker waits for its last messages to be forwarded or logged.
+/// How long a stopping broker waits for its last messages and commands to be acknowledged.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running MQTT broker. Stop it with [`drain`](Self::drain).
@@ -264,11 +264,9 @@ fn flush(shared: &Shared) {
     }
     // Some of these messages were redirected to shared subscribers on other nodes after their
     // publishers had received an acknowledgement, and would otherwise be lost.
-    let is_flushed = wait_until(SHUTDOWN_FLUSH_TIMEOUT, || {
-        shared.peers.is_flushed() && shared.log.is_flushed()
-    });
+    let is_flushed = wait_until(SHUTDOWN_FLUSH_TIMEOUT, || shared.is_flushed());
     if !is_flushed {
-        tracing::warn!("stopping with unacknowledged messages for peers or the message log");
+        tracing::warn!("stopping with unacknowledged messages or commands");
     }
 }
 

@@ -116,7 +116,6 @@ impl SteppedBroker {
         let shared = &self.shared;
         self.reactors.iter().all(Reactor::is_finished)
             && shared.proposals.is_empty()
-            && shared.peers.is_flushed()
-            && shared.log.is_flushed()
+            && shared.is_flushed()
     }
 }

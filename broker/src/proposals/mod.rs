@@ -235,6 +235,10 @@ impl Proposals {
         self.queue.lock().is_empty()
     }
 
+    pub(crate) fn has_in_flight(&self) -> bool {
+        self.in_flight.load(Ordering::Acquire) > 0
+    }
+
     /// Passes batches of queued commands to `submit` until the queue is empty or `MAX_IN_FLIGHT` is
     /// reached. The lock is held throughout, which keeps the batches in order. Returns whether the
     /// queue stopped being full, so that paused clients can resume.

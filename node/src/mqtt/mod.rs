@@ -20,9 +20,6 @@ use tokio::task::JoinError;
 use crate::platform::random_seed;
 
 const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long shutdown waits for the broker's last changes to the cluster state, such as disconnects,
-/// to be committed by Raft.
-const PROPOSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const BROKER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves MQTT from when the node first holds a lease until `stop` completes. If no listeners are
@@ -53,7 +50,7 @@ pub(crate) async fn serve(
     }
     let broker_config = BrokerConfig::new(&config, random_seed());
     let (control_plane, proposer) = ClusterControlPlane::new(cluster);
-    let mut proposer = tokio::spawn(proposer);
+    let proposer = tokio::spawn(proposer);
     let broker = Broker::start_with_peers(broker_config, control_plane, peers);
     let broker = broker.map_err(|error| start_problem(&error))?;
     let monitor = monitor::start(&broker, config.node.max_memory);
@@ -69,14 +66,8 @@ pub(crate) async fn serve(
     }
     drop(monitor);
     let drain_result = tokio::task::spawn_blocking(move || broker.drain()).await;
-    // Dropping the broker dropped the control plane, so the proposer exits after its last proposal.
-    // Without a quorum the proposals never commit and it would not exit, hence the timeout.
-    if tokio::time::timeout(PROPOSAL_FLUSH_TIMEOUT, &mut proposer)
-        .await
-        .is_err()
-    {
-        proposer.abort();
-    }
+    // The drain has waited for the last proposals. Peers wait for this node until it deregisters.
+    proposer.abort();
     match drain_result {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(Problem::new(Code::Internal, error.to_string())),

@@ -120,6 +120,10 @@ impl Machine {
         lock(&self.accept_queue).get_or_insert_default();
     }
 
+    pub fn is_listening(&self) -> bool {
+        lock(&self.accept_queue).is_some()
+    }
+
     /// Asks the process to stop, and refuses new client connections.
     pub fn request_stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);

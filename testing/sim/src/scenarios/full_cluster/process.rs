@@ -21,9 +21,8 @@ use crate::scenarios::full_cluster::{Process, feed_lag, settings};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum delay between two turns of a reactor. Simulates scheduling on a busy machine.
 const MAX_TURN_DELAY_MS: u64 = 6;
-/// How long a stopping node waits for its broker to drain, and then for its last proposals.
+/// How long a stopping node waits for its broker to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-const PROPOSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the node, and returns its error if it fails.
 pub(super) async fn run_node(process: Arc<Process>) -> String {
@@ -105,9 +104,7 @@ async fn run_broker(process: &Process, handle: ClusterHandle, peers: Peers) -> R
             .with_rng(|rng| rng.between(1, MAX_TURN_DELAY_MS));
         tokio::time::sleep(Duration::from_millis(delay_ms)).await;
     }
-    // The proposer ends once the broker has dropped the control plane.
-    drop(broker);
-    let _ = tokio::time::timeout(PROPOSAL_FLUSH_TIMEOUT, proposer).await;
+    proposer.abort();
     Ok(())
 }
 

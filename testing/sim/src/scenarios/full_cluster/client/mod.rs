@@ -28,8 +28,8 @@ use crate::scenarios::full_cluster::plan::{Behaviour, ClientPlan, PublishPlan, S
 
 /// Maximum number of unacknowledged QoS 1 and 2 messages.
 const MAX_IN_FLIGHT: usize = 8;
-/// How long to wait for a CONNACK before trying another broker.
-const CONNECT_TIMEOUT_MS: u64 = 12_000;
+/// How long to wait for a CONNACK before trying another broker. Outlasts a handover.
+const CONNECT_TIMEOUT_MS: u64 = 16_000;
 /// Size of the ID range from which each client numbers its connections and messages.
 const IDS_PER_CLIENT: u32 = 1_000_000;
 
@@ -551,10 +551,15 @@ impl Client {
                 self.next_connect_ms = now_ms + self.rng.between(100, 2 * expiry_ms);
             }
             Behaviour::Takeover { .. } => {
+                // Messages on an old connection are not recorded, so the new one must open at once.
+                let machine = self.rng.pick(&self.machines);
+                if !machine.is_listening() {
+                    return;
+                }
+                self.plan.machine = machine.id;
                 // Leave the old connection open: the cluster must close it.
                 self.old_connections.extend(self.connection.take());
                 self.session_expires_at_ms = u64::MAX;
-                self.pick_random_machine();
                 self.next_connect_ms = now_ms;
             }
             Behaviour::Resubscribe { .. } => {
