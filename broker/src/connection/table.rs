@@ -330,11 +330,10 @@ impl Connections {
     ) {
         if version.is_v5() || reason.has_v3_return_code() {
             let connack = Packet::ConnAck(ConnAck::new(reason));
-            self.with_outbox(Some(key), (version, u32::MAX), |outbox| {
-                if let Some(outbox) = outbox {
-                    outbox.send(&connack);
-                }
-            });
+            if let Some(mut outbox) = self.outbox(key, (version, u32::MAX)) {
+                outbox.send(&connack);
+            }
+            self.schedule_write(key);
         }
         self.close(key, turn);
     }
@@ -932,32 +931,34 @@ impl Connections {
 
     // Writing.
 
-    /// Lets `encode` add packets to the connection's output, and schedules a write. `encode` gets
-    /// `None` if there is no such connection.
+    /// Returns the means to add packets to the connection's output, if there is such a connection.
+    /// Call `schedule_write` afterwards.
     #[inline]
-    pub(crate) fn with_outbox<R>(
+    pub(crate) fn outbox(
         &mut self,
-        key: Option<ConnectionKey>,
+        key: ConnectionKey,
         (version, max_packet_bytes): (Version, u32),
-        encode: impl FnOnce(Option<&mut ConnectionOutbox<'_>>) -> R,
-    ) -> R {
-        let Some(connection) = key.and_then(|key| lookup(&mut self.slots, key)) else {
-            return encode(None);
-        };
-        let result = encode(Some(&mut ConnectionOutbox {
+    ) -> Option<ConnectionOutbox<'_>> {
+        Some(ConnectionOutbox {
             version,
             max_packet_bytes,
-            output: &mut connection.output,
+            output: &mut lookup(&mut self.slots, key)?.output,
             pool: &mut self.outputs,
-        }));
-        if let Some(buffer) = &connection.output {
+        })
+    }
+
+    /// Has the connection written in this turn, if it has output.
+    #[inline]
+    pub(crate) fn schedule_write(&mut self, key: ConnectionKey) {
+        if let Some(connection) = lookup(&mut self.slots, key)
+            && let Some(buffer) = &connection.output
+        {
             self.needs_early_flush |= buffer.pending_bytes() >= EARLY_FLUSH_BYTES;
             if !connection.is_dirty {
                 connection.is_dirty = true;
                 self.dirty.push(connection.key);
             }
         }
-        result
     }
 
     /// Sends a packet that does not come from the session's state machine.
@@ -968,11 +969,10 @@ impl Connections {
         packet: &Packet<'_>,
     ) {
         let format = (negotiated.version, negotiated.max_packet_bytes);
-        self.with_outbox(Some(key), format, |outbox| {
-            if let Some(outbox) = outbox {
-                outbox.send(packet);
-            }
-        });
+        if let Some(mut outbox) = self.outbox(key, format) {
+            outbox.send(packet);
+        }
+        self.schedule_write(key);
     }
 
     fn mark_dirty(&mut self, key: ConnectionKey) {

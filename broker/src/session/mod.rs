@@ -386,10 +386,14 @@ impl Sessions {
             self.drops
                 .record(session, loss, session.unreliable_messages());
         }
-        let output = connections.with_outbox(*connection, format, |outbox| match outbox {
-            Some(outbox) => session.handle(context, input, outbox),
+        // `input` and `output` are large. Passing them through a closure would copy both.
+        let output = match connection.and_then(|key| connections.outbox(key, format)) {
+            Some(mut outbox) => session.handle(context, input, &mut outbox),
             None => session.handle(context, input, &mut NullOutbox),
-        });
+        };
+        if let Some(key) = *connection {
+            connections.schedule_write(key);
+        }
         if let Some(late) = session.take_late_drops() {
             self.drops
                 .record(session, Loss::Expired, late.expired as usize);
