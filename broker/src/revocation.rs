@@ -25,8 +25,8 @@ use crate::{authorization, delivery, subscribe};
 
 /// Session slots that a sweep visits in one turn.
 const SWEEP_SLOTS_PER_TURN: u32 = 1_024;
-/// The review of a session with more filters skips those that cannot need a suspension. All of its
-/// deliveries are then checked instead.
+/// Above this many filters, a session's review covers only the subscriptions that may have to be
+/// suspended, and each of its deliveries is checked against the rules instead.
 const MAX_REVIEWED_FILTERS: usize = 1_024;
 
 /// Walks the session table in a circle. A restart continues from the current slot, so that frequent

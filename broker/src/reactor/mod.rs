@@ -1473,7 +1473,7 @@ mod tests {
         let number = ReactorNumber::new(0);
         let mut reactor = Reactor::new(number, poll, Arc::clone(&shared), Vec::new()).unwrap();
         reactor.sessions = fixture.sessions;
-        // One and a half budgets of deliveries.
+        // These messages take 1.5 times one turn's work budget to deliver.
         let dispatches = (0..3 * 1024).map(|_| Dispatch {
             message: message(QoS::AtMostOnce, b"x").to_shared(),
             recipient: Recipient::Subscribers,

@@ -188,8 +188,8 @@ impl SubscribeHandler<'_> {
         self.advance(slot);
     }
 
-    /// Whether the view may lack a retained message that was published before now. The cluster's
-    /// only member has applied every commit, so it lacks only those that it has yet to commit.
+    /// Whether the view may lack a retained message that was published before now. In a cluster of
+    /// one node, the view has every commit, so only an uncommitted retain command can be missing.
     fn may_miss_retained(&self) -> bool {
         if self.shared.proposals.has_pending_retains() || self.shared.peers.has_peers() {
             return true;

@@ -29,8 +29,7 @@ enum Step {
 /// The cost of one scan, and where to resume it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ScanResult {
-    /// The number of topics visited, including those that did not match. A long topic counts as
-    /// several.
+    /// The number of topics visited, whether or not they matched. A long topic counts as several.
     pub visited: usize,
     /// The last topic visited, if the scan stopped early and more matches may follow.
     pub stopped_at: Option<TopicName>,

@@ -30,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const RETAIN_EVERY: usize = 10;
 /// A publisher pauses at this many unacknowledged messages, below the usual Receive Maximum.
 const MAX_IN_FLIGHT: usize = 500;
-/// Subscriber and publisher number `n` use session `n`.
+/// The kind of session that each subscriber and publisher uses, indexed by client number.
 const SESSIONS: [Session; 2] = [Session::Clean, Session::Persistent];
 
 /// What the victim experienced. Latencies are in nanoseconds.

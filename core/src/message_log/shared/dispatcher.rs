@@ -48,7 +48,7 @@ const MAX_POLL_READ_BYTES: usize = 4 << 20;
 const MAX_READ_GAP: u64 = 256;
 /// The most groups that one call reviews, wakes or checkpoints.
 const GROUPS_PER_CALL: usize = 2_048;
-/// How many groups each tick reviews in turn, to find those that are deleted or idle.
+/// How many groups each tick checks for deletion or idleness, in round-robin order.
 const GROUPS_PER_TICK: usize = 256;
 /// Limits the total length of the group names in one checkpoint.
 const MAX_CHECKPOINT_BYTES: usize = 256 * 1024;

@@ -189,7 +189,7 @@ fn allowance_until(tolerance: &Tolerance, request: &Request<'_>, until: Micros) 
     let mut sum: Micros = 0;
     let mut recovered_at: Option<Micros> = None;
     let mut outages = Vec::new();
-    // The outages whose lease the request waits for, and those that may change the leader.
+    // Indexes of the outages that make the request wait for a lease, and for an election.
     let (mut leases, mut elections) = (BTreeSet::new(), BTreeSet::new());
     for (index, outage) in tolerance.outages.iter().enumerate() {
         if !outage.overlaps(request.since, until) {
