@@ -61,38 +61,42 @@ impl Shape {
         self.levels > MAX_SHALLOW_LEVELS && !self.plus_levels.is_empty() && !is_single_run
     }
 
-    /// Replaces `pattern` with the only pattern of this shape that matches the topic with these
-    /// levels. Returns false if there is none of about `max_bytes` or less.
+    /// Replaces `pattern` with the only pattern of this deep shape that matches `topic`. Returns
+    /// false if there is none of about `max_bytes` or less. `ends` holds the offset at which each
+    /// level of the topic ends, so that the text between two wildcards is copied in one piece.
     pub(super) fn write_match(
         &self,
-        topic: &[&str],
+        topic: &str,
+        ends: &[usize],
         max_bytes: usize,
         pattern: &mut String,
     ) -> bool {
         let has_levels =
-            topic.len() == self.levels || self.ends_with_hash && topic.len() > self.levels;
+            ends.len() == self.levels || self.ends_with_hash && ends.len() > self.levels;
         // A leading wildcard does not match the `$` topics.
-        let is_reserved = self.plus_levels.first() == Some(&0)
-            && topic.first().is_some_and(|level| level.starts_with('$'));
+        let is_reserved = self.plus_levels.first() == Some(&0) && topic.starts_with('$');
         if !has_levels || is_reserved {
             return false;
         }
         pattern.clear();
-        let mut plus_levels = self.plus_levels.iter().copied().peekable();
-        for (index, level) in topic[..self.levels].iter().copied().enumerate() {
-            let level = plus_levels.next_if_eq(&index).map_or(level, |_| "+");
-            if pattern.len() + level.len() > max_bytes {
+        let mut append = |literal: &str, wildcard: &str| {
+            let fits = pattern.len() + literal.len() <= max_bytes;
+            if fits {
+                pattern.push_str(literal);
+                pattern.push_str(wildcard);
+            }
+            fits
+        };
+        let mut consumed = 0;
+        for &level in &self.plus_levels {
+            let start = level.checked_sub(1).map_or(0, |before| ends[before] + 1);
+            if !append(&topic[consumed..start], "+") {
                 return false;
             }
-            pattern.push_str(level);
-            pattern.push('/');
+            consumed = ends[level];
         }
-        if self.ends_with_hash {
-            pattern.push('#');
-        } else {
-            pattern.pop();
-        }
-        true
+        let suffix = if self.ends_with_hash { "/#" } else { "" };
+        append(&topic[consumed..ends[self.levels - 1]], suffix)
     }
 }
 

@@ -211,10 +211,12 @@ impl<V> FilterIndex<V> {
     }
 
     fn for_each_deep_match(&self, topic: &str, on_match: &mut dyn FnMut(&V)) {
-        let levels: SmallVec<[&str; 2 * MAX_SHALLOW_LEVELS]> = topic.split('/').collect();
+        let separators = (0..topic.len()).filter(|&offset| topic.as_bytes()[offset] == b'/');
+        let ends: SmallVec<[usize; 2 * MAX_SHALLOW_LEVELS]> =
+            separators.chain([topic.len()]).collect();
         let mut pattern = String::new();
-        for shape in self.deep_shapes.up_to(levels.len()) {
-            if shape.write_match(&levels, self.max_deep_bytes, &mut pattern)
+        for shape in self.deep_shapes.up_to(ends.len()) {
+            if shape.write_match(topic, &ends, self.max_deep_bytes, &mut pattern)
                 && let Some(value) = self.exact.get(self.hash(&pattern), &pattern)
             {
                 on_match(value);
