@@ -78,9 +78,22 @@ fn client_has_few_shapes_but_many_filters_of_each() {
     assert_eq!(granted(&mut client, same_shape), 5_000);
 }
 
+/// These limits bound the step in which a session moves or ends.
+#[test]
+fn session_is_limited_by_the_number_and_the_size_of_its_filters() {
+    let broker = TestBroker::start();
+    let [mut first, mut second] = ["a", "b"].map(|id| broker.client(Version::V5, id));
+    let groups = (0..10_001).map(|n| format!("$share/workers-{n}/tenants/{n}/jobs/#"));
+    assert_eq!(granted(&mut first, groups), 10_000);
+    // 128 levels in 260 bytes. All of them together would not fit in one packet.
+    let deep = |n: usize| format!("{n:06}{}", "/a".repeat(127));
+    assert_eq!(granted(&mut second, (0..3_000).map(deep)), 3_000);
+    assert_eq!(granted(&mut second, (3_000..6_000).map(deep)), 1_032);
+}
+
 #[test]
 fn client_joins_thousands_of_groups_unless_their_names_are_long() {
-    let broker = TestBroker::start();
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_subscriptions = 11_000);
     let [mut first, mut second] = ["a", "b"].map(|id| broker.client(Version::V5, id));
     let ordinary = (0..10_241).map(|n| format!("$share/workers-{n}/tenants/{n}/jobs/#"));
     assert_eq!(granted(&mut first, ordinary), 10_240);

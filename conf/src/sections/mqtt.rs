@@ -119,13 +119,14 @@ section! {
         #[key(integer(0..=65535), default = 64)]
         pub max_topic_alias: u16,
 
-        /// Maximum number of subscriptions per client.
-        #[key(integer(1..=u32::MAX), default = 100000)]
+        /// Maximum number of subscriptions per client. A session moves to another node, or ends, in
+        /// one step, which delays other clients in proportion to its subscriptions.
+        #[key(integer(1..=u32::MAX), default = 10000)]
         pub max_subscriptions: u32,
 
         /// Maximum total size of one client's topic filters. Its shared subscriptions are also
         /// limited to 10,240, and their group names to 320KB in total.
-        #[key(size(1..=MAX_MEMORY_BYTES), default = "16MB")]
+        #[key(size(1..=MAX_MEMORY_BYTES), default = "1MB")]
         pub max_subscription_bytes: ByteSize,
 
         /// Maximum number of distinct shapes among one client's wildcard filters. A shape is a

@@ -121,8 +121,9 @@ fn mass_disconnect_does_not_force_snapshots() {
 #[ignore = "full-size scenario; needs a release binary"]
 fn client_with_huge_filters_does_not_force_snapshots() {
     let fleet = Fleet {
-        sessions: 1,
-        filters_per_session: 1_024,
+        // Each session is as large as `mqtt.max_subscription_bytes` allows.
+        sessions: 16,
+        filters_per_session: 64,
         topic_bytes: 16 * 1_024,
         filters: FilterKind::Exact,
     };
@@ -133,7 +134,7 @@ fn client_with_huge_filters_does_not_force_snapshots() {
         scenario.disconnect();
         scenario.probe();
         scenario.resume(replicant, Duration::ZERO);
-        scenario.wait_connected(1);
+        scenario.wait_connected(fleet.sessions);
         scenario.publish(0..fleet.topic_count(), 250);
         scenario.wait_delivered();
         scenario.probe();
