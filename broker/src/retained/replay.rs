@@ -17,6 +17,9 @@
 //! skips messages that the client has meanwhile received *live*, that is, by normal routing;
 //! `DeliveredLive` records those.
 //!
+//! A peer can also hold older messages for this node as hints. Replays wait until those have
+//! arrived, so that the retained message comes last.
+//!
 //! A persistent session's QoS 1 and 2 messages pass through its `ReplayWindow`, so that another
 //! node can resend them.
 
@@ -54,6 +57,8 @@ const MAX_PENDING_CHECKS_PER_TURN: usize = 64;
 /// Number of topics that one replay may defer until the view has caught up. For further topics, it
 /// sends the older message that the view holds.
 const MAX_DEFERRED_TOPICS: usize = 1_000;
+/// Stands for the hints that peers hold for this node. No pending message has this number.
+const HINTS_SEQUENCE: u64 = 0;
 
 /// The sessions whose replay waits for something other than their own client.
 #[derive(Debug, Default)]
@@ -64,6 +69,8 @@ pub(crate) struct Replays {
     blocked: BTreeMap<u64, Vec<SessionHandle>>,
     /// Number of retained topics that may still be scanned in this turn.
     scan_budget: usize,
+    /// When replays stop waiting for the current hints. `None` if no replay has found any.
+    hint_deadline: Option<MonotonicTime>,
 }
 
 impl Replays {
@@ -204,10 +211,12 @@ impl ReplayHandler<'_> {
     /// Continues the replays that ran out of budget or waited for a pending message.
     pub(crate) fn advance_scheduled(&mut self) {
         let (shared, now) = (self.shared, self.turn.now());
-        self.replays.unblock(|sequence| {
-            shared
+        let awaits_hints = self.replays.hint_deadline.is_some() && self.awaits_hints();
+        self.replays.unblock(|sequence| match sequence {
+            HINTS_SEQUENCE => awaits_hints,
+            _ => shared
                 .pending_retained
-                .is_seq_pending(sequence, &*shared.control, now)
+                .is_seq_pending(sequence, &*shared.control, now),
         });
         while let Some(session) = self.replays.next_scheduled() {
             let entry = self.sessions.resolve_mut(session);
@@ -216,6 +225,23 @@ impl ReplayHandler<'_> {
                 self.advance(session.key);
             }
         }
+    }
+
+    /// Whether replays must wait for hints. A peer commits its record before it acknowledges a
+    /// hint, so a subscription's barrier reveals every earlier one. The wait ends after one lease,
+    /// by when a holder that has failed is marked down.
+    fn awaits_hints(&mut self) -> bool {
+        let mut are_held = false;
+        self.shared.control.view(&mut |view| {
+            let hints = view.local_node().and_then(|node| view.hints(node));
+            are_held = hints.is_some_and(|hints| !hints.holders.is_empty());
+        });
+        let now = self.turn.now();
+        let lease_ms = self.shared.config.timing.lease.as_millis() as u64;
+        let deadline = self.replays.hint_deadline;
+        let deadline = deadline.unwrap_or_else(|| now.plus_millis(lease_ms));
+        self.replays.hint_deadline = are_held.then_some(deadline);
+        are_held && now < deadline
     }
 
     /// Advances the session's replays until its output is full, the turn's budget is spent or a
@@ -300,12 +326,11 @@ impl ReplayHandler<'_> {
         {
             let shared = self.shared;
             let control = &*shared.control;
-            let blocking_sequence = shared.pending_retained.find_blocking(
-                filter,
-                cursor.wait_for_seq,
-                control,
-                self.turn.now(),
-            );
+            let (pending, now) = (&shared.pending_retained, self.turn.now());
+            let blocking_sequence = match self.awaits_hints() {
+                true => Some(HINTS_SEQUENCE),
+                false => pending.find_blocking(filter, cursor.wait_for_seq, control, now),
+            };
             if self.replays.scan_budget == 0 || blocking_sequence.is_some() {
                 if !cursors.is_scheduled {
                     cursors.is_scheduled = true;

@@ -9,11 +9,13 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_broker::{Broker, BrokerConfig, ControlPlane, Peers, ServingLease};
+use quorate_model::cluster::hints::HintStatus;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
-use quorate_model::ids::{Incarnation, NodeId};
+use quorate_model::ids::{Incarnation, NodeId, Origin};
 use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::state::change::Change;
 use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::limits::Limits;
@@ -433,6 +435,35 @@ async fn subscriber_between_forward_and_commit_gets_retained_message() {
         late_subscriber.expect_nothing_pending();
     });
     late_subscriber.await.unwrap();
+}
+
+/// A peer holds a message that has been replaced since. A new subscriber must not end up with it.
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_message_follows_the_hints_that_it_replaced() {
+    let cluster = TestCluster::start();
+    let control_plane = &cluster.control_plane;
+    control_plane.add_remote_node();
+    control_plane.set_local_node();
+    let report_hints = |status| {
+        let peer = Origin {
+            node: NodeId::new(1),
+            incarnation: Incarnation::new(1),
+        };
+        let reply = control_plane.commit_as_remote(Command::ReportHints { peer, status });
+        assert_eq!(reply, Reply::Done);
+    };
+    let mut stream = open_forward_stream(&cluster.start_peer(2, 2)).await;
+    report_hints(HintStatus::Held);
+    control_plane.commit(retain_command(b"new"));
+    let mut subscriber = cluster.subscriber("late").await;
+    let mut hint = batch_frame(1, "t", b"old");
+    // Set the RETAIN bit in the message's flags byte.
+    hint[10] = 0b100;
+    let frames = [opening_frame().into(), hint.into()];
+    stream.send(&frames).await.unwrap();
+    subscriber.expect_message("t", b"old");
+    report_hints(HintStatus::Delivered);
+    subscriber.expect_message("t", b"new");
 }
 
 #[tokio::test(flavor = "multi_thread")]

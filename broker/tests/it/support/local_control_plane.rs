@@ -90,6 +90,11 @@ impl LocalControlPlane {
         assert_eq!(self.apply(vec![command]).replies, [Reply::Done]);
     }
 
+    /// Makes the view name node 1 as the local node.
+    pub(crate) fn set_local_node(&self) {
+        self.state.lock().unwrap().0.set_local_node(NodeId::new(1));
+    }
+
     /// Admits node 2, which has no broker, and marks it up.
     pub(crate) fn add_remote_node(&self) {
         let candidate = Candidate {
