@@ -137,9 +137,7 @@ impl LogClient {
         if is_written {
             log_shard.completed_writes.fetch_add(1, Ordering::Relaxed);
         } else {
-            let (later_waiters, later_bytes) = log_shard.writer.discard_messages();
-            waiters.extend(later_waiters);
-            bytes += later_bytes;
+            bytes += log_shard.writer.discard_messages(&mut waiters);
             tracing::warn!(
                 shard,
                 ?outcome,
@@ -156,6 +154,7 @@ impl LogClient {
             let waiters: Vec<LogWaiter> = reactor_waiters.map(|(_, waiter)| *waiter).collect();
             if !waiters.is_empty() {
                 mailbox.push(ReactorEvent::LogWriteDone {
+                    shard,
                     waiters,
                     is_written,
                 });

@@ -57,6 +57,7 @@ pub(crate) enum ReactorEvent {
     MessagesLost,
     /// A write to the message log has finished. If `is_written` is false, its outcome is unknown.
     LogWriteDone {
+        shard: u8,
         /// The PUBLISH and PUBREL packets whose acknowledgements were waiting for the write.
         waiters: Vec<LogWaiter>,
         is_written: bool,

@@ -36,6 +36,12 @@ pub(crate) enum LogWaiter {
     },
 }
 
+impl LogWaiter {
+    pub(crate) const fn is_message(&self) -> bool {
+        matches!(self, Self::Message(_))
+    }
+}
+
 pub(crate) type LogWaiters = Vec<(ReactorNumber, LogWaiter)>;
 
 #[derive(Debug, Default)]
@@ -51,6 +57,9 @@ struct Queue {
     bytes: usize,
     /// A batch is being written. It has left `batches`, but still counts towards `bytes`.
     is_in_flight: bool,
+    /// The reactors that have yet to learn that some of their messages have failed, each with the
+    /// publishes that have been refused since. The event that reports the failure ends this.
+    refused: BTreeMap<ReactorNumber, Vec<LogWaiter>>,
 }
 
 /// The appends and releases that are written in one request.
@@ -84,6 +93,12 @@ impl LogWriter {
         waiter: Option<(ReactorNumber, LogWaiter)>,
     ) -> bool {
         let mut queue = self.queue.lock();
+        if let Some((reactor, waiter)) = waiter
+            && let Some(refused) = queue.refused.get_mut(&reactor)
+        {
+            refused.push(waiter);
+            return false;
+        }
         if let (Some(id), Some(last)) = (message.id, queue.batches.back_mut()) {
             // A batch's releases are applied after its messages. A message with a newer epoch would
             // make the log ignore the session's releases as outdated, so it needs a new batch.
@@ -150,11 +165,12 @@ impl LogWriter {
         }
     }
 
-    /// Discards the queued messages after a failed write, and returns their waiters. Writing them
-    /// would put them ahead of the retransmissions of the failed ones. Releases are kept. Returns
-    /// also the size of the messages, which the caller must add to that of the failed batch.
-    pub(crate) fn discard_messages(&self) -> (LogWaiters, usize) {
-        let (mut waiters, mut bytes) = (Vec::new(), 0);
+    /// Discards the queued messages after a failed write, and adds their waiters to those of that
+    /// write. Writing them would put them ahead of the retransmissions of the failed ones. For the
+    /// same reason, each reactor with a failed message is refused until it calls `resume`. Releases
+    /// are kept. Returns the size of the messages, which the caller must add to that of the batch.
+    pub(crate) fn discard_messages(&self, waiters: &mut LogWaiters) -> usize {
+        let mut bytes = 0;
         let mut queue = self.queue.lock();
         for batch in &mut queue.batches {
             self.remove_from_backlog(batch);
@@ -165,11 +181,20 @@ impl LogWriter {
             waiters.extend(
                 batch
                     .waiters
-                    .extract_if(.., |(_, waiter)| matches!(waiter, LogWaiter::Message(_))),
+                    .extract_if(.., |(_, waiter)| waiter.is_message()),
             );
         }
         queue.batches.retain(|batch| batch.bytes > 0);
-        (waiters, bytes)
+        for (reactor, _) in waiters.iter().filter(|(_, waiter)| waiter.is_message()) {
+            queue.refused.entry(*reactor).or_default();
+        }
+        bytes
+    }
+
+    /// Accepts the reactor's messages again. Returns the refused publishes, which it must fail.
+    pub(crate) fn resume(&self, reactor: ReactorNumber) -> Vec<LogWaiter> {
+        let refused = self.queue.lock().refused.remove(&reactor);
+        refused.unwrap_or_default()
     }
 
     /// Records that the write in flight has succeeded or failed; `bytes` is the size of its batch.
@@ -286,6 +311,25 @@ mod tests {
     }
 
     #[test]
+    fn messages_are_refused_until_their_reactor_has_learnt_of_a_failed_write() {
+        let writer = LogWriter::default();
+        let message = StoredMessage {
+            id: None,
+            topic: "t",
+            body: b"",
+        };
+        writer.append(&message, Revision::default(), waiter());
+        let mut failed = writer.start_write().unwrap();
+        let bytes = writer.discard_messages(&mut failed.waiters);
+        writer.finish_write(failed.bytes + bytes);
+        writer.append(&message, Revision::default(), waiter());
+        assert!(writer.is_empty());
+        assert_eq!(writer.resume(ReactorNumber::new(0)).len(), 1);
+        writer.append(&message, Revision::default(), waiter());
+        assert_eq!(count_batches(&writer), 1);
+    }
+
+    #[test]
     fn failed_write_discards_the_later_messages_but_not_the_releases() {
         let (writer, reactor) = (LogWriter::default(), ReactorNumber::new(0));
         let body = vec![0; MAX_BATCH_BYTES];
@@ -300,7 +344,8 @@ mod tests {
         writer.release(publish_id(1, 5), None);
         let failed = writer.start_write().unwrap();
         assert!(writer.is_congested(reactor));
-        let (waiters, bytes) = writer.discard_messages();
+        let mut waiters = Vec::new();
+        let bytes = writer.discard_messages(&mut waiters);
         writer.finish_write(failed.bytes + bytes);
         assert!(waiters.len() == 2 && !writer.is_congested(reactor));
         assert_eq!(writer.queue.lock().bytes, RELEASE_BYTES);

@@ -89,6 +89,8 @@ enum LogEntry {
         /// The PUBREL, if any, whose PUBCOMP waits for this entry to be written.
         waiter: Option<LogWaiter>,
     },
+    /// A message that has failed. It stays queued so that the sequence numbers remain valid.
+    Discarded { message_bytes: usize },
 }
 
 impl LogEntry {
@@ -97,6 +99,7 @@ impl LogEntry {
             + match self {
                 Self::Message { message, .. } => message.memory_size(),
                 Self::Release { .. } => 0,
+                Self::Discarded { message_bytes } => *message_bytes,
             }
     }
 }
@@ -124,6 +127,23 @@ impl AppendQueue {
         self.front_sequence += 1;
         self.bytes -= queued.entry.memory_size();
         Some(queued.entry)
+    }
+
+    /// Discards the messages for which a client awaits an ack, and adds those acks to `waiters`.
+    fn discard_messages(&mut self, waiters: &mut Vec<LogWaiter>) {
+        for queued in &mut self.entries {
+            if let LogEntry::Message {
+                message,
+                source,
+                ack_id: Some(ack_id),
+            } = &queued.entry
+                && source.session.is_some()
+            {
+                waiters.push(LogWaiter::Message(*ack_id));
+                let message_bytes = message.memory_size();
+                queued.entry = LogEntry::Discarded { message_bytes };
+            }
+        }
     }
 
     /// Whether publishers should be paused.
@@ -335,10 +355,21 @@ impl AppendHandler<'_> {
                 LogEntry::Release { id, waiter } => {
                     self.write_release(slot.shard, id, waiter);
                 }
+                LogEntry::Discarded { .. } => {}
             }
         }
         if was_full && !self.appender.queue(slot.shard).is_full() {
             self.turn.emit(Effect::ResumePublishers);
+        }
+    }
+
+    /// Adds to the `waiters` of a failed write this reactor's later publishes to the shard, which
+    /// would otherwise be stored ahead of the retransmissions. The caller must fail them all.
+    pub(crate) fn add_later_appends(&mut self, shard: u8, waiters: &mut Vec<LogWaiter>) {
+        if waiters.iter().any(LogWaiter::is_message) {
+            let writer = &self.shared.log.shards()[usize::from(shard)].writer;
+            waiters.extend(writer.resume(self.turn.reactor()));
+            self.appender.queue(shard).discard_messages(waiters);
         }
     }
 
@@ -434,7 +465,7 @@ impl AppendHandler<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixture::message;
+    use crate::fixture::{Fixture, message};
 
     #[test]
     fn appends_keep_their_order_when_retain_commands_finish_out_of_order() {
@@ -450,5 +481,32 @@ mod tests {
         queue.mark_ready(first.sequence);
         assert!(queue.pop_ready().is_some() && !queue.is_full());
         assert!(queue.pop_ready().is_some() && queue.bytes == 0);
+    }
+
+    #[test]
+    fn failed_write_discards_the_queued_publishes_but_not_a_will() {
+        let (mut fixture, mut appender) = (Fixture::new(), Appender::default());
+        let ack_id = PendingAckId {
+            index: 0,
+            generation: 0,
+        };
+        let slots = [Some(fixture.session("publisher")), None].map(|session| {
+            let source = AppendSource {
+                session,
+                ..AppendSource::default()
+            };
+            appender.queue_retained(&message(QoS::AtLeastOnce, b"x"), source, Some(ack_id))
+        });
+        let (queue, mut waiters) = (appender.queue(0), Vec::new());
+        queue.discard_messages(&mut waiters);
+        for slot in slots {
+            queue.mark_ready(slot.sequence);
+        }
+        assert!(matches!(
+            queue.pop_ready(),
+            Some(LogEntry::Discarded { .. })
+        ));
+        assert!(matches!(queue.pop_ready(), Some(LogEntry::Message { .. })));
+        assert_eq!((waiters.len(), queue.bytes), (1, 0));
     }
 }

@@ -549,6 +549,11 @@ impl PublishHandler<'_> {
         }
     }
 
+    /// Adds to the `waiters` of a failed write to the log the publishes that must fail with it.
+    pub(crate) fn add_later_appends(&mut self, shard: u8, waiters: &mut Vec<LogWaiter>) {
+        self.append_handler().add_later_appends(shard, waiters);
+    }
+
     /// Completes a publish or PUBREL that waited for a write to the log. If `is_written` is false,
     /// its entry may or may not be in the log.
     pub(crate) fn on_log_written(&mut self, waiter: LogWaiter, is_written: bool) {

@@ -877,9 +877,14 @@ impl Reactor {
             }
             ReactorEvent::MessagesLost => self.on_messages_lost(),
             ReactorEvent::LogWriteDone {
-                waiters,
+                shard,
+                mut waiters,
                 is_written,
             } => {
+                if !is_written {
+                    self.publish_handler()
+                        .add_later_appends(shard, &mut waiters);
+                }
                 for waiter in waiters {
                     self.publish_handler().on_log_written(waiter, is_written);
                     self.run_effects();
