@@ -38,7 +38,7 @@ pub(crate) struct Shards {
     closed: CancellationToken,
     /// Held while shards are being opened, so that shutdown waits for that to finish.
     open_lock: Mutex<()>,
-    /// Messages that this core has dropped from session backlogs to enforce retention limits.
+    /// Messages that this core has dropped from session backlogs because of a limit or expiry.
     dropped: AtomicU64,
     /// Set while the disk has no room for messages.
     refuses_messages: AtomicBool,

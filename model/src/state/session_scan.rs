@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use crate::ids::{Epoch, Offset, Revision, SessionId};
+use crate::ids::{Epoch, Offset, Revision, SessionId, Timestamp};
 use crate::session::client_id::ClientId;
 use crate::session::report::SessionReport;
 use crate::session::{Cursor, PersistentSession, PersistentSubscription, is_logged};
@@ -44,7 +44,7 @@ pub struct RetentionNeed {
 }
 
 /// A point-in-time copy of all persistent sessions, taken in constant time.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SessionsSnapshot {
     pub(super) sessions: Table<Sessions>,
     pub(super) subscriptions: Table<Subscriptions>,
@@ -58,6 +58,19 @@ impl SessionsSnapshot {
         }
         let sessions = self.sessions.iter().map(|(_, session)| session.id);
         sessions.filter(|id| ids.contains(id)).collect()
+    }
+
+    /// Returns the sessions that were due to expire by `time`, and that a `later` copy lacks.
+    pub fn expired(self, later: &Self, time: Timestamp) -> Self {
+        let mut sessions = Table::<Sessions>::default();
+        for (client, session) in self.sessions.iter() {
+            if session.has_expired(time)
+                && later.sessions.get(client).map(|later| later.id) != Some(session.id)
+            {
+                sessions.insert(client.clone(), session.clone());
+            }
+        }
+        Self { sessions, ..self }
     }
 
     /// The cursor of every session in every shard.

@@ -123,7 +123,7 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
     scrape.counter(
         "quorate_message_log_dropped_total",
         "Total messages that this core, as leader, dropped from the backlogs of offline \
-         persistent sessions because a limit was exceeded.",
+         persistent sessions because a limit was exceeded or the session expired.",
         node.dropped_messages(),
     );
 }

@@ -2,6 +2,7 @@
 //!
 //! That offset follows the slowest session's cursor. `sessions.max_log_bytes` or
 //! `sessions.max_message_age` can force it further, in which case sessions lose messages.
+//! The task also counts the backlogs of expired sessions, just before it discards them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,6 +46,9 @@ pub(crate) async fn run(core: Core, shards: Arc<Shards>, shard: Shard) {
 struct Trimmer {
     blocked: BlockedCursors,
     last_warning: Option<Instant>,
+    /// The sessions of the previous step, whose messages the shard still has.
+    previous: Option<SessionsSnapshot>,
+    last_expiry_warning: Option<Instant>,
 }
 
 impl Trimmer {
@@ -87,6 +91,18 @@ impl Trimmer {
             tracing::warn!(shard = shard.number, %error, "failed to scan the message log for lagging sessions");
         }
         let (sessions, revision) = snapshot;
+        if let Some(previous) = self.previous.replace(sessions.clone())
+            && stats.trim_offset < stats.end
+        {
+            // A session's owner deletes it by its own clock, which may be slightly earlier.
+            let time = core.entry_time().plus_millis(millis(TRIM_INTERVAL));
+            let expired = previous.expired(&sessions, time);
+            let loss = MessageLoss::count(shard, &expired, revision, stats.end).await;
+            shards.record_dropped(loss.messages);
+            if loss.messages > 0 && should_warn(&mut self.last_expiry_warning) {
+                loss.warn(shard.number, "sessions expired; dropping their backlogs");
+            }
+        }
         // Finding the slowest cursor visits every session, so skip it for an empty shard.
         let needs_cursors = stats.trim_offset < stats.end;
         let slowest_cursor = needs_cursors
@@ -113,17 +129,26 @@ impl Trimmer {
                 return self;
             }
             shards.record_dropped(loss.messages);
-            if loss.messages > 0
-                && self
-                    .last_warning
-                    .is_none_or(|last| last + WARNING_INTERVAL <= Instant::now())
-            {
-                self.last_warning = Some(Instant::now());
-                loss.warn(shard.number);
+            if loss.messages > 0 && should_warn(&mut self.last_warning) {
+                loss.warn(
+                    shard.number,
+                    "message log limit reached (sessions.max_log_bytes or \
+                     sessions.max_message_age); dropping the oldest undelivered messages",
+                );
             }
         }
         self
     }
+}
+
+/// Whether a warning is due. If so, records it in `last_warning`.
+fn should_warn(last_warning: &mut Option<Instant>) -> bool {
+    let now = Instant::now();
+    let is_due = last_warning.is_none_or(|last| last + WARNING_INTERVAL <= now);
+    if is_due {
+        *last_warning = Some(now);
+    }
+    is_due
 }
 
 /// The cursors that cannot be advanced, because they point at a message that their session needs.
@@ -272,15 +297,14 @@ impl MessageLoss {
         }
     }
 
-    fn warn(&self, shard: u8) {
+    fn warn(&self, shard: u8, text: &str) {
         tracing::warn!(
             shard,
             messages = self.messages,
             is_estimate = self.is_estimate,
             sessions = self.sessions,
             client = self.example_client.as_ref().map(ClientId::as_str),
-            "message log limit reached (sessions.max_log_bytes or sessions.max_message_age); \
-             dropping the oldest undelivered messages"
+            "{text}"
         );
     }
 }

@@ -35,6 +35,20 @@ fn backlog_byte_quota_keeps_newest_messages() {
 }
 
 #[test]
+fn backlog_of_an_expired_session_is_counted_and_logged() {
+    let target = TargetNode::start(&["mqtt.session_expiry_max=5s"]);
+    persistent_subscriber(&target, "offline", "news/#").disconnect();
+    let mut publisher = target.connect(VERSION, "publisher");
+    for _ in 0..3 {
+        publisher.publish(&message("news/x", QoS::AtLeastOnce, b"x"));
+    }
+    wait_for_value("the number of dropped messages", 3_u64, || {
+        target.node.metric("quorate_message_log_dropped_total")
+    });
+    target.node.wait_for_log("sessions expired");
+}
+
+#[test]
 fn operator_can_find_and_drop_largest_backlog() {
     let target = TargetNode::start(&[]);
     // This session is as far behind in the shared message log as `reader`, but no message matches
@@ -106,6 +120,7 @@ fn check_backlog_quota(quota_setting: &str) {
     wait_for_value("the number of dropped messages", expected_drops, || {
         target.node.metric("quorate_message_log_dropped_total")
     });
+    target.node.wait_for_log("backlog quota reached");
 
     let mut resumed = target.open(VERSION);
     let connack = resumed.connect(&persistent_connect("offline"));
