@@ -104,6 +104,10 @@ pub(crate) struct Reactor {
     shedder: Shedder,
     /// False while a connection's input must be handled regardless of the turn's work budget.
     may_yield: bool,
+    /// The connection whose buffered input `handle_input` has taken.
+    reading: Option<ConnectionKey>,
+    /// The connection that `interrupt` closes once `handle_input` has returned its input.
+    interrupted: Option<ConnectionKey>,
     is_redispatching: bool,
     /// Group messages that a redispatch has displaced or failed to place. See `redispatch`.
     postponed_redispatches: Vec<Redispatch>,
@@ -168,6 +172,8 @@ impl Reactor {
             sweep: Sweep::default(),
             shedder: Shedder::default(),
             may_yield: true,
+            reading: None,
+            interrupted: None,
             is_redispatching: false,
             postponed_redispatches: Vec::new(),
             withheld_events: Vec::new(),
@@ -382,6 +388,7 @@ impl Reactor {
         self.check_policy_freshness();
         let (bytes, mut consumed) = (received.bytes(), 0);
         let started_at = self.turn.work();
+        let outer = self.reading.replace(key);
         while consumed < bytes.len() {
             self.yield_if_over_budget(key, started_at);
             match self.packet_handler().next(key, &bytes[consumed..]) {
@@ -399,6 +406,10 @@ impl Reactor {
             }
         }
         let evicted = self.packet_handler().finish(key, received, consumed);
+        self.reading = outer;
+        if self.interrupted.take_if(|other| *other == key).is_some() {
+            self.interrupt(key);
+        }
         self.disconnect_each(evicted, DisconnectReason::new(ReasonCode::QuotaExceeded));
         self.run_effects();
     }
@@ -472,7 +483,7 @@ impl Reactor {
             None => self.handshake_handler().on_packet(key, frame),
         }
         self.run_effects();
-        if let Some(session) = session {
+        if let Some(session) = session.filter(|_| self.interrupted.is_none()) {
             // An acknowledgement may have let the session send more of its queue.
             self.on_session_progress(session, frame.is_acknowledgement());
         }
@@ -614,6 +625,19 @@ impl Reactor {
         self.run_effects();
     }
 
+    /// Closes a connection after searching its unhandled input for a DISCONNECT. If `handle_input`
+    /// holds that input, the close follows the current packet.
+    fn interrupt(&mut self, key: ConnectionKey) {
+        if self.reading == Some(key) {
+            self.connections
+                .pause(key, PauseReason::Yielded, &self.turn);
+            self.interrupted = Some(key);
+        } else {
+            self.look_for_disconnect(key);
+            self.run_effect(Effect::Close(key));
+        }
+    }
+
     fn unpause(&mut self, reason: PauseReason) {
         for key in self.connections.take_paused(reason) {
             self.resume(key, reason);
@@ -689,6 +713,7 @@ impl Reactor {
     fn run_effect(&mut self, effect: Effect) {
         match effect {
             Effect::Close(key) => self.lifecycle_handler().close(key),
+            Effect::Interrupt(key) => self.interrupt(key),
             Effect::Abort(key) => self.lifecycle_handler().abort(key),
             Effect::Claim(key) => self.claim(key),
             Effect::ResumeLogReads(session) => {
@@ -1298,6 +1323,10 @@ impl Reactor {
 
     /// Disconnects a client because of the messages held for it, which count as lost to `loss`.
     fn evict(&mut self, session: SessionHandle, loss: Loss) {
+        let entry = self.sessions.resolve(session);
+        if let Some(key) = entry.and_then(|entry| entry.connection) {
+            self.look_for_disconnect(key);
+        }
         if self.sessions.contains(session) {
             self.sessions.drops.close_reason = loss;
             let reason = DisconnectReason::new(ReasonCode::QuotaExceeded);

@@ -428,9 +428,14 @@ impl Sessions {
     ) {
         match self.drive(key, input, connections, turn.now()) {
             Output::Nothing => {}
-            Output::Close(_) => {
+            Output::Close(reason) => {
                 if let Some(connection) = self[key].connection {
-                    turn.emit(Effect::Close(connection));
+                    turn.emit(match reason {
+                        ReasonCode::ServerBusy | ReasonCode::QuotaExceeded => {
+                            Effect::Interrupt(connection)
+                        }
+                        _ => Effect::Close(connection),
+                    });
                 }
             }
             Output::ResumeDelivery => turn.emit(Effect::ResumeLogReads(self.handle(key))),

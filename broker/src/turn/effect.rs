@@ -18,6 +18,9 @@ use crate::proposals::{Continuation, DueWill};
 pub(crate) enum Effect {
     /// Send the connection's remaining output, close it and detach its session.
     Close(ConnectionKey),
+    /// Like `Close`, for a client that is not at fault: a DISCONNECT in the input that has not been
+    /// handled still cancels its will.
+    Interrupt(ConnectionKey),
     /// The socket has no more input: close the connection without sending anything more.
     Abort(ConnectionKey),
     /// The connection's client is authenticated, so claim its client ID.

@@ -6,16 +6,20 @@ use std::time::Duration;
 
 use quorate_broker::MemoryUsage;
 use quorate_model::ids::{Epoch, Incarnation, NodeId, Timestamp};
+use quorate_model::message_log::FullDisk;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::owner::Owner;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
-use quorate_mqtt::packet::{Connect, LastWill};
+use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, last_will, message, persistent_connect, wait_until};
+use crate::support::{
+    Client, TestBroker, encode_all, last_will, message, persistent_connect, retained_message,
+    wait_until,
+};
 
 const ID: &str = "device";
 
@@ -134,6 +138,56 @@ fn handover_finds_a_disconnect_that_backpressure_has_left_unread() {
     watcher.expect_nothing_pending();
     client.send_disconnect();
     claim_remotely(&broker);
+    wait_until(|| owner(&broker).is_none() && !has_unfinished_wills(&broker));
+    watcher.expect_nothing_pending();
+}
+
+/// Sends a PUBLISH and a DISCONNECT in one write.
+fn publish_and_disconnect(client: &mut Client, reason: ReasonCode) {
+    let packets = [
+        Packet::Publish(message("t", QoS::AtLeastOnce, b"x")),
+        Packet::Disconnect(Disconnect::new(reason)),
+    ];
+    client.send_bytes(&encode_all(Version::V5, &packets));
+}
+
+#[test]
+fn disconnect_behind_a_refused_publish_cancels_the_will() {
+    let broker = broker();
+    broker.control_plane.enable_message_log();
+    let mut watcher = broker.watcher("will");
+    let connect = persistent_connect(Version::V5, "subscriber");
+    let _subscriber = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
+    let disk = FullDisk::for_node(NodeId::new(1));
+    broker.control_plane.commit(disk.raise_command());
+    for reason in [ReasonCode::Success, ReasonCode::DisconnectWithWill] {
+        let mut client = broker.connect(&with_will(Connect::new(Version::V5, ID)));
+        publish_and_disconnect(&mut client, reason);
+        client.expect_disconnect(ReasonCode::ServerBusy);
+        wait_until(|| owner(&broker).is_none() && !has_unfinished_wills(&broker));
+        if reason == ReasonCode::DisconnectWithWill {
+            watcher.expect_message("will", b"gone");
+        }
+        watcher.expect_nothing_pending();
+    }
+}
+
+#[test]
+fn unhandled_disconnect_cancels_the_will_when_an_earlier_publish_fails() {
+    let broker = broker();
+    let mut watcher = broker.watcher("will");
+    let mut client = broker.connect(&with_will(Connect::new(Version::V5, ID)));
+    broker.control_plane.pause_commits();
+    client.send_publish(&retained_message("t", QoS::AtLeastOnce, b"fails"));
+    broker.control_plane.wait_for_pending_proposals(1);
+    // Critical memory pressure pauses a connection at its next PUBLISH.
+    let (used, limit) = (16 << 20, 16 << 20);
+    let mut monitor = broker.broker().monitor();
+    monitor.tick(Duration::ZERO, Some(MemoryUsage { used, limit }));
+    publish_and_disconnect(&mut client, ReasonCode::Success);
+    broker.control_plane.fail_next();
+    broker.control_plane.resume_commits();
+    client.expect_disconnect(ReasonCode::ServerBusy);
     wait_until(|| owner(&broker).is_none() && !has_unfinished_wills(&broker));
     watcher.expect_nothing_pending();
 }

@@ -508,10 +508,10 @@ impl Session {
     }
 
     /// Previews a DISCONNECT that has been received but is still queued behind other packets. If it
-    /// would discard the will, discards the will now, so that a reconnect in the meantime does not
-    /// publish it.
+    /// would discard the will, discards the will now, so that neither a reconnect in the meantime
+    /// nor a close that the broker has begun publishes it.
     pub fn preview_disconnect(&mut self, disconnect: &Disconnect<'_>, limits: &Limits) {
-        if self.phase == Phase::Attached
+        if self.is_attached()
             && disconnect.reason == ReasonCode::Success
             && self.check_disconnect(disconnect, limits).is_ok()
         {
