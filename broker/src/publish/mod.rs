@@ -243,9 +243,12 @@ impl PublishHandler<'_> {
             let entry = origin.session.map(|session| &self.sessions[session]);
             retained::retain_command(shared, message, retained::owner(entry, will), now)
         });
+        // A retry would duplicate a will for the live subscribers, so it ignores the hard limit.
+        // Each will adds one command at a time, and `quotas.max_will_bytes` bounds their total.
+        let may_refuse = !origin.is_delivered && will.is_none();
         let retain_action = match &retain {
             None => RetainAction::NotRequested,
-            Some(_) if !origin.is_delivered && shared.proposals.is_at_hard_limit() => {
+            Some(_) if may_refuse && shared.proposals.is_at_hard_limit() => {
                 RetainAction::Overloaded
             }
             Some(command) if retained::exceeds_quota(shared, command, origin.has_dup_flag) => {

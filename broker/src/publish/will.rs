@@ -48,9 +48,6 @@ impl PublishHandler<'_> {
     /// Makes the will wait for the peers, the log and the retained store, as far as `plan` involves
     /// them.
     pub(super) fn expect_will_confirmations(&mut self, ack_id: PendingAckId, plan: &Plan) {
-        if plan.retain_action == RetainAction::Overloaded {
-            return self.fail(ack_id);
-        }
         let count = plan.remote_acks() + usize::from(plan.retain_action == RetainAction::Propose);
         self.publishes.pending_acks.require(ack_id, count);
     }
@@ -62,5 +59,54 @@ impl PublishHandler<'_> {
             Some(_) => self.confirm(ack_id),
             None => self.fail(ack_id),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::retained::QoS;
+    use quorate_model::session::client_id::ClientId;
+    use quorate_model::state::command::Command;
+    use quorate_model::topic::name::TopicName;
+
+    use super::*;
+    use crate::delivery::LocalDelivery;
+    use crate::fixture::{Fixture, message};
+    use crate::forwarding::Forwarder;
+    use crate::persistent::{Appender, LogReader};
+    use crate::proposals::{ClientWill, Continuation};
+    use crate::publish::Publishes;
+
+    #[test]
+    fn retained_will_is_stored_although_the_proposal_queue_is_at_its_hard_limit() {
+        let mut fixture = Fixture::new();
+        while !fixture.shared.proposals.is_at_hard_limit() {
+            let value = String::from_utf8(vec![0; 16 << 20]).unwrap();
+            let key = String::new();
+            let filler = Command::SetSetting { key, value };
+            fixture.turn.propose(filler, Continuation::Nothing);
+        }
+        let mut message = message(QoS::AtLeastOnce, b"gone");
+        message.meta.retain = true;
+        let will = ClientWill {
+            client: ClientId::new("a").unwrap(),
+            author: None,
+            message: message.to_shared(),
+        };
+        let mut delivery = LocalDelivery::new(fixture.turn.reactor(), 1);
+        let mut handler = PublishHandler {
+            shared: &fixture.shared,
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+            delivery: &mut delivery,
+            forwarder: &mut Forwarder::new(),
+            appender: &mut Appender::default(),
+            log_reader: &mut LogReader::default(),
+            publishes: &mut Publishes::new(),
+        };
+        handler.publish(&message, &Origin::default(), Some(&will));
+        let topic = TopicName::new("t").unwrap();
+        assert!(fixture.shared.proposals.is_retain_pending(&topic));
     }
 }
