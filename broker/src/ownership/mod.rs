@@ -318,11 +318,11 @@ impl OwnershipHandler<'_> {
             // twice.
             entry.drop_stored_will(self.turn);
         }
-        // The routes were lost with the claim, so a subscriber may have missed messages. Persistent
-        // sessions are not affected, because their QoS 1 and 2 messages are in the message log.
-        let missed_messages =
-            reclaim.was_lost && entry.persistent.is_none() && entry.filters.len() > 0;
-        if will_was_published || missed_messages {
+        // While it had no claim, a clean session may have missed messages, or been taken over by a
+        // connection that has since ended. A persistent session reads from the message log, and its
+        // grant reveals a takeover.
+        let is_stale = reclaim.was_lost && entry.persistent.is_none();
+        if will_was_published || is_stale {
             // Reconnecting lets the client announce that it is alive, and the disconnect warns it
             // that it may have missed messages.
             let reason = DisconnectReason::new(ReasonCode::UseAnotherServer);

@@ -85,7 +85,7 @@ pub(crate) struct Reclaim {
     /// will turns out to be gone, the cluster has published it.
     pub(crate) had_stored_will: bool,
     /// Whether the cluster had dropped this node's previous claim. The routes were then dropped
-    /// too, so the client may have missed messages.
+    /// too, so the client may have missed messages, or been taken over unnoticed.
     pub(crate) was_lost: bool,
     /// `None` if no resync waits for this claim.
     pub(crate) guard: Option<ResyncGuard>,

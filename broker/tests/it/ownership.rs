@@ -106,6 +106,23 @@ fn connack_waits_until_the_previous_owner_is_down() {
 }
 
 #[test]
+fn rejoin_closes_an_idle_clean_session_whose_client_id_was_used_elsewhere() {
+    let broker = broker();
+    let control_plane = &broker.control_plane;
+    let mut connection = broker.client(Version::V5, ID);
+    let release = || Command::Release {
+        client: client_id(),
+        epoch: owner(&broker).unwrap().epoch,
+    };
+    // Marking a node down likewise drops its claims without a notice.
+    control_plane.commit(release());
+    claim_remotely(&broker);
+    control_plane.commit_as_remote(release());
+    drop(control_plane.peers.resync());
+    connection.expect_disconnect(ReasonCode::UseAnotherServer);
+}
+
+#[test]
 fn reconnect_to_another_node_does_not_publish_a_cancelled_will() {
     let broker = broker();
     let mut watcher = broker.watcher("will");
