@@ -54,6 +54,8 @@ struct Entry {
     content: Fingerprint,
     /// The shared subscriptions that got the message on this node, in ascending order.
     groups: Vec<GroupNumber>,
+    /// The lowest epoch among the transmissions that were taken for this message.
+    first_epoch: Epoch,
     /// A retransmission is kept after its release, because the original may still be on its way.
     is_released: bool,
     /// The value of `DeliveredQos2::insertions` at the latest transmission.
@@ -81,6 +83,7 @@ impl DeliveredQos2 {
             let entry = Entry {
                 content,
                 groups: Vec::new(),
+                first_epoch: new.epoch,
                 is_released: false,
                 inserted_at: 0,
             };
@@ -89,6 +92,7 @@ impl DeliveredQos2 {
         groups.retain(|group| entry.groups.binary_search(group).is_err());
         entry.groups.extend(&*groups);
         entry.groups.sort_unstable();
+        entry.first_epoch = entry.first_epoch.min(new.epoch);
         if self.weight >= CAPACITY {
             self.evict_half();
         }
@@ -99,6 +103,19 @@ impl DeliveredQos2 {
         };
         self.insert(key, entry);
         is_repeat
+    }
+
+    /// Returns the epoch of a later transmission that was taken for the message that is now being
+    /// released as `id`. A client retransmits no PUBLISH after its PUBREL, so that transmission was
+    /// a new message, and one of the two has been lost.
+    pub(crate) fn mistaken_epoch(&self, id: PublishId) -> Option<Epoch> {
+        let candidates = self
+            .entries
+            .range(keys(id.unreleased, id.epoch..=MAX_EPOCH));
+        let (key, _) = candidates
+            .take(MAX_CANDIDATES)
+            .find(|(key, entry)| (entry.first_epoch..key.epoch).contains(&id.epoch))?;
+        Some(key.epoch)
     }
 
     /// Ends the deduplication of the message that was last transmitted as `id`.
@@ -280,6 +297,21 @@ mod tests {
         assert!(!delivered.is_repeat(40, 50));
         // From a client that sets the DUP flag on every message.
         assert!(!delivered.is_repeat(40, 50));
+    }
+
+    #[test]
+    fn late_release_reveals_a_message_that_was_taken_for_a_retransmission() {
+        let (original, reuse) = ((10, 10), (0, 20));
+        for transmissions in [[original, reuse], [reuse, original]] {
+            let mut delivered = DeliveredQos2::default();
+            for (earliest_epoch, epoch) in transmissions {
+                // This release could belong to an earlier message with the same packet ID.
+                assert_eq!(delivered.mistaken_epoch(id(1, 10)), None);
+                delivered.is_repeat(earliest_epoch, epoch);
+            }
+            assert_eq!(delivered.mistaken_epoch(id(1, 20)), None);
+            assert_eq!(delivered.mistaken_epoch(id(1, 10)), Some(id(1, 20).epoch));
+        }
     }
 
     #[test]

@@ -32,6 +32,7 @@ use quorate_mqtt::session::GroupNumber;
 pub(crate) use routes::Destinations;
 use routes::Routes;
 
+use crate::cluster::DeliveredQos2;
 use crate::connection::Connections;
 use crate::delivery::{DeliveryHandler, LocalDelivery};
 use crate::ids::{PendingAckId, SessionHandle, SessionKey};
@@ -381,6 +382,38 @@ impl ForwardHandler<'_> {
         }
     }
 
+    /// Handles the release of a QoS 2 packet ID by the peer `from`. If the release was a hint, the
+    /// publisher may have reused the ID already. Subscribers are disconnected if that has cost them
+    /// a message.
+    pub(crate) fn receive_release(&self, from: NodeId, id: PublishId) {
+        let shared = self.shared;
+        let mut delivered = shared.delivered_qos2.lock();
+        let Some(epoch) = delivered.mistaken_epoch(id) else {
+            return delivered.release(id);
+        };
+        drop(delivered);
+        // Without hints, the PUBCOMP waits for this node, so only a client that breaks the protocol
+        // can reuse the ID. The record of a hint precedes `epoch`, and outlasts this batch.
+        let mut may_be_hint = true;
+        shared.control.view(&mut |view| {
+            let hints = view.local_node().and_then(|node| view.hints(node));
+            may_be_hint = view.revision() < epoch.revision()
+                || hints.is_some_and(|hints| hints.holders.contains(&from));
+        });
+        if may_be_hint {
+            tracing::warn!(
+                node = %from,
+                "a QoS 2 message was mistaken for a retransmission; disconnecting subscribers \
+                 without a persistent session"
+            );
+            // Forgetting the messages at once keeps further releases from repeating the event.
+            *shared.delivered_qos2.lock() = DeliveredQos2::default();
+            shared.mailboxes.broadcast(|| ReactorEvent::MessagesLost);
+        } else {
+            shared.delivered_qos2.lock().release(id);
+        }
+    }
+
     /// Returns why the message must not be delivered, if it is invalid. This node's packet size
     /// limit for clients is not applied: the publisher gets its ack regardless, so dropping a large
     /// message here would lose it silently.
@@ -571,7 +604,44 @@ fn peers_with_route(view: &ClusterView, filter: &TopicFilter) -> Vec<NodeId> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::SessionId;
+    use quorate_model::message_log::UnreleasedId;
+
     use super::*;
+    use crate::fixture::{Fixture, epoch, message};
+
+    #[test]
+    fn subscribers_are_told_of_a_message_that_was_taken_for_a_retransmission() {
+        let mut fixture = Fixture::new();
+        let mut delivery = LocalDelivery::new(fixture.turn.reactor(), 1);
+        let id = |revision| PublishId {
+            unreleased: UnreleasedId {
+                session: SessionId::new(1),
+                packet_id: 1,
+            },
+            epoch: epoch(revision),
+        };
+        for id in [id(10), id(20)] {
+            let earliest_epoch = epoch(10);
+            let transmission = Transmission { id, earliest_epoch };
+            let message = message(QoS::ExactlyOnce, b"equal");
+            delivery.deduplicate(&fixture.shared, transmission, &message);
+        }
+        let handler = ForwardHandler {
+            shared: &fixture.shared,
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+            delivery: &mut delivery,
+            forwarder: &mut Forwarder::new(),
+        };
+        let mailbox = &fixture.shared.mailboxes[0];
+        handler.receive_release(NodeId::new(3), id(20));
+        assert!(mailbox.is_empty());
+        handler.receive_release(NodeId::new(2), id(10));
+        let event = mailbox.take().events.pop_front();
+        assert!(matches!(event, Some(ReactorEvent::MessagesLost)));
+    }
 
     #[test]
     fn long_group_names_are_split_across_copies() {

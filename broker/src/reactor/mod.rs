@@ -1119,7 +1119,7 @@ impl Reactor {
                     self.forward_handler().receive(from, &received);
                     self.settle();
                 }
-                BatchEntry::Release(id) => self.shared.delivered_qos2.lock().release(id),
+                BatchEntry::Release(id) => self.forward_handler().receive_release(from, id),
             }
             !self.turn.is_over_budget()
         });
