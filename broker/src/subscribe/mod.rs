@@ -300,7 +300,7 @@ impl SubscribeHandler<'_> {
         // If the node is fenced, the cluster may have dropped its routes.
         let existing_route = match is_route_unconfirmed || self.turn.is_fenced() {
             true => None,
-            false => routes::existing_route(&filter, self.shared),
+            false => routes::existing_route(&filter, options.qos, self.shared),
         };
         let needs_route_command = existing_route.is_none();
         if needs_route_command {

@@ -5,9 +5,11 @@
 
 use std::num::NonZeroU32;
 
-use quorate_model::ids::Revision;
+use quorate_model::ids::{NodeId, Revision};
+use quorate_model::retained::QoS;
 use quorate_model::session::{SessionGrant, Subscription};
 use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 
@@ -96,16 +98,28 @@ pub(crate) fn record_route(filter: &TopicFilter, revision: Revision, shared: &Sh
     }
 }
 
-/// Returns a revision from which this node has had the route, or `None` if the view lacks it.
-pub(super) fn existing_route(filter: &TopicFilter, shared: &Shared) -> Option<Revision> {
+/// Returns a revision from which this node has had the route, or `None` if the view lacks it or it
+/// does not suffice for a subscription at `qos`.
+pub(super) fn existing_route(filter: &TopicFilter, qos: QoS, shared: &Shared) -> Option<Revision> {
     let mut view_revision = None;
     shared.control.view(&mut |view| {
         let local_node = view.local_node();
         let has_route = local_node.is_none_or(|node| view.has_route(node, filter));
-        view_revision = has_route.then(|| view.revision());
+        let is_sufficient = qos == QoS::AtMostOnce || !is_unlogged_on_several_nodes(view, filter);
+        view_revision = (has_route && is_sufficient).then(|| view.revision());
     });
     // The recorded revision is the higher one only if this node has moved to another cluster.
     Some(view_revision?.min(shared.recent_routes.revision(filter)))
+}
+
+/// A group is in this state if QoS 0 members added the later routes. Another local member with
+/// QoS 1 does not prove otherwise, because its `AddGroupRoute` may have been rejected.
+fn is_unlogged_on_several_nodes(view: &ClusterView, filter: &TopicFilter) -> bool {
+    let members = view.members();
+    let mut holders = members.filter(|member| view.has_route(member.id, filter));
+    filter.share_group().is_some()
+        && !view.has_route(NodeId::LOG, filter)
+        && holders.nth(1).is_some()
 }
 
 /// Removes a subscription from the router. If it was the filter's last live subscription on
