@@ -198,10 +198,6 @@ impl Connections {
         connections.map(|(_, connection)| connection.key).collect()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection> {
-        self.slots.iter().map(|(_, connection)| connection)
-    }
-
     pub(crate) const fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }

@@ -24,7 +24,7 @@
 
 use std::mem;
 
-use quorate_model::ids::Offset;
+use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::message_log::{FetchedMessage, MessageBatch};
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::{DeliveryOutcome, LogPosition};
@@ -155,6 +155,26 @@ impl LogReader {
         }
         checkpoint::checkpoint(session, sessions, &self.dispatched, turn);
         self.go_offline(session, sessions, turn);
+    }
+
+    /// Frees the messages that an offline session keeps for retransmission. They are read again
+    /// when it resumes. Its cursors already precede them, so no checkpoint is needed.
+    pub(crate) fn defer_inflight(
+        &mut self,
+        session: SessionKey,
+        sessions: &mut Sessions,
+        now: Timestamp,
+    ) {
+        let entry = &mut sessions[session];
+        let Some(persistent) = &mut entry.persistent else {
+            return;
+        };
+        persistent.assume_sent(&self.dispatched, now);
+        let deferred = entry.session.defer_inflight();
+        if let Some(window) = &mut persistent.replay {
+            window.rewind(&deferred);
+        }
+        self.rewind(session, &deferred, sessions);
     }
 
     /// Marks a persistent session as offline in the cluster, once it has no connection and its

@@ -1270,7 +1270,6 @@ impl Reactor {
             .choose(&shared, &self.connections, &self.sessions, now)
         {
             self.shed(session);
-            health.shed_clients.fetch_add(1, Ordering::Relaxed);
         }
         self.sessions.drops.report(now);
         health.answer_probe(self.turn.reactor());
@@ -1279,21 +1278,23 @@ impl Reactor {
         }
     }
 
-    /// Disconnects a client, and frees its buffers and the messages that are also in the log.
+    /// Disconnects the session's client, if any, and frees its buffers and the messages that are
+    /// also in the log.
     fn shed(&mut self, session: SessionHandle) {
-        let Some(entry) = self.sessions.resolve_mut(session) else {
-            return;
-        };
-        let Some(key) = entry.connection else {
-            return;
-        };
-        if let Some(persistent) = &mut entry.persistent {
-            persistent.assume_sent(self.log_reader.dispatched(), self.shared.clock.wall_now());
-            entry.session.defer_inflight_on_close();
+        let entry = self.sessions.resolve(session);
+        if let Some(key) = entry.and_then(|entry| entry.connection) {
+            self.evict(session, Loss::MemoryLimit);
+            self.write(key);
+            self.connections.reset_if_blocked(key);
+            let health = &self.shared.metrics.health;
+            health.shed_clients.fetch_add(1, Ordering::Relaxed);
         }
-        self.evict(session, Loss::MemoryLimit);
-        self.write(key);
-        self.connections.reset_if_blocked(key);
+        let entry = self.sessions.resolve(session);
+        if entry.is_some_and(|entry| !entry.session.is_attached()) {
+            let now = self.shared.clock.wall_now();
+            self.log_reader
+                .defer_inflight(session.key, &mut self.sessions, now);
+        }
     }
 
     /// Disconnects a client because of the messages held for it, which count as lost to `loss`.

@@ -9,9 +9,11 @@ use quorate_broker::{Condition, Health, MemoryUsage, Monitor};
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::FullDisk;
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
+use quorate_transport::ForwardHandler;
 
 use crate::support::{
     TestBroker, encode_all, message, persistent_connect, retained_message, wait_until,
@@ -25,6 +27,13 @@ fn single_reactor() -> TestBroker {
 
 fn health(broker: &TestBroker) -> &Health {
     &broker.broker().metrics().health
+}
+
+fn inflight_messages(broker: &TestBroker, client: &str) -> u64 {
+    let clients = vec![ClientId::new(client).unwrap()];
+    let reports = broker.control_plane.peers.describe_clients(clients);
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.unwrap().block_on(reports)[0].inflight
 }
 
 /// Reports that `percent` of 16 MiB is in use.
@@ -164,6 +173,39 @@ fn memory_pressure_sheds_the_largest_holder_which_loses_no_logged_message() {
         assert!(slow.expect_and_ack("t", payload).as_publish().duplicate);
     }
     slow.expect_nothing_pending();
+}
+
+#[test]
+fn memory_pressure_frees_the_unacknowledged_messages_of_an_offline_session() {
+    for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        let broker = single_reactor();
+        broker.control_plane.enable_message_log();
+        let connect = persistent_connect(Version::V5, "offline");
+        let mut subscriber = broker.subscriber_with(&connect, "t", qos);
+        let mut publisher = broker.client(Version::V5, "publisher");
+        let payloads = [1, 2, 3].map(|byte| vec![byte; 400_000]);
+        let packet_ids = payloads.each_ref().map(|payload| {
+            publisher.publish(&message("t", qos, payload));
+            subscriber.expect_message("t", payload).publish_id()
+        });
+        subscriber.disconnect();
+        broker.control_plane.wait_for_offline_session("offline");
+        assert_eq!(inflight_messages(&broker, "offline"), 3);
+        let mut monitor = broker.broker().monitor();
+        report_memory(&mut monitor, 75);
+        wait_until(|| inflight_messages(&broker, "offline") == 0);
+        assert_eq!(health(&broker).shed_clients.load(Relaxed), 0);
+
+        publisher.publish(&message("t", qos, b"later"));
+        let mut subscriber = broker.connect(&connect);
+        for (payload, packet_id) in payloads.iter().zip(packet_ids) {
+            let resent = subscriber.expect_message("t", payload);
+            assert!(resent.as_publish().duplicate);
+            assert_eq!(resent.publish_id(), packet_id);
+        }
+        let later = subscriber.expect_message("t", b"later");
+        assert!(!later.as_publish().duplicate);
+    }
 }
 
 #[test]

@@ -334,12 +334,21 @@ impl Session {
         (*drops != LateDrops::default()).then(|| std::mem::take(drops))
     }
 
-    /// Makes the end of the current connection free the log messages in flight, like the queued
-    /// ones. The caller must deliver them again as redeliveries.
-    pub fn defer_inflight_on_close(&mut self) {
-        if let Some(outbound) = &mut self.outbound {
-            outbound.defers_inflight = true;
-        }
+    /// Frees the log messages in flight, and returns the position of the first in each shard. The
+    /// caller must deliver them again as redeliveries.
+    ///
+    /// # Panics
+    /// If the session has a connection.
+    pub fn defer_inflight(&mut self) -> Vec<LogPosition> {
+        assert!(!self.is_attached(), "cannot defer: the session is in use");
+        let outbound = self.outbound.as_mut();
+        outbound.map_or_else(Vec::new, |outbound| outbound.defer_inflight())
+    }
+
+    /// The bytes that [`Self::defer_inflight`] would free.
+    pub fn deferrable_bytes(&self) -> usize {
+        let outbound = self.outbound.as_ref();
+        outbound.map_or(0, |outbound| outbound.deferrable_bytes())
     }
 
     /// The earliest timer deadline, at which the caller must pass in `Input::Tick`.

@@ -42,8 +42,6 @@ pub(super) struct Outbound {
     log_progress: LogProgress,
     /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
-    /// Whether the end of this connection defers the log messages in flight too.
-    pub(super) defers_inflight: bool,
     pub(super) late_drops: LateDrops,
 }
 
@@ -55,7 +53,6 @@ impl Outbound {
             aliases: OutboundAliases::default(),
             log_progress: LogProgress::default(),
             has_deferred: false,
-            defers_inflight: false,
             late_drops: LateDrops::default(),
         }
     }
@@ -205,14 +202,28 @@ impl Outbound {
     /// again. Returns the first removed position in each shard, where reading must resume.
     pub(super) fn defer_queued(&mut self) -> Vec<LogPosition> {
         self.has_deferred = false;
-        let mut deferred = self
+        let deferred = self
             .queue
             .take_unless(|queued| queued.log_position.is_none());
-        if std::mem::take(&mut self.defers_inflight) {
-            deferred.extend(self.inflight.take_unless(|entry| {
-                entry.outbound.log_position.is_none() || entry.outbound.message.is_none()
-            }));
-        }
+        self.defer(&deferred)
+    }
+
+    /// Like `defer_queued`, for the unconfirmed messages in flight. The client must be offline.
+    pub(super) fn defer_inflight(&mut self) -> Vec<LogPosition> {
+        let deferred = self.inflight.take_unless(|entry| {
+            entry.outbound.log_position.is_none() || entry.outbound.message.is_none()
+        });
+        self.defer(&deferred)
+    }
+
+    /// The bytes that `defer_inflight` would free.
+    pub(super) fn deferrable_bytes(&self) -> usize {
+        let messages = self.inflight.unconfirmed();
+        let logged = messages.filter(|outbound| outbound.log_position.is_some());
+        logged.map(OutboundMessage::memory_size).sum()
+    }
+
+    fn defer(&mut self, deferred: &[OutboundMessage]) -> Vec<LogPosition> {
         let positions = deferred.iter().filter_map(|queued| queued.log_position);
         for position in positions.clone() {
             self.log_progress.remove_outstanding(position);
