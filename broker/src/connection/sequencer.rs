@@ -6,6 +6,7 @@
 //! | PINGREQ, PUBACK, PUBREC, PUBCOMP | nothing |
 //! | PUBLISH | the queue; earlier SUBACKs and UNSUBACKs; at QoS 2 or under rules, the lease |
 //! | SUBSCRIBE, UNSUBSCRIBE | the queue; in a persistent session, earlier PUBACKs and PUBRECs |
+//! | SUBSCRIBE | also earlier SUBACKs, while `MAX_SUBSCRIBE_BYTES` await theirs |
 //! | UNSUBSCRIBE | also the delivery of what the session published to itself |
 //! | any other | the queue |
 //!
@@ -27,6 +28,9 @@ const MAX_CONNECTION_BYTES: usize = 256 * 1024;
 const MAX_REACTOR_BYTES: usize = 32 * 1024 * 1024;
 /// Charged per packet on top of its size, which bounds the work of draining a queue.
 const PACKET_OVERHEAD: usize = 256;
+/// Limits the memory of one connection's unanswered SUBSCRIBEs, which pile up while a node is
+/// unresponsive. It admits thousands of ordinary filters, and the last packet may exceed it.
+const MAX_SUBSCRIBE_BYTES: usize = 1024 * 1024;
 
 /// Bytes charged to all packet queues of a reactor.
 #[derive(Debug, Default)]
@@ -79,6 +83,8 @@ pub(crate) struct Sequencer {
     /// Number of SUBSCRIBE and UNSUBSCRIBE packets that are being processed and have not been
     /// answered yet. Those still in the queue are counted in `PacketQueue::changes`.
     pending_changes: u32,
+    /// The memory of the unanswered SUBSCRIBEs, including any that publishes may overtake.
+    subscribe_bytes: usize,
     /// The client has disconnected. The connection ends once the queue has drained.
     is_closed: bool,
     /// The connection is ending and its queue is being *flushed*: queued packets are released in
@@ -119,7 +125,9 @@ impl Sequencer {
             let follows_publish = (frame.is_subscription_change()
                 && barriers.has_unlogged_publishes)
                 || (frame.is_unsubscribe() && barriers.expects_echo);
-            follows_publish && !self.is_flushing
+            let is_subscribe = frame.is_subscription_change() && !frame.is_unsubscribe();
+            let is_over_limit = is_subscribe && self.subscribe_bytes >= MAX_SUBSCRIBE_BYTES;
+            (follows_publish || is_over_limit) && !self.is_flushing
         }
     }
 
@@ -159,6 +167,18 @@ impl Sequencer {
 
     pub(crate) const fn end_change(&mut self) {
         self.pending_changes -= 1;
+    }
+
+    pub(crate) const fn subscribe_bytes(&self) -> usize {
+        self.subscribe_bytes
+    }
+
+    pub(crate) const fn charge_subscribe(&mut self, bytes: usize) {
+        self.subscribe_bytes += bytes;
+    }
+
+    pub(crate) const fn release_subscribe(&mut self, bytes: usize) {
+        self.subscribe_bytes -= bytes;
     }
 
     /// Queues a packet. Returns false if there is no room. A DISCONNECT does not count against the

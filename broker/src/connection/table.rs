@@ -861,6 +861,20 @@ impl Connections {
         }
     }
 
+    /// Counts memory that a SUBSCRIBE of the connection holds until `release_subscribe` is called.
+    pub(crate) fn charge_subscribe(&mut self, key: ConnectionKey, bytes: usize) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.sequencer.charge_subscribe(bytes);
+        }
+    }
+
+    pub(crate) fn release_subscribe(&mut self, key: ConnectionKey, bytes: usize) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.sequencer.release_subscribe(bytes);
+            self.wake(key);
+        }
+    }
+
     pub(crate) fn wake(&mut self, key: ConnectionKey) {
         if self.get(key).is_some_and(Connection::has_waiting_packet)
             && self.woken.last() != Some(&key)

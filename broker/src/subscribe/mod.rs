@@ -145,6 +145,8 @@ impl SubscribeHandler<'_> {
             deadline: self.turn.now().plus_millis(timeout_ms),
             wait: None,
         });
+        let bytes = self.subscriptions.subscribes.get_mut(slot).memory_size();
+        self.connections.charge_subscribe(connection, bytes);
         let mut requests = subscribe.requests.iter();
         for request in requests.by_ref().take(FILTERS_PER_SLICE) {
             self.add_filter(session, slot, &request);
@@ -162,7 +164,7 @@ impl SubscribeHandler<'_> {
     fn add_filter(&mut self, session: SessionKey, subscribe: u32, request: &FilterRequest<'_>) {
         let pending = self.subscriptions.subscribes.get_mut(subscribe);
         let (subscription_id, filter) = (pending.subscription_id, pending.filters.len());
-        let slot = FilterSlot { subscribe, filter };
+        let (connection, slot) = (pending.connection, FilterSlot { subscribe, filter });
         let mut filter = self.add_subscription(session, request, subscription_id, slot);
         if filter.is_granted() {
             filter.is_open = true;
@@ -170,6 +172,8 @@ impl SubscribeHandler<'_> {
             let open_requests = &mut self.subscriptions.open_requests;
             open_requests.open(request, filter.survives_rejection);
         }
+        self.connections
+            .charge_subscribe(connection, filter.memory_size());
         self.subscriptions.subscribes.push_filter(subscribe, filter);
     }
 
@@ -564,6 +568,8 @@ impl SubscribeHandler<'_> {
         if mem::replace(&mut pending.stage, Stage::Answered) != Stage::Overtaken {
             self.connections.end_subscription_change(connection);
         }
+        self.connections
+            .release_subscribe(connection, pending.memory_size());
         if pending.effective_revision() > watermark {
             let timeouts = &shared.metrics.visibility_timeouts;
             timeouts.fetch_add(1, Ordering::Relaxed);

@@ -182,7 +182,7 @@ pub(super) enum Stage {
 }
 
 impl PendingSubscribe {
-    fn memory_size(&self) -> usize {
+    pub(super) fn memory_size(&self) -> usize {
         let filters = self.filters.iter().map(PendingFilter::memory_size);
         size_of::<Self>() + filters.sum::<usize>()
     }
@@ -285,7 +285,7 @@ impl PendingFilter {
         }
     }
 
-    fn memory_size(&self) -> usize {
+    pub(super) fn memory_size(&self) -> usize {
         size_of::<Self>() + size_of::<(Request, OpenRequest)>() + self.filter.as_str().len()
     }
 

@@ -17,8 +17,8 @@ use crate::proposals::FilterSlot;
 use crate::turn::FILTER_WORK;
 
 pub(super) const FILTERS_PER_SLICE: usize = 64;
-/// Up to this many unanswered packets, a client is not blamed for the reactor's pending ones.
-const MAX_EXEMPT_CHANGES: u32 = 16;
+/// A client whose unanswered SUBSCRIBEs hold at most this much is not blamed for the reactor's.
+const MAX_EXEMPT_BYTES: usize = 32 * 1024;
 
 /// The slot of a pending SUBSCRIBE or UNSUBSCRIBE.
 #[derive(Clone, Copy, Debug)]
@@ -45,9 +45,8 @@ impl SubscribeHandler<'_> {
         let has_many_pending = || {
             let connection = self.sessions[session].connection;
             let connection = connection.and_then(|key| self.connections.get(key));
-            connection.is_none_or(|connection| {
-                connection.sequencer.pending_changes() > MAX_EXEMPT_CHANGES
-            })
+            connection
+                .is_none_or(|connection| connection.sequencer.subscribe_bytes() > MAX_EXEMPT_BYTES)
         };
         self.shared.metrics.health.is_refusing()
             || self.subscriptions.subscribes.is_full()
