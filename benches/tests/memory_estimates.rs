@@ -6,8 +6,9 @@
 use quorate_benches::counting_allocator::CountingAllocator;
 use quorate_benches::state_fixture::StateFixture;
 use quorate_model::access::UserName;
-use quorate_model::ids::{Epoch, Revision, Timestamp};
+use quorate_model::ids::{Epoch, NodeId, Revision, Timestamp};
 use quorate_model::retained::{Message, QoS, RetainedOwner};
+use quorate_model::routing::LOGGED_GROUP_BYTES;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::Will;
 use quorate_model::session::{
@@ -39,6 +40,10 @@ fn assert_estimated(commands: impl Fn(usize, Revision) -> Vec<Command>) {
     let (state, view) = (fixture.state(), fixture.state().view());
     let estimate =
         view.route_bytes() + view.retained_bytes() + state.session_bytes() + state.will_bytes();
+    // The delivery state of logged groups is charged, but is not part of the cluster state.
+    let first_group = TopicFilter::new("$share/g/000000").unwrap();
+    let groups = ROWS * usize::from(view.has_route(NodeId::LOG, &first_group));
+    let estimate = estimate - (groups * LOGGED_GROUP_BYTES) as u64;
     assert!(
         (estimate / 4..=estimate * 4 / 3).contains(&real),
         "{real} bytes were estimated as {estimate}"

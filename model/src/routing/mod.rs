@@ -15,4 +15,4 @@ pub(crate) mod route_index;
 pub(crate) mod route_list;
 pub(crate) mod route_table;
 
-pub use route_table::route_bytes;
+pub use route_table::{LOGGED_GROUP_BYTES, route_bytes};

@@ -16,6 +16,9 @@ use crate::topic::index::trie_bytes;
 const ROUTE_BYTES: usize = 192;
 /// The further memory of a shared route: its pattern's map of groups, and the member list.
 const SHARED_ROUTE_BYTES: usize = 640;
+/// The delivery state of one logged group on a node that leads every shard and has members, for the
+/// default number of shards. It is charged to the group's `NodeId::LOG` route.
+pub const LOGGED_GROUP_BYTES: usize = 8 * 1024;
 
 /// All routes, partitioned by holder. Row order and digest (the hash that replicas compare) equal
 /// those of a single [`Table`] of all routes.
@@ -40,6 +43,11 @@ pub fn route_bytes(filter: &TopicFilter) -> usize {
     ROUTE_BYTES + shared + 2 * filter.as_str().len() + trie_bytes(filter.pattern())
 }
 
+fn row_bytes(key: &RouteKey) -> usize {
+    let is_logged_group = key.node == NodeId::LOG && key.filter.share_group().is_some();
+    route_bytes(&key.filter) + usize::from(is_logged_group) * LOGGED_GROUP_BYTES
+}
+
 impl RouteTable {
     pub(crate) fn len(&self) -> usize {
         self.partitions
@@ -52,7 +60,7 @@ impl RouteTable {
         self.digest
     }
 
-    /// The sum of [`route_bytes`] over all routes.
+    /// The sum of [`route_bytes`] over all routes, and [`LOGGED_GROUP_BYTES`] per logged group.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -78,7 +86,7 @@ impl RouteTable {
 
     pub(crate) fn insert(&mut self, key: RouteKey, incarnation: Incarnation) {
         let partition = self.partitions.entry(key.node).or_default();
-        let (old_digest, size) = (partition.rows.digest(), route_bytes(&key.filter));
+        let (old_digest, size) = (partition.rows.digest(), row_bytes(&key));
         if partition.rows.insert(key, incarnation).is_none() {
             partition.bytes += size;
             self.bytes += size;
@@ -91,7 +99,7 @@ impl RouteTable {
         let Some(partition) = self.partitions.get_mut(&key.node) else {
             return;
         };
-        let (old_digest, size) = (partition.rows.digest(), route_bytes(&key.filter));
+        let (old_digest, size) = (partition.rows.digest(), row_bytes(key));
         if partition.rows.remove(key).is_some() {
             partition.bytes -= size;
             self.bytes -= size;
@@ -132,10 +140,7 @@ impl RouteTable {
         let (mut digest, mut bytes) = (Digest::EMPTY, 0);
         for partition in self.partitions.values() {
             partition.rows.validate();
-            let sizes = partition
-                .rows
-                .iter()
-                .map(|(key, _)| route_bytes(&key.filter));
+            let sizes = partition.rows.iter().map(|(key, _)| row_bytes(key));
             assert_eq!(partition.bytes, sizes.sum::<usize>());
             digest = digest.with(partition.rows.digest());
             bytes += partition.bytes;

@@ -35,6 +35,7 @@ pub(super) fn add_group_route(tx: &mut Transaction<'_>, filter: &TopicFilter) ->
         + group.as_str().len()
         + PersistentSubscription::size(&group, filter);
     if must_create {
+        quotas::check_new_group(tx, filter)?;
         quotas::check_session_growth(tx, None, &group, size)?;
     }
     routes_and_retained::add_route(tx, filter)?;

@@ -2,9 +2,10 @@
 //! the usage up to date as rows come and go.
 
 use crate::access::UserName;
+use crate::ids::NodeId;
 use crate::limits::{Resource, Scope};
 use crate::quota::{Exceeded, SMALL_USAGE_BYTES};
-use crate::routing::route_bytes;
+use crate::routing::{LOGGED_GROUP_BYTES, route_bytes};
 use crate::session::client_id::ClientId;
 use crate::session::will::Will;
 use crate::session::{
@@ -30,6 +31,13 @@ pub(super) fn check(tx: &Transaction<'_>, command: &Command) -> Result<(), Excee
 /// principals' shares.
 pub(super) fn check_route(tx: &Transaction<'_>, filter: &TopicFilter) -> Result<(), Exceeded> {
     let total = tx.view.route_bytes() + route_bytes(filter) as u64;
+    (tx.view.quotas()).check(Resource::RouteBytes, Scope::Ceiling, total)
+}
+
+/// Checks that the ceiling on routes has room for one more logged group and its two routes.
+pub(super) fn check_new_group(tx: &Transaction<'_>, filter: &TopicFilter) -> Result<(), Exceeded> {
+    let growth = LOGGED_GROUP_BYTES + 2 * route_bytes(filter);
+    let total = tx.view.route_bytes() + growth as u64;
     (tx.view.quotas()).check(Resource::RouteBytes, Scope::Ceiling, total)
 }
 
@@ -80,6 +88,9 @@ fn check_subscription(
     if needs_routes && previous.is_none_or(|previous| previous.params.qos < subscription.params.qos)
     {
         check_route(tx, filter)?;
+    }
+    if is_logged_for_group(filter, subscription.params) && !tx.view.has_route(NodeId::LOG, filter) {
+        check_new_group(tx, filter)?;
     }
     if previous.is_some() {
         return Ok(());

@@ -5,6 +5,7 @@ use super::*;
 use crate::access::WillAuthor;
 use crate::limits::{Resource, Scope};
 use crate::quota::Quotas;
+use crate::routing::LOGGED_GROUP_BYTES;
 use crate::session::will::Will;
 
 const MIB: u64 = 1 << 20;
@@ -181,4 +182,27 @@ fn routes_have_a_ceiling() {
     let mut cluster = cluster_with(|quotas| quotas.route_bytes = 1_000);
     let filled = fill(&mut cluster, |number| add_route(&number.to_string()));
     assert_eq!(filled, (5, Resource::RouteBytes, Scope::Ceiling));
+}
+
+#[test]
+fn logged_groups_are_charged_for_their_delivery_state() {
+    let group = |number: usize| format!("$share/g/{number}");
+    let add_group_route = |number| Command::AddGroupRoute {
+        filter: filter(&group(number)),
+    };
+    for is_persistent in [false, true] {
+        // With their routes, two groups fit.
+        let ceiling = 3 * LOGGED_GROUP_BYTES as u64 + 2_000;
+        let mut cluster = cluster_with(|quotas| quotas.route_bytes = ceiling);
+        let epoch = cluster.grant(1, "a", session(None, 60)).epoch;
+        for number in 0..3 {
+            cluster.execute(2, 1, add_group_route(number));
+        }
+        let filled = fill(&mut cluster, |number| match is_persistent {
+            true => subscribe("a", epoch, &group(number), QoS::AtLeastOnce),
+            false => add_group_route(number),
+        });
+        assert_eq!(filled, (2, Resource::RouteBytes, Scope::Ceiling));
+        cluster.snapshot_round_trip();
+    }
 }
