@@ -11,7 +11,8 @@ section! {
     /// The values of the leading core apply to all nodes, so use the same values on all cores.
     pub struct QuotasConfig {
         /// Maximum size of all routes, which every node holds. A route is a topic filter and a node
-        /// that subscribes to it. Further subscriptions are refused.
+        /// that subscribes to it. A shared subscription that is served from the message log counts
+        /// 8KB more. Further subscriptions are refused.
         #[key(size(1..=u64::MAX), default = "4GB")]
         pub max_route_bytes: ByteSize,
 

@@ -16,8 +16,8 @@ use crate::topic::index::trie_bytes;
 const ROUTE_BYTES: usize = 192;
 /// The further memory of a shared route: its pattern's map of groups, and the member list.
 const SHARED_ROUTE_BYTES: usize = 640;
-/// The delivery state of one logged group on a node that leads every shard and has members, for the
-/// default number of shards. It is charged to the group's `NodeId::LOG` route.
+/// The delivery state of one logged group on a node that has members and leads all four shards.
+/// It is charged to the group's `NodeId::LOG` route.
 pub const LOGGED_GROUP_BYTES: usize = 8 * 1024;
 
 /// All routes, partitioned by holder. Row order and digest (the hash that replicas compare) equal
