@@ -198,10 +198,6 @@ impl Connections {
         connections.map(|(_, connection)| connection.key).collect()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection> {
-        self.slots.iter().map(|(_, connection)| connection)
-    }
-
     pub(crate) const fn is_empty(&self) -> bool {
         self.slots.is_empty()
     }
@@ -861,6 +857,20 @@ impl Connections {
     pub(crate) fn end_subscription_change(&mut self, key: ConnectionKey) {
         if let Some(connection) = lookup(&mut self.slots, key) {
             connection.sequencer.end_change();
+            self.wake(key);
+        }
+    }
+
+    /// Counts memory that a SUBSCRIBE of the connection holds until `release_subscribe` is called.
+    pub(crate) fn charge_subscribe(&mut self, key: ConnectionKey, bytes: usize) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.sequencer.charge_subscribe(bytes);
+        }
+    }
+
+    pub(crate) fn release_subscribe(&mut self, key: ConnectionKey, bytes: usize) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.sequencer.release_subscribe(bytes);
             self.wake(key);
         }
     }

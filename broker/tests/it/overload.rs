@@ -9,9 +9,11 @@ use quorate_broker::{Condition, Health, MemoryUsage, Monitor};
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::FullDisk;
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
+use quorate_transport::ForwardHandler;
 
 use crate::support::{
     TestBroker, encode_all, message, persistent_connect, retained_message, wait_until,
@@ -25,6 +27,13 @@ fn single_reactor() -> TestBroker {
 
 fn health(broker: &TestBroker) -> &Health {
     &broker.broker().metrics().health
+}
+
+fn inflight_messages(broker: &TestBroker, client: &str) -> u64 {
+    let clients = vec![ClientId::new(client).unwrap()];
+    let reports = broker.control_plane.peers.describe_clients(clients);
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.unwrap().block_on(reports)[0].inflight
 }
 
 /// Reports that `percent` of 16 MiB is in use.
@@ -104,6 +113,30 @@ fn connect_overtakes_floods_of_subscriptions() {
 }
 
 #[test]
+fn subscribes_wait_while_too_many_of_their_connection_are_unanswered() {
+    // The first 21 reach the limit of 1 MiB, and the others fit into the packet queue.
+    const SUBSCRIBES: u16 = 23;
+    let broker = single_reactor();
+    let control_plane = &broker.control_plane;
+    let [mut flooder, mut other] = ["flooder", "other"].map(|id| broker.client(Version::V5, id));
+    control_plane.hold_watermark();
+    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+    for id in 1..=SUBSCRIBES {
+        let filter = format!("{id}/{}", "x".repeat(50_000));
+        flooder.send_subscribe(id, &[(filter.as_str(), options)]);
+    }
+    flooder.expect_nothing_pending();
+    // This route commits after every route that the flooder has caused so far.
+    other.subscribe_to("t", QoS::AtMostOnce);
+    assert_eq!(control_plane.route_count(), 21 + 1);
+    control_plane.release_watermark();
+    for _ in 0..SUBSCRIBES {
+        // The packet ID and the empty properties precede the reason code.
+        assert_eq!(flooder.receive().body[3..], [1]);
+    }
+}
+
+#[test]
 fn large_subscription_changes_keep_their_order() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");
@@ -164,6 +197,39 @@ fn memory_pressure_sheds_the_largest_holder_which_loses_no_logged_message() {
         assert!(slow.expect_and_ack("t", payload).as_publish().duplicate);
     }
     slow.expect_nothing_pending();
+}
+
+#[test]
+fn memory_pressure_frees_the_unacknowledged_messages_of_an_offline_session() {
+    for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        let broker = single_reactor();
+        broker.control_plane.enable_message_log();
+        let connect = persistent_connect(Version::V5, "offline");
+        let mut subscriber = broker.subscriber_with(&connect, "t", qos);
+        let mut publisher = broker.client(Version::V5, "publisher");
+        let payloads = [1, 2, 3].map(|byte| vec![byte; 400_000]);
+        let packet_ids = payloads.each_ref().map(|payload| {
+            publisher.publish(&message("t", qos, payload));
+            subscriber.expect_message("t", payload).publish_id()
+        });
+        subscriber.disconnect();
+        broker.control_plane.wait_for_offline_session("offline");
+        assert_eq!(inflight_messages(&broker, "offline"), 3);
+        let mut monitor = broker.broker().monitor();
+        report_memory(&mut monitor, 75);
+        wait_until(|| inflight_messages(&broker, "offline") == 0);
+        assert_eq!(health(&broker).shed_clients.load(Relaxed), 0);
+
+        publisher.publish(&message("t", qos, b"later"));
+        let mut subscriber = broker.connect(&connect);
+        for (payload, packet_id) in payloads.iter().zip(packet_ids) {
+            let resent = subscriber.expect_message("t", payload);
+            assert!(resent.as_publish().duplicate);
+            assert_eq!(resent.publish_id(), packet_id);
+        }
+        let later = subscriber.expect_message("t", b"later");
+        assert!(!later.as_publish().duplicate);
+    }
 }
 
 #[test]
