@@ -53,14 +53,8 @@ fn add_offline_session(fixture: &mut StateFixture, index: usize) {
         received: Vec::new(),
     });
     let request = SessionRequest {
-        expected: None,
-        clean_start: false,
-        expiry_s: EXPIRY_S,
-        user: None,
-        adopts_anonymous: false,
-        will: None,
         cursors: cursors.collect(),
-        has_local_state: false,
+        ..SessionRequest::new(None, EXPIRY_S)
     };
     fixture.apply_commands(vec![Command::ClaimSession {
         client: client.clone(),

@@ -66,14 +66,9 @@ fn client(row: usize) -> ClientId {
 
 fn claim(row: usize, will: Option<Will>) -> Command {
     let request = SessionRequest {
-        expected: None,
-        clean_start: false,
-        expiry_s: 60,
         user: UserName::new(format!("{row:06}")).ok(),
-        adopts_anonymous: false,
         will,
-        cursors: Vec::new(),
-        has_local_state: false,
+        ..SessionRequest::new(None, 60)
     };
     let client = client(row);
     Command::ClaimSession { client, request }

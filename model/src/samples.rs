@@ -144,14 +144,8 @@ pub(crate) fn cursor(shard: u8, next: u64, received: &[u64]) -> Cursor {
 /// Resumes a session, or creates one at offset 5 of shard 0.
 pub(crate) fn session(expected: Option<Epoch>, expiry_s: u32) -> SessionRequest {
     SessionRequest {
-        expected,
-        clean_start: false,
-        expiry_s,
-        user: None,
-        adopts_anonymous: false,
-        will: None,
         cursors: vec![cursor(0, 5, &[])],
-        has_local_state: false,
+        ..SessionRequest::new(expected, expiry_s)
     }
 }
 

@@ -226,6 +226,20 @@ impl Cursor {
 }
 
 impl SessionRequest {
+    /// An anonymous request to resume or create a session, without a will or cursors.
+    pub const fn new(expected: Option<Epoch>, expiry_s: u32) -> Self {
+        Self {
+            expected,
+            clean_start: false,
+            expiry_s,
+            user: None,
+            adopts_anonymous: false,
+            will: None,
+            cursors: Vec::new(),
+            has_local_state: false,
+        }
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         let cursors = self.cursors.iter().map(Cursor::bytes);
         let user = self.user.as_ref().map_or(0, |user| user.as_str().len());

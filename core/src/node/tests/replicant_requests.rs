@@ -216,14 +216,8 @@ fn claim_session(client: &ClientId) -> Command {
     Command::ClaimSession {
         client: client.clone(),
         request: SessionRequest {
-            expected: None,
             clean_start: true,
-            expiry_s: 60,
-            user: None,
-            adopts_anonymous: false,
-            will: None,
-            cursors: Vec::new(),
-            has_local_state: false,
+            ..SessionRequest::new(None, 60)
         },
     }
 }

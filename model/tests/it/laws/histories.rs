@@ -428,14 +428,8 @@ fn subject() -> impl Strategy<Value = BanSubject> {
 
 fn session_request(expected: Option<Epoch>, will: Option<Will>) -> SessionRequest {
     SessionRequest {
-        expected,
-        clean_start: false,
-        expiry_s: 5,
-        user: None,
-        adopts_anonymous: false,
         will,
-        cursors: Vec::new(),
-        has_local_state: false,
+        ..SessionRequest::new(expected, 5)
     }
 }
 
