@@ -9,7 +9,6 @@ mod admin_api;
 mod exactly_once;
 mod failover_clients;
 mod faults;
-mod hints;
 mod ownership;
 mod partitions;
 mod rejected_replicants;
@@ -103,7 +102,7 @@ fn traffic_survives_a_replicant_crash() {
 }
 
 #[test]
-fn paused_replicant_blocks_no_publisher() {
+fn paused_replicant_recovers_from_a_flood() {
     with_cluster(|cluster| faults::replicant_pause(cluster));
 }
 

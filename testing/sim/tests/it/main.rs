@@ -1,12 +1,14 @@
 //! Integration tests of the simulator, linked as one binary.
 //!
 //! The `*_seeds` modules expect runs of each scenario to pass, and `mutants` expects them to detect
-//! deliberate bugs. `bootstrap` simulates the bootstrap state machine without the engine.
+//! deliberate bugs. `hints` runs scripted plans. `bootstrap` simulates the bootstrap state machine
+//! without the engine.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod bootstrap;
 mod full_cluster_seeds;
+mod hints;
 mod membership_seeds;
 mod mutants;
 mod raft_seeds;

@@ -10,6 +10,8 @@ use crate::scenarios::full_cluster::event::{Event, MemberStatus, Observation, no
 
 /// MQTT 5 DISCONNECT reason code "Session taken over".
 const SESSION_TAKEN_OVER: u8 = 0x8e;
+/// MQTT 5 DISCONNECT reason code "Use another server".
+const USE_ANOTHER_SERVER: u8 = 0x9c;
 
 #[derive(Debug, Default)]
 pub struct Record {
@@ -38,6 +40,8 @@ impl Record {
                 event.clone()
             }
             Observation::ClosedByBroker { connection, reason } => {
+                coverage.count("closed by a broker");
+                coverage.add("redirects", u64::from(*reason == Some(USE_ANOTHER_SERVER)));
                 coverage.add("takeovers", u64::from(*reason == Some(SESSION_TAKEN_OVER)));
                 history::Event::ConnectionLost {
                     connection: *connection,
