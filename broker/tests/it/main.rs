@@ -16,6 +16,7 @@
 //! - `reactors`: a broker with several event-loop threads.
 //! - `replays`: bulk deliveries of retained or retransmitted messages.
 //! - `retained_order`: races between publishing a retained message and subscribing to its topic.
+//! - `tail_batches`: a read of the message log that takes several turns to deliver.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -40,4 +41,5 @@ mod replays;
 mod retained_order;
 mod smoke;
 mod support;
+mod tail_batches;
 mod transports;

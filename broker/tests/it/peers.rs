@@ -15,9 +15,10 @@ use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::state::change::Change;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::packet::{Packet, SubscriptionOptions};
+use quorate_mqtt::packet::{Packet, RetainHandling, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use quorate_test_support::transport::{Node, NodeBuilder, SECOND, new_ca, node_name};
@@ -28,8 +29,8 @@ use quorate_transport::{
 use tokio::time::Instant;
 
 use crate::support::{
-    Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, clean_start_connect, connect_client,
-    message, numbered_message, open_client, retained_message,
+    Client, LocalControlPlane, SHORT_TIMEOUT, TEST_TIMEOUT, TestBroker, clean_start_connect,
+    connect_client, message, numbered_message, open_client, retained_message, wait_until,
 };
 
 /// Passes incoming one-way streams from the cluster transport to the broker.
@@ -280,6 +281,73 @@ async fn retained_read_waits_for_a_barrier_and_write_for_no_node() {
     cluster.control_plane.resume_commits();
     expect_suback(&mut second, 1);
     second.expect_and_ack("t", b"new");
+}
+
+/// The barrier follows the last slice of a large SUBSCRIBE. If the timeout comes first, a filter
+/// whose route exists must not be granted, because its retained messages could be outdated.
+#[tokio::test(flavor = "multi_thread")]
+async fn subscribe_that_times_out_between_slices_does_not_skip_its_barrier() {
+    let mut config = TestBroker::default_config();
+    config.timing.failover_timeout = SHORT_TIMEOUT;
+    let cluster = TestCluster::with_config(config);
+    let [mut holder, mut client] = ["holder", "client"].map(|id| cluster.client(id, false));
+    holder.subscribe_to("t", QoS::AtMostOnce);
+    holder.subscribe_to("live", QoS::AtMostOnce);
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
+    let without_retained = SubscriptionOptions {
+        retain_handling: RetainHandling::Never,
+        ..options
+    };
+    // The new routes congest the proposal queue, which delays the last slice beyond the timeout.
+    let new_filters: Vec<String> = (0..20_000).map(|index| index.to_string()).collect();
+    let mut requests = vec![("live", without_retained), ("t", options)];
+    requests.extend(new_filters.iter().map(|filter| (filter.as_str(), options)));
+    cluster.control_plane.pause_commits();
+    let mut expected = vec![ReasonCode::UnspecifiedError; requests.len()];
+    expected[0] = ReasonCode::Success;
+    assert_eq!(client.subscribe(&requests), expected);
+
+    cluster.control_plane.commit(retain_command(b"new"));
+    cluster.control_plane.resume_commits();
+    wait_until(|| cluster.control_plane.route_count() == 2);
+    client.publish_and_ping(&message("t", QoS::AtMostOnce, b"not subscribed"));
+    client.subscribe_to("t", QoS::AtMostOnce);
+    client.expect_message("t", b"new");
+    client.expect_nothing_pending();
+}
+
+/// Node 2 never responds and is never marked down, so only hinted handoff can end the wait.
+#[tokio::test(flavor = "multi_thread")]
+async fn flood_for_an_unresponsive_node_blocks_no_publisher() {
+    const LAST_ID: u16 = 161;
+    let cluster = TestCluster::start();
+    let control_plane = &cluster.control_plane;
+    control_plane.add_remote_node();
+    let filter = TopicFilter::new("remote").unwrap();
+    control_plane.commit_as_remote(Command::AddRoute { filter });
+    let [mut flooder, mut publisher, mut subscriber] =
+        ["flooder", "publisher", "subscriber"].map(|id| cluster.client(id, false));
+    subscriber.subscribe_to("local", QoS::AtLeastOnce);
+
+    // The PUBACK waits until the cluster has recorded that this node holds hints.
+    control_plane.pause_commits();
+    flooder.send_publish(&message("remote", QoS::AtLeastOnce, b"first"));
+    control_plane.wait_for_pending_proposals(1);
+    flooder.expect_nothing_pending();
+    let flood = std::thread::spawn(move || {
+        // 40 MiB in total: several times the amount at which a responsive peer causes backpressure.
+        let payload = vec![0; 256 * 1024];
+        for id in 2..=LAST_ID {
+            flooder.send_publish(&numbered_message(id, "remote", QoS::AtLeastOnce, &payload));
+        }
+        (1..=LAST_ID).for_each(|id| flooder.expect_puback(id));
+    });
+    for number in 0..100 {
+        publisher.publish(&message("local", QoS::AtLeastOnce, &[number]));
+        subscriber.expect_and_ack("local", &[number]);
+    }
+    control_plane.resume_commits();
+    flood.join().unwrap();
 }
 
 /// A command that retains a QoS 0 message on the topic `t`.

@@ -1,6 +1,8 @@
-//! Tests of cancelled and refused joins, a changed cluster name, and shutdown.
+//! Tests of cancelled and refused joins, a changed cluster name, shutdown and restart.
 
 use quorate_model::cluster::member::Roles;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::command::Command;
 
 use super::support::*;
 use crate::{JoinError, LeaveError, MembershipState, OperationError, Phase};
@@ -139,4 +141,31 @@ async fn core_with_clients_marks_itself_down_on_shutdown() {
     other.shutdown().await;
     assert_eq!(count_up(), 1);
     member.shutdown().await;
+}
+
+/// An entry releases a thousand orphans, and nothing else commits entries in an idle cluster.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_commits_barriers_until_all_orphans_are_released() {
+    const CLIENTS: usize = 15_000;
+    let machine = TestMachine::with_roles("seed", Roles::Both);
+    let node = start_single_node(&machine).await;
+    let claims = (0..CLIENTS).map(|number| Command::Claim {
+        client: ClientId::new(number.to_string()).unwrap(),
+        expected_epoch: None,
+    });
+    let core = node.core().unwrap();
+    let claimed_at = core.propose_many(claims.collect()).await.unwrap().revision;
+    assert_eq!(core.read_local(|state| state.owner_count()), CLIENTS);
+    drop(core);
+    node.shutdown().await;
+
+    let node = start_single_node(&machine).await;
+    let core = node.core().unwrap();
+    wait_until("the clients of the first incarnation are released", || {
+        core.read_local(|state| {
+            state.revision() > claimed_at && state.owner_count() == 0 && !state.has_orphans()
+        })
+    })
+    .await;
+    node.shutdown().await;
 }
