@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod files;
+mod guarantees;
 mod ignored_tests;
 mod layers;
 mod modules;
