@@ -13,18 +13,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::cluster::authority::SecretKey;
-use quorate_model::cluster::candidate::Candidate;
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::LogLayout;
 use quorate_model::state::ClusterState;
-use quorate_transport::admission::{
-    AdmissionClient, AdmissionError, AdmissionGrant, Applicant, join_targets,
-};
-use quorate_transport::{JoinConnectionError, JoinToken, NodeKey};
+use quorate_transport::admission::{AdmissionError, AdmissionGrant, Applicant};
+use quorate_transport::{JoinToken, NodeKey};
 use tokio::sync::Notify;
 
+use crate::lifecycle::application::Application;
 use crate::lifecycle::driver::Lifecycle;
-use crate::local::context::{NodeContext, NodeSettings};
+use crate::local::context::NodeContext;
 use crate::local::identity::{MemberStage, Membership, MembershipState, PendingJoin};
 use crate::local::identity_store::IdentityStore;
 use crate::local::platform::FaultPoint;
@@ -309,33 +307,19 @@ impl Joiner {
             seed_addresses
                 .extend(discovered.filter(|address| !pending.seed_addresses.contains(address)));
         }
-        let mut targets = join_targets(
-            &seed_addresses,
-            &pending.cores,
-            &settings.transport.dial_overrides,
-        );
-        let target = targets.swap_remove(attempt % targets.len());
-        let (token, candidate) = (parse_token(pending)?, build_candidate(settings, pending)?);
+        let token = parse_token(pending)?;
+        let application =
+            Application::new(&self.context, pending.node, settings.roles, &pending.key)?;
         let applicant = Applicant {
-            environment: &settings.environment,
-            transport: &settings.transport,
             cookie: settings.cookie.as_ref(),
-            replicant_secret: None,
-            external_credentials: settings.pki.as_ref(),
             token: token.as_ref(),
-            former_credentials: None,
-            candidate: &candidate,
-            key: &pending.key,
             own_id: self.identity.membership().map(|membership| membership.node),
             expected_cluster: pending.cluster,
-            now: self.context.clock.now(),
+            ..application.applicant()
         };
-        let socket = self.context.platform.bind_for_join();
-        let socket = socket.map_err(|error| AdmissionError::Connection {
-            core: target.name.clone(),
-            error: JoinConnectionError::Endpoint(error.to_string()),
-        })?;
-        let client = AdmissionClient::connect(applicant, target, socket).await?;
+        let client = application
+            .connect(applicant, &seed_addresses, &pending.cores, attempt)
+            .await?;
         let known_cores = client.list_cores().await?;
         // This node may have gained data or members since the join started. Unless an earlier
         // attempt may already have been admitted, check for that now: failing after admission would
@@ -430,21 +414,6 @@ fn parse_token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionErro
         text.parse::<JoinToken>()
     });
     Ok(token.transpose()?)
-}
-
-fn build_candidate(
-    settings: &NodeSettings,
-    pending: &PendingJoin,
-) -> Result<Candidate, AdmissionError> {
-    let key = NodeKey::restore(pending.key.as_bytes())?;
-    Ok(Candidate {
-        id: pending.node,
-        name: settings.name.clone(),
-        roles: settings.roles,
-        key: *key.public().bytes(),
-        addresses: settings.advertise.clone(),
-        version: settings.version.clone(),
-    })
 }
 
 /// Summarises the user data that a join would discard, or returns `None` if there is none.

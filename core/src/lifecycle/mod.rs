@@ -9,10 +9,12 @@
 //! - `registration`: registers an incarnation with the cluster and detects its end.
 //! - `leader_logging`: logs leader changes and loss of the leader.
 //! - `driver`: `Lifecycle`, which owns the current incarnation and reacts to its end.
+//! - `application`: connects to a core to request admission.
 //! - `join`, `leave`: this core's side of a join or leave.
 //! - `repair`: rejoins under a new node ID when a store is damaged.
 
 pub(crate) mod active_member;
+mod application;
 pub(crate) mod driver;
 pub(crate) mod join;
 mod leader_logging;

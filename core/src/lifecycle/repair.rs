@@ -7,15 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::rules::JoinRefusal;
 use quorate_model::ids::NodeId;
 use quorate_model::state::reply::Rejection;
-use quorate_transport::admission::{
-    AdmissionClient, AdmissionError, AdmissionGrant, AdmissionRefusal, Applicant, join_targets,
-};
-use quorate_transport::{Credentials, JoinConnectionError, NodeKey};
+use quorate_transport::Credentials;
+use quorate_transport::admission::{AdmissionError, AdmissionGrant, AdmissionRefusal, Applicant};
 
+use crate::lifecycle::application::Application;
 use crate::lifecycle::driver::Lifecycle;
 use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
@@ -122,39 +120,17 @@ impl Repairer {
         let discovered = discovery.and_then(|discovery| discovery.addresses().borrow().clone());
         let mut discovered = discovered.unwrap_or_default();
         discovered.retain(|address| !settings.advertise.contains(address));
-        let overrides = &settings.transport.dial_overrides;
-        let mut targets = join_targets(&discovered, &former.peers, overrides);
-        let target = targets.swap_remove(attempt % targets.len());
         let key = &former.credentials.key;
-        let node_key = NodeKey::restore(key.as_bytes()).map_err(AdmissionError::from)?;
-        let candidate = Candidate {
-            id: node,
-            name: settings.name.clone(),
-            roles: former.roles,
-            key: *node_key.public().bytes(),
-            addresses: settings.advertise.clone(),
-            version: settings.version.clone(),
-        };
+        let application = Application::new(&self.context, node, former.roles, key)?;
         let applicant = Applicant {
-            environment: &settings.environment,
-            transport: &settings.transport,
-            cookie: None,
-            replicant_secret: None,
-            external_credentials: settings.pki.as_ref(),
-            token: None,
             former_credentials: Some(credentials),
-            candidate: &candidate,
-            key,
             own_id: Some(former.node),
             expected_cluster: Some(former.cluster),
-            now: self.context.clock.now(),
+            ..application.applicant()
         };
-        let socket = self.context.platform.bind_for_join();
-        let socket = socket.map_err(|error| AdmissionError::Connection {
-            core: target.name.clone(),
-            error: JoinConnectionError::Endpoint(error.to_string()),
-        })?;
-        let client = AdmissionClient::connect(applicant, target, socket).await?;
+        let client = application
+            .connect(applicant, &discovered, &former.peers, attempt)
+            .await?;
         // A core responds with the list only if the cluster can replace this node now.
         client.list_cores().await?;
         // Admission removes the old ID. If a restart used that ID again, the node would conclude
