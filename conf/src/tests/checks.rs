@@ -86,6 +86,25 @@ fn discovery_requires_cookie_and_bootstrap_requires_discovery() {
     );
 }
 
+#[test]
+fn core_that_names_other_cores_requires_discovery() {
+    for (key, value) in [
+        ("cluster.static.seeds", "core1@10.0.0.1"),
+        ("cluster.dns.name", "cores.example.com"),
+        ("cluster.etcd.server", "http://etcd:2379"),
+        ("cluster.k8s.service_name", "cores"),
+    ] {
+        assert_rejected(
+            &[&format!("{key}={value}")],
+            &format!(
+                "{key}: the `manual` strategy ignores this key, so a new core would form its own \
+                 cluster (--set {key})"
+            ),
+            "set cluster.discovery_strategy, or remove this key",
+        );
+    }
+}
+
 /// The keys of a discovery strategy are validated even when that strategy is not selected.
 #[test]
 fn invalid_strategy_values_are_rejected() {

@@ -14,6 +14,13 @@ use crate::sections::discovery::{Discovery, EtcdConfig};
 use crate::sections::schema::entry_path;
 use crate::sections::transport::TransportConfig;
 
+const KEYS_THAT_LOCATE_CORES: [&str; 4] = [
+    "cluster.static.seeds",
+    "cluster.dns.name",
+    "cluster.etcd.server",
+    "cluster.k8s.service_name",
+];
+
 pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     check_discovery(config, findings);
     check_shared_secrets(config, findings);
@@ -58,6 +65,16 @@ fn check_discovery(config: &Config, findings: &mut Findings<'_>) {
             "the `manual` strategy cannot discover other cores to form a cluster with",
             "set cluster.discovery_strategy, or remove this key to form a single-core cluster",
         );
+    }
+    // Such a core would form a second cluster whenever it starts with an empty data directory.
+    for key in KEYS_THAT_LOCATE_CORES {
+        if is_manual && roles.is_core() && findings.origins.contains(key) {
+            findings.reject(
+                key,
+                "the `manual` strategy ignores this key, so a new core would form its own cluster",
+                "set cluster.discovery_strategy, or remove this key",
+            );
+        }
     }
     // Cores that discover each other authenticate with the cookie, and multicast discovery derives
     // its keys from the shared secrets. With the other strategies, a replicant can use a token.
