@@ -35,6 +35,8 @@ use crate::upstream::Upstream;
 use crate::view::View;
 
 const TRANSPORT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Applies without a lease, when connections to unreachable cores would use up the whole timeout.
+const FENCED_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
 const BIND_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long to retry binding: QUIC keeps the previous socket open for a few round trips after
 /// shutdown.
@@ -150,7 +152,11 @@ impl Lifecycle {
         let transport = self.upstream.disconnect();
         self.status.update_readiness();
         if let Some(transport) = transport {
-            transport.shutdown(TRANSPORT_SHUTDOWN_TIMEOUT).await;
+            let timeout = match self.status.has_lease_lapsed() {
+                true => FENCED_SHUTDOWN_TIMEOUT,
+                false => TRANSPORT_SHUTDOWN_TIMEOUT,
+            };
+            transport.shutdown(timeout).await;
         }
     }
 

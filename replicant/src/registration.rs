@@ -76,7 +76,8 @@ impl Registration {
     pub(crate) async fn deregister(&self) {
         let Origin { node, incarnation } = self.identity.origin();
         self.is_deregistering.store(true, Relaxed);
-        if self.status.stage().is_registered() {
+        // With a lapsed lease, either no leader is reachable or it is about to mark the node down.
+        if self.status.stage().is_registered() && !self.status.has_lease_lapsed() {
             let down = vec![Command::MemberDown { node, incarnation }];
             // Best effort: if this fails, the lease simply expires.
             let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, self.proposer.propose(down)).await;

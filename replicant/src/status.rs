@@ -51,6 +51,12 @@ impl Status {
         self.lease.lock()
     }
 
+    /// Whether the node held a lease that was not renewed in time.
+    pub(crate) fn has_lease_lapsed(&self) -> bool {
+        let deadline = self.lease().deadline();
+        deadline.is_some_and(|deadline| deadline <= Instant::now())
+    }
+
     pub(crate) fn readiness(&self) -> Readiness {
         *self.readiness.borrow()
     }

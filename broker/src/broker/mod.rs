@@ -35,6 +35,8 @@ use crate::util::Clock;
 
 /// How long a stopping broker waits for its last messages and commands to be acknowledged.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stopping broker without a lease waits for the next commit. Longer than an election.
+const FENCED_COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running MQTT broker. Stop it with [`drain`](Self::drain).
 pub struct Broker {
@@ -254,11 +256,25 @@ fn warn_of_open_listeners(shared: &Shared) {
 
 /// Waits a bounded time for the work that the reactors left queued when they exited.
 fn flush(shared: &Shared) {
+    let (mut commits, mut committed_at) = (shared.proposer.commit_count(), Instant::now());
+    let mut is_cut_off = false;
     // Wait for queued commands, so that retained messages are not lost at shutdown.
     let is_proposed = wait_until(shared.config.mqtt.drain_timeout.get(), || {
         shared.proposer.submit();
-        shared.proposals.is_empty()
+        let count = shared.proposer.commit_count();
+        if count != commits {
+            (commits, committed_at) = (count, Instant::now());
+        }
+        // Neither sign is enough alone: a busy majority commits slowly but renews the lease, and a
+        // node that is catching up has no lease but can commit.
+        is_cut_off = committed_at.elapsed() >= FENCED_COMMIT_TIMEOUT
+            && !shared.lease.is_valid_at(shared.clock.now());
+        shared.proposals.is_empty() || is_cut_off
     });
+    if is_cut_off {
+        tracing::warn!("no majority of cores is reachable; stopping with uncommitted commands");
+        return;
+    }
     if !is_proposed {
         tracing::warn!("drain timeout reached; stopping with commands not yet proposed");
     }
@@ -271,7 +287,7 @@ fn flush(shared: &Shared) {
 }
 
 /// Returns false if `timeout` passes first.
-fn wait_until(timeout: Duration, is_done: impl Fn() -> bool) -> bool {
+fn wait_until(timeout: Duration, mut is_done: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + timeout;
     while !is_done() {
         if Instant::now() >= deadline {

@@ -1,6 +1,7 @@
 //! Submits the reactors' queued commands to the cluster in batches, and routes the replies back.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_model::ids::Revision;
 
@@ -15,6 +16,7 @@ pub(crate) struct Proposer {
     control: Arc<dyn ControlPlane>,
     mailboxes: Arc<Mailboxes>,
     peers: Peers,
+    commit_count: AtomicU64,
 }
 
 /// Command outcomes, grouped by the reactor that proposed them.
@@ -52,7 +54,13 @@ impl Proposer {
             control: Arc::clone(control),
             mailboxes: Arc::clone(mailboxes),
             peers: peers.clone(),
+            commit_count: AtomicU64::new(0),
         }
+    }
+
+    /// The number of proposals that the cluster has committed.
+    pub(crate) fn commit_count(&self) -> u64 {
+        self.commit_count.load(Ordering::Relaxed)
     }
 
     /// Proposes the queued commands, as far as the limit on proposals in flight allows.
@@ -71,6 +79,9 @@ impl Proposer {
     /// per command.
     fn on_proposal_done(&self, waiters: Vec<Waiter>, outcome: Result<Committed, Unavailable>) {
         self.proposals.complete(&waiters);
+        if outcome.is_ok() {
+            self.commit_count.fetch_add(1, Ordering::Relaxed);
+        }
         let (revision, mut replies) = match outcome {
             Ok(committed) if committed.replies.len() != waiters.len() => {
                 // This callback may run on any thread, so leave it to a reactor to panic on the

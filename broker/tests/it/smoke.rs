@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
+use quorate_broker::ServingLease;
 use quorate_conf::{ByteSize, HumanDuration};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
@@ -217,5 +218,27 @@ fn drain_waits_for_client_to_read_disconnect() {
         "broker did not wait for the client to close"
     );
     drop(client);
+    drain_thread.join().unwrap();
+}
+
+#[test]
+fn drain_stops_waiting_for_commits_once_the_lease_has_expired() {
+    let broker = TestBroker::with_mqtt(|mqtt| {
+        mqtt.drain_timeout = HumanDuration::new(Duration::from_secs(3_600));
+    });
+    let clients = ["a", "b", "c"].map(|id| broker.client(Version::V3_1_1, id));
+    let control_plane = &broker.control_plane;
+    control_plane.pause_commits();
+    // The releases of two client IDs are in flight, so the third stays queued.
+    for (index, client) in clients.into_iter().enumerate() {
+        drop(client);
+        control_plane.wait_for_pending_proposals((index + 1).min(2));
+    }
+    control_plane.peers.set_lease(ServingLease::Expired);
+    let drain_thread = thread::spawn(move || {
+        let mut broker = broker;
+        broker.drain();
+    });
+    wait_until(|| drain_thread.is_finished());
     drain_thread.join().unwrap();
 }
