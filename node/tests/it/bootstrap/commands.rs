@@ -148,7 +148,8 @@ fn commands_with_manual_discovery() {
         cluster.static.seeds\n";
     assert_eq!((output.code, output.stderr.as_str()), (EXIT_CONFIG, error));
 
-    let core = isolated_node(dir.path(), "core", "manual").started();
+    let core = new_core(dir.path(), "core-manual");
+    let core = core.with(["node.roles=core"]).started();
     check(&core, "node join", EXIT_USAGE, MISSING_CORE_ERROR);
     let error = "error: this is the last core; removing it would lose the cluster state\n\
         hint: join another core first or, to delete the cluster, stop this node and \
