@@ -97,6 +97,10 @@ pub struct Health {
     pub shed_clients: AtomicU64,
     /// One bit for each reactor that has yet to handle its latest probe.
     unanswered_probes: AtomicU64,
+    /// One bit for each reactor that has not completed a turn since the monitor's latest tick.
+    awaited_turns: AtomicU64,
+    /// Whether a reactor has work, but has long stopped completing turns.
+    pub(crate) is_hung: AtomicBool,
     pub(crate) is_log_full: AtomicBool,
     conditions: Mutex<Vec<Condition>>,
 }
@@ -140,6 +144,20 @@ impl Health {
     pub(crate) fn answer_probe(&self, reactor: ReactorNumber) {
         let bit = 1_u64 << reactor.index();
         self.unanswered_probes.fetch_and(!bit, Ordering::AcqRel);
+    }
+
+    /// Returns whether the reactor has completed a turn since the previous call.
+    pub(crate) fn take_turn(&self, reactor: ReactorNumber) -> bool {
+        let bit = 1_u64 << reactor.index();
+        self.awaited_turns.fetch_or(bit, Ordering::Relaxed) & bit == 0
+    }
+
+    pub(crate) fn record_turn(&self, reactor: ReactorNumber) {
+        let bit = 1_u64 << reactor.index();
+        // Most turns only read, so that the reactors do not contend for the cache line.
+        if self.awaited_turns.load(Ordering::Relaxed) & bit != 0 {
+            self.awaited_turns.fetch_and(!bit, Ordering::Relaxed);
+        }
     }
 }
 

@@ -21,4 +21,7 @@ pub trait ViewObserver: Send + Sync + 'static {
     /// have missed notices. The future completes once the cluster has recorded the clients and
     /// routes.
     fn resync(&self) -> BoxFuture<'static, ()>;
+
+    /// Whether the broker is hung, so that other nodes should take over its clients.
+    fn is_broker_hung(&self) -> bool;
 }

@@ -40,6 +40,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 const RENEWAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long to wait for the other cores' revisions. Short, because polling pauses meanwhile.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+const HUNG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum interval between repeats of a log message. Metrics count every occurrence.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -182,6 +183,11 @@ impl Replication<'_> {
         // Collects an entry that is too large for one response.
         let mut partial = PartialEntry::default();
         loop {
+            // Without polls the lease expires. The node learns of that, and rejoins, only once the
+            // broker has recovered.
+            while self.settings.observer.is_broker_hung() {
+                tokio::time::sleep(HUNG_CHECK_INTERVAL).await;
+            }
             let poll_seq = self.status.lease().record_poll(Instant::now());
             let poll = self.view.next_poll(partial.offset(), poll_seq)?;
             let response = call_feed(self.transport, core, &FeedRequest::Poll(poll), timeout).await;

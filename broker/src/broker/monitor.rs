@@ -2,6 +2,10 @@
 //!
 //! Each tick sends a *probe* to every reactor that has answered the previous one. An idle reactor
 //! answers like a busy one, and acts on the memory pressure when it does.
+//!
+//! A probe waits behind the other events in the mailbox, so clients can delay the answer. That only
+//! makes the node unready. A reactor is *hung*, which costs the node its lease, if it also
+//! completes no turn: the work budget keeps turns short under any load.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,6 +19,8 @@ use crate::util::LogThrottle;
 
 /// Far longer than any turn takes.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
+/// The lease outlasts this by about 5 s, so a shorter turn than both together fences nothing.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// Longer than several elections. A tail fetch returns within a second even without messages.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 
@@ -22,11 +28,18 @@ const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// second, and drop the monitor before draining the broker.
 pub struct Monitor {
     shared: Arc<Shared>,
-    /// How long each reactor has left its probe unanswered.
-    reactors: Vec<Duration>,
+    reactors: Vec<ProbeWait>,
     /// The writes and the tail fetches of each shard.
     shards: Vec<[Progress; 2]>,
     warning: LogThrottle,
+}
+
+/// The wait for a reactor to answer its latest probe.
+#[derive(Clone, Copy, Default)]
+struct ProbeWait {
+    total: Duration,
+    /// The part of `total` since the reactor last completed a turn.
+    since_turn: Duration,
 }
 
 /// Measures how long a counter has stood still although there was work.
@@ -52,7 +65,7 @@ impl Monitor {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
         Self {
             shared: Arc::clone(shared),
-            reactors: vec![Duration::ZERO; shared.mailboxes.len()],
+            reactors: vec![ProbeWait::default(); shared.mailboxes.len()],
             shards: Vec::new(),
             warning: LogThrottle::default(),
         }
@@ -84,17 +97,30 @@ impl Monitor {
 
     fn probe_reactors(&mut self, elapsed: Duration, conditions: &mut Vec<Condition>) {
         let health = &self.shared.metrics.health;
-        for (reactor, unanswered_for) in self.reactors.iter_mut().enumerate() {
+        for (reactor, wait) in self.reactors.iter_mut().enumerate() {
+            let has_turned = health.take_turn(ReactorNumber::new(reactor));
             if health.start_probe(ReactorNumber::new(reactor)) {
-                *unanswered_for = Duration::ZERO;
+                *wait = ProbeWait::default();
                 self.shared.mailboxes[reactor].push(ReactorEvent::Probe);
                 continue;
             }
-            *unanswered_for += elapsed;
-            if *unanswered_for >= STUCK_AFTER {
-                let seconds = unanswered_for.as_secs();
+            wait.total += elapsed;
+            wait.since_turn = match has_turned {
+                true => Duration::ZERO,
+                false => wait.since_turn + elapsed,
+            };
+            if wait.total >= STUCK_AFTER {
+                let seconds = wait.total.as_secs();
                 conditions.push(Condition::StuckReactor { reactor, seconds });
             }
+        }
+        let mut waits = self.reactors.iter();
+        let is_hung = waits.any(|wait| wait.since_turn >= HUNG_AFTER);
+        let was_hung = health.is_hung.swap(is_hung, Ordering::Relaxed);
+        if is_hung && !was_hung {
+            tracing::error!(
+                "a broker thread is hung; letting the lease expire if another node serves clients"
+            );
         }
     }
 
@@ -116,5 +142,27 @@ impl Monitor {
                 conditions.push(Condition::StalledReads { shard, seconds });
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture;
+
+    #[test]
+    fn reactor_with_a_backlog_is_not_hung() {
+        let shared = Arc::new(fixture::shared());
+        let (mut monitor, health) = (Monitor::new(&shared), &shared.metrics.health);
+        for _ in 0..60 {
+            for reactor in 0..shared.mailboxes.len() {
+                health.record_turn(ReactorNumber::new(reactor));
+            }
+            monitor.tick(Duration::from_secs(1), None);
+            assert!(!health.is_hung.load(Ordering::Relaxed));
+        }
+        assert!(!health.conditions().is_empty());
+        monitor.tick(HUNG_AFTER, None);
+        assert!(health.is_hung.load(Ordering::Relaxed));
     }
 }

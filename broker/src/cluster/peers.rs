@@ -126,6 +126,10 @@ impl Peers {
         };
         let (done, all_done) = mpsc::channel(1);
         for notice in notices {
+            // A will that this node took would stay with it. The cluster offers it to another.
+            if matches!(notice, Notice::WillDue { .. }) && self.is_hung() {
+                continue;
+            }
             let (Notice::TakenOver { client, .. }
             | Notice::WillDue { client, .. }
             | Notice::Kicked { client, .. }
@@ -193,6 +197,13 @@ impl Peers {
     /// Returns whether the lease has expired, so that this node must not serve clients.
     pub fn is_fenced(&self) -> bool {
         self.inner.lease.lock().is_expired()
+    }
+
+    /// Returns whether a reactor is hung while another node could serve its clients. This node
+    /// should then let its lease expire.
+    pub fn is_hung(&self) -> bool {
+        let is_hung = |broker: Arc<Inbox>| broker.metrics.health.is_hung.load(Ordering::Relaxed);
+        self.inner.broker().is_some_and(is_hung) && !self.inner.members.lock().is_empty()
     }
 
     /// Connects this handle to the newly started broker, and tells the broker what it has missed:

@@ -192,6 +192,7 @@ impl Reactor {
         let mut events = Events::with_capacity(MAX_EVENTS_PER_POLL);
         while !self.is_finished() {
             self.run_turn(&mut events, self.poll_timeout())?;
+            self.shared.metrics.health.record_turn(self.turn.reactor());
             self.track_drain();
         }
         self.shared.metrics.reactors.fetch_sub(1, Ordering::Relaxed);

@@ -263,6 +263,35 @@ fn stuck_reactor_is_reported_but_an_idle_one_is_not() {
 }
 
 #[test]
+fn hung_reactor_costs_the_lease_only_if_another_node_serves() {
+    let broker = single_reactor();
+    let (mut monitor, peers) = (broker.broker().monitor(), &broker.control_plane.peers);
+    // Returns whether the node would let its lease expire while the reactor is blocked.
+    let mut hang = || {
+        // The reactor reads the view for each probe.
+        let guard = broker.control_plane.lock_state();
+        wait_until(|| {
+            monitor.tick(SECOND, None);
+            matches!(
+                health(&broker).conditions()[..],
+                [Condition::StuckReactor { seconds: 60.., .. }]
+            )
+        });
+        let is_hung = peers.is_hung();
+        drop(guard);
+        wait_until(|| {
+            monitor.tick(SECOND, None);
+            health(&broker).conditions().is_empty()
+        });
+        assert!(!peers.is_hung());
+        is_hung
+    };
+    assert!(!hang());
+    broker.control_plane.add_remote_node();
+    assert!(hang());
+}
+
+#[test]
 fn stalled_delivery_and_a_full_log_are_reported() {
     let broker = single_reactor();
     broker.control_plane.enable_message_log();

@@ -119,12 +119,20 @@ impl LeaseAgent {
     async fn renew_leases(self: Arc<Self>) {
         let interval = self.peers.core().config().timing.lease_renewal;
         let mut backoff = Backoff::default();
+        let mut may_own_clients = false;
         loop {
+            // An incarnation that starts with a hung broker registers no clients, and keeps its
+            // lease: each expiry restarts the Raft groups, and a core that is down cannot propose.
+            let is_hung = self.observer.is_broker_hung();
+            may_own_clients |= !is_hung;
+            let strands_clients = is_hung && may_own_clients;
             let polls = self.subscribers.pending_renewals();
             let replicants = polls.iter().map(|(origin, _)| *origin);
             // A stalled node could not use its lease, but would hold back the watermark for as
             // long as it renewed it.
-            let local_origin = self.local_origin.filter(|_| !self.health.is_stalled());
+            let local_origin = self
+                .local_origin
+                .filter(|_| !self.health.is_stalled() && !strands_clients);
             let incarnations: Vec<Origin> = replicants.chain(local_origin).collect();
             if !incarnations.is_empty() {
                 let requested_at = Instant::now();

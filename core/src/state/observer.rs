@@ -22,6 +22,11 @@ pub trait ApplyObserver: Send + Sync + 'static {
     fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
         ready(()).boxed()
     }
+
+    /// Whether this node's broker is hung, so that other nodes should take over its clients.
+    fn is_broker_hung(&self) -> bool {
+        false
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default)]

@@ -1,8 +1,8 @@
 //! Passes members, access rules and notices to this node's broker, and fences it while the node has
 //! no lease. Cores report through `ApplyObserver`, and replicants through `ViewObserver`.
 //!
-//! A fenced node is *isolated* if another node is ready to serve, or if it cannot reach a majority
-//! of the other nodes that it probes.
+//! A fenced node is *isolated* if another node is ready to serve, if it cannot reach a majority of
+//! the other nodes that it probes, or if its broker is hung.
 
 use std::mem;
 use std::time::Duration;
@@ -112,6 +112,10 @@ impl ApplyObserver for BrokerObserver {
         join_all(pending).map(drop).boxed()
     }
 
+    fn is_broker_hung(&self) -> bool {
+        self.peers.is_hung()
+    }
+
     fn restored(&self, state: &ClusterState) {
         if !self.observe(state) {
             return;
@@ -154,6 +158,10 @@ impl ViewObserver for BrokerObserver {
     fn resync(&self) -> BoxFuture<'static, ()> {
         self.peers.resync()
     }
+
+    fn is_broker_hung(&self) -> bool {
+        self.peers.is_hung()
+    }
 }
 
 /// Keeps the broker fenced whenever the node lacks a valid lease or has yet to resync, since other
@@ -184,6 +192,7 @@ pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, g
         // After a cluster-wide outage, some nodes are ready slightly before the others, which then
         // appear isolated. The grace period keeps those from disconnecting their clients.
         let peer_status = match peers.is_fenced() {
+            true if peers.is_hung() => Some(PeerStatus::Isolated),
             true => Some(cluster.probe_peers().await),
             false => None,
         };
@@ -247,6 +256,11 @@ impl Fence {
             let lease = lease.filter(|deadline| Instant::now() < *deadline);
             if lease.is_some() && synced_generation != generation {
                 self.set_lease(None);
+                // A hung broker would register only some of its clients, and could serve none.
+                if self.peers.is_hung() {
+                    tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
+                    continue;
+                }
                 self.peers.resync().await;
                 synced_generation = generation;
                 continue;

@@ -5,6 +5,7 @@
 
 mod admission;
 mod bootstrap;
+mod hung_broker;
 mod join_recovery;
 mod leader_transfer;
 mod lifecycle;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
+use quorate_model::state::ClusterState;
+use quorate_model::state::reply::Applied;
 use quorate_model::timing::Timing;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError};
 use quorate_transport::admission::{
@@ -40,7 +42,7 @@ use tokio::time::Instant;
 use crate::clock::{SystemClock, WallClock};
 use crate::config::CoreConfig;
 use crate::raft::io_mode::IoMode;
-use crate::state::observer::NoObserver;
+use crate::state::observer::ApplyObserver;
 use crate::{
     BootstrapDiscovery, BootstrapMode, CoreNode, DiskError, FaultPoint, JoinOptions, MemberStage,
     Membership, MembershipOperation, NodeError, NodeIdentity, NodeSettings, OperationError, Phase,
@@ -64,6 +66,22 @@ pub(super) struct TestMachine {
     fault_hook: Mutex<Option<FaultHook>>,
     clock: Arc<OffsetClock>,
     discovery: Mutex<Option<Arc<dyn BootstrapDiscovery>>>,
+    broker: Arc<StubBroker>,
+}
+
+#[derive(Default)]
+struct StubBroker {
+    is_hung: AtomicBool,
+}
+
+impl ApplyObserver for StubBroker {
+    fn applied(&self, _: &ClusterState, _: Option<&Applied>) {}
+
+    fn restored(&self, _: &ClusterState) {}
+
+    fn is_broker_hung(&self) -> bool {
+        self.is_hung.load(Ordering::Relaxed)
+    }
 }
 
 /// The system clock, shifted by a number of days.
@@ -125,6 +143,7 @@ impl TestMachine {
             fault_hook: Mutex::default(),
             clock: Arc::default(),
             discovery: Mutex::default(),
+            broker: Arc::default(),
         })
     }
 
@@ -239,6 +258,10 @@ impl TestMachine {
         self.disk.lock().is_hung = Some(is_hung);
     }
 
+    pub(super) fn hang_broker(&self) {
+        self.broker.is_hung.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn set_free_bytes(&self, bytes: u64) {
         self.disk.lock().free_bytes = Some(bytes);
     }
@@ -297,7 +320,7 @@ impl TestMachine {
             }),
         };
         let platform = Arc::new(TestPlatform(Arc::clone(self)));
-        let (clock, observer) = (self.clock.clone(), Arc::new(NoObserver));
+        let (clock, observer) = (self.clock.clone(), self.broker.clone());
         CoreNode::start(settings, platform, clock, observer).await
     }
 }
