@@ -15,11 +15,14 @@
 //! pausing reads cannot deadlock.
 //!
 //! A *change* is a SUBSCRIBE or UNSUBSCRIBE. A SUBACK that has to wait for an unresponsive node
-//! holds back publishes only briefly.
+//! holds back publishes only briefly. On a fenced node, acknowledgements can take indefinitely, so
+//! queued changes time out, and a QoS 0 PUBLISH does not wait for an UNSUBACK.
 
 use std::collections::VecDeque;
+use std::mem;
 
 use quorate_mqtt::codec::frame::Frame;
+use quorate_mqtt::time::MonotonicTime;
 
 /// Queue limit per connection. A single packet may exceed it.
 const MAX_CONNECTION_BYTES: usize = 256 * 1024;
@@ -79,6 +82,11 @@ pub(crate) struct Sequencer {
     /// Number of SUBSCRIBE and UNSUBSCRIBE packets that are being processed and have not been
     /// answered yet. Those still in the queue are counted in `PacketQueue::changes`.
     pending_changes: u32,
+    /// How many of `pending_changes` are UNSUBSCRIBEs. These have already taken effect on this
+    /// node, and wait only for their commit.
+    pending_removals: u32,
+    /// A `Timer::QueuedChanges` is set. One per connection bounds the number of timers.
+    has_timer: bool,
     /// The client has disconnected. The connection ends once the queue has drained.
     is_closed: bool,
     /// The connection is ending and its queue is being *flushed*: queued packets are released in
@@ -93,6 +101,10 @@ struct PacketQueue {
     bytes: usize,
     /// Number of SUBSCRIBE and UNSUBSCRIBE packets in `packets`.
     changes: usize,
+    /// When the queued changes time out. Set by the first of them.
+    deadline: Option<MonotonicTime>,
+    /// A PUBLISH that may be entitled to overtake has been queued since the last `promote`.
+    needs_promotion: bool,
 }
 
 impl Sequencer {
@@ -114,7 +126,12 @@ impl Sequencer {
     /// Whether the packet would have to wait even at the front of the queue.
     fn is_blocked(&self, frame: Frame<'_>, barriers: Barriers) -> bool {
         if frame.is_publish() {
-            (self.pending_changes > 0 && !self.is_flushing) || barriers.refuses(frame)
+            // A message that is not stored can reach this session only through the local router.
+            let ignored = match barriers.is_fenced && is_unstored_publish(frame) {
+                true => self.pending_removals,
+                false => 0,
+            };
+            (self.pending_changes > ignored && !self.is_flushing) || barriers.refuses(frame)
         } else {
             let follows_publish = (frame.is_subscription_change()
                 && barriers.has_unlogged_publishes)
@@ -123,16 +140,52 @@ impl Sequencer {
         }
     }
 
-    /// Whether the queue starts with a QoS 2 PUBLISH and no SUBSCRIBE or UNSUBSCRIBE is queued or
-    /// unanswered. While the node is fenced, a QoS 0 PUBLISH may overtake such a queue, because
-    /// MQTT orders messages only within a QoS level.
+    /// Whether the queue starts with a QoS 2 PUBLISH, or a QoS 1 PUBLISH that awaits an UNSUBACK,
+    /// and no change has yet to take effect. While the node is fenced, a QoS 0 PUBLISH may overtake
+    /// such a queue, because MQTT orders messages only within a QoS level.
     pub(crate) fn waits_only_for_lease(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| {
-            let front = queue.packets.front();
-            self.pending_changes == 0
+            let front = queue.packets.front().map(QueuedPacket::frame);
+            self.pending_changes == self.pending_removals
                 && queue.changes == 0
-                && front.is_some_and(|packet| packet.frame().is_qos2_publish())
+                && front.is_some_and(|frame| {
+                    frame.is_qos2_publish()
+                        || frame.is_reliable_publish() && self.pending_removals > 0
+                })
         })
+    }
+
+    /// Whether a new QoS 0 PUBLISH could overtake an earlier one unless `promote` is called first.
+    pub(crate) fn needs_promotion(&self) -> bool {
+        self.queue
+            .as_ref()
+            .is_some_and(|queue| queue.needs_promotion)
+    }
+
+    /// Moves the packets for which `may_overtake` returns true to the front, keeping their order.
+    pub(crate) fn promote(&mut self, may_overtake: impl Fn(Frame<'_>) -> bool) {
+        if let Some(queue) = &mut self.queue
+            && mem::take(&mut queue.needs_promotion)
+        {
+            let packets = queue.packets.make_contiguous();
+            packets.sort_by_cached_key(|packet| !may_overtake(packet.frame()));
+        }
+    }
+
+    /// Must follow the `push` of a change. Returns whether to set a timer for `deadline`.
+    pub(crate) fn start_timeout(&mut self, deadline: MonotonicTime) -> bool {
+        if let Some(queue) = self.queue.as_mut().filter(|queue| queue.changes == 1) {
+            queue.deadline = Some(deadline);
+        }
+        !mem::replace(&mut self.has_timer, true)
+    }
+
+    /// Returns when the queued changes time out, if there are any. The caller must then set the
+    /// timer again.
+    pub(crate) fn on_timer(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
+        let queue = self.queue.as_ref().filter(|queue| queue.changes > 0);
+        self.has_timer = queue.is_some();
+        queue.map(|queue| queue.deadline.unwrap_or(now))
     }
 
     pub(crate) fn has_queued_qos2(&self) -> bool {
@@ -161,6 +214,17 @@ impl Sequencer {
         self.pending_changes -= 1;
     }
 
+    /// Like `begin_change`, for an UNSUBSCRIBE.
+    pub(crate) const fn begin_removal(&mut self) {
+        self.begin_change();
+        self.pending_removals += 1;
+    }
+
+    pub(crate) const fn end_removal(&mut self) {
+        self.end_change();
+        self.pending_removals -= 1;
+    }
+
     /// Queues a packet. Returns false if there is no room. A DISCONNECT does not count against the
     /// connection's limit, because nothing follows it.
     pub(crate) fn push(&mut self, frame: Frame<'_>, budget: &mut PacketQueueBudget) -> bool {
@@ -174,6 +238,7 @@ impl Sequencer {
         let queue = self.queue.get_or_insert_default();
         queue.bytes += bytes;
         queue.changes += usize::from(frame.is_subscription_change());
+        queue.needs_promotion |= is_unstored_publish(frame);
         queue.packets.push_back(QueuedPacket {
             first_byte: frame.first_byte,
             body: frame.body.into(),
@@ -243,6 +308,10 @@ impl Sequencer {
     }
 }
 
+const fn is_unstored_publish(frame: Frame<'_>) -> bool {
+    frame.is_publish() && !frame.is_reliable_publish() && !frame.is_retained_publish()
+}
+
 /// The bytes that a queued packet counts against the queue limits.
 const fn cost(frame: Frame<'_>) -> usize {
     frame.body.len() + PACKET_OVERHEAD
@@ -287,6 +356,21 @@ mod tests {
         );
         assert!(!sequencer.may_delay(PUBLISH, false));
         assert_eq!(budget.0, 0);
+    }
+
+    #[test]
+    fn queued_changes_share_one_timer_and_the_deadline_of_the_first() {
+        let (mut sequencer, mut budget) = (Sequencer::default(), PacketQueueBudget::default());
+        let at = MonotonicTime::from_millis;
+        assert!(sequencer.push(SUBSCRIBE, &mut budget) && sequencer.start_timeout(at(10)));
+        assert!(sequencer.pop(Barriers::default(), &mut budget).is_some());
+        for deadline in [at(20), at(30)] {
+            assert!(sequencer.push(SUBSCRIBE, &mut budget) && !sequencer.start_timeout(deadline));
+        }
+        assert_eq!(sequencer.on_timer(at(10)), Some(at(20)));
+        sequencer.clear(&mut budget);
+        assert_eq!(sequencer.on_timer(at(20)), None);
+        assert!(sequencer.push(SUBSCRIBE, &mut budget) && sequencer.start_timeout(at(40)));
     }
 
     #[test]

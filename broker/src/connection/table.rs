@@ -25,7 +25,7 @@ use quorate_mqtt::version::Version;
 use super::fair_share::Waiters;
 use super::output::WriteStatus;
 use super::partial_packets::{PRE_CONNECT_LIMIT_BYTES, PartialPacketBudget};
-use super::sequencer::PacketQueueBudget;
+use super::sequencer::{PacketQueueBudget, Sequencer};
 use super::socket::Peeked;
 use super::{
     Authenticating, Barriers, Connection, ConnectionOutbox, Listener, OutputPool,
@@ -849,6 +849,10 @@ impl Connections {
         self.slots[key.slot]
             .sequencer
             .retain(&mut self.queue_budget, keep);
+    }
+
+    pub(crate) fn sequencer(&mut self, key: ConnectionKey) -> Option<&mut Sequencer> {
+        lookup(&mut self.slots, key).map(|connection| &mut connection.sequencer)
     }
 
     /// Holds back the connection's later publishes until `end_subscription_change` is called.

@@ -9,7 +9,9 @@
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::frame::{self, Frame, Split};
 use quorate_mqtt::codec::{DecodeError, decode, decode_connect};
-use quorate_mqtt::packet::Packet;
+use quorate_mqtt::packet::{Diagnostics, Packet, ReasonCodes, SubAck};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 
 use crate::connection::{
@@ -20,7 +22,7 @@ use crate::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
 use crate::persistent::LogReader;
 use crate::session::{SessionEntry, Sessions};
 use crate::shared::Shared;
-use crate::turn::{Effect, Turn};
+use crate::turn::{Effect, Timer, Turn};
 
 /// Packet size limit before a client is connected, which bounds the memory it can occupy. MQTT
 /// allows a larger CONNECT, but this fits a client ID, a user name, a maximum-length token and a 64
@@ -205,6 +207,7 @@ impl PacketHandler<'_> {
         let may_overtake = self.turn.is_fenced()
             && !self.turn.awaits_policy()
             && sequencer.waits_only_for_lease()
+            && !sequencer.needs_promotion()
             && is_plain_qos_0(version, frame);
         !may_overtake && sequencer.must_wait(frame, self.barriers(session))
     }
@@ -233,6 +236,17 @@ impl PacketHandler<'_> {
         if !self.connections.enqueue(key, frame) {
             return self.pause(key, PauseReason::Stalled);
         }
+        if self.turn.is_fenced() {
+            // `next_queued` may let the packet overtake.
+            self.connections.wake(key);
+        }
+        if frame.is_subscription_change() {
+            let deadline = self.change_deadline();
+            let sequencer = self.connections.sequencer(key);
+            if sequencer.is_some_and(|sequencer| sequencer.start_timeout(deadline)) {
+                self.turn.set_timer(deadline, Timer::QueuedChanges(key));
+            }
+        }
         if frame.is_disconnect() {
             preview_disconnect(&mut self.sessions[session], frame, self.shared, self.turn);
             self.sessions.defer_close(key, self.connections, self.turn);
@@ -241,6 +255,63 @@ impl PacketHandler<'_> {
         self.sessions
             .extend_keep_alive(key, self.connections, self.turn);
         Next::Skip(len)
+    }
+
+    fn change_deadline(&self) -> MonotonicTime {
+        let timeout = self.shared.config.timing.failover_timeout;
+        self.turn.now().plus_millis(timeout.as_millis() as u64)
+    }
+
+    /// Refuses the queued SUBSCRIBEs and UNSUBSCRIBEs if they have timed out on a fenced node. A
+    /// refused packet has no effect, so its response may overtake the packets before it. Returns
+    /// whether the queue must be drained.
+    pub(crate) fn refuse_overdue_changes(&mut self, key: ConnectionKey) -> bool {
+        let now = self.turn.now();
+        let sequencer = self.connections.sequencer(key);
+        let Some(deadline) = sequencer.and_then(|sequencer| sequencer.on_timer(now)) else {
+            return false;
+        };
+        let is_overdue = deadline <= now;
+        let next_check = match is_overdue {
+            true => self.change_deadline(),
+            false => deadline,
+        };
+        self.turn.set_timer(next_check, Timer::QueuedChanges(key));
+        let must_refuse = is_overdue && self.turn.is_fenced();
+        let Some(session) = self.connections.session(key).filter(|_| must_refuse) else {
+            return false;
+        };
+        let negotiated = self.sessions[session].session.negotiated();
+        let mut refused = Vec::new();
+        self.connections.retain_queued(key, |frame| {
+            let (packet_id, filter_count) = match decode(negotiated.version, frame) {
+                Ok(Packet::Subscribe(request)) => {
+                    (request.packet_id, request.requests.iter().count())
+                }
+                // In MQTT 3, an UNSUBACK cannot report a failure.
+                Ok(Packet::Unsubscribe(request)) if negotiated.version.is_v5() => {
+                    (request.packet_id, request.filters.iter().count())
+                }
+                _ => return true,
+            };
+            refused.push((frame.is_unsubscribe(), packet_id, filter_count));
+            false
+        });
+        for (is_unsubscribe, packet_id, filter_count) in refused {
+            let codes = vec![ReasonCode::UnspecifiedError.byte(); filter_count];
+            let ack = SubAck {
+                packet_id,
+                reasons: ReasonCodes::new(&codes)
+                    .unwrap_or_else(|| panic!("broker produced invalid reason codes: {codes:?}")),
+                diagnostics: Diagnostics::default(),
+            };
+            let packet = match is_unsubscribe {
+                true => Packet::UnsubAck(ack),
+                false => Packet::SubAck(ack),
+            };
+            self.connections.send(key, negotiated, &packet);
+        }
+        true
     }
 
     /// Previews a DISCONNECT in the input that a connection has not handled, for example because of
@@ -282,6 +353,11 @@ impl PacketHandler<'_> {
                 return None;
             }
             let barriers = self.barriers(session);
+            // QoS 0 messages that were queued before they could overtake must precede later ones.
+            let sequencer = self.connections.sequencer(key)?;
+            if barriers.is_fenced && !barriers.awaits_policy && sequencer.waits_only_for_lease() {
+                sequencer.promote(|frame| is_plain_qos_0(version, frame));
+            }
             let connection = self.connections.get(key)?;
             if let Some(hold) = self.hold_for(connection, connection.sequencer.peek(barriers)?)
                 && self.hold(key, hold)

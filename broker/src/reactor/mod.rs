@@ -758,6 +758,11 @@ impl Reactor {
                 self.resume_reads(key);
             }
             Timer::DeferredClose(key) => self.flush_packet_queue(key),
+            Timer::QueuedChanges(key) => {
+                if self.packet_handler().refuse_overdue_changes(key) {
+                    self.drain_packet_queue(key);
+                }
+            }
             Timer::FailedSocket(key) => self.lifecycle_handler().abort(key),
             Timer::Linger(key) => self.connections.on_linger_timer(key, self.turn.now()),
             Timer::Session(session, _) => {
@@ -1216,8 +1221,8 @@ impl Reactor {
     }
 
     fn set_fenced(&mut self, is_fenced: bool) {
-        if self.turn.is_fenced() && !is_fenced {
-            // Queued packets may have waited for the lease.
+        if self.turn.is_fenced() != is_fenced {
+            // Queued packets may have waited for the lease, or may overtake others without it.
             self.connections.wake_all();
         }
         self.turn.set_fenced(is_fenced);

@@ -620,7 +620,9 @@ impl SubscribeHandler<'_> {
         session: SessionKey,
         unsubscribe: &Unsubscribe<'_>,
     ) {
-        self.connections.begin_subscription_change(connection);
+        if let Some(sequencer) = self.connections.sequencer(connection) {
+            sequencer.begin_removal();
+        }
         let slot = self.subscriptions.unsubscribes.insert(PendingUnsubscribe {
             session: self.sessions.handle(session),
             connection,
@@ -719,7 +721,10 @@ impl SubscribeHandler<'_> {
 
     fn send_unsuback(&mut self, unsubscribe_slot: u32) {
         let pending = self.subscriptions.unsubscribes.remove(unsubscribe_slot);
-        self.connections.end_subscription_change(pending.connection);
+        if let Some(sequencer) = self.connections.sequencer(pending.connection) {
+            sequencer.end_removal();
+            self.connections.wake(pending.connection);
+        }
         let unsuback = UnsubAck {
             packet_id: pending.packet_id,
             reasons: reason_codes(&pending.reason_codes),

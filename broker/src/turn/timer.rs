@@ -29,6 +29,8 @@ pub(crate) enum Timer {
     RateLimit(ConnectionKey),
     /// Ends the wait for a disconnected client's queued packets to be processed.
     DeferredClose(ConnectionKey),
+    /// Ends the wait of the SUBSCRIBEs and UNSUBSCRIBEs in a connection's packet queue.
+    QueuedChanges(ConnectionKey),
     /// Aborts a connection whose socket has failed, if its remaining input is still being read.
     FailedSocket(ConnectionKey),
     /// Resumes accepting on a listener that exceeded its connection rate. Holds the listener's

@@ -263,6 +263,51 @@ async fn subscribe_that_cannot_complete_is_refused_and_undone() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_behind_a_withheld_publish_are_refused_and_qos_0_flows() {
+    let mut config = TestBroker::default_config();
+    config.timing.failover_timeout = SECOND / 4;
+    for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        let cluster = TestCluster::with_config(config.clone());
+        let mut client = cluster.client("client", true);
+        client.subscribe_to("kept", QoS::AtMostOnce);
+        cluster.peers.set_lease(ServingLease::Expired);
+        client.send_publish(&numbered_message(7, "other", qos, b"x"));
+        send_subscribe(&mut client, "refused");
+        client.send_unsubscribe(&["kept"]);
+        for topic in ["refused", "kept"] {
+            client.send_publish(&message(topic, QoS::AtMostOnce, b"queued"));
+        }
+        expect_suback(&mut client, ReasonCode::UnspecifiedError.byte());
+        assert_eq!(client.expect_unsuback(), [ReasonCode::UnspecifiedError]);
+        client.expect_message("kept", b"queued");
+        client.send_publish(&message("kept", QoS::AtMostOnce, b"later"));
+        client.expect_message("kept", b"later");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn qos_0_does_not_wait_for_an_unsuback_on_a_fenced_node() {
+    let cluster = TestCluster::start();
+    let mut client = cluster.client("client", true);
+    for filter in ["removed", "kept"] {
+        client.subscribe_to(filter, QoS::AtMostOnce);
+    }
+    cluster.control_plane.pause_commits();
+    client.send_unsubscribe(&["removed"]);
+    client.send_publish(&message("kept", QoS::AtLeastOnce, b"waits"));
+    for topic in ["removed", "kept"] {
+        client.publish_and_ping(&message(topic, QoS::AtMostOnce, b"queued"));
+    }
+    cluster.peers.set_lease(ServingLease::Expired);
+    client.expect_message("kept", b"queued");
+    client.send_publish(&message("kept", QoS::AtMostOnce, b"later"));
+    client.expect_message("kept", b"later");
+    client.expect_nothing_pending();
+    cluster.control_plane.resume_commits();
+    assert_eq!(client.expect_unsuback(), [ReasonCode::Success]);
+}
+
 /// The write waits for no other node, so the read must wait for a commit even if its route exists.
 #[tokio::test(flavor = "multi_thread")]
 async fn retained_read_waits_for_a_barrier_and_write_for_no_node() {
@@ -300,6 +345,7 @@ fn retain_command(payload: &[u8]) -> Command {
 struct TestCluster {
     broker: Broker,
     control_plane: Arc<LocalControlPlane>,
+    peers: Peers,
     ca: CertificateAuthority,
     node: Node,
 }
@@ -324,6 +370,7 @@ impl TestCluster {
         Self {
             broker,
             control_plane,
+            peers,
             ca,
             node,
         }
