@@ -45,6 +45,7 @@ struct State {
     may_be_cut_off: bool,
     slow_until: Option<Instant>,
     lagging_until: Option<Instant>,
+    leased_until: Option<Instant>,
 }
 
 impl Health {
@@ -61,6 +62,18 @@ impl Health {
 
     pub(crate) fn set_disk_low(&self, is_low: bool) {
         self.0.lock().is_disk_low = is_low;
+    }
+
+    pub(crate) fn set_lease(&self, deadline: Instant) {
+        self.0.lock().leased_until = Some(deadline);
+    }
+
+    /// The time for which this core may still serve clients.
+    pub(crate) fn lease_left(&self) -> Duration {
+        let deadline = self.0.lock().leased_until;
+        deadline.map_or(Duration::ZERO, |deadline| {
+            deadline.saturating_duration_since(Instant::now())
+        })
     }
 
     /// Whether any replica on this core trails its group.

@@ -41,8 +41,8 @@ const DENY_PRIORITY: i32 = -1;
 pub(crate) struct Operator {
     /// The short name and the admin API of each core.
     cores: Vec<(String, AdminClient)>,
-    /// The full names of the nodes that serve clients.
-    replicants: Vec<String>,
+    /// The full name of each node that serves clients, and whether it is a core.
+    replicants: Vec<(String, bool)>,
     recorder: Recorder,
     /// The rights whose revocation has returned, in that order.
     revoked: watch::Sender<Vec<Right>>,
@@ -70,7 +70,7 @@ impl Operator {
         let cores = members().filter(|node| node.role == Role::Core);
         let cores = cores.map(|core| (core.name.clone(), core.admin_client()));
         let replicants = members().filter(|node| node.serves_clients);
-        let replicants = replicants.map(|node| node.full_name.clone());
+        let replicants = replicants.map(|node| (node.full_name.clone(), node.role == Role::Core));
         Self {
             cores: cores.collect(),
             replicants: replicants.collect(),
@@ -165,6 +165,19 @@ impl Operator {
         }
     }
 
+    /// Whether the `unconfirmed` nodes are too few to mistake their isolation for a failure of the
+    /// cores, during which they would keep their old rules. See ADR 0047.
+    fn must_hold_publishes(&self, unconfirmed: &[String]) -> bool {
+        let nodes = self.replicants.iter();
+        let (cut_off, confirmed): (Vec<_>, Vec<_>) =
+            nodes.partition(|(name, _)| unconfirmed.contains(name));
+        let has_core = cut_off.iter().any(|(_, is_core)| *is_core);
+        let missing = confirmed
+            .iter()
+            .filter(|(_, is_core)| !(has_core && *is_core));
+        cut_off.len() <= missing.count()
+    }
+
     async fn attempt(&self, right: &mut ManagedRight, change: RightChange) -> Outcome {
         let core = (right.plan.core as usize + right.attempts) % self.cores.len();
         let (node, client) = &self.cores[core];
@@ -176,12 +189,11 @@ impl Operator {
         });
         let reason = match timeout(ATTEMPT_TIMEOUT, request(client, right, change)).await {
             Ok(Ok((rule, unconfirmed))) => {
-                let mut replicants = self.replicants.iter();
-                if replicants.any(|name| !unconfirmed.contains(name)) {
+                if self.must_hold_publishes(&unconfirmed) {
                     self.recorder.ok(operation, Response::Done);
                     return Outcome::Returned(rule);
                 }
-                "no node that serves clients has confirmed the change".to_owned()
+                "too few nodes that serve clients have confirmed the change".to_owned()
             }
             Ok(Err(ClientError::Problem(problem))) if problem.code == Code::NotFound => {
                 self.recorder.fail(operation, problem);

@@ -40,6 +40,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 const RENEWAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long to wait for the other cores' revisions. Short, because polling pauses meanwhile.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
+/// When the leader fails, all cores notice within about this time of each other.
+const CUT_OFF_SKEW: Duration = Duration::from_millis(250);
 /// Minimum interval between repeats of a log message. Metrics count every occurrence.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -181,6 +183,7 @@ impl Replication<'_> {
         let mut last_renewal = (self.status.lease().granted_seq(), Instant::now());
         // Collects an entry that is too large for one response.
         let mut partial = PartialEntry::default();
+        let mut cut_off_since: Option<Instant> = None;
         loop {
             let poll_seq = self.status.lease().record_poll(Instant::now());
             let poll = self.view.next_poll(partial.offset(), poll_seq)?;
@@ -225,8 +228,9 @@ impl Replication<'_> {
                 tracing::info!(%core, "the upstream core is lagging; switching to another");
                 return None;
             }
-            if let Some(revision) = cut_off_at {
-                let ahead = self.cores_ahead_of(core, revision).await;
+            cut_off_since = cut_off_at.map(|_| cut_off_since.unwrap_or_else(Instant::now));
+            if let Some((revision, since)) = cut_off_at.zip(cut_off_since) {
+                let ahead = self.cores_ahead_of(core, revision, since.elapsed()).await;
                 if selector.move_ahead(core, &ahead, Instant::now()) {
                     tracing::info!(%core, "the upstream core has no leader; switching to another");
                     return None;
@@ -242,8 +246,14 @@ impl Replication<'_> {
         }
     }
 
-    /// The other cores that respond promptly and have applied more than `revision`.
-    async fn cores_ahead_of(&self, core: NodeId, revision: Revision) -> Vec<NodeId> {
+    /// The other cores that respond promptly and are ahead of `core`, which has applied `revision`
+    /// and has reported being cut off for `cut_off_for`.
+    async fn cores_ahead_of(
+        &self,
+        core: NodeId,
+        revision: Revision,
+        cut_off_for: Duration,
+    ) -> Vec<NodeId> {
         let mut others = self.view.cores(self.identity);
         others.retain(|other| *other != core);
         let probes = others.into_iter().map(|other| async move {
@@ -252,7 +262,8 @@ impl Replication<'_> {
             let Ok(ControlResponse::Report(report)) = call.await else {
                 return None;
             };
-            (report.applied > revision.get()).then_some(other)
+            let applied = Revision::new(report.applied);
+            is_ahead((applied, report.may_be_cut_off), (revision, cut_off_for)).then_some(other)
         });
         join_all(probes).await.into_iter().flatten().collect()
     }
@@ -319,6 +330,16 @@ impl Replication<'_> {
     }
 }
 
+/// Whether another core is ahead of a cut-off upstream. In an idle cluster no core applies more, so
+/// contact with the majority counts too: the upstream cannot relay this node's proposals.
+fn is_ahead(
+    (applied, may_be_cut_off): (Revision, bool),
+    (upstream_applied, cut_off_for): (Revision, Duration),
+) -> bool {
+    applied > upstream_applied
+        || applied == upstream_applied && !may_be_cut_off && cut_off_for >= CUT_OFF_SKEW
+}
+
 /// The timeout for the first poll to a core. Doubles with repeated failures, in case the cores are
 /// merely overloaded.
 fn first_poll_timeout(failures: u32) -> Duration {
@@ -346,6 +367,17 @@ mod tests {
         let timeouts =
             [0, 1, 2, 3, 4, u32::MAX].map(|failures| first_poll_timeout(failures).as_millis());
         assert_eq!(timeouts, [750, 750, 1_500, 3_000, 3_000, 3_000]);
+    }
+
+    #[test]
+    fn idle_core_in_contact_with_the_majority_is_ahead_of_a_cut_off_one() {
+        let [older, same, newer] = [4, 5, 6].map(Revision::new);
+        assert!(is_ahead((newer, true), (same, Duration::ZERO)));
+        assert!(is_ahead((same, false), (same, CUT_OFF_SKEW)));
+        assert!(!is_ahead((older, false), (same, CUT_OFF_SKEW)));
+        // The leader has failed, which the other core has noticed or is about to notice.
+        assert!(!is_ahead((same, true), (same, CUT_OFF_SKEW)));
+        assert!(!is_ahead((same, false), (same, Duration::ZERO)));
     }
 
     #[test]

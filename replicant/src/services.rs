@@ -9,6 +9,7 @@ use quorate_model::protocol::control::{
     ControlRefusal, ControlRequest, ControlResponse, NodeReport, Role,
 };
 use quorate_transport::{Caller, KnownPeer, OneWayReceiver, Serve, Service, dispatch_forwarded};
+use tokio::time::Instant;
 
 use crate::identity_store::IdentityStore;
 use crate::readiness::Readiness;
@@ -32,6 +33,10 @@ impl Services {
         let identity = self.identity.get();
         let credentials = identity.membership.map(|membership| membership.credentials);
         let credentials = credentials.as_ref();
+        let deadline = self.status.lease().deadline();
+        let lease_left = deadline
+            .filter(|_| self.status.readiness() == Readiness::Ready)
+            .map(|deadline| deadline.saturating_duration_since(Instant::now()));
         NodeReport {
             node: identity.node,
             name: identity.name,
@@ -50,6 +55,8 @@ impl Services {
             authority: credentials.map_or(0, |credentials| credentials.issuer_serial()),
             trusted: credentials.map_or(0, |credentials| credentials.newest_ca_serial()),
             clients: (self.settings.client_count)(),
+            lease_left_ms: lease_left.unwrap_or_default().as_millis() as u64,
+            may_be_cut_off: false,
             disk: None,
             broker_problems: (self.settings.broker_problems)(),
         }

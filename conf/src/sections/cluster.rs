@@ -50,7 +50,7 @@ section! {
 
         /// How long a fenced node (see cluster.isolation) keeps its clients while other nodes are
         /// serving or most nodes are unreachable. It then disconnects the clients so that they can
-        /// reconnect to a healthy node.
+        /// reconnect to a healthy node. A core does not count other cores as unreachable.
         #[key(duration(), default = "30s")]
         pub isolation_grace: HumanDuration,
 

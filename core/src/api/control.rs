@@ -191,6 +191,8 @@ impl ControlService {
             authority: self.certificates.signing_ca_serial(),
             trusted: self.certificates.newest_trusted_ca_serial(),
             clients: (self.context.settings.client_count)(),
+            lease_left_ms: self.health.lease_left().as_millis() as u64,
+            may_be_cut_off: self.health.may_be_cut_off(),
             disk: Some(self.health.disk()),
             broker_problems: (self.context.settings.broker_problems)(),
         }

@@ -174,8 +174,9 @@ impl LeaseAgent {
                 .local_origin
                 .is_some_and(|local_origin| grant.renewed.contains(&local_origin))
             {
-                self.lease_deadline
-                    .send_replace(Some(grant.requested_at + lease_duration));
+                let deadline = grant.requested_at + lease_duration;
+                self.lease_deadline.send_replace(Some(deadline));
+                self.health.set_lease(deadline);
             }
         }
     }

@@ -119,6 +119,8 @@ fn report_response() -> ControlResponse {
         authority: 1,
         trusted: 2,
         clients: Some(12),
+        lease_left_ms: 4_500,
+        may_be_cut_off: false,
         disk: Some(DiskState::Low),
         broker_problems: vec!["stuck".to_owned()],
     })

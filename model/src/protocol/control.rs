@@ -191,6 +191,10 @@ pub struct NodeReport {
     pub trusted: u32,
     /// The number of connected clients, or `None` if the node does not serve clients.
     pub clients: Option<u64>,
+    /// The time for which the node may still serve clients, in milliseconds. 0 without a lease.
+    pub lease_left_ms: u64,
+    /// Whether the node is a core that has had no recent contact with the majority.
+    pub may_be_cut_off: bool,
     /// `None` if the node is not a core.
     pub disk: Option<DiskState>,
     /// What keeps the node's broker from serving its clients, in words for an operator.

@@ -1,29 +1,46 @@
 //! `ClusterHandle`: one interface to this node's cluster role, so that callers need not distinguish
 //! cores from replicants.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use quorate_broker::{Committed, Unavailable};
 use quorate_core::CoreNode;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
-use quorate_model::protocol::control::{ControlRequest, ControlResponse, Role};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
 use quorate_replicant::Replicant;
+use tokio::time::{Instant, timeout};
 
-/// The most nodes that `probe_peers` asks for their status. This many are enough to tell an
-/// isolated node from a cluster-wide outage.
+/// The most nodes that `is_outage` asks for their status. This many are enough to tell an isolated
+/// node from a cluster-wide outage.
 const MAX_PROBED_PEERS: usize = 9;
+/// Short enough for two probes to finish before an overdue lease expires.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// A lease with less time left is *overdue*: it has missed a renewal.
+const MIN_LEASE_LEFT: Duration = Duration::from_secs(3);
 
-/// What a node without a lease has learnt from the other nodes that serve clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PeerStatus {
-    /// One of them is ready, or the responding nodes, counting this one, are not a majority.
-    Isolated,
-    /// All of them respond, none is ready, and none is a core that knows of a leader.
-    AllFenced,
-    Unknown,
+/// The result of probing another node that serves clients.
+#[derive(Clone, Copy, Debug)]
+struct Probe {
+    is_core: bool,
+    /// `None` if the node did not respond.
+    lease_left: Option<Duration>,
+}
+
+/// Whether the probes point to a failure of the cores: no node is having its lease renewed, and
+/// most nodes respond, counting this one. Next to a surviving core, the silent cores do not count,
+/// because such a failure explains their silence. A partition can look the same; see ADR 0047.
+fn indicates_outage(is_core: bool, probes: &[Probe]) -> bool {
+    let responding = || probes.iter().filter(|probe| probe.lease_left.is_some());
+    let has_core = is_core || responding().any(|probe| probe.is_core);
+    let silent = probes.iter().filter(|probe| probe.lease_left.is_none());
+    let missing = silent.filter(|probe| !(has_core && probe.is_core)).count();
+    responding().all(|probe| probe.lease_left < Some(MIN_LEASE_LEFT))
+        && responding().count() >= missing
 }
 
 #[derive(Clone)]
@@ -119,46 +136,48 @@ impl ClusterHandle {
         cores
     }
 
-    /// Probes some of the other nodes, to find out why this one has lost its lease. Cores that
-    /// serve no clients are not probed, because losing them affects all nodes equally.
-    pub(crate) async fn probe_peers(&self) -> PeerStatus {
-        let mut others = Vec::new();
+    pub(crate) fn is_lease_overdue(&self) -> bool {
+        let deadline = match self {
+            Self::Core(node) => node.lease_deadline(),
+            Self::Replicant(node) => node.lease_deadline(),
+        };
+        deadline.is_none_or(|deadline| deadline < Instant::now() + MIN_LEASE_LEFT)
+    }
+
+    /// Probes some of the other nodes, to find out whether this one lacks a renewal because the
+    /// cores have failed or because it is isolated. Cores that serve no clients are not probed,
+    /// because losing them affects all nodes equally.
+    pub(crate) async fn is_outage(&self) -> bool {
+        let mut others: Vec<(NodeId, bool)> = Vec::new();
         self.view(|view| {
             // `is_replicant` also holds for a core that serves clients.
             let serving = view
                 .members()
                 .filter(|member| member.is_up() && member.roles.is_replicant());
-            let serving: Vec<NodeId> = serving.map(|member| member.id).collect();
+            let serving: Vec<(NodeId, bool)> = serving
+                .map(|member| (member.id, member.roles.is_core()))
+                .collect();
             // Probe the next nodes in ID order, wrapping around, to spread the load evenly.
-            let local_index = serving.partition_point(|id| Some(*id) < view.local_node());
+            let local_index = serving.partition_point(|(id, _)| Some(*id) < view.local_node());
             let ring = serving.iter().cycle().skip(local_index).take(serving.len());
-            let ring = ring.filter(|id| Some(**id) != view.local_node());
+            let ring = ring.filter(|(id, _)| Some(*id) != view.local_node());
             others = ring.take(MAX_PROBED_PEERS).copied().collect();
         });
-        let calls = others
-            .iter()
-            .map(|node| self.call(*node, ControlRequest::Report));
-        let (mut reached, mut has_leader) = (0, false);
-        for response in join_all(calls).await {
-            if let Ok(ControlResponse::Report(report)) = response {
-                // Only replicants report `Ready`. A core reports its Raft role, which does not show
-                // whether it can serve: even a leader may have lost its quorum.
-                if report.role == Role::Ready {
-                    return PeerStatus::Isolated;
+        let probes = others.into_iter().map(|(node, is_core)| async move {
+            let call = timeout(PROBE_TIMEOUT, self.call(node, ControlRequest::Report));
+            let lease_left = match call.await {
+                Ok(Ok(ControlResponse::Report(report))) => {
+                    Some(Duration::from_millis(report.lease_left_ms))
                 }
-                let is_voter = matches!(report.role, Role::Leader | Role::Follower);
-                has_leader |= is_voter && report.leader.is_some();
-                reached += 1;
+                _ => None,
+            };
+            Probe {
+                is_core,
+                lease_left,
             }
-        }
-        // This node counts as both probed and reached.
-        if (reached + 1) * 2 <= others.len() + 1 {
-            PeerStatus::Isolated
-        } else if reached == others.len() && !has_leader {
-            PeerStatus::AllFenced
-        } else {
-            PeerStatus::Unknown
-        }
+        });
+        let probes = join_all(probes).await;
+        indicates_outage(matches!(self, Self::Core(_)), &probes)
     }
 
     pub(crate) fn watermark(&self) -> Revision {
@@ -206,4 +225,34 @@ pub(crate) fn unavailable(reason: impl ToString) -> Unavailable {
 
 pub(crate) fn committed(Replies { revision, replies }: Replies) -> Committed {
     Committed { revision, replies }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outage_is_told_from_isolation() {
+        let probe = |is_core, seconds: Option<u64>| Probe {
+            is_core,
+            lease_left: seconds.map(Duration::from_secs),
+        };
+        let [silent, overdue, serving] = [None, Some(2), Some(4)].map(|left| probe(false, left));
+        let [silent_core, fenced_core, serving_core] =
+            [None, Some(0), Some(4)].map(|left| probe(true, left));
+        for (is_core, probes, expected) in [
+            (false, vec![], true),
+            (false, vec![overdue, silent], true),
+            (false, vec![overdue, serving], false),
+            (false, vec![silent], false),
+            (false, vec![overdue, silent, silent], false),
+            (false, vec![silent_core, silent_core, silent_core], false),
+            (false, vec![silent_core, silent_core, fenced_core], true),
+            (true, vec![silent_core, silent_core], true),
+            (true, vec![silent_core, serving_core], false),
+            (true, vec![silent_core, silent_core, silent], false),
+        ] {
+            assert_eq!(indicates_outage(is_core, &probes), expected, "{probes:?}");
+        }
+    }
 }

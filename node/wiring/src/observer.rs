@@ -1,8 +1,7 @@
 //! Passes members, access rules and notices to this node's broker, and fences it while the node has
 //! no lease. Cores report through `ApplyObserver`, and replicants through `ViewObserver`.
 //!
-//! A fenced node is *isolated* if another node is ready to serve, or if it cannot reach a majority
-//! of the other nodes that it probes.
+//! A fenced node is *isolated* unless its probes of other nodes point to a failure of the cores.
 
 use std::mem;
 use std::time::Duration;
@@ -22,16 +21,14 @@ use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Readiness, Replicant, ViewObserver};
 use tokio::time::Instant;
 
-use crate::handle::{ClusterHandle, PeerStatus};
+use crate::handle::{ClusterHandle, PROBE_TIMEOUT};
 
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a core waits for its broker to resync after a snapshot.
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long the finding that all nodes are fenced is relied on. Outlasts the next probe.
+/// How long the finding that the cores have failed is relied on. Outlasts a lost probe.
 const OUTAGE_VALIDITY: Duration = Duration::from_millis(2_500);
 
 /// Forwards cluster changes to the broker, on both cores and replicants.
@@ -178,24 +175,24 @@ pub async fn run_fencing(cluster: ClusterHandle, peers: Peers, serve_when_isolat
 /// points to a failure of the cores; the broker is then told that it may go on accepting publishes.
 pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, grace: Duration) {
     let (mut isolated_since, mut was_outage) = (None, false);
+    let mut next_check = Instant::now();
     loop {
-        tokio::time::sleep(ISOLATION_CHECK_INTERVAL).await;
+        tokio::time::sleep_until(next_check).await;
         let now = Instant::now();
-        // After a cluster-wide outage, some nodes are ready slightly before the others, which then
-        // appear isolated. The grace period keeps those from disconnecting their clients.
-        let peer_status = match peers.is_fenced() {
-            true => Some(cluster.probe_peers().await),
-            false => None,
-        };
+        next_check = now + PROBE_TIMEOUT;
+        // Probing starts before the lease expires, so that an outage does not interrupt QoS 0.
+        let is_fenced = peers.is_fenced();
+        let is_outage = (is_fenced || cluster.is_lease_overdue()) && cluster.is_outage().await;
         // Two probes in a row, so that a node that has just resumed gets the chance to rejoin.
-        let is_outage = peer_status == Some(PeerStatus::AllFenced);
         if mem::replace(&mut was_outage, is_outage) && is_outage {
             peers.report_outage(now + OUTAGE_VALIDITY);
         }
-        if peer_status != Some(PeerStatus::Isolated) {
+        if is_outage || !is_fenced {
             isolated_since = None;
             continue;
         }
+        // After a cluster-wide outage, some nodes are ready slightly before the others, which then
+        // appear isolated. The grace period keeps those from disconnecting their clients.
         let since = *isolated_since.get_or_insert(now);
         if since.elapsed() >= grace && peers.is_fenced() {
             peers.redirect_clients();

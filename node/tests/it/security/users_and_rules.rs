@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::fs;
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorate_model::retained::QoS;
 use quorate_model::timing::Timing;
@@ -19,7 +19,7 @@ use crate::support::command::{CommandOutput, quorate, run_to_exit, words};
 use crate::support::load::quick_or_full;
 use crate::support::mqtt::{connect_with, last_will};
 use crate::support::node::Node;
-use crate::support::wait::{ensure, wait_until};
+use crate::support::wait::{ensure, holds_for, wait_until};
 
 /// The password of every user, unless a test changes it.
 const PASSWORD: &str = "secret";
@@ -357,4 +357,31 @@ fn large_imports_run_concurrently() {
     let mut client = login(cluster.address(0), "last", &format!("user{last}"));
     assert!(may_publish(&mut client, &format!("devices/{last}")));
     assert!(!may_publish(&mut client, "devices/0"));
+}
+
+/// No revocation can commit without a majority, so the survivor has no reason to stop.
+#[test]
+fn last_node_with_both_roles_keeps_its_clients_and_delivers_qos_0() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = |name: &str| {
+        let settings = vec!["cluster.isolation_grace=1s".to_owned()];
+        Node::start_serving(dir.path(), name, settings)
+    };
+    let mut cluster = Cluster::new(vec![start("node1")]);
+    for name in ["node2", "node3"] {
+        cluster.add(start(name));
+    }
+    add_user(&cluster.cores[0], "alice");
+    let address = cluster.cores[0].mqtt_address();
+    wait_until("the node accepts clients", || {
+        ensure(can_log_in(address, "alice", PASSWORD), "refused")
+    });
+    let mut client = login(address, "client", "alice");
+    client.subscribe_to("t", QoS::AtMostOnce);
+    cluster.cores[1..].iter_mut().for_each(Node::kill);
+    // Outlasts the lease and the grace period.
+    holds_for(Timing::DEFAULT.lease + Duration::from_secs(3), || {
+        client.publish(&message("t", QoS::AtMostOnce, b"flows"));
+        client.expect_message("t", b"flows");
+    });
 }
