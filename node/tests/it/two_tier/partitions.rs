@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_model::retained::QoS;
+use quorate_model::timing::Timing;
 use quorate_mqtt::reason::ReasonCode;
 
 use super::faults::{replicant_metrics, under_traffic, wait_fenced};
@@ -185,4 +186,24 @@ fn isolated_replicant_is_fenced_and_redirects_its_clients() {
 #[test]
 fn replicant_cut_off_from_cores_is_fenced_and_redirects_its_clients() {
     check_fencing(Partition::FromCores);
+}
+
+#[test]
+fn last_node_with_both_roles_keeps_its_clients_and_delivers_qos_0() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = |name: &str| {
+        let settings = vec!["cluster.isolation_grace=1s".to_owned()];
+        Node::start_serving(dir.path(), name, settings)
+    };
+    let mut cluster = Cluster::new(vec![start("node1")]);
+    for name in ["node2", "node3"] {
+        cluster.add(start(name));
+    }
+    let mut client = subscribed(cluster.cores[0].mqtt_address(), "client", "t");
+    cluster.cores[1..].iter_mut().for_each(Node::kill);
+    // Outlasts the lease and the grace period.
+    holds_for(Timing::DEFAULT.lease + Duration::from_secs(3), || {
+        client.publish(&message("t", QoS::AtMostOnce, b"flows"));
+        client.expect_message("t", b"flows");
+    });
 }
