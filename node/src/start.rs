@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use futures::FutureExt;
 use quorate_admin::api::{Code, Problem};
 use quorate_admin::{AdminSocket, ServerTls, serve_tcp, serve_unix};
 use quorate_broker::{Peers, ServingLease};
@@ -35,6 +36,8 @@ use crate::{access_file, config, logging, mqtt, pki, process};
 
 /// How long shutdown waits for in-flight admin requests.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a node that has failed takes to disconnect its clients.
+const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct StartArgs {
@@ -177,7 +180,12 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     access_file.abort();
     if !mqtt.is_finished() {
         stop_mqtt.send_replace(true);
-        if let Ok(Err(problem)) = mqtt.await {
+        // A failed core or replicant commits nothing, and other nodes wait until it has exited.
+        let limit = match cluster.failed().now_or_never() {
+            Some(_) => FAILED_DRAIN_TIMEOUT,
+            None => Duration::MAX,
+        };
+        if let Ok(Ok(Err(problem))) = tokio::time::timeout(limit, mqtt).await {
             tracing::warn!(error = %problem.error, "failed to drain MQTT clients");
         }
     }

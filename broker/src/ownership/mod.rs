@@ -62,6 +62,8 @@ enum Retry {
     Client(SessionHandle, Option<ResyncGuard>),
     Route(TopicFilter, Option<ResyncGuard>),
     Will(DueWill),
+    /// A will that was granted while the node was fenced. It counts as active meanwhile.
+    PostponedWill(DueWill),
     WillRemoval(WillId),
 }
 
@@ -411,6 +413,14 @@ impl OwnershipHandler<'_> {
         }
     }
 
+    /// Keeps a will that was granted to this fenced node until its lease returns. The leader's next
+    /// offer could come seconds later, and the client cannot connect elsewhere until then.
+    pub(crate) fn postpone_will(&mut self, will: DueWill) {
+        if self.releases.begin_will(will.id()) {
+            self.retry_later(Retry::PostponedWill(will));
+        }
+    }
+
     /// Closes the connection, if any, that waited for a will's removal. `reply` is `None` if the
     /// outcome is unknown, and the removal is then retried later.
     pub(crate) fn on_will_removed(&mut self, id: WillId, reply: Option<&Reply>) {
@@ -443,6 +453,12 @@ impl OwnershipHandler<'_> {
                     subscribe::resync_route(filter, guard, self.shared, self.turn);
                 }
                 Retry::Will(will) => request_will(will, self.turn),
+                Retry::PostponedWill(_) if self.turn.is_fenced() => self.retry_later(retry),
+                Retry::PostponedWill(will) => {
+                    // Another node may have taken the will while this one was marked down.
+                    self.releases.end_will(&will.id());
+                    request_will(will, self.turn);
+                }
                 Retry::WillRemoval(id) => self.turn.remove_will(id),
             }
         }

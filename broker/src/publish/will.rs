@@ -21,8 +21,7 @@ impl PublishHandler<'_> {
         let (shared, will, client) = (self.shared, &due.will, &due.will.client);
         let mut has_view = false;
         shared.control.view(&mut |_| has_view = true);
-        if self.turn.is_fenced() || !has_view {
-            // This node's routes and rules may be outdated.
+        if !has_view {
             return self.turn.emit(Effect::WillFailed(due.id()));
         }
         let message = MessageRef::from_shared(&will.message);

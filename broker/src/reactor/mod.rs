@@ -729,6 +729,10 @@ impl Reactor {
                 self.unpause(PauseReason::DestinationCongested);
             }
             Effect::Redispatch(undelivered) => self.redispatch(undelivered),
+            // The node's routes and rules may be outdated.
+            Effect::PublishWill(will) if self.turn.is_fenced() => {
+                self.ownership_handler().postpone_will(will);
+            }
             Effect::PublishWill(will) => {
                 if self.releases.begin_will(will.id()) {
                     self.publish_handler().publish_will(&will);

@@ -20,7 +20,7 @@ use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::packet::{Packet, RetainHandling, SubscriptionOptions};
+use quorate_mqtt::packet::{Connect, Packet, RetainHandling, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use quorate_test_support::transport::{Node, NodeBuilder, SECOND, new_ca, node_name};
@@ -32,7 +32,8 @@ use tokio::time::Instant;
 
 use crate::support::{
     Client, LocalControlPlane, SHORT_TIMEOUT, TEST_TIMEOUT, TestBroker, clean_start_connect,
-    connect_client, message, numbered_message, open_client, retained_message, wait_until,
+    connect_client, last_will, message, numbered_message, open_client, retained_message,
+    wait_until,
 };
 
 /// Passes incoming one-way streams from the cluster transport to the broker.
@@ -126,6 +127,32 @@ fn expired_lease_withholds_acks() {
     assert!(matches!(client.receive().packet(), Packet::PubAck(_)));
     client.publish(&publish);
     drop(client);
+    broker.drain().unwrap();
+}
+
+/// This control plane makes no offers, so only the broker can start the second attempt.
+#[test]
+fn will_that_is_granted_to_a_fenced_node_is_published_when_the_lease_returns() {
+    let (broker, control_plane, peers) = start_member();
+    let address = broker.addresses()[0];
+    let mut watcher = connect_client(address, "watcher");
+    watcher.subscribe_to("will", QoS::AtMostOnce);
+    let mut client = open_client(address, Version::V5);
+    client.connect(&Connect {
+        will: Some(last_will("will", QoS::AtMostOnce, b"gone")),
+        ..clean_start_connect(Version::V5, "c")
+    });
+    peers.set_lease(ServingLease::Expired);
+    control_plane.pause_commits();
+    client.close_without_disconnect();
+    control_plane.wait_for_pending_proposals(1);
+    control_plane.resume_commits();
+    // The second round trip follows the turn that has handled the grant.
+    watcher.expect_nothing_pending();
+    watcher.expect_nothing_pending();
+    peers.set_lease(ServingLease::Unlimited);
+    watcher.expect_message("will", b"gone");
+    drop(watcher);
     broker.drain().unwrap();
 }
 

@@ -258,13 +258,17 @@ mod tests {
             [None, Some(0), Some(4)].map(|left| probe(true, left));
         for (is_core, probes, expected) in [
             (false, vec![], Outage),
-(false, vec![overdue, fenced_core], Outage),
+            (false, vec![overdue, fenced_core], Outage),
             (false, vec![overdue, silent], Ambiguous),
             (false, vec![overdue, serving], Isolated),
             (false, vec![silent], Isolated),
             (false, vec![overdue, silent, silent], Isolated),
             (false, vec![silent_core, silent_core, silent_core], Isolated),
-            (false, vec![silent_core, silent_core, fenced_core], Ambiguous),
+            (
+                false,
+                vec![silent_core, silent_core, fenced_core],
+                Ambiguous,
+            ),
             (true, vec![silent_core, silent_core], Ambiguous),
             (true, vec![silent_core, serving_core], Isolated),
             (true, vec![silent_core, silent_core, silent], Isolated),
