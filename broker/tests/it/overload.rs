@@ -113,30 +113,6 @@ fn connect_overtakes_floods_of_subscriptions() {
 }
 
 #[test]
-fn subscribes_wait_while_too_many_of_their_connection_are_unanswered() {
-    // The first 21 reach the limit of 1 MiB, and the others fit into the packet queue.
-    const SUBSCRIBES: u16 = 23;
-    let broker = single_reactor();
-    let control_plane = &broker.control_plane;
-    let [mut flooder, mut other] = ["flooder", "other"].map(|id| broker.client(Version::V5, id));
-    control_plane.hold_watermark();
-    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
-    for id in 1..=SUBSCRIBES {
-        let filter = format!("{id}/{}", "x".repeat(50_000));
-        flooder.send_subscribe(id, &[(filter.as_str(), options)]);
-    }
-    flooder.expect_nothing_pending();
-    // This route commits after every route that the flooder has caused so far.
-    other.subscribe_to("t", QoS::AtMostOnce);
-    assert_eq!(control_plane.route_count(), 21 + 1);
-    control_plane.release_watermark();
-    for _ in 0..SUBSCRIBES {
-        // The packet ID and the empty properties precede the reason code.
-        assert_eq!(flooder.receive().body[3..], [1]);
-    }
-}
-
-#[test]
 fn large_subscription_changes_keep_their_order() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");

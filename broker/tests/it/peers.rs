@@ -12,6 +12,8 @@ use quorate_broker::{Broker, BrokerConfig, ControlPlane, Peers, ServingLease};
 use quorate_model::cluster::hints::HintStatus;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::ids::{Incarnation, NodeId, Origin};
+use quorate_model::limits::Resource;
+use quorate_model::quota::Quotas;
 use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::state::change::Change;
 use quorate_model::state::command::Command;
@@ -251,6 +253,67 @@ async fn qos_1_suback_waits_until_visible_on_all_nodes() {
             client.subscribe_to(filter, QoS::AtLeastOnce);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subscribes_wait_while_too_many_of_their_connection_are_unanswered() {
+    // The first 21 reach the limit of 1 MiB, and the others fit into the packet queue.
+    const SUBSCRIBES: u16 = 23;
+    let mut config = TestBroker::default_config();
+    config.broker.threads = NonZeroU16::new(1);
+    config.mqtt.max_subscription_bytes = "2MB".parse().unwrap();
+    let cluster = TestCluster::with_config(config);
+    let control_plane = &cluster.control_plane;
+    let [mut flooder, mut other] = ["flooder", "other"].map(|id| cluster.client(id, false));
+    control_plane.hold_watermark();
+    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+    for id in 1..=SUBSCRIBES {
+        let filter = format!("{id}/{}", "x".repeat(50_000));
+        flooder.send_subscribe(id, &[(filter.as_str(), options)]);
+    }
+    flooder.expect_nothing_pending();
+    // This route commits after every route that the flooder has caused so far.
+    other.subscribe_to("t", QoS::AtMostOnce);
+    assert_eq!(control_plane.route_count(), 21 + 1);
+    control_plane.release_watermark();
+    for _ in 0..SUBSCRIBES {
+        // The packet ID and the empty properties precede the reason code.
+        assert_eq!(flooder.receive().body[3..], [1]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn qos_1_member_is_refused_while_its_group_spans_nodes_and_cannot_be_logged() {
+    const GROUP: &str = "$share/g/t";
+    let cluster = TestCluster::start();
+    let control_plane = &cluster.control_plane;
+    control_plane.enable_message_log();
+    control_plane.add_remote_node();
+    let filter = TopicFilter::new(GROUP).unwrap();
+    control_plane.commit_as_remote(Command::AddGroupRoute { filter });
+    control_plane.commit(Command::set_quotas(&Quotas {
+        session_bytes: 1,
+        ..Quotas::DEFAULT
+    }));
+    // This member gives the node its route, and does not need the log.
+    let mut unreliable = cluster.client("qos 0", false);
+    unreliable.subscribe_to(GROUP, QoS::AtMostOnce);
+    let [mut first, mut second] = ["a", "b"].map(|id| cluster.client(id, false));
+    // The rejected member stays in the group until its SUBACK, which waits for the other filter.
+    control_plane.hold_watermark();
+    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+    first.send_subscribe(1, &[(GROUP, options), ("other", options)]);
+    let rejections = &cluster.broker.metrics().quota_rejections[Resource::SessionBytes as usize];
+    wait_until(|| rejections.load(Ordering::Relaxed) == 1);
+    first.expect_nothing_pending();
+    let codes = second.subscribe(&[(GROUP, options)]);
+    assert_eq!(codes, [ReasonCode::QuotaExceeded]);
+
+    control_plane.commit(Command::set_quotas(&Quotas::DEFAULT));
+    control_plane.release_watermark();
+    second.subscribe_to(GROUP, QoS::AtLeastOnce);
+    let group = TopicFilter::new(GROUP).unwrap();
+    assert!(control_plane.read(|state| state.group_cursor(&group, 0).is_some()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,6 @@ use quorate_model::limits::Resource;
 use quorate_model::quota::Quotas;
 use quorate_model::retained::QoS;
 use quorate_model::state::command::Command;
-use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::codec::UserProperties;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
@@ -141,38 +140,6 @@ fn route_that_the_cluster_rejects_is_reported_as_a_quota() {
     let mut client = broker.client(Version::V5, "client");
     assert_eq!(granted(&mut client, ["a", "b"].map(String::from)), 1);
     assert_eq!(rejections(&broker, Resource::RouteBytes), 1);
-}
-
-#[test]
-fn qos_1_member_is_refused_while_its_group_spans_nodes_and_cannot_be_logged() {
-    const GROUP: &str = "$share/g/t";
-    let broker = TestBroker::start();
-    let control_plane = &broker.control_plane;
-    control_plane.enable_message_log();
-    control_plane.add_remote_node();
-    let filter = TopicFilter::new(GROUP).unwrap();
-    control_plane.commit_as_remote(Command::AddGroupRoute { filter });
-    control_plane.commit(Command::set_quotas(&Quotas {
-        session_bytes: 1,
-        ..Quotas::DEFAULT
-    }));
-    // This member gives the node its route, and does not need the log.
-    let _unreliable = broker.subscriber(Version::V5, "qos 0", GROUP, QoS::AtMostOnce);
-    let [mut first, mut second] = ["a", "b"].map(|id| broker.client(Version::V5, id));
-    // The rejected member stays in the group until its SUBACK, which waits for the other filter.
-    control_plane.hold_watermark();
-    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
-    first.send_subscribe(1, &[(GROUP, options), ("other", options)]);
-    wait_until(|| rejections(&broker, Resource::SessionBytes) == 1);
-    first.expect_nothing_pending();
-    let codes = second.subscribe(&[(GROUP, options)]);
-    assert_eq!(codes, [ReasonCode::QuotaExceeded]);
-
-    control_plane.commit(Command::set_quotas(&Quotas::DEFAULT));
-    control_plane.release_watermark();
-    second.subscribe_to(GROUP, QoS::AtLeastOnce);
-    let group = TopicFilter::new(GROUP).unwrap();
-    assert!(control_plane.read(|state| state.group_cursor(&group, 0).is_some()));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::CoreConfig;
 use crate::raft::peer::{Peer, PeerError};
+use crate::raft::tie_break::TieBreak;
 use crate::raft::types::{Raft, ServerMetrics, ServerMetricsWatch, current_leader};
 use crate::raft::wire::message::{PeerResponse, Refusal};
 
@@ -21,6 +22,7 @@ pub(crate) struct Group {
     pub(crate) config: CoreConfig,
     pub(crate) raft: Raft,
     link: Arc<dyn Link>,
+    pub(crate) tie_break: TieBreak,
     /// Cancelled when the replica shuts down.
     pub(crate) stop: CancellationToken,
     /// Cancelled when the leader reports that this replica has lost entries that it acknowledged.
@@ -63,11 +65,17 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_millis(160);
 
 impl Group {
-    pub(crate) fn new(config: CoreConfig, raft: Raft, link: Arc<dyn Link>) -> Self {
+    pub(crate) fn new(
+        config: CoreConfig,
+        raft: Raft,
+        link: Arc<dyn Link>,
+        tie_break: TieBreak,
+    ) -> Self {
         Self {
             config,
             raft,
             link,
+            tie_break,
             stop: CancellationToken::new(),
             reverted: CancellationToken::new(),
         }

@@ -5,6 +5,7 @@
 //! - `propose`: batches commands into Raft entries and applies each exactly once.
 //! - `read`: linearizable reads using a read index.
 //! - `check_quorum`: silences a leader that has lost its quorum.
+//! - `tie_break`: prevents split votes.
 //! - `membership`: changes to voters and learners.
 //! - `compaction`, `snapshot`: when to take snapshots, and how to transfer them.
 //! - `network`, `peer`, `server`, `wire`: outgoing RPCs, incoming RPCs and their format.
@@ -25,5 +26,6 @@ pub(crate) mod replica;
 pub(crate) mod server;
 pub(crate) mod snapshot;
 pub(crate) mod supervisor;
+pub(crate) mod tie_break;
 pub(crate) mod types;
 pub(crate) mod wire;

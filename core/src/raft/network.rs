@@ -24,6 +24,7 @@ use tokio::sync::Semaphore;
 use crate::raft::check_quorum::QuorumGate;
 use crate::raft::peer::Peer;
 use crate::raft::snapshot::sender;
+use crate::raft::tie_break::{Candidate, TieBreak};
 use crate::raft::types::{LogId, Snapshot, TypeConfig, Vote};
 use crate::raft::wire::message::{Append, PeerRequest, PeerResponse, RequestVote};
 use crate::raft::wire::raft::{WireEntry, WireLogId, WireVote};
@@ -45,12 +46,14 @@ pub(crate) struct PeerNetworkFactory {
     pub(crate) max_message_bytes: usize,
     pub(crate) heartbeat_interval: Duration,
     pub(crate) quorum_gate: QuorumGate,
+    pub(crate) tie_break: TieBreak,
 }
 
 pub(crate) struct PeerNetwork {
     peer: Peer,
     heartbeat_interval: Duration,
     quorum_gate: QuorumGate,
+    tie_break: TieBreak,
     /// One permit for each of `PIPELINE_BYTES`.
     window: Semaphore,
 }
@@ -64,6 +67,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
             peer: Peer::new(node, Arc::clone(&self.link), self.max_message_bytes),
             heartbeat_interval: self.heartbeat_interval,
             quorum_gate: self.quorum_gate.clone(),
+            tie_break: self.tie_break.clone(),
             window: Semaphore::new(PIPELINE_BYTES as usize),
         }
     }
@@ -229,6 +233,12 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> CallResult<VoteResponse<TypeConfig>> {
+        let local = Candidate {
+            last_log_id: rpc.last_log_id,
+            node: NodeId::new(rpc.vote.leader_id.voted_for),
+        };
+        let campaign = self.tie_break.campaign(local);
+        campaign.map_err(|other| Unreachable::new(&other))?;
         let request = PeerRequest::PreVote(RequestVote::from(&rpc));
         self.request_vote(request, option).await
     }

@@ -62,6 +62,7 @@ async fn peer_network(link: Arc<dyn Link>) -> PeerNetwork {
         max_message_bytes: 1 << 20,
         heartbeat_interval: TIMEOUT,
         quorum_gate: Default::default(),
+        tie_break: Default::default(),
     };
     factory.new_client(PEER.get(), &EmptyNode::new()).await
 }

@@ -37,6 +37,7 @@ use crate::raft::read::rounds::ReadRounds;
 use crate::raft::server::PeerServer;
 use crate::raft::snapshot::receiver::ValidatorFactory;
 use crate::raft::supervisor::{CoreFailure, Supervisor};
+use crate::raft::tie_break::TieBreak;
 use crate::raft::types::{LogId, Outcomes, Raft, leader_term};
 use crate::raft::wire::message::Refusal;
 
@@ -115,12 +116,13 @@ impl ReplicaBuilder {
             quorate_raft_store::open(engine, state.machine, store_config)?;
         let (health, meter, log_reader) = (log.health(), log.meter(), log.reader());
         let io = io.start_worker(worker)?;
-        let quorum_gate = QuorumGate::default();
+        let (quorum_gate, tie_break) = (QuorumGate::default(), TieBreak::default());
         let network_factory = PeerNetworkFactory {
             link: Arc::clone(&link),
             max_message_bytes: config.limits.message_bytes,
             heartbeat_interval: config.heartbeat_interval,
             quorum_gate: quorum_gate.clone(),
+            tie_break: tie_break.clone(),
         };
         let id = config.node.get();
         let raft = Raft::new(id, Arc::new(raft_config), network_factory, log, state_store).await;
@@ -129,7 +131,7 @@ impl ReplicaBuilder {
             None => StartError::Raft(error.to_string()),
         })?;
         quorum_gate.attach(&raft);
-        let group = Arc::new(Group::new(config, raft, link));
+        let group = Arc::new(Group::new(config, raft, link, tie_break));
         let limits = &group.config.limits;
         let proposal_queue = Arc::new(ProposalQueue::new(limits.clone()));
         let leader_queue = Arc::new(LeaderQueue::new(Arc::clone(&group)));

@@ -12,7 +12,7 @@ use openraft::LogIdOptionExt as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
@@ -23,6 +23,7 @@ use crate::raft::group::Group;
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::read::rounds::ReadRounds;
 use crate::raft::snapshot::receiver::{SnapshotReceiver, ValidatorFactory};
+use crate::raft::tie_break::Candidate;
 use crate::raft::types::{LogId, Raft, Snapshot, TypeConfig, Vote};
 use crate::raft::wire::check;
 use crate::raft::wire::message::{Append, PeerRequest, PeerResponse, Refusal, SnapshotBegin};
@@ -70,7 +71,7 @@ impl PeerServer {
             }
             PeerRequest::PreVote(request) => {
                 check::check_candidate(from, request.vote)?;
-                vote_response(self.group.raft.pre_vote(request.into()).await)
+                self.pre_vote(from, request.into()).await
             }
             PeerRequest::SnapshotBegin(begin) => self.begin_snapshot(from, begin).await,
             PeerRequest::SnapshotChunk(chunk) => {
@@ -105,6 +106,20 @@ impl PeerServer {
                 Err(Refusal::Stopped)
             }
         }
+    }
+
+    async fn pre_vote(
+        &self,
+        node: NodeId,
+        request: VoteRequest<TypeConfig>,
+    ) -> Result<PeerResponse, Refusal> {
+        let last_log_id = request.last_log_id;
+        let mut result = self.group.raft.pre_vote(request).await;
+        if let Ok(response) = &mut result {
+            let candidate = Candidate { last_log_id, node };
+            response.vote_granted = response.vote_granted && self.group.tie_break.grant(candidate);
+        }
+        vote_response(result)
     }
 
     async fn append(&self, from: NodeId, append: Append) -> Result<PeerResponse, Refusal> {
