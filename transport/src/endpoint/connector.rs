@@ -2,7 +2,7 @@
 //! serving their streams.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 use quinn::crypto::rustls::QuicClientConfig;
@@ -38,9 +38,8 @@ pub(crate) struct Connector {
     /// `None` after shutdown, because the socket stays open until the last `Endpoint` is dropped.
     endpoint: Mutex<Option<Endpoint>>,
     client_tls_config: RwLock<Arc<QuicClientConfig>>,
-    /// Cleared at shutdown, like the connections: the handler may hold this transport, which would
-    /// form a reference cycle.
-    handler: Mutex<Option<Arc<dyn Serve>>>,
+    /// Weak, because the handler may hold this transport. The accept task owns the handler.
+    handler: Weak<dyn Serve>,
     pub(crate) refusals: Arc<RefusalLog>,
     /// Set when a core reports that this node was removed or its incarnation was superseded.
     pub(crate) eviction: watch::Sender<Option<Refusal>>,
@@ -100,7 +99,7 @@ impl Connector {
             hello: RwLock::new(Arc::new(parts.hello)),
             endpoint: Mutex::new(Some(endpoint.clone())),
             client_tls_config: RwLock::new(client_tls_config),
-            handler: Mutex::new(Some(parts.handler)),
+            handler: Arc::downgrade(&parts.handler),
             refusals: parts.refusals,
             eviction: watch::Sender::new(None),
         };
@@ -129,7 +128,6 @@ impl Connector {
         let code = VarInt::from_u32(CloseCode::Stopping as u32);
         endpoint.close(code, b"the node is stopping");
         self.tasks.stop().await;
-        self.handler.lock().take();
         Some(endpoint)
     }
 
@@ -248,7 +246,7 @@ impl Connector {
     /// Serves a join connection in a task of its own. After shutdown has begun there is no handler,
     /// and the connection is dropped.
     pub(crate) fn start_serving_join(&self, quic: quinn::Connection, slot: AdmissionSlot) {
-        if let Some(handler) = self.handler.lock().clone() {
+        if let Some(handler) = self.handler.upgrade() {
             let (refusals, tasks) = (Arc::clone(&self.refusals), self.tasks.clone());
             self.tasks
                 .spawn(serve(quic, slot, handler, refusals, tasks));
@@ -265,7 +263,7 @@ impl Connector {
         let refusals = Arc::clone(&self.refusals);
         let context = ConnectionContext { quic, refusals };
         // There is no handler after shutdown.
-        if let Some(handler) = self.handler.lock().clone() {
+        if let Some(handler) = self.handler.upgrade() {
             let server = StreamServer {
                 context: context.clone(),
                 caller: Caller::Node(peer.clone()),

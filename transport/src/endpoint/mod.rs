@@ -56,10 +56,15 @@ impl Transport {
     /// Creates the endpoint and starts accepting connections.
     pub fn start(parts: TransportParts) -> Result<Self, TransportError> {
         let links = Arc::new(PeerLinks::new(Arc::clone(&parts.directory)));
+        let handler = Arc::clone(&parts.handler);
         let (connector, endpoint) = Connector::new(parts)?;
         let connector = Arc::new(connector);
         let acceptor = Acceptor::new(Arc::clone(&connector), Arc::clone(&links));
-        connector.tasks.spawn(acceptor.run(endpoint));
+        connector.tasks.spawn(async move {
+            acceptor.run(endpoint).await;
+            // This task owns the handler, which is thus freed at shutdown or with the runtime.
+            drop(handler);
+        });
         Ok(Self { connector, links })
     }
 
