@@ -7,8 +7,8 @@
 //! turmoil <------------------------------------------------ quinn
 //! ```
 //!
-//! A simulated crash drops a node's tasks but may leak state that they shared. A task therefore
-//! owns the UDP socket, so that a crash frees the port as it would for a real process.
+//! A simulated crash drops a node's tasks, but state that they shared may outlive them. A task
+//! therefore owns the UDP socket, so that a crash frees the port as it would for a real process.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -367,6 +367,15 @@ impl<S: Scenario> Driver<S> {
     }
 }
 
+impl<S: Scenario> Drop for Driver<S> {
+    /// Breaks the reference cycle between each machine and its running node.
+    fn drop(&mut self) {
+        for host in &self.hosts {
+            host.forget_process();
+        }
+    }
+}
+
 impl<S: Scenario> Stepper for Driver<S> {
     fn elapsed(&self) -> Duration {
         self.sim.elapsed()

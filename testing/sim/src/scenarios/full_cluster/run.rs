@@ -218,3 +218,18 @@ impl Stepper for Cluster {
         Some(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every node holds the world through its disks and its socket, so a leaked node keeps it.
+    #[test]
+    fn run_frees_its_nodes() {
+        let mut cluster = Cluster::new(FullClusterPlan::new(1001), false);
+        assert!(cluster.run().is_some());
+        let world = Arc::clone(&cluster.world);
+        drop(cluster);
+        assert_eq!(Arc::strong_count(&world), 1);
+    }
+}
