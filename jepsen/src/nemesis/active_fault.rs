@@ -73,7 +73,8 @@ impl ActiveFault {
         recorder: &Recorder,
     ) -> anyhow::Result<Self> {
         let targets = fault.kind.targets();
-        let leader = match targets.contains(&Target::Leader) {
+        let is_bridge = matches!(fault.kind, FaultKind::Bridge { .. });
+        let leader = match is_bridge || targets.contains(&Target::Leader) {
             true => await_leader(cluster).await,
             false => None,
         };
@@ -104,7 +105,7 @@ impl ActiveFault {
             *faults = cluster.network.supported_faults(*faults);
         }
         active.description = active.describe(cluster);
-        let (affected, effect) = active.impact(cluster);
+        let (affected, effect) = active.impact(cluster, leader.map(|(node, _)| node));
         let cores = cluster.members_with_role(Role::Core);
         let is_healthy = |core: &&usize| !affected.contains(&cluster.nodes[**core].name);
         let has_majority = 2 * cores.iter().filter(is_healthy).count() > cores.len();
@@ -141,10 +142,11 @@ impl ActiveFault {
 
     /// Returns the names of the affected nodes and the effect on them. These nodes need not be the
     /// targets: a partition, for example, affects whichever side is in the minority.
-    fn impact(&self, cluster: &Cluster) -> (Vec<String>, FaultEffect) {
+    fn impact(&self, cluster: &Cluster, leader: Option<usize>) -> (Vec<String>, FaultEffect) {
         let members = Members {
             cores: cluster.members_with_role(Role::Core),
             all: cluster.members(),
+            leader,
         };
         let (affected, effect) = impact::affected_nodes(&self.kind, &self.nodes, &members);
         let names = affected

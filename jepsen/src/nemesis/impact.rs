@@ -9,6 +9,8 @@ use super::{DiskFault, FaultKind};
 pub(super) struct Members {
     pub(super) cores: Vec<usize>,
     pub(super) all: Vec<usize>,
+    /// Known if the fault depends on it.
+    pub(super) leader: Option<usize>,
 }
 
 /// Returns the nodes affected by a fault of this `kind` on `targets`, and its effect on them.
@@ -32,11 +34,8 @@ pub(super) fn affected_nodes(
             // Any other disk fault may stop the node.
             _ => (targets.to_vec(), FaultEffect::Crash),
         },
-        // A bridged partition leaves one node that reaches both sides, and packet faults only
-        // degrade links, so all nodes can still communicate.
-        FaultKind::Bridge { .. } | FaultKind::Packet(_) => {
-            (members.all.clone(), FaultEffect::Delay)
-        }
+        FaultKind::Bridge { .. } => (cores_without_leader(targets, members), FaultEffect::Delay),
+        FaultKind::Packet(_) => (Vec::new(), FaultEffect::Delay),
         // A skewed clock or an additional core must have no visible effect, so neither excuses
         // anything.
         FaultKind::Clock { .. } | FaultKind::AddCore => (Vec::new(), FaultEffect::None),
@@ -56,15 +55,40 @@ fn minority_side(side: &[usize], members: &Members) -> Vec<usize> {
     others.copied().collect()
 }
 
+/// The cores that a bridged partition separates from the leader. Replicants can use the bridge,
+/// which is the first target, but Raft's messages are not relayed.
+fn cores_without_leader(targets: &[usize], members: &Members) -> Vec<usize> {
+    let (Some((bridge, side)), Some(leader)) = (targets.split_first(), members.leader) else {
+        return Vec::new();
+    };
+    let is_separated = |core: &usize| {
+        ![*core, leader].contains(bridge) && side.contains(core) != side.contains(&leader)
+    };
+    members.cores.iter().copied().filter(is_separated).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bridge_affects_the_cores_that_cannot_reach_the_leader() {
+        for (leader, expected) in [(0, &[][..]), (1, &[2]), (2, &[1])] {
+            let members = Members {
+                cores: vec![0, 1, 2],
+                all: vec![0, 1, 2, 3, 4],
+                leader: Some(leader),
+            };
+            assert_eq!(cores_without_leader(&[0, 1, 3], &members), expected);
+        }
+    }
 
     #[test]
     fn nodes_without_a_quorum_are_affected() {
         let members = Members {
             cores: vec![0, 1, 2],
             all: vec![0, 1, 2, 3, 4],
+            leader: None,
         };
         let partition = FaultKind::Partition(Vec::new());
         for (side, expected) in [

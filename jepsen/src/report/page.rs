@@ -179,6 +179,7 @@ impl Page<'_> {
         for (index, fault) in self.history.faults.iter().enumerate() {
             let affected = match fault.effect {
                 FaultEffect::None => "none".to_owned(),
+                FaultEffect::Delay if fault.nodes.is_empty() => "all".to_owned(),
                 _ => fault.nodes.join(", "),
             };
             write!(

@@ -163,7 +163,7 @@ impl ClusterHandle {
     /// cores have failed or because it is isolated. Cores that serve no clients are not probed,
     /// because losing them affects all nodes equally.
     pub(crate) async fn diagnose(&self) -> Diagnosis {
-        let mut others: Vec<(NodeId, bool)> = Vec::new();
+        let mut others: Option<Vec<(NodeId, bool)>> = None;
         self.view(|view| {
             // `is_replicant` also holds for a core that serves clients.
             let serving = view
@@ -176,8 +176,12 @@ impl ClusterHandle {
             let local_index = serving.partition_point(|(id, _)| Some(*id) < view.local_node());
             let ring = serving.iter().cycle().skip(local_index).take(serving.len());
             let ring = ring.filter(|(id, _)| Some(*id) != view.local_node());
-            others = ring.take(MAX_PROBED_PEERS).copied().collect();
+            others = Some(ring.take(MAX_PROBED_PEERS).copied().collect());
         });
+        // A node has no view while it rejoins, and so cannot know that it is the only one.
+        let Some(others) = others else {
+            return Diagnosis::Isolated;
+        };
         let probes = others.into_iter().map(|(node, is_core)| async move {
             let call = timeout(PROBE_TIMEOUT, self.call(node, ControlRequest::Report));
             let lease_left = match call.await {

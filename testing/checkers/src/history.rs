@@ -218,7 +218,8 @@ pub enum FaultEffect {
     Unreachable,
     /// The core keeps running, but its disk is slow.
     SlowDisk,
-    /// The network loses or delays packets, or some links are cut, but no node is cut off.
+    /// The network loses or delays packets, or some links are cut. The fault's nodes are the cores
+    /// that lose their link to the leader, and with it their lease.
     Delay,
     /// The fault must have no visible effect.
     None,

@@ -63,7 +63,8 @@ impl Tolerance {
             for node in &fault.nodes {
                 let is_core = cores.contains(node);
                 let node_rows: &[Row] = match effect {
-                    FaultEffect::None | FaultEffect::Delay => &[],
+                    FaultEffect::None => &[],
+                    FaultEffect::Delay if !is_core || !serving.contains(node) => &[],
                     FaultEffect::Stop => &[Row::PlannedStop],
                     _ if !is_core => &[Row::Replicant],
                     _ if serving.contains(node) => &[Row::Replicant, Row::Core],
