@@ -23,8 +23,8 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const ROWS: usize = 2_000;
 
-/// Applies the commands of each row in an entry of their own, whose revision `commands` is given.
-/// Asserts that the state grows by between a quarter of its estimate and a third more than it.
+/// Applies one Raft entry per row. `commands` builds it from the row's number and the entry's
+/// revision. Asserts that the heap grows by between 1/4 and 4/3 of the size that the quotas charge.
 #[track_caller]
 fn assert_estimated(commands: impl Fn(usize, Revision) -> Vec<Command>) {
     let mut fixture = StateFixture::with_single_node();

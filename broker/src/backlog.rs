@@ -1,14 +1,17 @@
-//! Measures a queue that all reactors add to, so that they can tell without its lock whether their
-//! heavy users must wait.
+//! Measures a queue that all reactors add to: the proposal queue or a shard's log writer. A reactor
+//! can thus tell, without locking the queue, whether the connections that have recently added the
+//! most must wait (see `connection::fair_share`). This is unrelated to a session's backlog in the
+//! message log.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::ids::{MAX_REACTORS, ReactorNumber};
 
-/// What a reactor may have in a queue however long it is, so that no reactor starves another.
+/// A reactor with fewer bytes than this in a queue never finds it congested, so that no reactor
+/// starves another.
 const MIN_SHARE_BYTES: usize = 32 * 1024;
 
-/// The cost of a queue's items, in total and by the reactor that added them.
+/// The cost of a queue's items in bytes, in total and by the reactor that added them.
 #[derive(Debug)]
 pub(crate) struct Backlog {
     total: AtomicUsize,

@@ -28,7 +28,7 @@ use crate::shared::Shared;
 use crate::turn::Turn;
 use crate::util::Clock;
 
-/// A cluster without a view.
+/// A control plane that has no view, treats every revision as visible and panics on a proposal.
 struct NoCluster;
 
 impl ControlPlane for NoCluster {
@@ -47,8 +47,8 @@ impl ControlPlane for NoCluster {
     }
 }
 
-/// A broker with one reactor and one listener. A session queues one message and has two filters at
-/// most.
+/// The shared state of a broker with one reactor and one listener. Each session is limited to one
+/// queued message and two subscriptions.
 pub(crate) fn shared() -> Shared {
     let listener = quorate_conf::Listener {
         common: ListenerConfig {

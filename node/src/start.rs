@@ -36,7 +36,8 @@ use crate::{access_file, config, logging, mqtt, pki, process};
 
 /// How long shutdown waits for in-flight admin requests.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a node that has failed takes to disconnect its clients.
+/// How long shutdown waits for clients to be disconnected after a fatal error of the core or
+/// replicant.
 const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
@@ -137,7 +138,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
         wait_for_stop(admin_stopping.clone()),
     );
     let tcp = serve_tcp(listener, admin_tls, service, wait_for_stop(admin_stopping));
-    // Separate tasks, so that a flood of TCP connections cannot delay the socket.
+    // Separate tasks, so that a flood of TCP connections cannot delay the Unix socket.
     let admin = futures::future::join(tokio::spawn(unix), tokio::spawn(tcp));
     tracing::info!(
         name = %config.node.name,
@@ -180,7 +181,8 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     access_file.abort();
     if !mqtt.is_finished() {
         stop_mqtt.send_replace(true);
-        // A failed core or replicant commits nothing, and other nodes wait until it has exited.
+        // Cut the drain short after a fatal error: this node can commit nothing more, and other
+        // nodes wait until it has exited.
         let limit = match cluster.failed().now_or_never() {
             Some(_) => FAILED_DRAIN_TIMEOUT,
             None => Duration::MAX,

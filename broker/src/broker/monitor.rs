@@ -1,7 +1,7 @@
 //! Watches a running broker from outside its reactors.
 //!
-//! Each tick sends a *probe* to every reactor that has answered the previous one. An idle reactor
-//! answers like a busy one, and acts on the memory pressure when it does.
+//! Each tick sends a *probe* to every reactor that has answered the previous one. The probe wakes
+//! even an idle reactor, which answers it and acts on the current memory pressure.
 //!
 //! A probe waits behind the other events in the mailbox, so clients can delay the answer. That only
 //! makes the node unready. A reactor is *hung*, which costs the node its lease, if it also
@@ -17,10 +17,13 @@ use crate::mailbox::ReactorEvent;
 use crate::shared::Shared;
 use crate::util::LogThrottle;
 
+/// A reactor that leaves a probe unanswered for this long is *stuck*, which makes the node unready.
 /// Far longer than any turn takes.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
-/// The lease outlasts this by about 5 s, so a shorter turn than both together fences nothing.
+/// A reactor that neither answers its probe nor completes a turn for this long is hung. The lease
+/// lasts about 5 s more, so a turn must take about 15 s to fence the node.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
+/// A shard is reported as stalled if its writes or tail fetches make no progress for this long.
 /// Longer than several elections. A tail fetch returns within a second even without messages.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 
@@ -88,7 +91,7 @@ impl Monitor {
                 tracing::warn!(%condition, "node is not ready");
             }
         }
-        // The cores log this one.
+        // Added after the warning above, because the cores already log that their disks are full.
         if health.is_log_full.load(Ordering::Relaxed) {
             conditions.push(Condition::LogFull);
         }

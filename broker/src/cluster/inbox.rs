@@ -1,4 +1,5 @@
-//! The parts of a running broker that events from the cluster reach.
+//! Handles to the broker state that the handlers of cluster events need. `Inbox` is not a queue:
+//! events for a reactor go to its mailbox.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

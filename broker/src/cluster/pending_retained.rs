@@ -30,7 +30,7 @@ const OVER_QUOTA_WAIT_MS: u64 = 200;
 /// How many pending topics are matched against a filter in one call. If there are more, the
 /// subscriber waits for the first topic beyond the limit, whether or not it matches.
 const MAX_TOPICS_SCANNED: usize = 64;
-/// Beyond this many pending messages, the oldest are dropped.
+/// Beyond this many pending messages, the oldest are no longer tracked or waited for.
 const MAX_PENDING: usize = 65_536;
 
 /// The pending retained messages of this node, numbered in order of arrival.

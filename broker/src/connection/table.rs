@@ -5,6 +5,10 @@
 //! schedule a *drain*, which handles the packets that can now proceed; draining at once could
 //! re-enter packet handling. When a connection is ending, its queue can be *flushed*: the packets
 //! are handled without waiting any longer.
+//!
+//! A connection's *layers* are the optional stages between its socket and MQTT: the rate limit, the
+//! PROXY header, TLS and WebSocket. A connection is *stalled* if its next packet must wait and its
+//! packet queue cannot take it.
 
 use std::borrow::Cow;
 use std::io::{self, Read};
@@ -41,7 +45,8 @@ use crate::util::{LogThrottle, Slab};
 const FIRST_CONNECTION_TOKEN: usize = 1 << 16;
 /// Size of the read buffer, which limits a single read from one connection.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
-/// Bounds both the reads of one `read_ahead` and, in read buffers, the input that it accumulates.
+/// The maximum number of reads in one call of `read_ahead`, which also stops once the connection
+/// has buffered this many times `READ_BUFFER_BYTES`.
 const MAX_READS_AHEAD: usize = 4;
 /// An output buffer of this size is written without waiting for the end of the turn.
 const EARLY_FLUSH_BYTES: usize = 64 * 1024;
@@ -73,10 +78,10 @@ pub(crate) struct Connections {
     needs_early_flush: bool,
     /// Connections whose socket may hold unread data; read again after the next poll.
     readable: Vec<ConnectionKey>,
-    /// The paused connections, other than the stalled ones, which resume when they are woken, and
-    /// the ones in `yielded` and `waiters`.
+    /// Paused connections, except those in `yielded` or `waiters` and the stalled ones. A stalled
+    /// connection needs no list, because it resumes when its packet queue is woken.
     paused: Vec<(ConnectionKey, PauseReason)>,
-    /// The connections that continue in the next turn.
+    /// Connections that were paused until the next turn, usually because of the work budget.
     yielded: Vec<ConnectionKey>,
     waiters: Waiters,
     /// Connections whose packet queue may be able to proceed.
@@ -367,8 +372,9 @@ impl Connections {
         session
     }
 
-    /// Ends the connection's use, but keeps its socket open until `close` is called or
-    /// `MAX_CLOSE_HOLD_MS` has passed. The caller must detach the connection's session at once.
+    /// Stops handling the connection's packets, but keeps its socket open until `close` is called
+    /// or `MAX_CLOSE_HOLD_MS` has passed, so that the removal of a cancelled will can commit first.
+    /// The caller must detach the connection's session at once.
     pub(crate) fn hold_close(&mut self, key: ConnectionKey, turn: &mut Turn) {
         let Some(connection) = lookup(&mut self.slots, key) else {
             return;
@@ -778,8 +784,8 @@ impl Connections {
         }
     }
 
-    /// Pauses a connection that is not paused yet, until `next_waiter` returns it. `cost` is what
-    /// it is about to add to the queue.
+    /// Makes a connection wait for admission to a congested queue, until `next_waiter` returns it.
+    /// The connection must not be paused already. `cost` is what it is about to add to the queue.
     pub(crate) fn await_turn(
         &mut self,
         key: ConnectionKey,
@@ -945,8 +951,8 @@ impl Connections {
 
     // Writing.
 
-    /// Returns the means to add packets to the connection's output, if there is such a connection.
-    /// Call `schedule_write` afterwards.
+    /// Returns an outbox that adds packets to the connection's output, or `None` if the connection
+    /// has closed. Call `schedule_write` afterwards.
     #[inline]
     pub(crate) fn outbox(
         &mut self,
@@ -961,7 +967,7 @@ impl Connections {
         })
     }
 
-    /// Has the connection written in this turn, if it has output.
+    /// Schedules a write of the connection's output, if it has any, for this turn.
     #[inline]
     pub(crate) fn schedule_write(&mut self, key: ConnectionKey) {
         if let Some(connection) = lookup(&mut self.slots, key)

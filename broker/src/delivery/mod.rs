@@ -34,8 +34,9 @@ use crate::session::{LogStamp, Loss, Sessions, Target};
 use crate::shared::Shared;
 use crate::turn::{Effect, Turn};
 
-/// Limits how many members of a shared-subscription group are tried for one message. If a
-/// direct message finds all their queues full, as many are tried again with their *reserve*.
+/// Limits how many members of a shared-subscription group are tried for one message. If all their
+/// queues are full and the message is not from the log, as many attempts follow in which a member
+/// may use its *reserve*: its queue may grow to `RESERVE_FACTOR` times its limits.
 const MAX_MEMBER_ATTEMPTS: u8 = 16;
 
 pub(crate) struct LocalDelivery {
@@ -192,7 +193,7 @@ impl DeliveryHandler<'_> {
                 return;
             }
             match &target.group {
-                // The session is the group's only member.
+                // No other member is available, so try this one again with its reserve.
                 Some(_) if target.attempts < MAX_MEMBER_ATTEMPTS => {
                     target.attempts = MAX_MEMBER_ATTEMPTS;
                     return self.deliver(message, target);
@@ -244,8 +245,8 @@ impl DeliveryHandler<'_> {
         }
     }
 
-    /// Whether a member has dropped a message because a revocation is taking it out of its group:
-    /// an effect suspends its subscription, or closes its connection.
+    /// Whether a member has dropped a message because a revocation is taking it out of its group: a
+    /// pending `Effect` is about to suspend its subscription or close its connection.
     fn is_leaving_group(&self, session: SessionKey, outcome: DeliveryOutcome) -> bool {
         match outcome {
             DeliveryOutcome::Dropped(DropReason::NotAuthorized) => true,

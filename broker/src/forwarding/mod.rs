@@ -9,9 +9,9 @@
 //! the nodes that have passed it on. A node passes group messages on in the same way while it is
 //! shutting down, and when a peer goes down before acknowledging them.
 //!
-//! Passing messages on is best effort. It applies to QoS 0, to members that subscribed with QoS 0,
-//! and to the backlog from before a group had members on a second node. From then on, the group's
-//! QoS 1 and 2 messages come from the message log instead.
+//! Passing messages on is best effort. It applies to QoS 0 messages, to members that subscribed
+//! with QoS 0, and to messages from before a group had QoS 1 members on a second node. From then
+//! on, the group's QoS 1 and 2 messages come from the message log instead.
 
 mod routes;
 
@@ -118,8 +118,9 @@ impl Forwarder {
             .insert(forwarded_to.topic.clone(), forwarded_to);
     }
 
-    /// Tells this node and `peers` that a packet ID has been released. The PUBCOMP, identified by
-    /// `ack_id`, then waits for each peer.
+    /// Tells this node and `peers` that the publisher has released a QoS 2 packet ID, so that they
+    /// stop deduplicating its message. The PUBCOMP, identified by `ack_id`, then waits for each
+    /// peer.
     pub(crate) fn release(
         &mut self,
         shared: &Shared,
@@ -191,8 +192,9 @@ impl ForwardHandler<'_> {
         let nodes = self.forwarder.routes.take_nodes();
         for (node, groups) in &nodes {
             let load = self.forwarder.peer_load(*node);
-            // QoS 0 messages are dropped if the peer is both congested and unreachable, or if its
-            // send queue is full. A will is exempt: its `ack_id` waits for the peer at any QoS.
+            // QoS 0 messages are dropped if the peer is congested and also unreachable or bypassed,
+            // or if its send queue is full. A will is exempt: its `ack_id` waits for the peer at
+            // any QoS.
             let drops_qos0 = !matches!(load, Load::Normal | Load::Congested);
             if drops_qos0 && message.meta.qos == QoS::AtMostOnce && ack_id.is_none() {
                 let not_forwarded = &self.shared.metrics.not_forwarded;
@@ -382,9 +384,10 @@ impl ForwardHandler<'_> {
         }
     }
 
-    /// Handles the release of a QoS 2 packet ID by the peer `from`. If the release was a hint, the
-    /// publisher may have reused the ID already. Subscribers are disconnected if that has cost them
-    /// a message.
+    /// Handles the release of a QoS 2 packet ID by the peer `from`. If the peer buffered the
+    /// release as a hint (ADR 0051), the publisher may have reused the ID already, and this node
+    /// may have discarded the new message as a retransmission. Subscribers without a persistent
+    /// session are then disconnected.
     pub(crate) fn receive_release(&self, from: NodeId, id: PublishId) {
         let shared = self.shared;
         let mut delivered = shared.delivered_qos2.lock();
@@ -393,7 +396,9 @@ impl ForwardHandler<'_> {
         };
         drop(delivered);
         // Without hints, the PUBCOMP waits for this node, so only a client that breaks the protocol
-        // can reuse the ID. The record of a hint precedes `epoch`, and outlasts this batch.
+        // can reuse the ID. If the release was a hint, the peer committed its record of hints
+        // before `epoch` and keeps it until this batch is acknowledged. A view that has reached
+        // `epoch` therefore shows that record.
         let mut may_be_hint = true;
         shared.control.view(&mut |view| {
             let hints = view.local_node().and_then(|node| view.hints(node));

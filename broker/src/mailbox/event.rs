@@ -53,7 +53,8 @@ pub(crate) enum ReactorEvent {
     /// Batches that this reactor forwarded to a node that went down before acknowledging them.
     /// Their group messages are passed to other members.
     UnackedBatches(Vec<UnackedBatch>),
-    /// Messages that a peer had acknowledged to their publishers will never reach this node.
+    /// Messages that a peer had acknowledged to their publishers will never be delivered on this
+    /// node, so subscribers without a persistent session must be disconnected.
     MessagesLost,
     /// A write to the message log has finished. If `is_written` is false, its outcome is unknown.
     LogWriteDone {
@@ -74,7 +75,8 @@ pub(crate) enum ReactorEvent {
         shard: u8,
         response: Option<MessageBatch>,
     },
-    /// The response to a report or a poll for this reactor's logged groups.
+    /// A shard's response to this reactor's long poll for messages of its logged groups, or to its
+    /// report of their acks and returned messages.
     GroupResponse(Box<GroupResponse>),
     /// Group members have acked or returned messages that this reactor fetched from the shard.
     GroupOutcomes { shard: u8 },
@@ -88,7 +90,7 @@ pub(crate) enum ReactorEvent {
     /// An event from the cluster about one client. For a takeover, dropping the sender signals that
     /// it has been handled.
     Notice(Notice, Option<mpsc::Sender<()>>),
-    /// A node may have gone down, which ends the wait for its handovers.
+    /// A node may have gone down, so CONNECTs that wait for it to hand over a client can proceed.
     MembersChanged,
     /// An admin request for the state of a client.
     Describe {
@@ -101,7 +103,7 @@ pub(crate) enum ReactorEvent {
     /// Users, rules or bans have changed.
     AccessChanged,
     /// Register all of this reactor's clients and their topic filters with the cluster again, for
-    /// example after the node has rejoined. The sender is dropped when that is done.
+    /// example after the node has rejoined. The guard is dropped when that is done.
     Resync(ResyncGuard),
     /// This node's lease may have expired or been renewed.
     LeaseChanged,

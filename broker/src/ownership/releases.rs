@@ -1,4 +1,4 @@
-//! Gives up claims, and obtains the right to publish wills.
+//! Releases this node's claims on client IDs, and obtains the right to publish wills.
 //!
 //! A will is stored in the cluster state with the claim of its client ID, in case its node fails.
 //! Before publishing a will, a node must take it, with `TakeWill` or with a later claim. The
@@ -25,8 +25,8 @@ pub(crate) struct Releases {
     /// ID), because they must carry the new claim's epoch.
     deferred: Vec<Release>,
     /// The wills that are being published or removed, each with the connection whose close waits
-    /// for the removal. The cluster may grant such a will again, which must have no effect. It
-    /// does not once the removal has committed, and replies arrive in commit order.
+    /// for the removal. If the cluster grants such a will again, the grant is ignored. No grant can
+    /// follow the removal, because replies arrive in commit order.
     active_wills: BTreeMap<WillId, Option<ConnectionKey>>,
 }
 
@@ -49,7 +49,8 @@ impl Releases {
         is_new
     }
 
-    /// Forgets a will that has been removed or has failed. Returns the connection to close.
+    /// Forgets a will that has been removed, or whose publication has failed or was postponed.
+    /// Returns the connection whose close was waiting for the removal.
     pub(crate) fn end_will(&mut self, id: &WillId) -> Option<ConnectionKey> {
         self.active_wills.remove(id).flatten()
     }

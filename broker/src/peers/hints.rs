@@ -1,7 +1,8 @@
 //! Decides when a link may acknowledge publishes without waiting for its peer (*hinted handoff*).
 //!
 //! The batches of such publishes are *hints*. A link may keep hints only while the cluster state
-//! records that it does, so that the peer finds out if they are lost. See ADR 0051.
+//! records that it does, so that the peer finds out if they are lost. A *report* is a command that
+//! changes this record. See ADR 0051.
 
 use quorate_model::cluster::hints::HintStatus;
 
@@ -28,9 +29,10 @@ enum State {
     Unknown,
 }
 
-/// The condition of a link.
+/// The facts about a link that decide which report is due.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Condition {
+    /// The peer has stopped acknowledging batches.
     pub(super) is_stalled: bool,
     /// Publishes are waiting for the peer's acknowledgement.
     pub(super) has_waiters: bool,
@@ -54,8 +56,9 @@ impl HintRecord {
     /// again.
     pub(super) fn take_report(&mut self, link: Condition) -> Option<HintStatus> {
         let status = if link.is_stalled {
-            // An overflow is reported only after the stall. Until then more hints may be discarded,
-            // which subscribers that have reconnected would miss.
+            // An overflow is reported only after the stall, because the report makes the peer
+            // disconnect its subscribers. Had they reconnected during the stall, they would
+            // silently miss the hints that are discarded later.
             (link.has_waiters && !self.allows_hints()).then_some(HintStatus::Held)?
         } else if self.has_overflowed {
             (self.has_overflowed, self.is_reporting_overflow) = (false, true);

@@ -114,7 +114,7 @@ fn rejoin_closes_an_idle_clean_session_whose_client_id_was_used_elsewhere() {
         client: client_id(),
         epoch: owner(&broker).unwrap().epoch,
     };
-    // Marking a node down likewise drops its claims without a notice.
+    // Simulate this node being marked down, which also drops its claims without notifying it.
     control_plane.commit(release());
     claim_remotely(&broker);
     control_plane.commit_as_remote(release());

@@ -30,7 +30,8 @@ fn empty_sources_yield_defaults() {
     assert!(loaded.warnings.is_empty());
 }
 
-/// `Default` knows nothing of the defaults that loading derives from other keys.
+/// Loading derives some defaults from other keys. The `Default` impls cannot, so this test checks
+/// that the two agree.
 #[test]
 fn declared_defaults_match_derived_ones() {
     let config = fixture().file("[listeners.ws.a]").config();

@@ -121,15 +121,17 @@ impl LeaseAgent {
         let mut backoff = Backoff::default();
         let mut may_own_clients = false;
         loop {
-            // An incarnation that starts with a hung broker registers no clients, and keeps its
-            // lease: each expiry restarts the Raft groups, and a core that is down cannot propose.
+            // A core whose broker hangs lets its lease expire, so that its clients can move. If the
+            // broker has been hung since this incarnation began, it has no clients, so the core
+            // keeps its lease: each expiry restarts the Raft groups, and a core that is marked down
+            // cannot propose.
             let is_hung = self.observer.is_broker_hung();
             may_own_clients |= !is_hung;
             let strands_clients = is_hung && may_own_clients;
             let polls = self.subscribers.pending_renewals();
             let replicants = polls.iter().map(|(origin, _)| *origin);
-            // A stalled node could not use its lease, but would hold back the watermark for as
-            // long as it renewed it.
+            // A stalled core, which has stopped following the cluster state, could not use its
+            // lease, but would hold back the visibility watermark for as long as it renewed it.
             let local_origin = self
                 .local_origin
                 .filter(|_| !self.health.is_stalled() && !strands_clients);

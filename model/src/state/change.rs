@@ -22,7 +22,7 @@ pub enum Change {
     MemberRemoved {
         node: NodeId,
     },
-    /// `None` removes the row.
+    /// Sets the record of the hints that peers hold for `node`. `None` removes it.
     HintsSet {
         node: NodeId,
         hints: Option<Hints>,

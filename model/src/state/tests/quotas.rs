@@ -1,5 +1,5 @@
-//! Tests of the ceilings and of the shares of principals and clients. `TestCluster` checks after
-//! every entry that the usage equals that derived from the rows.
+//! Tests of quotas: each table's ceiling, and the shares of it that a principal or client may use.
+//! After every entry, `TestCluster` checks the tracked usage against a recount of the tables.
 
 use super::*;
 use crate::access::WillAuthor;

@@ -4,8 +4,8 @@
 //! [`ALL`] lists the properties. Each has its own module with a `check` function over an
 //! [`IndexedHistory`]: the recorded client operations and injected faults of one test run. The
 //! modules `missing_deliveries` and `contradiction` hold logic that several checkers share. A
-//! [`Tolerance`] tells when each node was faulty. `limits` is the availability table, and
-//! `requests` lists the operations that are measured against it.
+//! [`Tolerance`] tells when each node was faulty. `limits` holds the availability targets of
+//! `docs/guarantees.md`, and `requests` lists the operations that are measured against them.
 
 mod acknowledged_delivery;
 mod acknowledgement_order;
