@@ -125,12 +125,17 @@ impl PeerLink {
         let deadline = Instant::now() + timeout;
         let connection = self.connect_until(deadline, connector).await?;
         let timing = &connector.config.timing;
+        // An idle peer may send only keep-alives.
+        let max_silence = timing.keep_alive_interval + timing.redial_after_silence;
         let mut call = pin!(connection.call(service, request));
         let datagrams_before = connection.datagrams_received();
         loop {
             let next_check = deadline.min(Instant::now() + timing.redial_after_silence);
             match timeout_at(next_check, &mut call).await {
-                Ok(Ok(response)) => return Ok(response),
+                Ok(Ok(response)) => {
+                    self.close_silent_connections(&connection, max_silence);
+                    return Ok(response);
+                }
                 Ok(Err(detail)) => return Err(LinkError::Unreachable { to, detail }),
                 Err(_) if next_check == deadline => break,
                 Err(_) => {}
@@ -139,8 +144,7 @@ impl PeerLink {
             // arrived by now. While working on the request it may send only keep-alives, so later
             // silence counts only once a keep-alive is overdue.
             let is_silent = connection.datagrams_received() == datagrams_before
-                || connection
-                    .is_silent_for(timing.keep_alive_interval + timing.redial_after_silence);
+                || connection.is_silent_for(max_silence);
             if is_silent {
                 if self.has_newer_connection(&connection) {
                     return Err(self.unreachable("the connection went silent and was replaced"));
@@ -154,6 +158,18 @@ impl PeerLink {
             self.ensure_dialing(connector, true);
         }
         Err(LinkError::timeout(self.node, timeout))
+    }
+
+    /// Closes the connections that the peer has evidently lost, since it has responded on `live`.
+    /// Their streams would otherwise hang until the idle timeout, which a pause can prolong.
+    fn close_silent_connections(&self, live: &Arc<Connection>, max_silence: Duration) {
+        self.state.lock().connections.retain(|connection| {
+            let is_lost = !Arc::ptr_eq(connection, live) && connection.is_silent_for(max_silence);
+            if is_lost {
+                connection.close(CloseCode::Replaced, "silent while another connection works");
+            }
+            !is_lost
+        });
     }
 
     fn has_newer_connection(&self, connection: &Arc<Connection>) -> bool {

@@ -193,6 +193,10 @@ async fn call_on_a_silent_connection_fails_before_its_timeout() {
     node2.add_peer(&node1);
     node2.call(&node1, Service::Raft, 1).await.unwrap();
     is_stopped.store(true, Ordering::Relaxed);
+    let stream = node1
+        .transport
+        .open_one_way(node2.id, Service::Messages, 10 * SECOND);
+    let stream = stream.await.unwrap();
     // The transport notices the silence and replaces the connection. The request may already have
     // been served, so the transport fails the call and leaves retrying to the caller.
     let call = node1
@@ -205,4 +209,15 @@ async fn call_on_a_silent_connection_fails_before_its_timeout() {
     );
     // The retry succeeds on a new connection, which bypasses the proxy.
     node1.call(&node2, Service::Raft, 1).await.unwrap();
+    // Successful calls also end the streams of the silent connection.
+    let mut closed = std::pin::pin!(stream.closed());
+    let calls = async {
+        while tokio::time::timeout(SECOND / 10, &mut closed)
+            .await
+            .is_err()
+        {
+            node1.call(&node2, Service::Raft, 1).await.unwrap();
+        }
+    };
+    tokio::time::timeout(30 * SECOND, calls).await.unwrap();
 }

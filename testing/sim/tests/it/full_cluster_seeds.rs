@@ -44,7 +44,10 @@ fn planned_stops_meet_the_availability_table() {
 /// 7. One core's clock was behind and another core was isolated. Cluster time fell behind, and
 ///    expired a session early when it caught up.
 /// 8. A CONNECT that its client had abandoned replaced an expired session with an empty one.
-const REGRESSION_SEEDS: [u64; 8] = [
+/// 9. A node took a will just before its lease returned, which delayed the client's CONNECT.
+/// 10. A split vote made an election take too long.
+/// 11. After a pause, messages to a peer hung on a connection that the peer had dropped.
+const REGRESSION_SEEDS: [u64; 11] = [
     2_827_029_838,
     50_433,
     70_200,
@@ -53,6 +56,9 @@ const REGRESSION_SEEDS: [u64; 8] = [
     572_115_202,
     9_100_665,
     9_200_088,
+    10_035,
+    10_637,
+    20_227,
 ];
 
 #[test]
