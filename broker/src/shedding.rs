@@ -47,7 +47,7 @@ impl Shedder {
             visited += 1;
             let entry = &sessions[session.key];
             let bytes = match entry.connection.and_then(|key| connections.get(key)) {
-                Some(connection) => connection.buffered_bytes() + entry.session.outbound_bytes(),
+                Some(connection) => connection.buffered_bytes() + entry.session.held_bytes(),
                 None => entry.session.deferrable_bytes(),
             };
             if bytes as u64 >= MIN_HELD_BYTES {

@@ -176,6 +176,22 @@ fn memory_pressure_sheds_the_largest_holder_which_loses_no_logged_message() {
 }
 
 #[test]
+fn memory_pressure_sheds_a_client_with_large_topic_aliases() {
+    let broker = single_reactor();
+    let mut hoarder = broker.client(Version::V5, "hoarder");
+    let topic = "x".repeat(60_000);
+    for alias in 1..=64 {
+        hoarder.publish(&Publish {
+            topic_alias: NonZeroU16::new(alias),
+            ..message(&topic, QoS::AtLeastOnce, b"")
+        });
+    }
+    let mut monitor = broker.broker().monitor();
+    report_memory(&mut monitor, 75);
+    wait_until(|| health(&broker).shed_clients.load(Relaxed) == 1);
+}
+
+#[test]
 fn memory_pressure_frees_the_unacknowledged_messages_of_an_offline_session() {
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         let broker = single_reactor();

@@ -69,6 +69,11 @@ pub(super) enum ReleaseOutcome {
 }
 
 impl Inbound {
+    pub(super) fn memory_size(&self) -> usize {
+        let topics = self.aliases.iter().flatten().map(|topic| topic.len());
+        topics.sum::<usize>() + self.unreleased.len() * size_of::<(PacketId, Qos2Entry)>()
+    }
+
     pub(super) fn set_alias(&mut self, alias: NonZeroU16, topic: &str) {
         let index = usize::from(alias.get()) - 1;
         if self.aliases.len() <= index {

@@ -307,10 +307,12 @@ impl Session {
         outbound.map_or(0, |outbound| outbound.inflight_count())
     }
 
-    /// The bytes of the messages that are queued or kept for retransmission.
-    pub fn outbound_bytes(&self) -> usize {
-        let outbound = self.outbound.as_ref();
-        outbound.map_or(0, |outbound| outbound.memory_size())
+    /// The memory that the client can make its session hold: queued and unacknowledged messages,
+    /// topic aliases and unreleased packet IDs.
+    pub fn held_bytes(&self) -> usize {
+        let (inbound, outbound) = (self.inbound.as_ref(), self.outbound.as_ref());
+        inbound.map_or(0, |inbound| inbound.memory_size())
+            + outbound.map_or(0, |outbound| outbound.memory_size())
     }
 
     /// Number of queued QoS 0 messages that are dropped when the connection ends.

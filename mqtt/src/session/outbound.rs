@@ -74,7 +74,7 @@ impl Outbound {
     }
 
     pub(super) fn memory_size(&self) -> usize {
-        self.queue.bytes() + self.inflight.bytes()
+        self.queue.bytes() + self.inflight.bytes() + self.aliases.bytes()
     }
 
     pub(super) fn unreliable_count(&self) -> usize {

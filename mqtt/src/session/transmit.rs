@@ -117,6 +117,10 @@ pub(super) struct OutboundAliases {
 }
 
 impl OutboundAliases {
+    pub(super) fn bytes(&self) -> usize {
+        self.by_topic.keys().map(|topic| topic.len()).sum()
+    }
+
     /// Returns the topic's alias and whether the client already knows it. Returns `None` if the
     /// topic has no alias and all `maximum` aliases are in use.
     pub(super) fn get_or_assign(
