@@ -167,9 +167,15 @@ fn topic_alias_amplification_uses_bounded_memory() {
         };
         client.send(&Packet::Publish(define_alias));
         // An empty PUBLISH that carries only topic alias 1.
-        let bytes = [first_byte, 6, 0, 0, 3, 0x23, 0, 1].repeat(quick_or_full(4_000, 20_000));
-        client.send_bytes(&bytes);
-        client.expect_nothing_pending();
+        let publish = [first_byte, 6, 0, 0, 3, 0x23, 0, 1];
+        // Everything is sent at once. A PINGREQ ends each batch, so that the read timeout applies
+        // to one batch and not to the whole burst, which is over 1 GB once the topics are expanded.
+        let batch = [&publish.repeat(1_000)[..], &[0xC0, 0]].concat();
+        let batches = quick_or_full(4, 20);
+        client.send_bytes(&batch.repeat(batches));
+        for _ in 0..batches {
+            assert_eq!(client.receive().packet(), Packet::PingResp);
+        }
     }
     target.assert_serves();
     subscribers.clear();
