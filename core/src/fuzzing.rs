@@ -76,7 +76,8 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
         PeerRequest::Propose { request } => drop(wire::decode_request(&request)?),
         PeerRequest::SnapshotChunk(_)
         | PeerRequest::SnapshotFinish { .. }
-        | PeerRequest::ReadIndex => {}
+        | PeerRequest::ReadIndex
+        | PeerRequest::Ping => {}
     }
     Ok(())
 }

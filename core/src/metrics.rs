@@ -34,7 +34,7 @@ pub struct CoreMetrics {
 
 /// A leader that no quorum has acknowledged for this long has lost its quorum. openraft keeps
 /// reporting such a node as leader.
-pub(crate) const QUORUM_TIMEOUT_MS: u64 = 2_000;
+const QUORUM_TIMEOUT_MS: u64 = 2_000;
 
 impl CoreMetrics {
     /// Whether this node is still leader but can no longer commit entries.

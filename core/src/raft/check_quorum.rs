@@ -1,53 +1,106 @@
-//! A substitute for Raft's CheckQuorum: a leader that has lost its quorum stops sending appends.
+//! A substitute for Raft's CheckQuorum: a leader sends appends only while it hears from a quorum.
 //!
-//! In openraft such a leader stays in place although it cannot commit. If only its inbound traffic
-//! is lost, the followers still hear from it and never elect a replacement. openraft's own
-//! `quorum_loss_probe_interval` does not help while an entry is uncommitted, because it suppresses
-//! heartbeats but not the retries of that entry.
+//! In openraft a leader that has lost its quorum stays in place although it cannot commit. If only
+//! its inbound traffic is lost, the followers still hear from it and never elect a replacement.
+//! openraft's own `quorum_loss_probe_interval` does not help while an entry is uncommitted, because
+//! it suppresses heartbeats but not the retries of that entry.
 //!
-//! The leader therefore *pauses* all appends for longer than an election takes. The followers may
-//! be unable to elect another, so between pauses it *probes*: it sends appends for a short time.
+//! A leader that has not heard from a quorum lately therefore sends pings instead of appends. A
+//! ping does not reset the follower's election timer, and its response does not wait for a disk. If
+//! the followers were only slow, appends resume after one round trip.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::type_config::alias::WatchReceiverOf;
+use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
+use tokio::time::Instant;
 
-use crate::config::millis;
-use crate::metrics::QUORUM_TIMEOUT_MS;
+use crate::raft::peer::Peer;
 use crate::raft::types::{LogId, Raft, RaftMetrics, TypeConfig, Vote};
+use crate::raft::wire::message::PeerRequest;
+use crate::runtime;
 
-const PAUSE_DURATION_MS: u64 = 4_000;
-/// Long enough for several heartbeats to be acknowledged.
-const PROBE_DURATION_MS: u64 = 500;
+/// A response counts for this many heartbeat intervals. The replacement of a leader that cannot
+/// receive takes this much longer than that of one that has crashed.
+const RESPONSE_VALIDITY: u32 = 2;
+/// In heartbeat intervals.
+const PING_TIMEOUT: u32 = 6;
 
 /// Decides whether this node may send AppendEntries requests. Cheap to clone.
-#[derive(Clone, Default)]
-pub(crate) struct QuorumGate(Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftMetrics>>>);
+#[derive(Clone)]
+pub(crate) struct QuorumGate(Arc<Shared>);
+
+struct Shared {
+    heartbeat_interval: Duration,
+    metrics: OnceLock<WatchReceiverOf<TypeConfig, RaftMetrics>>,
+    /// When each peer last responded, by node ID.
+    responded_at: Mutex<BTreeMap<u64, Instant>>,
+}
 
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("leader lost its quorum; appends are paused so that the followers can elect a new one")]
+#[error("no quorum responds; appends are paused so that the followers can elect a new leader")]
 pub(crate) struct QuorumLost;
 
 impl QuorumGate {
-    /// Until this is called, the gate blocks nothing.
-    pub(crate) fn attach(&self, raft: &Raft) {
-        self.0.get_or_init(|| raft.metrics());
+    pub(crate) fn new(heartbeat_interval: Duration) -> Self {
+        Self(Arc::new(Shared {
+            heartbeat_interval,
+            metrics: OnceLock::new(),
+            responded_at: Mutex::default(),
+        }))
     }
 
-    pub(crate) fn check(&self) -> Result<(), QuorumLost> {
-        let metrics = self.0.get();
-        match metrics.and_then(|metrics| metrics.borrow_watched().last_quorum_acked) {
-            Some(acked_at) if is_paused(millis(acked_at.elapsed())) => Err(QuorumLost),
-            _ => Ok(()),
+    /// Until this is called, the gate blocks nothing.
+    pub(crate) fn attach(&self, raft: &Raft) {
+        self.0.metrics.get_or_init(|| raft.metrics());
+    }
+
+    pub(crate) fn record_response(&self, from: NodeId) {
+        let mut responded_at = self.0.responded_at.lock();
+        responded_at.insert(from.get(), Instant::now());
+    }
+
+    /// Succeeds if an append may be sent to `peer`. Pings it first unless a quorum has responded.
+    pub(crate) async fn admit(&self, peer: &Peer) -> Result<(), QuorumLost> {
+        if self.hears_quorum() {
+            return Ok(());
         }
+        // openraft abandons a heartbeat after one interval, but a later response must still count.
+        let ping = runtime::spawn(self.clone().ping(peer.clone()));
+        match ping.await {
+            Ok(()) if self.hears_quorum() => Ok(()),
+            _ => Err(QuorumLost),
+        }
+    }
+
+    async fn ping(self, peer: Peer) {
+        let timeout = self.0.heartbeat_interval * PING_TIMEOUT;
+        if peer.call(&PeerRequest::Ping, timeout).await.is_ok() {
+            self.record_response(peer.node);
+        }
+    }
+
+    fn hears_quorum(&self) -> bool {
+        let Some(metrics) = self.0.metrics.get() else {
+            return true;
+        };
+        let metrics = metrics.borrow_watched();
+        let validity = self.0.heartbeat_interval * RESPONSE_VALIDITY;
+        let mut responded_at = self.0.responded_at.lock();
+        responded_at.retain(|_, at| at.elapsed() <= validity);
+        let configs = metrics.membership_config.get_joint_config();
+        is_quorum(configs, |node| {
+            node == metrics.id || responded_at.contains_key(&node)
+        })
     }
 
     /// The last entry that `follower` has acknowledged to this node as the leader with `vote`.
     pub(crate) fn acknowledged_by(&self, follower: NodeId, vote: Vote) -> Option<LogId> {
-        let metrics = self.0.get()?.borrow_watched();
+        let metrics = self.0.metrics.get()?.borrow_watched();
         if metrics.vote.leader_id != vote.leader_id {
             return None;
         }
@@ -56,10 +109,13 @@ impl QuorumGate {
     }
 }
 
-fn is_paused(since_quorum_ms: u64) -> bool {
-    let since_loss_ms = since_quorum_ms.checked_sub(QUORUM_TIMEOUT_MS);
-    since_loss_ms
-        .is_some_and(|millis| millis % (PAUSE_DURATION_MS + PROBE_DURATION_MS) < PAUSE_DURATION_MS)
+/// Whether `includes` holds for a majority of each set of voters. There are two sets while the
+/// membership changes.
+fn is_quorum(configs: &[BTreeSet<u64>], includes: impl Fn(u64) -> bool) -> bool {
+    configs.iter().all(|voters| {
+        let included = voters.iter().filter(|voter| includes(**voter));
+        2 * included.count() > voters.len()
+    })
 }
 
 #[cfg(test)]
@@ -67,8 +123,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_alternate_with_probes() {
-        assert!([2_000, 5_999, 6_500, 10_499].into_iter().all(is_paused));
-        assert!(![0, 1_999, 6_000, 6_499, 10_500].into_iter().any(is_paused));
+    fn joint_membership_needs_both_majorities() {
+        let configs = [BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 3, 4])];
+        assert!(is_quorum(&configs[..1], |node| node <= 2));
+        assert!(!is_quorum(&configs, |node| node <= 2));
+        assert!(!is_quorum(&configs, |node| node >= 3));
+        assert!(is_quorum(&configs, |node| node != 3));
     }
 }

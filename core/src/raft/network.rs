@@ -104,9 +104,8 @@ impl PeerNetwork {
         &self,
         append: &EncodedAppend,
     ) -> CallResult<AppendEntriesResponse<TypeConfig>> {
-        self.quorum_gate
-            .check()
-            .map_err(|lost| Unreachable::new(&lost))?;
+        let admitted = self.quorum_gate.admit(&self.peer).await;
+        admitted.map_err(|lost| Unreachable::new(&lost))?;
         let timeout = if append.request.len() > LARGE_APPEND_BYTES {
             LARGE_APPEND_TIMEOUT
         } else {
@@ -117,7 +116,9 @@ impl PeerNetwork {
         let acknowledged = self
             .quorum_gate
             .acknowledged_by(self.peer.node, append.vote);
-        match self.peer.call_encoded(request, timeout).await? {
+        let response = self.peer.call_encoded(request, timeout).await?;
+        self.quorum_gate.record_response(self.peer.node);
+        match response {
             PeerResponse::Appended => Ok(AppendEntriesResponse::Success),
             // An append to the start of the log cannot conflict; openraft would panic.
             PeerResponse::Conflict if append.prev_log_id.is_some() => {
@@ -182,7 +183,9 @@ impl PeerNetwork {
         request: PeerRequest,
         option: RPCOption,
     ) -> CallResult<VoteResponse<TypeConfig>> {
-        match self.peer.call(&request, option.hard_ttl()).await? {
+        let response = self.peer.call(&request, option.hard_ttl()).await?;
+        self.quorum_gate.record_response(self.peer.node);
+        match response {
             PeerResponse::Voted {
                 vote,
                 granted,

@@ -19,6 +19,7 @@ use quorate_raft_store::{MemoryEngine, SnapshotFile};
 use quorate_transport::{Link, LinkError};
 
 use super::{PeerNetwork, PeerNetworkFactory};
+use crate::raft::check_quorum::QuorumGate;
 use crate::raft::io_mode::IoMode;
 use crate::raft::types::{LogId, Snapshot, SnapshotMeta, Vote};
 use crate::raft::wire::message::{PeerRequest, PeerResponse};
@@ -61,7 +62,7 @@ async fn peer_network(link: Arc<dyn Link>) -> PeerNetwork {
         link,
         max_message_bytes: 1 << 20,
         heartbeat_interval: TIMEOUT,
-        quorum_gate: Default::default(),
+        quorum_gate: QuorumGate::new(TIMEOUT),
         tie_break: Default::default(),
     };
     factory.new_client(PEER.get(), &EmptyNode::new()).await

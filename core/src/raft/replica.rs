@@ -116,7 +116,8 @@ impl ReplicaBuilder {
             quorate_raft_store::open(engine, state.machine, store_config)?;
         let (health, meter, log_reader) = (log.health(), log.meter(), log.reader());
         let io = io.start_worker(worker)?;
-        let (quorum_gate, tie_break) = (QuorumGate::default(), TieBreak::default());
+        let quorum_gate = QuorumGate::new(config.heartbeat_interval);
+        let tie_break = TieBreak::default();
         let network_factory = PeerNetworkFactory {
             link: Arc::clone(&link),
             max_message_bytes: config.limits.message_bytes,

@@ -105,6 +105,7 @@ impl PeerServer {
                 self.group.reverted.cancel();
                 Err(Refusal::Stopped)
             }
+            PeerRequest::Ping => Ok(PeerResponse::Pong),
         }
     }
 

@@ -126,6 +126,7 @@ pub(crate) fn check_response(response: &PeerResponse) -> Result<(), Refusal> {
         | PeerResponse::SnapshotNext { .. }
         | PeerResponse::Proposed { .. }
         | PeerResponse::TransferNoted
+        | PeerResponse::Pong
         | PeerResponse::Refused(_) => Ok(()),
     }
 }

@@ -90,6 +90,7 @@ fn requests() -> Vec<(&'static str, PeerRequest)> {
             },
         ),
         ("read_index", PeerRequest::ReadIndex),
+        ("ping", PeerRequest::Ping),
         (
             "transfer_leader",
             PeerRequest::TransferLeader {
@@ -129,6 +130,7 @@ fn responses() -> Vec<(&'static str, PeerResponse)> {
         ),
         ("read_index_is", PeerResponse::ReadIndex { read_index: 45 }),
         ("transfer_noted", PeerResponse::TransferNoted),
+        ("pong", PeerResponse::Pong),
         (
             "malformed",
             refused(Refusal::Malformed {

@@ -46,6 +46,8 @@ pub enum PeerRequest {
     LogReverted {
         vote: WireVote,
     },
+    /// Asks only for a response. Unlike a heartbeat, it does not hold off an election.
+    Ping,
 }
 
 /// Raft's RequestVote request.
@@ -117,6 +119,8 @@ pub enum PeerResponse {
     Refused(Refusal),
     /// The response to `TransferLeader`, whether or not the transfer will succeed.
     TransferNoted,
+    /// The response to `Ping`.
+    Pong,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]

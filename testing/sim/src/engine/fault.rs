@@ -28,6 +28,8 @@ pub enum FaultKind {
     Pause(Vec<u64>),
     /// Partitions these nodes from all others.
     Isolate(Vec<u64>),
+    /// Blocks all traffic to the node, which can still send.
+    DropInbound { node: u64 },
     /// Blocks traffic in both directions within each pair. Other nodes can still reach both.
     Partition(Vec<(u64, u64)>),
     /// Blocks traffic from the first to the second node of each pair.
@@ -95,6 +97,10 @@ impl Conditions {
                     }
                 }
             }
+            FaultKind::DropInbound { node } => {
+                let others = nodes.iter().filter(|other| *other != node);
+                self.blocked_links.extend(others.map(|from| (*from, *node)));
+            }
             FaultKind::Partition(pairs) => {
                 for (first, second) in pairs {
                     self.block_both_ways(*first, *second);
@@ -155,6 +161,7 @@ impl fmt::Display for FaultKind {
             Self::Stop { node } => write!(formatter, "planned stop of {node}"),
             Self::Pause(nodes) => write!(formatter, "pause {nodes:?}"),
             Self::Isolate(nodes) => write!(formatter, "isolate {nodes:?} from the rest"),
+            Self::DropInbound { node } => write!(formatter, "drop all traffic to {node}"),
             Self::Partition(pairs) => write!(formatter, "partition between {pairs:?}"),
             Self::PartitionOneWay(pairs) => {
                 write!(formatter, "one-way partition (from, to): {pairs:?}")

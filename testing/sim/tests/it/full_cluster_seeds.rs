@@ -20,15 +20,24 @@ fn seeds_hold_invariants_and_are_deterministic() {
 fn planned_stops_meet_the_availability_table() {
     // The leader, and a replicant.
     for node in [1, 4] {
-        let mut plan = FullClusterPlan::new(1001);
-        plan.load_ms = 6_000;
-        plan.faults = vec![Fault {
-            from_ms: 1_000,
-            to_ms: 5_000,
-            kind: FaultKind::Stop { node },
-        }];
-        assert!(assert_passes(&plan).checks.get(AVAILABILITY) > 0);
+        assert_meets_the_availability_table(FaultKind::Stop { node });
     }
+}
+
+#[test]
+fn leader_that_can_only_send_is_replaced_within_one_election() {
+    assert_meets_the_availability_table(FaultKind::DropInbound { node: 1 });
+}
+
+fn assert_meets_the_availability_table(kind: FaultKind) {
+    let mut plan = FullClusterPlan::new(1001);
+    plan.load_ms = 6_000;
+    plan.faults = vec![Fault {
+        from_ms: 1_000,
+        to_ms: 5_000,
+        kind,
+    }];
+    assert!(assert_passes(&plan).checks.get(AVAILABILITY) > 0);
 }
 
 /// Seeds that failed in the past. A node *rejoins* after the cluster has marked it down. In order:

@@ -279,7 +279,8 @@ impl FullClusterPlan {
             0 | 1 => FaultKind::Stop { node },
             2 | 3 => FaultKind::Kill(vec![node]),
             4 | 5 => FaultKind::Pause(vec![node]),
-            6 | 7 => FaultKind::Isolate(vec![node]),
+            6 => FaultKind::Isolate(vec![node]),
+            7 => FaultKind::DropInbound { node },
             8 => FaultKind::SlowDisk {
                 node: core,
                 max_ms: *rng.pick(&[100, 300, 2_000]),

@@ -122,6 +122,7 @@ fn affects_cores(kind: &FaultKind, core_count: u64) -> bool {
         FaultKind::Partition(pairs) | FaultKind::PartitionOneWay(pairs) => {
             pairs.iter().any(|(from, to)| from.min(to) <= &core_count)
         }
+        FaultKind::DropInbound { node } => *node <= core_count,
         kind => !matches!(kind, FaultKind::ClockJump { .. }),
     }
 }

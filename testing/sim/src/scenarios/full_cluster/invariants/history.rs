@@ -120,6 +120,7 @@ pub(super) fn impact(kind: &FaultKind) -> (Vec<u64>, FaultEffect) {
         FaultKind::Pause(machines) | FaultKind::Isolate(machines) => {
             (machines.clone(), FaultEffect::Unreachable)
         }
+        FaultKind::DropInbound { node } => (vec![*node], FaultEffect::Unreachable),
         FaultKind::SlowDisk { node, .. } => (vec![*node], FaultEffect::SlowDisk),
         FaultKind::Partition(_)
         | FaultKind::PartitionOneWay(_)
