@@ -191,7 +191,10 @@ impl Replication<'_> {
             while self.settings.observer.is_broker_hung() {
                 tokio::time::sleep(HUNG_CHECK_INTERVAL).await;
             }
-            let poll_seq = self.status.lease().record_poll(Instant::now());
+            // After a failure, ask for a lease only once a core has responded. A node that can send
+            // but not receive would otherwise put off being marked down, which others wait for.
+            let poll_seq =
+                (*failures == 0).then(|| self.status.lease().record_poll(Instant::now()));
             let poll = self.view.next_poll(partial.offset(), poll_seq)?;
             let response = call_feed(self.transport, core, &FeedRequest::Poll(poll), timeout).await;
             let mut update = match response {

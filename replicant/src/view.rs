@@ -164,7 +164,7 @@ impl View {
 
     /// Builds the poll that continues from the view. `offset` is how many bytes of the next entry
     /// have already arrived. Returns `None` without a view.
-    pub(crate) fn next_poll(&self, offset: u64, poll_seq: u64) -> Option<FeedPoll> {
+    pub(crate) fn next_poll(&self, offset: u64, poll_seq: Option<u64>) -> Option<FeedPoll> {
         let replica = self.replica.read();
         let replica = replica.as_ref()?;
         Some(FeedPoll {

@@ -74,7 +74,8 @@ impl FeedServer {
             }
             Ok(FeedRequest::Snapshot { chunk, poll_seq }) => {
                 // A snapshot request counts as a poll for the lease, but reports no progress.
-                self.subscribers.record_poll(from.origin(), poll_seq, None);
+                self.subscribers
+                    .record_poll(from.origin(), Some(poll_seq), None);
                 // Keep the entries after the snapshot in the buffer until the replicant polls for
                 // them.
                 self.log.renew_pin(from.node);
@@ -163,7 +164,7 @@ impl FeedServer {
                 Err(reason) => return FeedResponse::Resync(reason),
             };
             let timed_out = Instant::now() >= deadline;
-            if range.is_some() || visible > poll.watermark || timed_out {
+            if range.is_some() || visible > poll.watermark || timed_out || poll.poll_seq.is_none() {
                 let empty_update = FeedUpdate {
                     revision: poll.after,
                     chain_hash: poll.chain_hash,

@@ -25,7 +25,8 @@ pub(crate) struct FeedSubscribers {
 struct Subscriber {
     incarnation: Incarnation,
     last_seen: Instant,
-    poll_seq: u64,
+    /// Sequence number of the latest poll that asked for a lease.
+    poll_seq: Option<u64>,
     /// Sequence number of the latest poll for which the leader granted a lease.
     granted_seq: Option<u64>,
     processed: Revision,
@@ -38,7 +39,12 @@ pub(crate) type SubscriberReport = Vec<(Origin, u64)>;
 
 impl FeedSubscribers {
     /// Records a request from a replicant. `processed` is `None` for snapshot requests.
-    pub(crate) fn record_poll(&self, from: Origin, poll_seq: u64, processed: Option<Revision>) {
+    pub(crate) fn record_poll(
+        &self,
+        from: Origin,
+        poll_seq: Option<u64>,
+        processed: Option<Revision>,
+    ) {
         let mut subscribers = self.by_node.lock();
         let subscriber = subscribers
             .entry(from.node)
@@ -48,11 +54,11 @@ impl FeedSubscribers {
         }
         // Snapshot requests do not signal `arrived`: they are frequent, and the replicant needs no
         // lease until it has loaded the snapshot.
-        if subscriber.granted_seq.is_none() && processed.is_some() {
+        if subscriber.granted_seq.is_none() && poll_seq.is_some() && processed.is_some() {
             self.arrived.notify_one();
         }
         subscriber.last_seen = Instant::now();
-        subscriber.poll_seq = poll_seq;
+        subscriber.poll_seq = poll_seq.or(subscriber.poll_seq);
         // A replicant that fetches a snapshot has discarded its previous lease.
         subscriber.granted_seq = subscriber.granted_seq.filter(|_| processed.is_some());
         subscriber.processed = processed.unwrap_or(subscriber.processed);
@@ -76,10 +82,10 @@ impl FeedSubscribers {
         subscribers.retain(|_, subscriber| subscriber.last_seen.elapsed() < IDLE_TIMEOUT);
         let pending = subscribers
             .iter()
-            .filter(|(_, subscriber)| subscriber.granted_seq != Some(subscriber.poll_seq));
-        let pending = pending.map(|(node, subscriber)| {
+            .filter(|(_, subscriber)| subscriber.granted_seq != subscriber.poll_seq);
+        let pending = pending.filter_map(|(node, subscriber)| {
             let (node, incarnation) = (*node, subscriber.incarnation);
-            (Origin { node, incarnation }, subscriber.poll_seq)
+            Some((Origin { node, incarnation }, subscriber.poll_seq?))
         });
         pending.collect()
     }
@@ -125,10 +131,33 @@ impl Subscriber {
         Self {
             incarnation,
             last_seen: Instant::now(),
-            poll_seq: 0,
+            poll_seq: None,
             granted_seq: None,
             processed: Revision::default(),
             reported: None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn poll_without_a_sequence_number_renews_no_lease() {
+        let replicant = Origin {
+            node: NodeId::new(4),
+            incarnation: Incarnation::new(1),
+        };
+        let subscribers = FeedSubscribers::default();
+        let poll = |poll_seq| {
+            subscribers.record_poll(replicant, poll_seq, Some(Revision::default()));
+            subscribers.pending_renewals()
+        };
+        assert_eq!(poll(None), []);
+        let report = poll(Some(7));
+        assert_eq!(report, [(replicant, 7)]);
+        subscribers.grant_leases(&report, &[replicant]);
+        assert_eq!(poll(None), []);
     }
 }

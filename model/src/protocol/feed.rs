@@ -57,8 +57,9 @@ pub struct FeedPoll {
     /// The highest `FeedUpdate::watermark` that the replicant has received.
     pub watermark: Revision,
     /// Identifies this poll. The core echoes it in `FeedUpdate::leased_poll_seq`, so that the
-    /// replicant can count its lease from the time it sent the poll.
-    pub poll_seq: u64,
+    /// replicant can count its lease from the time it sent the poll. A poll without one does not
+    /// ask for a lease, and gets its response at once.
+    pub poll_seq: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]

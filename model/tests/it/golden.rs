@@ -277,7 +277,7 @@ fn feed_v1() {
         offset: 3,
         processed: Revision::new(16),
         watermark: Revision::new(12),
-        poll_seq: 99,
+        poll_seq: Some(99),
     });
     let golden = assert_golden("follow.v1.bin", &poll.encode());
     assert_eq!(FeedRequest::decode(&golden), Ok(poll));
