@@ -18,7 +18,7 @@
 //! `DeliveredLive` records those.
 //!
 //! A peer can also hold older messages for this node as hints. Replays wait until those have
-//! arrived, so that the retained message comes last.
+//! arrived, so that the retained message comes last, and send it even if it was one of the hints.
 //!
 //! A persistent session's QoS 1 and 2 messages pass through its `ReplayWindow`, so that another
 //! node can resend them.
@@ -26,7 +26,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU32;
 
-use quorate_model::ids::Timestamp;
+use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::retained::scan::ScanResult;
 use quorate_model::retained::{QoS, Retained};
 use quorate_model::session::replay::ReplayedMessage;
@@ -182,10 +182,16 @@ impl ReplayHandler<'_> {
         }
         // Avoid allocating replay state needlessly, which matters in a burst of subscriptions.
         if !replays.is_empty() && self.is_anything_retained() {
+            let mut hinted_through = Revision::default();
+            if self.awaits_hints() {
+                let control = &self.shared.control;
+                control.view(&mut |view| hinted_through = view.revision());
+            }
             let session_replays = self.sessions[session]
                 .retained_cursors
                 .get_or_insert_default();
-            for (filter, cursor) in replays {
+            for (filter, mut cursor) in replays {
+                cursor.hinted_through = hinted_through;
                 session_replays.insert(filter, cursor);
             }
         }
@@ -390,7 +396,7 @@ impl ReplayHandler<'_> {
                     // A newer message is pending, and the client may already have received it.
                     // Defer the topic so that this older message does not follow it.
                     cursor.deferred_topics.push(topic.clone());
-                } else if !delivered_live.contains(topic, &retained.message.payload, cursor) {
+                } else if !delivered_live.covers(topic, retained, cursor) {
                     self.send_retained(session, cursor, topic, retained, wall_now);
                 }
                 self.can_scan(session)
@@ -441,7 +447,7 @@ impl ReplayHandler<'_> {
             control.view(&mut |view| retained = view.retained(&topic).cloned());
             if let Some(retained) = retained
                 && !cursor.is_delivered_by_log(&retained)
-                && !delivered_live.contains(&topic, &retained.message.payload, cursor)
+                && !delivered_live.covers(&topic, &retained, cursor)
             {
                 self.send_retained(session, cursor, &topic, &retained, wall_now);
             }

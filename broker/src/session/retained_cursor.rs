@@ -43,6 +43,9 @@ pub(crate) struct RetainedCursor {
     /// The value of `DeliveredLive::last_seq` when this cursor was added. Only later live
     /// deliveries make this scan skip a message.
     pub(crate) live_seq_at_start: u64,
+    /// The revision at which the cursor was added, if peers then held hints for this node, or else
+    /// zero. Messages up to it precede the subscription, although their live copies can follow it.
+    pub(crate) hinted_through: Revision,
 }
 
 impl RetainedCursor {
@@ -60,6 +63,7 @@ impl RetainedCursor {
             deferred_topics: Vec::new(),
             is_scan_done: false,
             live_seq_at_start: 0,
+            hinted_through: Revision::new(0),
         }
     }
 
@@ -126,13 +130,19 @@ impl DeliveredLive {
         self.by_topic_hash.clear();
     }
 
-    /// Returns whether the client has received this message since `cursor` was added.
-    pub(crate) fn contains(
+    /// Returns whether a live copy has made it needless to send `retained` to the client.
+    pub(crate) fn covers(
         &self,
         topic: &TopicName,
-        payload: &[u8],
+        retained: &Retained,
         cursor: &RetainedCursor,
     ) -> bool {
+        retained.revision > cursor.hinted_through
+            && self.contains(topic, &retained.message.payload, cursor)
+    }
+
+    /// Returns whether the client has received this message since `cursor` was added.
+    fn contains(&self, topic: &TopicName, payload: &[u8], cursor: &RetainedCursor) -> bool {
         let delivered_hash = self.hash_delivered_since(topic, cursor);
         delivered_hash.is_some_and(|payload_hash| payload_hash == content_hash(payload))
     }

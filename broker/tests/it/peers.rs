@@ -645,6 +645,16 @@ async fn subscriber_between_forward_and_commit_gets_retained_message() {
 /// A peer holds a message that has been replaced since. A new subscriber must not end up with it.
 #[tokio::test(flavor = "multi_thread")]
 async fn retained_message_follows_the_hints_that_it_replaced() {
+    check_retained_message_follows_hint(b"old").await;
+}
+
+/// The message was acknowledged before the SUBSCRIBE, so its copy with the RETAIN flag is due.
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_message_is_sent_although_it_has_arrived_as_a_hint() {
+    check_retained_message_follows_hint(b"new").await;
+}
+
+async fn check_retained_message_follows_hint(hinted: &[u8]) {
     let cluster = TestCluster::start();
     let control_plane = &cluster.control_plane;
     control_plane.add_remote_node();
@@ -661,14 +671,14 @@ async fn retained_message_follows_the_hints_that_it_replaced() {
     report_hints(HintStatus::Held);
     control_plane.commit(retain_command(b"new"));
     let mut subscriber = cluster.subscriber("late").await;
-    let mut hint = batch_frame(1, "t", b"old");
+    let mut hint = batch_frame(1, "t", hinted);
     // Set the RETAIN bit in the message's flags byte.
     hint[10] = 0b100;
     let frames = [opening_frame().into(), hint.into()];
     stream.send(&frames).await.unwrap();
-    subscriber.expect_message("t", b"old");
+    assert!(!subscriber.expect_message("t", hinted).as_publish().retain);
     report_hints(HintStatus::Delivered);
-    subscriber.expect_message("t", b"new");
+    assert!(subscriber.expect_message("t", b"new").as_publish().retain);
 }
 
 #[tokio::test(flavor = "multi_thread")]

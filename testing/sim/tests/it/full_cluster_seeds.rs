@@ -56,7 +56,9 @@ fn assert_meets_the_availability_table(kind: FaultKind) {
 /// 9. A node took a will just before its lease returned, which delayed the client's CONNECT.
 /// 10. A split vote made an election take too long.
 /// 11. After a pause, messages to a peer hung on a connection that the peer had dropped.
-const REGRESSION_SEEDS: [u64; 11] = [
+/// 12. A replicant that could send but not receive kept renewing its lease.
+/// 13. A new subscriber got no retained copy of a message that had reached it as a hint.
+const REGRESSION_SEEDS: [u64; 13] = [
     2_827_029_838,
     50_433,
     70_200,
@@ -68,6 +70,8 @@ const REGRESSION_SEEDS: [u64; 11] = [
     10_035,
     10_637,
     20_227,
+    40_403,
+    40_064,
 ];
 
 #[test]

@@ -113,6 +113,22 @@ fn first_core(machines: &[Arc<Machine>]) -> Option<(Core, CoreNode)> {
     nodes.find_map(|node| Some((node.core()?, node)))
 }
 
+/// Describes each node for which others still hold hints.
+pub(super) fn undelivered_hints(machines: &[Arc<Machine>]) -> Vec<String> {
+    let Some((core, _)) = first_core(machines) else {
+        return Vec::new();
+    };
+    let problems = core.read_stale(|state| {
+        let view = state.view();
+        let problems = view.members().filter_map(|member| {
+            let holders = view.hints(member.id)?.holders.len();
+            (holders > 0).then(|| format!("{holders} nodes hold hints for {}", member.name))
+        });
+        problems.collect()
+    });
+    problems.value
+}
+
 /// Describes each message log shard that still stores messages that no session needs.
 pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
     let Some((core, node)) = first_core(machines) else {

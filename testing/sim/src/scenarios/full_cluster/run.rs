@@ -186,6 +186,10 @@ impl Cluster {
         let mut problems = convergence::pending_problems(&self.machines);
         let clients = self.clients.iter().filter(|client| !client.is_settled());
         problems.extend(clients.map(Client::describe));
+        // The readers may subscribe while hints are on their way, and then have to wait for them.
+        if self.retained_check_at.is_some() {
+            problems.extend(convergence::undelivered_hints(&self.machines));
+        }
         problems
     }
 }
