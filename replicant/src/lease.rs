@@ -10,7 +10,7 @@ use tokio::time::Instant;
 /// history under load, when there are thousands of polls a second.
 const COALESCE_WINDOW: Duration = Duration::from_millis(10);
 
-/// Every poll requests a lease. When the leader grants one, the lease runs from the time that poll
+/// Polls request a lease. When the leader grants one, the lease runs from the time that its poll
 /// was sent. The grant takes effect only once this node has processed all entries committed before
 /// it, because those entries may have moved this node's clients to other nodes.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 //!
 //! Along with the changes come *notices*: instructions for this node alone, such as to disconnect a
 //! client that was taken over. A revision is *processed* once its changes are applied and its
-//! notices carried out. Each poll also requests a renewal of this node's lease.
+//! notices carried out. Polls also request renewals of this node's lease.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -185,16 +185,17 @@ impl Replication<'_> {
         // Collects an entry that is too large for one response.
         let mut partial = PartialEntry::default();
         let mut cut_off_since: Option<Instant> = None;
+        // After a failure, ask for a lease only once the core has responded. Otherwise a node that
+        // can send but not receive would delay the expiry of its lease, and with it the takeover of
+        // its clients.
+        let mut asks_for_lease = *failures == 0;
         loop {
             // Without polls the lease expires. The node learns of that, and rejoins, only once the
             // broker has recovered.
             while self.settings.observer.is_broker_hung() {
                 tokio::time::sleep(HUNG_CHECK_INTERVAL).await;
             }
-            // After a failure, ask for a lease only once a core has responded. A node that can send
-            // but not receive would otherwise put off being marked down, which others wait for.
-            let poll_seq =
-                (*failures == 0).then(|| self.status.lease().record_poll(Instant::now()));
+            let poll_seq = asks_for_lease.then(|| self.status.lease().record_poll(Instant::now()));
             let poll = self.view.next_poll(partial.offset(), poll_seq)?;
             let response = call_feed(self.transport, core, &FeedRequest::Poll(poll), timeout).await;
             let mut update = match response {
@@ -209,8 +210,12 @@ impl Replication<'_> {
                 }
                 Err(interruption) => return Some(interruption),
             };
-            timeout = POLL_TIMEOUT;
-            *failures = 0;
+            // Only a poll that the core may hold shows that the normal timeout suffices.
+            if asks_for_lease {
+                timeout = POLL_TIMEOUT;
+                *failures = 0;
+            }
+            asks_for_lease = true;
             partial.reassemble(&mut update);
             let is_caught_up = update.revision >= update.core_revision;
             let is_core_lagging = update.is_core_lagging;
@@ -349,7 +354,7 @@ fn is_ahead(
         || applied == upstream_applied && !may_be_cut_off && cut_off_for >= CUT_OFF_SKEW
 }
 
-/// The timeout for the first poll to a core. Doubles with repeated failures, in case the cores are
+/// The timeout for the first polls to a core. Doubles with repeated failures, in case the cores are
 /// merely overloaded.
 fn first_poll_timeout(failures: u32) -> Duration {
     let doublings = failures.saturating_sub(1).min(2);

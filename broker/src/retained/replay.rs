@@ -18,7 +18,8 @@
 //! `DeliveredLive` records those.
 //!
 //! A peer can also hold older messages for this node as hints. Replays wait until those have
-//! arrived, so that the retained message comes last, and send it even if it was one of the hints.
+//! arrived, so that the retained message comes last. They do not skip a message that was retained
+//! before the subscription and arrived as a hint, because that copy lacked the RETAIN flag.
 //!
 //! A persistent session's QoS 1 and 2 messages pass through its `ReplayWindow`, so that another
 //! node can resend them.
@@ -182,16 +183,16 @@ impl ReplayHandler<'_> {
         }
         // Avoid allocating replay state needlessly, which matters in a burst of subscriptions.
         if !replays.is_empty() && self.is_anything_retained() {
-            let mut hinted_through = Revision::default();
+            let mut always_send_through = Revision::default();
             if self.awaits_hints() {
                 let control = &self.shared.control;
-                control.view(&mut |view| hinted_through = view.revision());
+                control.view(&mut |view| always_send_through = view.revision());
             }
             let session_replays = self.sessions[session]
                 .retained_cursors
                 .get_or_insert_default();
             for (filter, mut cursor) in replays {
-                cursor.hinted_through = hinted_through;
+                cursor.always_send_through = always_send_through;
                 session_replays.insert(filter, cursor);
             }
         }

@@ -5,7 +5,7 @@
 //! memory.
 //!
 //! A scan must not repeat a message that the client received live (by normal routing), or follow it
-//! with an older one.
+//! with an older one. `RetainedCursor::always_send_through` is the exception.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -43,9 +43,10 @@ pub(crate) struct RetainedCursor {
     /// The value of `DeliveredLive::last_seq` when this cursor was added. Only later live
     /// deliveries make this scan skip a message.
     pub(crate) live_seq_at_start: u64,
-    /// The revision at which the cursor was added, if peers then held hints for this node, or else
-    /// zero. Messages up to it precede the subscription, although their live copies can follow it.
-    pub(crate) hinted_through: Revision,
+    /// Messages retained up to this revision are sent even if the client has received a live copy.
+    /// Zero, unless peers held hints for this node when the subscription was made: a hint can be
+    /// older than the subscription, and is delivered without the RETAIN flag.
+    pub(crate) always_send_through: Revision,
 }
 
 impl RetainedCursor {
@@ -63,7 +64,7 @@ impl RetainedCursor {
             deferred_topics: Vec::new(),
             is_scan_done: false,
             live_seq_at_start: 0,
-            hinted_through: Revision::new(0),
+            always_send_through: Revision::new(0),
         }
     }
 
@@ -137,7 +138,7 @@ impl DeliveredLive {
         retained: &Retained,
         cursor: &RetainedCursor,
     ) -> bool {
-        retained.revision > cursor.hinted_through
+        retained.revision > cursor.always_send_through
             && self.contains(topic, &retained.message.payload, cursor)
     }
 

@@ -1,5 +1,5 @@
 //! Serves the feed RPCs of replicants: long polls, requests for snapshot chunks, and proposals to
-//! relay to the leader. Each poll also asks for a lease renewal.
+//! relay to the leader. Polls also ask for lease renewals.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,7 +136,7 @@ impl FeedServer {
     }
 
     /// Long poll: returns on new entries, on a higher visibility watermark, or after
-    /// `LONG_POLL_TIMEOUT`.
+    /// `LONG_POLL_TIMEOUT`. A poll that asks for no lease returns at once.
     async fn poll(&self, from: &KnownPeer, poll: FeedPoll) -> FeedResponse {
         let processed = Some(poll.processed);
         self.subscribers

@@ -76,7 +76,7 @@ impl FeedSubscribers {
             .and_then(|subscriber| subscriber.granted_seq)
     }
 
-    /// Returns the subscribers that have polled since their last grant, and removes idle ones.
+    /// Returns the subscribers that have asked for a lease since their last, and removes idle ones.
     pub(crate) fn pending_renewals(&self) -> SubscriberReport {
         let mut subscribers = self.by_node.lock();
         subscribers.retain(|_, subscriber| subscriber.last_seen.elapsed() < IDLE_TIMEOUT);

@@ -1,7 +1,7 @@
 //! The leader's lease table: tracks which of the nodes that serve clients are alive, and how far
 //! each has caught up with the cluster state.
 //!
-//! Each poll of a replicant asks for a lease renewal and reports the node's progress, and its core
+//! The polls of a replicant ask for lease renewals and report the node's progress, and its core
 //! passes both on to the leader:
 //!
 //! ```text

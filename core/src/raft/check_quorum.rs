@@ -7,7 +7,7 @@
 //!
 //! A leader that has not heard from a quorum lately therefore sends pings instead of appends. A
 //! ping does not reset the follower's election timer, and its response does not wait for a disk. If
-//! the followers were only slow, appends resume after one round trip.
+//! the followers were only slow, appends resume once a quorum has responded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -26,9 +26,9 @@ use crate::runtime;
 
 /// A response counts for this many heartbeat intervals. The replacement of a leader that cannot
 /// receive takes this much longer than that of one that has crashed.
-const RESPONSE_VALIDITY: u32 = 2;
-/// In heartbeat intervals.
-const PING_TIMEOUT: u32 = 6;
+const RESPONSE_VALID_HEARTBEATS: u32 = 2;
+/// As long as the leader lease, so that a slow quorum can keep its leader.
+const PING_TIMEOUT_HEARTBEATS: u32 = 6;
 
 /// Decides whether this node may send AppendEntries requests. Cheap to clone.
 #[derive(Clone)]
@@ -69,7 +69,8 @@ impl QuorumGate {
         if self.hears_quorum() {
             return Ok(());
         }
-        // openraft abandons a heartbeat after one interval, but a later response must still count.
+        // The ping gets its own task, because openraft drops a heartbeat's future after one
+        // interval, and a later response must still count.
         let ping = runtime::spawn(self.clone().ping(peer.clone()));
         match ping.await {
             Ok(()) if self.hears_quorum() => Ok(()),
@@ -78,7 +79,7 @@ impl QuorumGate {
     }
 
     async fn ping(self, peer: Peer) {
-        let timeout = self.0.heartbeat_interval * PING_TIMEOUT;
+        let timeout = self.0.heartbeat_interval * PING_TIMEOUT_HEARTBEATS;
         if peer.call(&PeerRequest::Ping, timeout).await.is_ok() {
             self.record_response(peer.node);
         }
@@ -89,7 +90,7 @@ impl QuorumGate {
             return true;
         };
         let metrics = metrics.borrow_watched();
-        let validity = self.0.heartbeat_interval * RESPONSE_VALIDITY;
+        let validity = self.0.heartbeat_interval * RESPONSE_VALID_HEARTBEATS;
         let mut responded_at = self.0.responded_at.lock();
         responded_at.retain(|_, at| at.elapsed() <= validity);
         let configs = metrics.membership_config.get_joint_config();

@@ -105,7 +105,11 @@ impl PeerServer {
                 self.group.reverted.cancel();
                 Err(Refusal::Stopped)
             }
-            PeerRequest::Ping => Ok(PeerResponse::Pong),
+            // Goes through openraft's task, so that a replica that has hung does not respond.
+            PeerRequest::Ping => match self.group.raft.with_raft_state(|_| ()).await {
+                Ok(()) => Ok(PeerResponse::Pong),
+                Err(_) => Err(Refusal::Stopped),
+            },
         }
     }
 

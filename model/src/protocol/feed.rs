@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A replicant polls again as soon as it has applied an update. A slow replicant therefore receives
-//! larger updates without delaying others. Each poll doubles as a progress report and as a
-//! heartbeat that renews the replicant's lease to serve clients.
+//! larger updates without delaying others. Polls double as progress reports and as heartbeats
+//! that renew the replicant's lease to serve clients.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -186,7 +186,8 @@ impl Cluster {
         let mut problems = convergence::pending_problems(&self.machines);
         let clients = self.clients.iter().filter(|client| !client.is_settled());
         problems.extend(clients.map(Client::describe));
-        // The readers may subscribe while hints are on their way, and then have to wait for them.
+        // Hints count only once `add_retained_readers` has run, so that those clients can subscribe
+        // while hints are still on their way. Their retained messages wait for the hints.
         if self.retained_check_at.is_some() {
             problems.extend(convergence::undelivered_hints(&self.machines));
         }
