@@ -94,10 +94,11 @@ const CASES: &[(&str, Detector, &[&str])] = &[
     ("AckBeforeLogged", FullCluster, &[ACKED]),
     ("EarlyCheckpoint", FullCluster, &[ACKED]),
     ("OmitQos2Receipts", FullCluster, &[DUPLICATES]),
+    // A previous owner that leaves the session also ends a handover that is not its own.
     (
         "StaleOwnerWrites",
         FullCluster,
-        &["route consistency", ACKED, DUPLICATES],
+        &["route consistency", "single owner", ACKED, DUPLICATES],
     ),
     ("TrimEarly", FullCluster, &[ACKED]),
     ("NeverTrim", FullCluster, &["log trimming"]),
