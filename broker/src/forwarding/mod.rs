@@ -15,11 +15,12 @@
 
 mod routes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
 use std::slice::from_ref;
 use std::sync::atomic::Ordering;
 
+use foldhash::fast::RandomState;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::PublishId;
 use quorate_model::retained::QoS;
@@ -59,6 +60,9 @@ pub(crate) struct Forwarder {
     batches: Vec<PeerBatch>,
     /// The revision that peers must have applied before they deliver a new batch.
     required_revision: Option<Revision>,
+    /// The revision to require once a session publishes. Deferring a batch also delays the messages
+    /// of other clients, so a session that only subscribes must not cause it.
+    revision_on_publish: HashMap<SessionKey, Revision, RandomState>,
     /// Peers with too much unacknowledged data, each with its `Load`.
     congested: Vec<(NodeId, Load)>,
     /// Retained messages committed to the cluster state in this turn, with the peers that each was
@@ -82,6 +86,7 @@ impl Forwarder {
             routes: Routes::new(),
             batches: Vec::new(),
             required_revision: None,
+            revision_on_publish: HashMap::default(),
             congested: Vec::new(),
             committed_retains: BTreeMap::new(),
         }
@@ -189,6 +194,12 @@ impl ForwardHandler<'_> {
         ack_id: Option<PendingAckId>,
         publisher: Option<SessionKey>,
     ) {
+        let revisions = &mut self.forwarder.revision_on_publish;
+        if !revisions.is_empty()
+            && let Some(revision) = publisher.and_then(|session| revisions.remove(&session))
+        {
+            self.require_revision(self.forwarder.required_revision.max(Some(revision)));
+        }
         let nodes = self.forwarder.routes.take_nodes();
         for (node, groups) in &nodes {
             let load = self.forwarder.peer_load(*node);
@@ -249,8 +260,19 @@ impl ForwardHandler<'_> {
         }
     }
 
+    /// Makes peers apply each session's revision before they deliver its next message.
+    pub(crate) fn order_after_subscriptions(&mut self, sessions: Vec<(SessionKey, Revision)>) {
+        self.forwarder.revision_on_publish.extend(sessions);
+    }
+
+    /// Called once no subscription of this reactor waits for other nodes.
+    pub(crate) fn end_ordering(&mut self) {
+        self.forwarder.revision_on_publish.clear();
+        self.require_revision(None);
+    }
+
     /// Makes peers defer the messages forwarded from now on until they have applied `revision`.
-    pub(crate) fn require_revision(&mut self, revision: Option<Revision>) {
+    fn require_revision(&mut self, revision: Option<Revision>) {
         if mem::replace(&mut self.forwarder.required_revision, revision) != revision {
             self.send_batches();
         }

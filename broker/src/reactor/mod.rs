@@ -820,8 +820,11 @@ impl Reactor {
 
     /// Keeps the publishes that overtake a SUBACK behind its subscription on the other nodes.
     fn order_after_subscribes(&mut self) {
-        let revision = self.subscriptions.overtaken_revision();
-        self.forward_handler().require_revision(revision);
+        let sessions = self.subscriptions.take_overtakable();
+        match self.subscriptions.awaits_visibility() {
+            true => self.forward_handler().order_after_subscriptions(sessions),
+            false => self.forward_handler().end_ordering(),
+        }
     }
 
     fn has_unhandled_mail(&self) -> bool {

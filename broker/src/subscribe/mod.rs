@@ -76,8 +76,8 @@ pub(crate) struct Subscriptions {
     timer_deadline: Option<MonotonicTime>,
     /// The lowest revision for which a `VisibilityWaitEnded` event is due.
     awaited_revision: Option<Revision>,
-    /// The highest revision of the SUBSCRIBEs that publishes may have overtaken.
-    overtaken_revision: Option<Revision>,
+    /// See `take_overtakable`.
+    overtakable: Vec<(SessionKey, Revision)>,
     /// Removals to propose again when the retry timer fires.
     retries: Vec<Unsubscription>,
 }
@@ -95,9 +95,15 @@ impl Subscriptions {
         }
     }
 
-    /// The revision that a peer must have applied before it delivers this reactor's messages.
-    pub(crate) const fn overtaken_revision(&self) -> Option<Revision> {
-        self.overtaken_revision
+    /// The sessions whose publishes have been allowed to overtake a SUBACK since the last call,
+    /// each with the revision of its subscription.
+    pub(crate) fn take_overtakable(&mut self) -> Vec<(SessionKey, Revision)> {
+        mem::take(&mut self.overtakable)
+    }
+
+    /// Whether any SUBSCRIBE waits for other nodes to apply it.
+    pub(crate) fn awaits_visibility(&self) -> bool {
+        self.subscribes.next_revision().is_some()
     }
 }
 
@@ -450,9 +456,6 @@ impl SubscribeHandler<'_> {
         for slot in slots {
             self.advance_one(slot);
         }
-        if self.subscriptions.subscribes.next_revision().is_none() {
-            self.subscriptions.overtaken_revision = None;
-        }
         self.request_wake_ups();
     }
 
@@ -510,9 +513,8 @@ impl SubscribeHandler<'_> {
                 // lease. `DeferredBatches` keeps them in order on a node that merely lags.
                 pending.stage = Stage::Overtaken;
                 self.connections.end_subscription_change(pending.connection);
-                let effective = Some(pending.effective_revision());
-                let overtaken = &mut self.subscriptions.overtaken_revision;
-                *overtaken = effective.max(*overtaken);
+                let overtakable = (pending.session.key, pending.effective_revision());
+                self.subscriptions.overtakable.push(overtakable);
             }
             let revision = Some(revision);
             return Some(Wait { deadline, revision });

@@ -58,7 +58,8 @@ fn assert_meets_the_availability_table(kind: FaultKind) {
 /// 11. After a pause, messages to a peer hung on a connection that the peer had dropped.
 /// 12. A replicant that could send but not receive kept renewing its lease.
 /// 13. A new subscriber got no retained copy of a message that had reached it as a hint.
-const REGRESSION_SEEDS: [u64; 13] = [
+/// 14. After a core failed, a client's waiting SUBSCRIBE delayed the publishes of other clients.
+const REGRESSION_SEEDS: [u64; 14] = [
     2_827_029_838,
     50_433,
     70_200,
@@ -72,6 +73,7 @@ const REGRESSION_SEEDS: [u64; 13] = [
     20_227,
     40_403,
     40_064,
+    51_403,
 ];
 
 #[test]
