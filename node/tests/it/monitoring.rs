@@ -30,6 +30,8 @@ fn status_reports_client_count_per_node() {
     let broker = Node::start_serving(base_dir.path(), "serving", Vec::new());
     let address = broker.mqtt_address();
     cluster.add(broker);
+    // The node refuses clients until it has a lease from its new cluster.
+    cluster.cores[1].wait_for_http("/readyz?verbose", &["\nready\n"]);
     let wait_for_count = |clients: u64| {
         for node in &cluster.cores {
             wait_for_value("the list of counts", Ok(vec![None, Some(clients)]), || {
