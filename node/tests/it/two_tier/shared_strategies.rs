@@ -18,6 +18,8 @@ const NODES: usize = 3;
 /// hash to pick both the node and the member on that node, two members would receive nothing.
 const MEMBERS: usize = 4;
 const PUBLISHERS: usize = 48;
+/// Retries are counted and not timed, because a round can take a minute on a busy machine.
+const MAX_ROUNDS: usize = 10;
 
 #[test]
 fn hash_clientid_pins_publishers_and_uses_all_members() {
@@ -63,13 +65,14 @@ fn check_strategy(strategy: &str, expected_members: usize) {
         // Retry, because the member chosen for a publisher may change until both nodes have started
         // to read the message log for their members. Each publisher has its own topic,
         // so exactly `PUBLISHERS` pairs means that no publisher reached two members.
-        wait_until("each publisher maps to one member", || {
+        let mut pairs = BTreeSet::new();
+        let is_pinned = (0..MAX_ROUNDS).any(|_| {
             publish_from_every_node(&cluster, prefix);
-            let pairs = receive_all(&mut members);
+            pairs = receive_all(&mut members);
             let used_members: BTreeSet<usize> = pairs.iter().map(|(_, member)| *member).collect();
-            let counts = (pairs.len(), used_members.len());
-            ensure(counts == (PUBLISHERS, expected_members), pairs)
+            (pairs.len(), used_members.len()) == (PUBLISHERS, expected_members)
         });
+        assert!(is_pinned, "unexpected topics and members: {pairs:?}");
     }
 }
 
