@@ -76,7 +76,7 @@ pub(crate) struct Subscriptions {
     timer_deadline: Option<MonotonicTime>,
     /// The lowest revision for which a `VisibilityWaitEnded` event is due.
     awaited_revision: Option<Revision>,
-    /// See `take_overtakable`.
+    /// Sessions that may now publish before their SUBACK, each with its subscription's revision.
     overtakable: Vec<(SessionKey, Revision)>,
     /// Removals to propose again when the retry timer fires.
     retries: Vec<Unsubscription>,

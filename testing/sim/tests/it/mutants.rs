@@ -94,7 +94,7 @@ const CASES: &[(&str, Detector, &[&str])] = &[
     ("AckBeforeLogged", FullCluster, &[ACKED]),
     ("EarlyCheckpoint", FullCluster, &[ACKED]),
     ("OmitQos2Receipts", FullCluster, &[DUPLICATES]),
-    // A previous owner that leaves the session also ends a handover that is not its own.
+    // A late disconnect from a previous owner lets the next CONNECT skip the current owner.
     (
         "StaleOwnerWrites",
         FullCluster,
