@@ -20,6 +20,8 @@ use crate::state::observer::ApplyObserver;
 /// Limits the rate of renewal requests when many replicants arrive at once.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long a renewal may be unanswered before a second copy is sent.
+const RENEWAL_HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// Retries of progress reports and watermark polls are frequent, because their delay adds to that
 /// of a SUBACK after an election.
 const WATERMARK_BACKOFF: Backoff =
@@ -139,7 +141,7 @@ impl LeaseAgent {
             if !incarnations.is_empty() {
                 let requested_at = Instant::now();
                 let request = ControlRequest::RenewLeases { incarnations };
-                let response = self.call_leader(request).await;
+                let response = hedge(|| self.call_leader(request.clone())).await;
                 let Some(ControlResponse::LeasesRenewed {
                     incarnations: renewed,
                     committed: required_revision,
@@ -267,13 +269,51 @@ impl LeaseAgent {
     }
 }
 
+/// Makes a call, and a second one if the first is slow. Returns the first result.
+///
+/// After this process has been paused, the first call can be stuck on a connection whose
+/// retransmission timer the pause has inflated, and waiting for its timeout could cost the lease.
+/// The second call uses the newest connection. The first continues, because the leader may just be
+/// slow.
+async fn hedge<F: Future>(call: impl Fn() -> F) -> F::Output {
+    let second = async {
+        tokio::time::sleep(RENEWAL_HEDGE_DELAY).await;
+        call().await
+    };
+    tokio::select! {
+        biased;
+        result = call() => result,
+        result = second => result,
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::pin::pin;
 
     use futures::FutureExt;
 
     use super::*;
+
+    /// Hedges calls that take the given times. Returns the index of the call that won, and the
+    /// number of calls made.
+    async fn race(durations: [Duration; 2]) -> (usize, usize) {
+        let calls = Cell::new(0);
+        let call = || {
+            let index = calls.replace(calls.get() + 1);
+            tokio::time::sleep(durations[index]).map(move |()| index)
+        };
+        (hedge(call).await, calls.get())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_renewal_is_sent_again_without_being_cancelled() {
+        let (fast, slow) = (RENEWAL_HEDGE_DELAY / 10, RENEWAL_HEDGE_DELAY * 2);
+        assert_eq!(race([fast, fast]).await, (0, 1));
+        assert_eq!(race([REQUEST_TIMEOUT, fast]).await, (1, 2));
+        assert_eq!(race([slow, slow]).await, (0, 2));
+    }
 
     #[test]
     fn grant_takes_effect_once_earlier_entries_are_applied() {

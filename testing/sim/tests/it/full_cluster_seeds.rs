@@ -59,7 +59,8 @@ fn assert_meets_the_availability_table(kind: FaultKind) {
 /// 12. A replicant that could send but not receive kept renewing its lease.
 /// 13. A new subscriber got no retained copy of a message that had reached it as a hint.
 /// 14. After a core failed, a client's waiting SUBSCRIBE delayed the publishes of other clients.
-const REGRESSION_SEEDS: [u64; 14] = [
+/// 15. After a short pause, a core's lease renewal hung on a stalled connection.
+const REGRESSION_SEEDS: [u64; 15] = [
     2_827_029_838,
     50_433,
     70_200,
@@ -74,6 +75,7 @@ const REGRESSION_SEEDS: [u64; 14] = [
     40_403,
     40_064,
     51_403,
+    51_702,
 ];
 
 #[test]
