@@ -77,6 +77,12 @@ async fn register_and_watch_state(
 ) -> IncarnationStatus {
     let core = peers.core();
     let mut backoff = Backoff::default();
+    // Once a node that serves clients is up, every SUBACK in the cluster waits until it has applied
+    // the subscription, so it must catch up first. A linearizable read returns only then.
+    while core.config().serves_clients && core.read(|_| ()).await.is_err() {
+        backoff.wait().await;
+    }
+    backoff.reset();
     loop {
         match propose_up(context, core, incarnation).await {
             Ok(()) => break,

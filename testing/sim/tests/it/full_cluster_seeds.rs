@@ -1,9 +1,12 @@
 //! Runs the full-cluster scenario on fixed seeds.
 
 use quorate_faults::scale;
+use quorate_model::retained::QoS;
 use quorate_sim::engine::fault::{Fault, FaultKind};
 use quorate_sim::scenarios::full_cluster::invariants::AVAILABILITY;
-use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
+use quorate_sim::scenarios::full_cluster::plan::{
+    Behaviour, ClientPlan, FullClusterPlan, SubscriptionPlan,
+};
 
 use crate::{assert_coverage, assert_deterministic, assert_passes, assert_seeds_pass};
 
@@ -27,6 +30,30 @@ fn planned_stops_meet_the_availability_table() {
 #[test]
 fn leader_that_can_only_send_is_replaced_within_one_election() {
     assert_meets_the_availability_table(FaultKind::DropInbound { node: 1 });
+}
+
+#[test]
+fn core_that_catches_up_after_a_restart_delays_no_suback() {
+    // These clients also write the entries that the stopped core misses.
+    let resubscriber = |id| ClientPlan {
+        subscriptions: vec![SubscriptionPlan {
+            filter: format!("t/{id}"),
+            qos: QoS::AtLeastOnce,
+        }],
+        behaviour: Some(Behaviour::Resubscribe { interval_ms: 50 }),
+        ..ClientPlan::new(id, 4)
+    };
+    let mut plan = FullClusterPlan::new(1001);
+    plan.cores_serve = true;
+    plan.max_sync_ms = 8;
+    plan.load_ms = 11_000;
+    plan.clients = (1..=4).map(resubscriber).collect();
+    plan.faults = vec![Fault {
+        from_ms: 1_000,
+        to_ms: 9_000,
+        kind: FaultKind::Stop { node: 2 },
+    }];
+    assert!(assert_passes(&plan).checks.get(AVAILABILITY) > 0);
 }
 
 fn assert_meets_the_availability_table(kind: FaultKind) {
