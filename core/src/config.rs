@@ -120,10 +120,13 @@ impl CoreConfig {
     }
 
     /// openraft's leader lease. For this long after hearing from the leader, a follower grants no
-    /// votes; it then waits for a random time between half a lease and a whole one before it
+    /// votes; it then waits for a random time of four to five heartbeat intervals before it
     /// campaigns. A leader that no quorum has acknowledged for this long accepts no writes.
+    ///
+    /// Failover must fit into 1.5 s. It takes up to two leases, two more heartbeat intervals if the
+    /// old leader can still send, and the time to vote and to retry the waiting requests.
     pub fn leader_lease(&self) -> Duration {
-        self.heartbeat_interval * 6
+        self.heartbeat_interval * 5
     }
 
     /// Checks that the settings are consistent. In particular, every request or entry that a core
@@ -171,7 +174,7 @@ impl CoreConfig {
         openraft::Config {
             cluster_name: String::from("quorate"),
             heartbeat_interval: millis(self.heartbeat_interval),
-            election_timeout_min: lease / 2,
+            election_timeout_min: lease - millis(self.heartbeat_interval),
             election_timeout_max: lease,
             enable_pre_vote: Some(true),
             // The commit index on disk may be lower than what a leader acknowledged before it

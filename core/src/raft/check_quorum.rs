@@ -28,7 +28,7 @@ use crate::runtime;
 /// receive takes this much longer than that of one that has crashed.
 const RESPONSE_VALID_HEARTBEATS: u32 = 2;
 /// As long as the leader lease, so that a slow quorum can keep its leader.
-const PING_TIMEOUT_HEARTBEATS: u32 = 6;
+const PING_TIMEOUT_HEARTBEATS: u32 = 5;
 
 /// Decides whether this node may send AppendEntries requests. Cheap to clone.
 #[derive(Clone)]

@@ -87,7 +87,8 @@ fn assert_meets_the_availability_table(kind: FaultKind) {
 /// 13. A new subscriber got no retained copy of a message that had reached it as a hint.
 /// 14. After a core failed, a client's waiting SUBSCRIBE delayed the publishes of other clients.
 /// 15. After a short pause, a core's lease renewal hung on a stalled connection.
-const REGRESSION_SEEDS: [u64; 15] = [
+/// 16. Both followers drew a long election timeout after their leader had stopped receiving.
+const REGRESSION_SEEDS: [u64; 16] = [
     2_827_029_838,
     50_433,
     70_200,
@@ -103,6 +104,7 @@ const REGRESSION_SEEDS: [u64; 15] = [
     40_064,
     51_403,
     51_702,
+    61_485,
 ];
 
 #[test]
