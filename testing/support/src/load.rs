@@ -1,7 +1,7 @@
 //! Helpers for tests that generate load: choosing between a quick and a full-size workload, and
 //! sharing the CPU with the tests that run concurrently in this process.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use quorate_faults::scale::is_full;
 
@@ -24,4 +24,30 @@ pub fn exclusive_cpu() -> CpuGuard {
 /// are CPU-heavy only at full size.
 pub fn exclusive_cpu_if_full() -> Option<CpuGuard> {
     is_full().then(exclusive_cpu)
+}
+
+static LARGE_CLUSTERS: Mutex<usize> = Mutex::new(0);
+static LARGE_CLUSTER_STOPPED: Condvar = Condvar::new();
+
+/// Permission to run a cluster of many processes, until dropped. Without a limit, these clusters
+/// starve each other of CPU until their leases expire.
+#[derive(Debug)]
+pub struct LargeClusterPermit(());
+
+impl LargeClusterPermit {
+    /// Waits for one of the permits, of which there is one more than there are CPUs.
+    pub fn acquire() -> Self {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let running = LARGE_CLUSTERS.lock().unwrap();
+        let running = LARGE_CLUSTER_STOPPED.wait_while(running, |running| *running > cpus);
+        *running.unwrap() += 1;
+        Self(())
+    }
+}
+
+impl Drop for LargeClusterPermit {
+    fn drop(&mut self) {
+        *LARGE_CLUSTERS.lock().unwrap() -= 1;
+        LARGE_CLUSTER_STOPPED.notify_one();
+    }
 }

@@ -26,7 +26,7 @@ use std::time::Duration;
 use quorate_faults::LoopDisk;
 
 use crate::support::cluster::Cluster;
-use crate::support::load::{exclusive_cpu_if_full, quick_or_full};
+use crate::support::load::{LargeClusterPermit, exclusive_cpu_if_full, quick_or_full};
 use crate::support::node::Node;
 
 /// Indexes of the replicants that the session scenarios connect their clients to.
@@ -36,6 +36,7 @@ const PUBLISHER_NODE: usize = 2;
 /// Runs `scenario` on three cores and three replicants with default timeouts.
 fn with_cluster(scenario: impl FnOnce(&mut Cluster)) {
     let _cpu_guard = exclusive_cpu_if_full();
+    let _permit = LargeClusterPermit::acquire();
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 3, 3);
     scenario(&mut cluster);
