@@ -1,12 +1,9 @@
 //! Runs the full-cluster scenario on fixed seeds.
 
 use quorate_faults::scale;
-use quorate_model::retained::QoS;
 use quorate_sim::engine::fault::{Fault, FaultKind};
 use quorate_sim::scenarios::full_cluster::invariants::AVAILABILITY;
-use quorate_sim::scenarios::full_cluster::plan::{
-    Behaviour, ClientPlan, FullClusterPlan, SubscriptionPlan,
-};
+use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
 
 use crate::{assert_coverage, assert_deterministic, assert_passes, assert_seeds_pass};
 
@@ -30,30 +27,6 @@ fn planned_stops_meet_the_availability_table() {
 #[test]
 fn leader_that_can_only_send_is_replaced_within_one_election() {
     assert_meets_the_availability_table(FaultKind::DropInbound { node: 1 });
-}
-
-#[test]
-fn core_that_catches_up_after_a_restart_delays_no_suback() {
-    // These clients also write the entries that the stopped core misses.
-    let resubscriber = |id| ClientPlan {
-        subscriptions: vec![SubscriptionPlan {
-            filter: format!("t/{id}"),
-            qos: QoS::AtLeastOnce,
-        }],
-        behaviour: Some(Behaviour::Resubscribe { interval_ms: 50 }),
-        ..ClientPlan::new(id, 4)
-    };
-    let mut plan = FullClusterPlan::new(1001);
-    plan.cores_serve = true;
-    plan.max_sync_ms = 8;
-    plan.load_ms = 11_000;
-    plan.clients = (1..=4).map(resubscriber).collect();
-    plan.faults = vec![Fault {
-        from_ms: 1_000,
-        to_ms: 9_000,
-        kind: FaultKind::Stop { node: 2 },
-    }];
-    assert!(assert_passes(&plan).checks.get(AVAILABILITY) > 0);
 }
 
 fn assert_meets_the_availability_table(kind: FaultKind) {
@@ -87,8 +60,9 @@ fn assert_meets_the_availability_table(kind: FaultKind) {
 /// 13. A new subscriber got no retained copy of a message that had reached it as a hint.
 /// 14. After a core failed, a client's waiting SUBSCRIBE delayed the publishes of other clients.
 /// 15. After a short pause, a core's lease renewal hung on a stalled connection.
-/// 16. Both followers drew a long election timeout after their leader had stopped receiving.
-const REGRESSION_SEEDS: [u64; 16] = [
+/// 16. A restarted core delayed the SUBACKs of other nodes while it caught up.
+/// 17. Both followers drew a long election timeout after their leader had stopped receiving.
+const REGRESSION_SEEDS: [u64; 17] = [
     2_827_029_838,
     50_433,
     70_200,
@@ -104,6 +78,7 @@ const REGRESSION_SEEDS: [u64; 16] = [
     40_064,
     51_403,
     51_702,
+    61_029,
     61_485,
 ];
 
