@@ -20,7 +20,7 @@ use crate::state::observer::ApplyObserver;
 /// Limits the rate of renewal requests when many replicants arrive at once.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long a renewal may be unanswered before a second copy is sent.
+/// How long a lease renewal may be unanswered before the request is sent a second time.
 const RENEWAL_HEDGE_DELAY: Duration = Duration::from_millis(500);
 /// Retries of progress reports and watermark polls are frequent, because their delay adds to that
 /// of a SUBACK after an election.
@@ -269,7 +269,7 @@ impl LeaseAgent {
     }
 }
 
-/// Makes a call, and a second one if the first is slow. Returns the first result.
+/// Runs `call`, and again after `RENEWAL_HEDGE_DELAY`. Returns whichever result arrives first.
 ///
 /// After this process has been paused, the first call can be stuck on a connection whose
 /// retransmission timer the pause has inflated, and waiting for its timeout could cost the lease.

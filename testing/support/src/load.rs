@@ -35,7 +35,7 @@ static LARGE_CLUSTER_STOPPED: Condvar = Condvar::new();
 pub struct LargeClusterPermit(());
 
 impl LargeClusterPermit {
-    /// Waits for one of the permits, of which there is one more than there are CPUs.
+    /// Blocks until fewer than `CPUs + 1` large clusters are running in this process.
     pub fn acquire() -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let running = LARGE_CLUSTERS.lock().unwrap();
