@@ -17,6 +17,8 @@ const MESSAGE_OVERHEAD_BYTES: usize = 64 * 1024;
 const BATCH_OVERHEAD_BYTES: usize = 64 * 1024;
 /// The largest request that fits into an entry of its own.
 pub(crate) const MAX_REQUEST_BYTES: usize = MAX_ENTRY_BYTES - BATCH_OVERHEAD_BYTES;
+/// The length of [`CoreConfig::leader_lease`], in heartbeat intervals.
+pub(crate) const LEADER_LEASE_HEARTBEATS: u32 = 5;
 
 /// Settings of one core. The defaults from `new` suit a local network and a disk that syncs within
 /// a few tens of milliseconds.
@@ -126,7 +128,7 @@ impl CoreConfig {
     /// Failover must fit into 1.5 s. It takes up to two leases, two more heartbeat intervals if the
     /// old leader can still send, and the time to vote and to retry the waiting requests.
     pub fn leader_lease(&self) -> Duration {
-        self.heartbeat_interval * 5
+        self.heartbeat_interval * LEADER_LEASE_HEARTBEATS
     }
 
     /// Checks that the settings are consistent. In particular, every request or entry that a core

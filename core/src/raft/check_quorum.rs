@@ -19,16 +19,15 @@ use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
 use tokio::time::Instant;
 
+use crate::config::LEADER_LEASE_HEARTBEATS;
 use crate::raft::peer::Peer;
 use crate::raft::types::{LogId, Raft, RaftMetrics, TypeConfig, Vote};
 use crate::raft::wire::message::PeerRequest;
 use crate::runtime;
 
-/// A response counts for this many heartbeat intervals. The replacement of a leader that cannot
-/// receive takes this much longer than that of one that has crashed.
+/// For how many heartbeat intervals a response counts towards the quorum. A leader that can send
+/// but not receive keeps sending heartbeats for this long, which delays the next election.
 const RESPONSE_VALID_HEARTBEATS: u32 = 2;
-/// As long as the leader lease, so that a slow quorum can keep its leader.
-const PING_TIMEOUT_HEARTBEATS: u32 = 5;
 
 /// Decides whether this node may send AppendEntries requests. Cheap to clone.
 #[derive(Clone)]
@@ -79,7 +78,8 @@ impl QuorumGate {
     }
 
     async fn ping(self, peer: Peer) {
-        let timeout = self.0.heartbeat_interval * PING_TIMEOUT_HEARTBEATS;
+        // Wait for a whole leader lease, so that a slow quorum can keep its leader.
+        let timeout = self.0.heartbeat_interval * LEADER_LEASE_HEARTBEATS;
         if peer.call(&PeerRequest::Ping, timeout).await.is_ok() {
             self.record_response(peer.node);
         }
