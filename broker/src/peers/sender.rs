@@ -7,7 +7,8 @@
 //! sends its batches on a link of its own, and this link carries this node's acks for them.
 //!
 //! A link is *stalled* if the peer has stopped acknowledging one of its lanes. Once the cluster has
-//! recorded that, the link *bypasses* the peer: it confirms batches at once and keeps them as hints.
+//! recorded that, the link *bypasses* the peer: it *confirms* each batch at once, which means that
+//! its publishes stop waiting for the peer's ack, and keeps the batch as a hint.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -29,7 +30,7 @@ const CONGESTION_BYTES: usize = 8 * 1024 * 1024;
 /// The hard limit, at which publishes to the peer are refused. Pausing alone does not bound the
 /// buffer: a client is paused only after it has added a message, and can reconnect to add another.
 const FULL_BYTES: usize = 256 * 1024 * 1024;
-/// While the peer is bypassed, batches beyond this total are discarded.
+/// While the peer is bypassed, new batches are discarded once this much is buffered.
 const MAX_HINT_BYTES: usize = 64 * 1024 * 1024;
 /// How often `PeerSender::tick` must be called while the link is not settled.
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -65,7 +66,8 @@ pub(crate) struct Queued {
 /// What the reactors must be told after an ack or a change in the link's state.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct PeerEvents {
-    /// The publishes that the peer has acknowledged, by reactor.
+    /// The publishes that no longer wait for the peer, by reactor: it has acknowledged them, or a
+    /// bypass has begun.
     pub(crate) acked: BTreeMap<ReactorNumber, Vec<PendingAckId>>,
     /// The batches still unacknowledged when the link was closed, by sending reactor.
     pub(crate) unacked: BTreeMap<ReactorNumber, Vec<UnackedBatch>>,
@@ -167,6 +169,9 @@ impl PeerSender {
     }
 
     /// Queues a batch, or hands it back if the link is closed.
+    ///
+    /// If the peer is bypassed and `MAX_HINT_BYTES` are buffered, the batch is confirmed but
+    /// discarded. The loss is reported when the stall ends.
     pub(crate) fn send(
         &self,
         reactor: ReactorNumber,
@@ -247,8 +252,9 @@ impl PeerSender {
     }
 
     /// Called before sending on a new stream, with this node's incarnation. If that has changed,
-    /// the node was marked down, and a client that got the buffered QoS 0 messages here may have
-    /// moved to the peer. They are discarded, because QoS 0 must not be duplicated.
+    /// this node was marked down. A local subscriber may have received a QoS 0 message and then
+    /// reconnected to the peer, where the buffered copy would reach it again. QoS 0 must not be
+    /// duplicated, so those messages are removed from the batches.
     pub(crate) fn on_stream_opened(&self, incarnation: Incarnation) -> PeerEvents {
         self.state.lock().update(|state| {
             if mem::replace(&mut state.incarnation, incarnation) == incarnation {
@@ -330,7 +336,8 @@ impl PeerSender {
         state.update(|state| state.is_unreachable = true)
     }
 
-    /// Returns whether there is no need to call `tick`.
+    /// Returns whether the link is *settled*: no batch is buffered, and the cluster state is known
+    /// to hold no record of its hints. A settled link needs no `tick`.
     pub(crate) fn is_settled(&self) -> bool {
         let state = self.state.lock();
         state.bytes == 0 && state.hint_record.is_absent()

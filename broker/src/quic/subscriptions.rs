@@ -11,7 +11,9 @@ use super::demux::StreamKey;
 /// Memory limit per connection. Filters beyond it are not stored, and their messages are sent on
 /// the control stream.
 const MAX_BYTES: usize = 4 * 1024 * 1024;
-/// Bounds the work of one match in the same way. Filters arrive here before they are admitted.
+/// Limits the distinct shapes of deep wildcard filters, and with them the work of matching a topic.
+/// Further filters are not stored either. The broker's own limits do not help, because a filter is
+/// recorded here before the broker accepts or refuses the SUBSCRIBE.
 const MAX_DEEP_SHAPES: usize = 128;
 /// Approximate size of an entry, excluding the filter text.
 const ENTRY_OVERHEAD_BYTES: usize = 200;

@@ -123,10 +123,10 @@ impl LeaseAgent {
         let mut backoff = Backoff::default();
         let mut may_own_clients = false;
         loop {
-            // A core whose broker hangs lets its lease expire, so that its clients can move. If the
-            // broker has been hung since this incarnation began, it has no clients, so the core
-            // keeps its lease: each expiry restarts the Raft groups, and a core that is marked down
-            // cannot propose.
+            // A core whose broker hangs lets its lease expire, so that its clients can move. It
+            // then rejoins as a new incarnation. If the broker has been hung ever since, it has no
+            // clients, so the core renews as usual. Otherwise it would expire again and again, and
+            // restart its Raft groups each time.
             let is_hung = self.observer.is_broker_hung();
             may_own_clients |= !is_hung;
             let strands_clients = is_hung && may_own_clients;
@@ -269,7 +269,8 @@ impl LeaseAgent {
     }
 }
 
-/// Runs `call`, and again after `RENEWAL_HEDGE_DELAY`. Returns whichever result arrives first.
+/// Runs `call`, and starts a second call if the first has not finished after `RENEWAL_HEDGE_DELAY`.
+/// Returns the first result, even a failure, and drops the other call.
 ///
 /// After this process has been paused, the first call can be stuck on a connection whose
 /// retransmission timer the pause has inflated, and waiting for its timeout could cost the lease.

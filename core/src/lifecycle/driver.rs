@@ -354,14 +354,16 @@ impl Lifecycle {
         }
     }
 
-    /// Stops the incarnation and requests a repair.
+    /// Stops the incarnation and requests a repair. Fails instead if the core has no peers, or if
+    /// this process has already repaired it.
     async fn handle_damage(
         &self,
         active: &Arc<ActiveMember>,
         Damage { reason, is_latent }: Damage,
     ) -> Result<(), NodeError> {
-        // A core without peers is not marked: it could never start again, although most of its data
-        // may be intact.
+        // Record latent damage, which reopening the store might not reveal, so that a restart does
+        // not use the store. A core without peers cannot be repaired, so the record would keep it
+        // from ever starting, although most of its data may be intact.
         let update = self.identity.update(|identity| {
             let has_peers = identity.membership().is_some_and(|membership| {
                 membership.node == active.node() && !membership.peers.is_empty()

@@ -77,8 +77,9 @@ async fn register_and_watch_state(
 ) -> IncarnationStatus {
     let core = peers.core();
     let mut backoff = Backoff::default();
-    // Once a node that serves clients is up, every SUBACK in the cluster waits until it has applied
-    // the subscription, so it must catch up first. A linearizable read returns only then.
+    // Catch up before proposing `MemberUp`: once a node that serves clients is up, every SUBACK in
+    // the cluster waits for that node to apply the subscription. A linearizable read succeeds only
+    // when this node has applied everything that was committed before the read.
     while core.config().serves_clients && core.read(|_| ()).await.is_err() {
         backoff.wait().await;
     }

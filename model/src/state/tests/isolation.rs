@@ -108,8 +108,9 @@ fn expiry_is_bounded_by_bytes() {
     }
 }
 
-/// Node 1 restarts while it owns 3,500 clients, more than three entries release. The last two
-/// clients, "y" and "z", have a will and a session with the same subscription.
+/// Node 1 restarts while it owns 3,500 clients. Each entry releases `MAX_SWEPT_PER_ENTRY` (1,000)
+/// of them, starting with the restart's own. The last two clients, "y" and "z", have a will and a
+/// session with the same subscription.
 fn cluster_with_orphans() -> TestCluster {
     let mut cluster = TestCluster::formed_by(Roles::Both);
     let claims = (0..3_498).map(|number| claim(&format!("c{number}"), None));

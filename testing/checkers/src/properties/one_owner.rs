@@ -93,8 +93,11 @@ fn deliveries(history: &IndexedHistory) -> impl Iterator<Item = ServedMessage<'_
     })
 }
 
-/// A node that is cut off cannot know of a newer connection. It must stop acknowledging before the
-/// new CONNACK, and cannot read the message log, but it may still deliver other messages.
+/// Returns whether `served` is exempt from the check.
+///
+/// A node may not know of a newer connection while a fault affects it or the network is degraded,
+/// so its deliveries are exempt then. Acknowledgements, and QoS 1 or 2 deliveries to persistent
+/// sessions, need a lease and are never exempt.
 fn is_excused(tolerance: &Tolerance, connection: &Connection, served: &ServedMessage<'_>) -> bool {
     let Range { start, end } = served.span;
     let needs_lease = served.is_ack || connection.is_persistent && served.qos > 0;
