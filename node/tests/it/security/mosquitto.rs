@@ -109,6 +109,12 @@ fn generate_topic(rng: &mut Rng) -> String {
     levels.join("/")
 }
 
+/// mosquitto 2.0.11 does not send the retained message of `$data` to a subscriber of `$data/#`
+/// unless one is retained below it, although `#` also matches the parent level (MQTT 4.7.1.2).
+fn can_compare_retained(topic: &str) -> bool {
+    !topic.starts_with('$') || topic.contains('/')
+}
+
 /// Generalises one of `topics`, so that most filters match something.
 fn generate_filter(rng: &mut Rng, topics: &[String], is_pattern: bool) -> String {
     let mut levels: Vec<&str> = rng.pick(topics).split('/').collect();
@@ -165,7 +171,11 @@ impl Scenario {
             version: *rng.pick(&[Version::V3_1_1, Version::V5]),
             live_filters: filters(rng),
             late_filters: filters(rng),
-            retained_topics: topics.iter().filter(|_| rng.percent(25)).cloned().collect(),
+            retained_topics: topics
+                .iter()
+                .filter(|topic| rng.percent(25) && can_compare_retained(topic))
+                .cloned()
+                .collect(),
         });
         Self {
             acl: generate_acl(rng, &topics),
