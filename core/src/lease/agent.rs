@@ -125,8 +125,8 @@ impl LeaseAgent {
         loop {
             // A core whose broker hangs lets its lease expire, so that its clients can move. It
             // then rejoins as a new incarnation. If the broker has been hung ever since, it has no
-            // clients, so the core renews as usual. Otherwise it would expire again and again, and
-            // restart its Raft groups each time.
+            // clients, so the core renews as usual. Otherwise its lease would expire again and
+            // again, and each expiry restarts its Raft groups.
             let is_hung = self.observer.is_broker_hung();
             may_own_clients |= !is_hung;
             let strands_clients = is_hung && may_own_clients;

@@ -109,6 +109,8 @@ fn generate_topic(rng: &mut Rng) -> String {
     levels.join("/")
 }
 
+/// Returns whether mosquitto is a valid reference for a retained message on `topic`.
+///
 /// mosquitto 2.0.11 does not send the retained message of `$data` to a subscriber of `$data/#`
 /// unless one is retained below it, although `#` also matches the parent level (MQTT 4.7.1.2).
 fn can_compare_retained(topic: &str) -> bool {
