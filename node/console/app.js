@@ -1,0 +1,63 @@
+/** Entry point: shows the login page, or the page that the URL selects. */
+
+import { watchCluster } from './lib/cluster.js';
+import { currentPath, param } from './lib/router.js';
+import { identity, logInWithKey, onSessionChange, resumeSession } from './lib/session.js';
+import { createShell } from './lib/shell.js';
+import { restoreTheme } from './lib/theme.js';
+import { loginPage } from './pages/login.js';
+import { NAVIGATION, findRoute } from './routes.js';
+
+const root = document.getElementById('app');
+let shell = null;
+let sessionLifetime = new AbortController();
+let pageLifetime = new AbortController();
+
+function closePage() {
+  pageLifetime.abort();
+  pageLifetime = new AbortController();
+  document.querySelectorAll('dialog').forEach((dialog) => dialog.close());
+}
+
+function showPage() {
+  closePage();
+  const route = findRoute(currentPath());
+  const subject = route.subject && param(route.subject);
+  shell.show(route, subject, route.page(pageLifetime.signal));
+}
+
+/** @param {Error} [error] Why the previous session ended, or why none could be started. */
+function showSession(error) {
+  sessionLifetime.abort();
+  sessionLifetime = new AbortController();
+  if (identity) {
+    watchCluster(sessionLifetime.signal);
+    shell = createShell(NAVIGATION, sessionLifetime.signal);
+    root.replaceChildren(shell.element);
+    showPage();
+  } else {
+    closePage();
+    shell = null;
+    document.title = 'Log in · Quorate';
+    root.replaceChildren(loginPage(error));
+    root.querySelector('input').focus();
+  }
+}
+
+/** Returns the secret of a `#key=SECRET` link, and removes it from the URL and the history. */
+function takeKeyFromUrl() {
+  const key = new URLSearchParams(location.hash.slice(1)).get('key');
+  if (key !== null) history.replaceState(null, '', '#/');
+  return key;
+}
+
+window.addEventListener('hashchange', () => {
+  const key = takeKeyFromUrl();
+  if (key) logInWithKey(key).catch(showSession);
+  else if (shell) showPage();
+});
+
+restoreTheme();
+onSessionChange(showSession);
+const linkedKey = takeKeyFromUrl();
+(linkedKey ? logInWithKey(linkedKey) : resumeSession()).catch(showSession);

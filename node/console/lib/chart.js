@@ -1,0 +1,153 @@
+/** Line charts of the cluster's samples. */
+
+import { card } from './components.js';
+import { h, onResize, patch } from './dom.js';
+import { clock } from './format.js';
+
+const HEIGHT = 176;
+const MARGIN = { top: 10, right: 18, bottom: 26, left: 58 };
+const MIN_TIME_LABEL_WIDTH = 56;
+const TIME_STEPS_MS = [1, 2, 5, 10, 15, 30].map((minutes) => minutes * 60_000);
+/** Samples that are more than this many intervals apart are not connected. */
+const GAP_INTERVALS = 2.5;
+
+/**
+ * @typedef {object} ChartSpec
+ * @property {string} title
+ * @property {string} note
+ * @property {(value: number) => string} format
+ * @property {number} [minScale] The least value at the top of the axis.
+ * @property {Array<{label: string, value: (sample: object) => ?number}>} series
+ */
+
+/** @param {ChartSpec} spec */
+export function createChart(spec, signal) {
+  const legend = h('ul.legend');
+  const plot = h('div.chart', {
+    tabindex: 0,
+    role: 'img',
+    'aria-label': `${spec.title} over time`,
+    onpointermove: (event) => point(event.clientX - plot.getBoundingClientRect().left),
+    onpointerleave: () => point(null),
+    onblur: () => point(null),
+    onkeydown,
+  });
+  let view = { samples: [] };
+  let pointerX = null;
+
+  function point(x) {
+    pointerX = x;
+    render();
+  }
+
+  function onkeydown(event) {
+    const step = { ArrowLeft: -8, ArrowRight: 8 }[event.key];
+    if (!step) return;
+    const right = plot.clientWidth - MARGIN.right;
+    point(Math.min(Math.max((pointerX ?? right) + step, MARGIN.left), right));
+  }
+
+  function render() {
+    patch(legend, readings(spec, view.samples.at(-1)));
+    if (plot.clientWidth > 0) patch(plot, drawing(spec, view, plot.clientWidth, pointerX));
+  }
+
+  onResize(plot, signal, render);
+  return {
+    element: card(spec, plot, legend),
+    /** Shows the last `rangeMs` of the samples. */
+    update({ samples, interval_ms: intervalMs }, rangeMs) {
+      const start = samples.at(-1)?.time_ms - rangeMs;
+      const visible = samples.filter((sample) => sample.time_ms >= start);
+      view = { samples: visible, start, rangeMs, intervalMs };
+      render();
+    },
+  };
+}
+
+function readings({ series, format }, sample) {
+  return series.map(({ label, value }, index) =>
+    h(`li.series-${index}`, h('i.swatch'), label, h('strong', format(sample && value(sample)))),
+  );
+}
+
+function drawing(spec, view, width, pointerX) {
+  const { samples, start, rangeMs } = view;
+  const values = spec.series.flatMap(({ value }) => samples.map(value)).filter(Number.isFinite);
+  if (values.length === 0) return h('p.chart-empty', 'No samples in this period');
+
+  const ticks = valueTicks(Math.max(spec.minScale ?? 4, ...values));
+  const [left, right] = [MARGIN.left, width - MARGIN.right];
+  const [top, bottom] = [MARGIN.top, HEIGHT - MARGIN.bottom];
+  const x = (time) => left + ((time - start) / rangeMs) * (right - left);
+  const y = (value) => bottom - (value / ticks.at(-1)) * (bottom - top);
+
+  const valueAxis = ticks.map((tick) => [
+    h('line.grid', { x1: left, x2: right, y1: y(tick), y2: y(tick) }),
+    h('text.value-label', { x: left - 8, y: y(tick) + 4 }, spec.format(tick)),
+  ]);
+  const timeAxis = timeTicks(view, right - left).map((tick) =>
+    h('text.time-label', { x: x(tick), y: bottom + 18 }, clock(tick).slice(0, 5)),
+  );
+
+  const curves = spec.series.map(({ value }, index) => {
+    const coordinates = (sample) =>
+      `${x(sample.time_ms).toFixed(1)} ${y(value(sample)).toFixed(1)}`;
+    // The final `h0` makes a run of one sample visible as a dot.
+    const line = (run) => `M${run.map(coordinates).join('L')}h0`;
+    const area = (run) => `${line(run)}V${bottom}H${x(run[0].time_ms)}Z`;
+    const runs = connectedRuns(view, value);
+    return h(
+      `g.series-${index}`,
+      h('path.area', { d: runs.map(area).join('') }),
+      h('path.curve', { d: runs.map(line).join('') }),
+    );
+  });
+
+  const svg = (...overlay) =>
+    h('svg', { width, height: HEIGHT }, valueAxis, timeAxis, curves, overlay);
+  if (pointerX === null) return svg();
+
+  const distance = (sample) => Math.abs(x(sample.time_ms) - pointerX);
+  const nearest = samples.reduce((a, b) => (distance(a) <= distance(b) ? a : b));
+  const cx = x(nearest.time_ms);
+  const markers = spec.series.map(({ value }, index) => {
+    const reading = value(nearest);
+    return Number.isFinite(reading) && h(`circle.series-${index}`, { cx, cy: y(reading), r: 3.5 });
+  });
+  const side = cx > width / 2 ? 'before' : 'after';
+  const tooltip = [h('p', clock(nearest.time_ms)), h('ul', readings(spec, nearest))];
+  return [
+    svg(h('line.crosshair', { x1: cx, x2: cx, y1: top, y2: bottom }), markers),
+    h('div.tooltip', { class: side, style: { left: `${cx}px` } }, tooltip),
+  ];
+}
+
+/** Returns up to five round values from zero, of which the last is at least `max`. */
+function valueTicks(max) {
+  const magnitude = 10 ** Math.floor(Math.log10(max / 4));
+  const step = [1, 2, 5, 10].map((factor) => factor * magnitude).find((size) => size * 4 >= max);
+  return Array.from({ length: Math.ceil(max / step) + 1 }, (_, index) => index * step);
+}
+
+function timeTicks({ start, rangeMs }, width) {
+  const fits = (step) => (step / rangeMs) * width >= MIN_TIME_LABEL_WIDTH;
+  const step = TIME_STEPS_MS.find(fits) ?? rangeMs;
+  const ticks = [];
+  for (let tick = Math.ceil(start / step) * step; tick <= start + rangeMs; tick += step) {
+    ticks.push(tick);
+  }
+  return ticks;
+}
+
+/** Splits the samples that have a value wherever some are missing. */
+function connectedRuns({ samples, intervalMs }, value) {
+  const runs = [];
+  let previousTime = -Infinity;
+  for (const sample of samples.filter((candidate) => Number.isFinite(value(candidate)))) {
+    if (sample.time_ms - previousTime > intervalMs * GAP_INTERVALS) runs.push([]);
+    runs.at(-1).push(sample);
+    previousTime = sample.time_ms;
+  }
+  return runs;
+}

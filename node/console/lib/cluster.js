@@ -1,0 +1,93 @@
+/** The cluster's topology, which is polled once for all pages, and what follows from it. */
+
+import { status } from './components.js';
+import { patch } from './dom.js';
+import { confirmDialog } from './dialog.js';
+import { button, selectOptions } from './form.js';
+import { humanise, printable } from './format.js';
+import { Resource } from './resource.js';
+import { param } from './router.js';
+import { api } from './session.js';
+import { filterField } from './table.js';
+
+const POLL_INTERVAL_MS = 2_000;
+
+const STATE_TONES = {
+  leader: 'info',
+  follower: 'good',
+  ready: 'good',
+  learner: 'warn',
+  candidate: 'warn',
+  catching_up: 'warn',
+  fenced: 'warn',
+  down: 'bad',
+};
+
+/** @type {Resource} */
+export let topology;
+
+export function watchCluster(signal) {
+  async function load(request) {
+    const data = await api.get('cluster/topology', {}, request);
+    data.nodes.sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
+    return data;
+  }
+  topology = new Resource(signal, load, POLL_INTERVAL_MS);
+}
+
+export const isCore = (node) => node.roles.includes('core');
+export const isDown = (node) => node.state === 'down';
+export const stateTone = (state) => STATE_TONES[state] ?? 'neutral';
+
+export function hasQuorum({ quorum }) {
+  return quorum.voters > 0 && quorum.alive >= quorum.needed;
+}
+
+export function stateBadge(state) {
+  return status(humanise(state), stateTone(state));
+}
+
+/** Returns what a node reports to be wrong with it, other than its links. */
+export function nodeProblems({ details }) {
+  if (!details) return [];
+  const disk = { low: 'the disk is almost full', slow: 'the disk is slow' }[details.disk_alarm];
+  return disk ? [...details.problems, disk] : details.problems;
+}
+
+/** Summarises the cluster's state as a label and a tone. */
+export function health(cluster) {
+  if (!hasQuorum(cluster)) return { label: 'No quorum', tone: 'bad' };
+  if (!cluster.leader) return { label: 'No leader', tone: 'bad' };
+  const isImpaired = (node) =>
+    ['warn', 'bad'].includes(stateTone(node.state)) ||
+    nodeProblems(node).length > 0 ||
+    node.details?.degraded_links.length > 0;
+  return cluster.nodes.some(isImpaired) || cluster.shards.some((shard) => !shard.leader)
+    ? { label: 'Degraded', tone: 'warn' }
+    : { label: 'Healthy', tone: 'good' };
+}
+
+/** A filter for the URL parameter `node`, whose options follow the cluster's membership. */
+export function nodeFilter(signal, blankLabel, isEligible = () => true) {
+  const element = filterField('node', 'Node', { options: [] });
+  const initial = param('node');
+  topology.subscribe(({ data }) => {
+    const members = data?.nodes.filter(isEligible).map((node) => node.name) ?? [];
+    const names = [...new Set(['', ...members, param('node')])];
+    const options = names.map((name) => [name, printable(name, 60) || blankLabel]);
+    patch(element.querySelector('select'), selectOptions(options, initial));
+  }, signal);
+  return element;
+}
+
+export function forceLeaveButton(node, kind) {
+  const confirm = () =>
+    confirmDialog({
+      title: 'Force node to leave',
+      text: `Remove ${printable(node.name)} from the cluster? It cannot rejoin with its old data.`,
+      action: 'Force leave',
+      submit: () => api.post('cluster/force-leave', { name: node.name }),
+      done: 'Node removed',
+    });
+  return isDown(node) && button('Force leave', confirm, { kind, admin: true });
+}

@@ -1,0 +1,128 @@
+/**
+ * Stateless building blocks. A `tone` is `good`, `info`, `warn`, `bad` or, for badges, `neutral`.
+ */
+
+import { h } from './dom.js';
+import { NONE, ago, capitalise, dateTime, printable } from './format.js';
+import { icon } from './icons.js';
+import { href } from './router.js';
+
+/** Shows text that a client or an operator chose: on one line, isolated and bounded. */
+export function untrusted(text) {
+  if (!text) return muted(NONE);
+  return h('bdi.untrusted', { dir: 'ltr', title: printable(text, 1000) }, printable(text));
+}
+
+/** Like `untrusted`, for topics, addresses and other text in a fixed-width font. */
+export function mono(text) {
+  return h('span.mono', untrusted(text));
+}
+
+/** Shows a sentence from the API, which has commands in backquotes and may quote clients. */
+export function prose(text) {
+  const parts = capitalise(printable(text, 600)).split('`');
+  return h(
+    'bdi',
+    { dir: 'ltr' },
+    parts.map((part, index) => (index % 2 ? h('code', part) : part)),
+  );
+}
+
+export function muted(...content) {
+  return h('span.muted', content);
+}
+
+export function link(path, params, ...content) {
+  return h('a', { href: href(path, params) }, content);
+}
+
+export function linkButton(label, iconName, path, params) {
+  return h('a.button', { href: href(path, params) }, icon(iconName), label);
+}
+
+export function clientLink(id) {
+  return id ? link('/client', { id }, untrusted(id)) : muted(NONE);
+}
+
+export function nodeLink(name) {
+  return name ? link('/node', { name }, untrusted(name)) : muted(NONE);
+}
+
+/** Links to the first few of the named nodes. */
+export function nodeLinks(names, max = 4) {
+  if (names.length === 0) return muted(NONE);
+  const rest = names.length > max && muted(`and ${names.length - max} more`);
+  return inline(names.slice(0, max).map(nodeLink), rest);
+}
+
+export function inline(...content) {
+  return h('span.inline', content);
+}
+
+export function badge(label, tone = 'neutral') {
+  return h('span.badge', { class: tone }, label);
+}
+
+/** A badge for a state that changes, such as `Connected`. */
+export function status(label, tone) {
+  return h('span.badge.status', { class: tone }, label);
+}
+
+export function connectionStatus(isConnected) {
+  return isConnected ? status('Connected', 'good') : status('Offline', 'neutral');
+}
+
+export function relativeTime(time, fallback = NONE) {
+  return time ? h('time', { datetime: time, title: dateTime(time) }, ago(time)) : muted(fallback);
+}
+
+export function absoluteTime(time) {
+  return h('time', { datetime: time, title: ago(time) }, dateTime(time));
+}
+
+/** @param {{title: string, note?: *, actions?: *}} header */
+export function card({ title, note, actions }, ...content) {
+  return h(
+    'section.card',
+    { key: title, 'aria-label': title },
+    h('header.card-header', h('div', h('h2', title), note && h('p.muted', note)), actions),
+    content,
+  );
+}
+
+/** @param {Array<[string, *] | false>} entries Labels and values. Falsy entries are skipped. */
+export function facts(entries) {
+  const fact = ([label, value]) => h('div', { key: label }, h('dt', label), h('dd', value));
+  return h('dl.facts', entries.filter(Boolean).map(fact));
+}
+
+/** @param {Array<{label: string, value: *, detail?: *}>} entries */
+export function tiles(entries) {
+  const tile = ({ label, value, detail }) =>
+    h('div.tile', h('dt', label), h('dd.tile-value', value), h('dd.muted', detail));
+  return h('dl.tiles', entries.map(tile));
+}
+
+export function notice(tone, title, ...detail) {
+  return h(
+    'div.notice',
+    { class: tone },
+    icon(tone),
+    h('div', h('p.notice-title', title), detail.some(Boolean) && h('p', detail)),
+  );
+}
+
+export function errorNotice(error) {
+  const content = notice('bad', prose(error.message), error.hint && prose(error.hint));
+  return h('div.error', { role: 'alert' }, content);
+}
+
+/** Warns that a result lacks the part of the named nodes, if there are any. */
+export function unreachableNotice(names) {
+  if (names.length === 0) return null;
+  return notice('warn', 'This list may be incomplete', 'No response from ', nodeLinks(names));
+}
+
+export function emptyState(title, detail, iconName = 'inbox') {
+  return h('div.empty', icon(iconName), h('p.empty-title', title), detail && h('p', detail));
+}

@@ -1,0 +1,123 @@
+/** The live topology diagram: SVG links between nodes that are ordinary hyperlinks. */
+
+import { isCore, isDown, nodeProblems, stateBadge, stateTone, topology } from './cluster.js';
+import { untrusted } from './components.js';
+import { layOut } from './diagram-layout.js';
+import { h, onResize, patch } from './dom.js';
+import { compact, count, humanise, plural, printable } from './format.js';
+import { icon } from './icons.js';
+import { resourceView } from './resource.js';
+import { href } from './router.js';
+
+const LINK_KINDS = [
+  ['raft', 'Raft replication'],
+  ['feed', 'Follows this core'],
+  ['relayed', 'Relayed through a core'],
+  ['broken', 'Broken'],
+];
+
+export function createDiagram(signal) {
+  const element = h('div.diagram-frame');
+  const render = () => {
+    const draw = (cluster) => diagram(cluster, element.clientWidth);
+    patch(element, resourceView(topology, draw));
+  };
+  topology.subscribe(render, signal);
+  onResize(element, signal, render);
+  return [element, legend()];
+}
+
+function legend() {
+  const entry = ([kind, label]) => {
+    const size = { width: 28, height: 8, 'aria-hidden': 'true' };
+    return h('li', h('svg', size, h('path.link', { class: kind, d: 'M2 4h24' })), label);
+  };
+  return h('ul.legend', { 'aria-label': 'Legend' }, LINK_KINDS.map(entry));
+}
+
+function diagram(cluster, availableWidth) {
+  const { width, height, zones, groups, boxes, links } = layOut(cluster, availableWidth);
+  const label = nodeLabeller(cluster.nodes);
+  const canvas = h(
+    'div.diagram',
+    { class: topology.error && 'frozen', style: { width: `${width}px`, height: `${height}px` } },
+    zones.map((zone) => h('div.zone', { style: position(zone) }, zone.title)),
+    groups.map((group) => {
+      const caption = group.upstream ? plural(group.nodes.length, 'replicant') : 'No upstream';
+      return h('div.node-group', { style: position(group) }, caption);
+    }),
+    h('svg', { width, height, 'aria-hidden': 'true' }, links.map(linkPath)),
+    boxes.map((box) => nodeBox(box, label(box.node))),
+  );
+  return h('div.diagram-scroll', canvas);
+}
+
+/** Returns a function that labels a node with the first unique one of: name, host, or both. */
+function nodeLabeller(nodes) {
+  const parts = nodes.flatMap((node) => node.name.split('@'));
+  const isUnique = (part) => parts.indexOf(part) === parts.lastIndexOf(part);
+  return (node) => node.name.split('@').find(isUnique) ?? node.name;
+}
+
+function position({ x, y, width, height }) {
+  return { left: `${x}px`, top: `${y}px`, width: `${width}px`, height: `${height}px` };
+}
+
+function linkPath({ kind, path }) {
+  const isWorking = kind === 'raft' || kind === 'feed';
+  return h(
+    'g',
+    h('path.link', { class: kind, d: path }),
+    isWorking && h('path.link.flow', { class: kind, d: path }),
+  );
+}
+
+function nodeBox(box, label) {
+  const { node, isChip } = box;
+  const clients = node.details?.broker?.clients;
+  const problems = nodeProblems(node);
+  const tone = problems.length > 0 ? 'warn' : stateTone(node.state);
+  const summary = [
+    printable(node.name),
+    humanise(node.state),
+    node.details?.follows &&
+      node.state !== 'leader' &&
+      `follows ${printable(node.details.follows)}`,
+    node.details && `lag ${count(node.lag)}`,
+    clients !== undefined && plural(clients, 'client'),
+    ...problems,
+  ];
+  const description = summary.filter(Boolean).join(', ');
+  const attributes = {
+    key: node.name,
+    class: `${isChip ? 'chip' : 'full'} ${tone}`,
+    href: href('/node', { name: node.name }),
+    title: description,
+    'aria-label': description,
+    style: position(box),
+  };
+  const content = isChip ? chipContent(node, label, tone) : cardContent(node, label);
+  return h('a.node', attributes, content);
+}
+
+function chipContent(node, label, tone) {
+  const indicator = tone === 'good' ? compact(node.details?.broker?.clients) : icon(tone);
+  return [untrusted(label), h('span.chip-indicator', indicator)];
+}
+
+function cardContent(node, label) {
+  const { details } = node;
+  const metric = (name, value) => h('span', `${name} `, h('strong', value));
+  const roleIcon = node.state === 'leader' ? 'crown' : isCore(node) ? 'database' : 'server';
+  const metrics = details && [
+    isCore(node) && metric('Term', count(details.term)),
+    details.broker && metric('Clients', compact(details.broker.clients)),
+    metric('Lag', compact(node.lag)),
+  ];
+  return [
+    h('span.node-icon', icon(nodeProblems(node).length > 0 ? 'warn' : roleIcon)),
+    h('span.node-name', untrusted(label)),
+    stateBadge(node.state),
+    h('span.node-metrics', isDown(node) ? 'Not responding' : metrics),
+  ];
+}

@@ -1,0 +1,162 @@
+/** A running trace and its latest events, for the trace page and for subscribing. */
+
+import {
+  card,
+  clientLink,
+  errorNotice,
+  facts,
+  mono,
+  muted,
+  nodeLink,
+  notice,
+  status,
+  unreachableNotice,
+} from './components.js';
+import { openDialog } from './dialog.js';
+import { h, patch } from './dom.js';
+import { button } from './form.js';
+import { bytes, clock, count, dateTime, plural } from './format.js';
+import { payloadPreview, payloadViewer } from './payload.js';
+import { Resource } from './resource.js';
+import { api, identity } from './session.js';
+import { column, table, tableFooter } from './table.js';
+
+const POLL_INTERVAL_MS = 500;
+const MAX_EVENTS = 200;
+
+export const timeColumn = column('Time', ({ time_ms: time }) =>
+  muted(`${clock(time)}.${String(time % 1000).padStart(3, '0')}`),
+);
+
+export const payloadColumn = column('Payload', (event) => {
+  const preview = event.payload && payloadPreview(event.payload);
+  const attributes = { title: 'Show the message', onclick: () => showMessage(event) };
+  return preview && h('button.preview', attributes, preview);
+});
+
+function showMessage(event) {
+  const details = facts([
+    ['Topic', mono(event.topic)],
+    ['Client', clientLink(event.client)],
+    ['Node', nodeLink(event.node)],
+    ['Time', dateTime(event.time_ms)],
+    ['Size', bytes(event.payload.size)],
+  ]);
+  openDialog('Message', () => [payloadViewer(event.payload), details], { wide: true });
+}
+
+export class EventLog {
+  element = h('div');
+
+  #spec;
+  /** Ends the running trace; null if there is none. */
+  #run = null;
+  /** The latest events, newest first. */
+  #events = [];
+  /** The events that are shown while the log is paused; null otherwise. */
+  #frozen = null;
+  #received = 0;
+  #skipped = 0;
+  #wasInterrupted = false;
+  #unreachable = [];
+  #error = null;
+
+  /** @param {{title: string, columns: object[], idle: [string, string]}} spec */
+  constructor(signal, spec) {
+    this.#spec = spec;
+    signal.addEventListener('abort', () => this.#run?.abort());
+    this.#render();
+  }
+
+  /** Replaces any running trace. Fails if the cluster refuses the `TraceRequest`. */
+  async start(request) {
+    this.#stop();
+    const run = new AbortController();
+    this.#run = run;
+    let batch;
+    try {
+      batch = await api.post('trace', request, run.signal);
+    } catch (error) {
+      if (run.signal.aborted) return;
+      this.#stop();
+      throw error;
+    }
+    // If this request fails, the trace ends by itself once it is no longer polled.
+    const end = () => identity && api.delete(`trace/${batch.id}`).catch(() => {});
+    run.signal.addEventListener('abort', end);
+    this.#clear();
+    this.#append(batch);
+
+    const poll = (signal) => api.post('trace', { ...request, cursor: batch.cursor }, signal);
+    const batches = new Resource(run.signal, poll, POLL_INTERVAL_MS, { pollsWhenHidden: true });
+    batches.subscribe(({ data, error }) => {
+      this.#error = error;
+      if (data && !error) {
+        batch = data;
+        this.#append(batch);
+      }
+      this.#render();
+    });
+  }
+
+  #append({ events, skipped, interrupted, unreachable }) {
+    const numbered = events.map((event, index) => ({ ...event, id: this.#received + index }));
+    this.#events = [...numbered.reverse(), ...this.#events].slice(0, MAX_EVENTS);
+    this.#received += events.length;
+    this.#skipped += skipped;
+    this.#wasInterrupted ||= interrupted;
+    this.#unreachable = unreachable;
+  }
+
+  #stop() {
+    this.#run?.abort();
+    this.#run = null;
+    this.#frozen = null;
+    this.#error = null;
+    this.#render();
+  }
+
+  #clear() {
+    this.#events = [];
+    this.#frozen &&= [];
+    this.#received = 0;
+    this.#skipped = 0;
+    this.#wasInterrupted = false;
+    this.#render();
+  }
+
+  #togglePause() {
+    this.#frozen = this.#frozen ? null : this.#events;
+    this.#render();
+  }
+
+  #controls() {
+    const blocked = !this.#run && 'Nothing is running.';
+    const running = this.#frozen ? status('Paused', 'warn') : status('Live', 'good');
+    return h(
+      'div.buttons',
+      this.#run ? running : status('Stopped', 'neutral'),
+      button(this.#frozen ? 'Resume' : 'Pause', () => this.#togglePause(), { blocked }),
+      button('Clear', () => this.#clear()),
+      button('Stop', () => this.#stop(), { blocked }),
+    );
+  }
+
+  #render() {
+    const { title, columns, idle } = this.#spec;
+    const rows = this.#frozen ?? this.#events;
+    const waiting = [`Waiting for ${title.toLowerCase()}`, 'They appear here, newest first.'];
+    const empty = [...(this.#run ? waiting : idle), 'pulse'];
+    const skipped = `Skipped ${plural(this.#skipped, 'event')}`;
+    const content = card(
+      { title, actions: this.#controls() },
+      this.#error && errorNotice(this.#error),
+      unreachableNotice(this.#unreachable),
+      this.#skipped > 0 && notice('warn', skipped, 'Narrow the filter to see all of them.'),
+      this.#wasInterrupted && notice('warn', 'The trace was interrupted', 'Events may be missing.'),
+      table({ label: title, columns, empty, key: (event) => event.id }, rows),
+      rows.length > 0 && tableFooter(`${rows.length} shown · ${count(this.#received)} received`),
+    );
+    patch(this.element, content);
+  }
+}

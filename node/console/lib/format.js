@@ -1,0 +1,94 @@
+/** Formatting of numbers, times and untrusted text, as plain strings. */
+
+const INTEGER = new Intl.NumberFormat('en', { maximumFractionDigits: 0 });
+const COMPACT = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 });
+const BYTE_UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
+const TIME_UNITS = [
+  ['d', 86_400],
+  ['h', 3_600],
+  ['min', 60],
+  ['s', 1],
+];
+
+/** Control characters, and those that are invisible or reorder the text around them. */
+const UNPRINTABLE = /[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_Control}\u200b\u2060\ufeff]/gu;
+
+/** Stands for a value that is unknown or does not apply. */
+export const NONE = '–';
+
+/** Truncates `text`, and replaces its unprintable characters with escapes such as `\u202e`. */
+export function printable(text, maxLength = 200) {
+  const escape = (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`;
+  const beginning = text.length > maxLength ? `${text.slice(0, maxLength)}…` : text;
+  return beginning.toWellFormed().replace(UNPRINTABLE, escape);
+}
+
+export function count(value) {
+  return Number.isFinite(value) ? INTEGER.format(value) : NONE;
+}
+
+/** Formats with three significant digits, such as `12.3K`. */
+export function compact(value) {
+  return Number.isFinite(value) ? COMPACT.format(value) : NONE;
+}
+
+export function plural(value, noun) {
+  return `${count(value)} ${noun}${value === 1 ? '' : 's'}`;
+}
+
+export function bytes(value) {
+  if (!Number.isFinite(value)) return NONE;
+  const power = Math.min(Math.floor(Math.log2(value || 1) / 10), BYTE_UNITS.length - 1);
+  const scaled = value / 1024 ** power;
+  return `${scaled.toFixed(power > 0 && scaled < 100 ? 1 : 0)} ${BYTE_UNITS[power]}`;
+}
+
+export function milliseconds(value) {
+  if (!Number.isFinite(value)) return NONE;
+  return value < 1000 ? `${compact(value)} ms` : `${compact(value / 1000)} s`;
+}
+
+/** Formats with the two largest units, such as `3 h 20 min`. */
+export function duration(seconds) {
+  if (!Number.isFinite(seconds)) return NONE;
+  const index = TIME_UNITS.findIndex(([, size]) => seconds >= size);
+  if (index < 0) return '0 s';
+  const [[unit, size], [minorUnit, minorSize] = []] = TIME_UNITS.slice(index);
+  const major = `${count(Math.floor(seconds / size))} ${unit}`;
+  const minor = Math.floor((seconds % size) / minorSize);
+  return minor > 0 ? `${major} ${minor} ${minorUnit}` : major;
+}
+
+/** Formats a time relative to now, such as `5 min ago` or `in 2 h`. */
+export function ago(time) {
+  const seconds = (Date.now() - new Date(time)) / 1000;
+  const distance = Math.abs(seconds);
+  if (distance < 1) return 'just now';
+  const text = duration(distance < 60 ? distance : Math.round(distance / 60) * 60);
+  return seconds > 0 ? `${text} ago` : `in ${text}`;
+}
+
+/** Formats the local time of day, such as `14:05:09`. */
+export function clock(time) {
+  return new Date(time).toTimeString().slice(0, 8);
+}
+
+/** Formats the local date and time, such as `2030-01-31 14:05:09`. */
+export function dateTime(time) {
+  const date = new Date(time);
+  const parts = [date.getFullYear(), date.getMonth() + 1, date.getDate()];
+  return `${parts.map((part) => String(part).padStart(2, '0')).join('-')} ${clock(time)}`;
+}
+
+export function capitalise(text) {
+  return text.charAt(0).toUpperCase() + text.slice(1);
+}
+
+/** Turns an identifier such as `catching_up` into `Catching up`. */
+export function humanise(identifier) {
+  return capitalise(identifier.replaceAll('_', ' '));
+}
+
+export function yesNo(flag) {
+  return flag ? 'Yes' : 'No';
+}

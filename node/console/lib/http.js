@@ -1,0 +1,53 @@
+/** Requests to the admin API, and their errors. */
+
+import { queryString } from './router.js';
+
+const READ_TIMEOUT_MS = 10_000;
+const WRITE_TIMEOUT_MS = 30_000;
+const STALE_MEMORY_MS = 5_000;
+
+let lastStaleResponse = -Infinity;
+
+export class ApiError extends Error {
+  /** @param {number} status The HTTP status, or 0 if there was no response. */
+  constructor(status, message, hint) {
+    super(message);
+    this.status = status;
+    this.hint = hint;
+  }
+}
+
+/** Whether the node has recently responded with data that it could not confirm to be current. */
+export function sawStaleResponse() {
+  return performance.now() - lastStaleResponse < STALE_MEMORY_MS;
+}
+
+/** Sends a request, and returns the JSON of the response, or null if it has none. */
+export async function request(method, path, { key, query, body, signal } = {}) {
+  const headers = {};
+  if (key) headers.Authorization = `Bearer ${key}`;
+  if (method === 'POST') headers['Content-Type'] = 'application/json';
+  const timeout = AbortSignal.timeout(method === 'GET' ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS);
+
+  let response, text;
+  try {
+    response = await fetch(`api/v1/${path}${queryString(query)}`, {
+      method,
+      headers,
+      body: JSON.stringify(body),
+      cache: 'no-store',
+      signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
+    });
+    text = await response.text();
+  } catch {
+    const message = timeout.aborted ? 'the node did not respond in time' : 'cannot reach the node';
+    throw new ApiError(0, message, 'check that it is running, or open the console of another node');
+  }
+
+  if (response.headers.has('Quorate-Stale')) lastStaleResponse = performance.now();
+  const isJson = response.headers.get('Content-Type')?.includes('json');
+  const json = isJson && text ? JSON.parse(text) : null;
+  if (response.ok) return json;
+  const message = json?.error ?? `the request failed with HTTP status ${response.status}`;
+  throw new ApiError(response.status, message, json?.hint);
+}

@@ -1,0 +1,104 @@
+/** How clients, sessions and subscriptions are presented on several pages. */
+
+import { badge, inline, muted, status, untrusted } from './components.js';
+import { confirmDialog } from './dialog.js';
+import { h } from './dom.js';
+import { NONE, bytes, count, humanise } from './format.js';
+import { api } from './session.js';
+import { column } from './table.js';
+
+const DISCONNECT_REASONS = new Map([
+  ['normal', ['Normal', 'neutral', 'The client sent DISCONNECT.']],
+  ['tcp_closed', ['Connection lost', 'warn', 'The connection closed without a DISCONNECT.']],
+  ['keepalive_timeout', ['Keep-alive timeout', 'warn', 'The client was silent for too long.']],
+  ['takenover', ['Taken over', 'warn', 'Another connection used the same client ID.']],
+  ['kicked', ['Kicked', 'info', 'An operator ended the connection.']],
+  ['not_authorized', ['Not authorised', 'bad', 'A ban, a rule or its credentials excluded it.']],
+  ['protocol_error', ['Protocol error', 'bad', 'The client sent a packet that violates MQTT.']],
+  ['quota_exceeded', ['Quota exceeded', 'bad', 'The client exceeded a limit of the broker.']],
+  ['server_busy', ['Server busy', 'bad', 'The node was overloaded or cut off from the cluster.']],
+  ['redirected', ['Redirected', 'info', 'The node told the client to use another node.']],
+  ['shutdown', ['Node shutdown', 'info', 'The node was stopped.']],
+]);
+
+export function describeDisconnect(reason) {
+  const [label, tone, explanation] = DISCONNECT_REASONS.get(reason) ?? [humanise(reason)];
+  return { label, tone, explanation };
+}
+
+export const reasonColumn = column('Reason', ({ reason }) => {
+  const { label, tone, explanation } = describeDisconnect(reason);
+  return h('span.reason', badge(label, tone), muted(explanation));
+});
+
+export function userName(name) {
+  return name ? untrusted(name) : muted('Anonymous');
+}
+
+export function subscriptionOptions({ stored, no_local, retain_as_published }) {
+  const options = [
+    stored && 'Stored',
+    no_local && 'No local',
+    retain_as_published && 'Retain as published',
+  ].filter(Boolean);
+  return options.length > 0 ? inline(options.map((option) => badge(option))) : muted(NONE);
+}
+
+export function aclVerdict({ allowed }) {
+  if (allowed === null) return muted('Unknown');
+  return allowed ? status('Allowed', 'good') : status('Denied', 'bad');
+}
+
+export function backlogSize(backlog) {
+  if (!backlog) return muted(NONE);
+  if (!backlog.complete && backlog.messages === 0) return muted('Not counted');
+  const bound = backlog.complete ? '' : '≥ ';
+  return [
+    bound + count(backlog.messages),
+    backlog.bytes > 0 && muted(` (${bytes(backlog.bytes)})`),
+  ];
+}
+
+/** Whether a session's name is that of a shared group rather than a client ID. */
+export function isGroup(name) {
+  return name.startsWith('$share/');
+}
+
+/** Whether a subscription to `filter`, which may be shared, matches the topic name. */
+export function matchesTopic(filter, topic) {
+  const levels = filter.split('/').slice(isGroup(filter) ? 2 : 0);
+  const names = topic.split('/');
+  if (topic.startsWith('$') && ['#', '+'].includes(levels[0])) return false;
+  const isOpenEnded = levels.at(-1) === '#';
+  if (isOpenEnded) levels.pop();
+  const fits = isOpenEnded ? names.length >= levels.length : names.length === levels.length;
+  return fits && levels.every((level, index) => level === '+' || level === names[index]);
+}
+
+export function confirmKick(id) {
+  confirmDialog({
+    title: 'Kick client',
+    text: [
+      'Disconnect ',
+      h('strong', untrusted(id)),
+      ' and discard its session, with its subscriptions and messages? It may connect again.',
+    ],
+    action: 'Kick',
+    submit: () => api.delete('client', { id }),
+    done: 'Client kicked',
+  });
+}
+
+export function confirmDrop(id) {
+  confirmDialog({
+    title: 'Drop session',
+    text: [
+      'Discard the session of ',
+      h('strong', untrusted(id)),
+      '? Its subscriptions and undelivered messages are lost, and any connection is closed.',
+    ],
+    action: 'Drop session',
+    submit: () => api.delete('client', { id }),
+    done: 'Session dropped',
+  });
+}

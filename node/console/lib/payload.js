@@ -1,0 +1,93 @@
+/** Message payloads: as a one-line preview, and in full as JSON, text or a hex dump. */
+
+import { badge, inline, mono, muted, notice } from './components.js';
+import { h, patch } from './dom.js';
+import { segmented } from './form.js';
+import { bytes, printable } from './format.js';
+
+const MAX_TEXT_LENGTH = 65_536;
+const MAX_HEX_BYTES = 4_096;
+const MAX_JSON_INDENT = 20;
+const BYTES_PER_LINE = 16;
+const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\],:"]+/g;
+
+export function payloadPreview(payload) {
+  if (payload.size === 0) return muted('Empty');
+  if (payload.encoding === 'plain') return mono(payload.data);
+  return inline(badge('Binary'), mono(hex(toBytes(payload).subarray(0, BYTES_PER_LINE))));
+}
+
+export function payloadViewer(payload) {
+  const isText = payload.encoding === 'plain';
+  const isCut = payload.truncated || payload.size > MAX_TEXT_LENGTH;
+  const text = payload.data.slice(0, MAX_TEXT_LENGTH);
+  const formats = new Map();
+  if (isText && !isCut && isJson(text)) formats.set('JSON', () => indentJson(text));
+  if (isText) formats.set('Text', () => text);
+  formats.set('Hex', () => hexDump(toBytes(payload).subarray(0, MAX_HEX_BYTES)));
+
+  const output = h('div.payload-output');
+  function show(format) {
+    const lines = formats.get(format)().split(/\r?\n/);
+    const content = lines.map((line) => printable(line.replaceAll('\t', '  '), Infinity));
+    const isPartial = isCut || (format === 'Hex' && payload.size > MAX_HEX_BYTES);
+    patch(
+      output,
+      h('pre', { class: format === 'Hex' && 'hex', tabindex: 0, dir: 'ltr' }, content.join('\n')),
+      isPartial && notice('info', `Only the beginning of the ${bytes(payload.size)} is shown`),
+    );
+  }
+
+  const names = [...formats.keys()];
+  const options = names.map((name) => [name, name]);
+  show(names[0]);
+  return h('div.payload', segmented('Payload format', options, names[0], show), output);
+}
+
+function toBytes({ data, encoding }) {
+  if (encoding === 'plain') return new TextEncoder().encode(data);
+  return Uint8Array.from(atob(data), (character) => character.charCodeAt(0));
+}
+
+function hex(data) {
+  return Array.from(data, (byte) => byte.toString(16).padStart(2, '0')).join(' ');
+}
+
+function hexDump(data) {
+  const ascii = (byte) => (byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : '.');
+  const lines = [];
+  for (let offset = 0; offset < data.length; offset += BYTES_PER_LINE) {
+    const chunk = data.subarray(offset, offset + BYTES_PER_LINE);
+    const address = offset.toString(16).padStart(4, '0');
+    const characters = Array.from(chunk, ascii).join('');
+    lines.push(`${address}  ${hex(chunk).padEnd(BYTES_PER_LINE * 3)} ${characters}`);
+  }
+  return lines.join('\n');
+}
+
+function isJson(text) {
+  try {
+    return typeof JSON.parse(text) === 'object';
+  } catch {
+    return false;
+  }
+}
+
+/** Indents token by token, because parsing would round large numbers and drop duplicate keys. */
+function indentJson(text) {
+  let depth = 0;
+  const newline = () => `\n${'  '.repeat(Math.min(depth, MAX_JSON_INDENT))}`;
+  const pieces = text.match(JSON_TOKEN).map((token) => {
+    if (token === '{' || token === '[') {
+      depth += 1;
+      return token + newline();
+    }
+    if (token === '}' || token === ']') {
+      depth -= 1;
+      return newline() + token;
+    }
+    if (token === ',') return token + newline();
+    return token === ':' ? ': ' : token;
+  });
+  return pieces.join('');
+}

@@ -1,0 +1,123 @@
+/** Polled data, and the regions of a page that show it. */
+
+import { errorNotice } from './components.js';
+import { h, patch } from './dom.js';
+import { ago } from './format.js';
+
+const MIN_INTERVAL_MS = 4_000;
+const MAX_INTERVAL_MS = 15_000;
+/** Without a fixed interval, a resource waits this many times as long as its request took. */
+const IDLE_RATIO = 30;
+
+const active = new Set();
+
+/** Data that is loaded repeatedly, one request at a time, by default only in a visible tab. */
+export class Resource {
+  /** The latest result, which is kept while requests fail; undefined before the first. */
+  data;
+  /** Why the latest request failed; null if it succeeded. */
+  error = null;
+  /** When `data` was loaded, in milliseconds since the Unix epoch. */
+  loadedAt = 0;
+  /** Whether `data` is the result of a query that has since changed. */
+  isOutdated = false;
+
+  #load;
+  #intervalMs;
+  #pollsWhenHidden;
+  #request;
+  #timer;
+  #events = new EventTarget();
+
+  /**
+   * @param {AbortSignal} lifetime Stops the polling.
+   * @param {(signal: AbortSignal) => Promise<*>} load
+   * @param {number} [intervalMs] By default, expensive requests are repeated less often.
+   */
+  constructor(lifetime, load, intervalMs, { pollsWhenHidden = false } = {}) {
+    this.#pollsWhenHidden = pollsWhenHidden;
+    this.#load = load;
+    this.#intervalMs = intervalMs;
+    active.add(this);
+    lifetime.addEventListener('abort', () => {
+      active.delete(this);
+      this.#cancel();
+    });
+    this.refresh();
+  }
+
+  /** Calls `listener` now and after every request, until `signal` aborts. */
+  subscribe(listener, signal) {
+    this.#events.addEventListener('change', () => listener(this), { signal });
+    listener(this);
+  }
+
+  /** Loads the data for a changed query. The old data stays visible only until that is done. */
+  requery() {
+    this.isOutdated = true;
+    this.refresh();
+  }
+
+  async refresh() {
+    this.#cancel();
+    if (!active.has(this)) return;
+    this.#request = new AbortController();
+    const { signal } = this.#request;
+    const startedAt = Date.now();
+    try {
+      const data = await this.#load(signal);
+      if (signal.aborted) return;
+      Object.assign(this, { data, error: null, loadedAt: Date.now() });
+    } catch (error) {
+      if (signal.aborted) return;
+      this.error = error;
+      if (this.isOutdated) this.data = undefined;
+    }
+    this.isOutdated = false;
+    this.#schedule(this.error ? 0 : Date.now() - startedAt);
+    this.#events.dispatchEvent(new Event('change'));
+  }
+
+  #schedule(costMs) {
+    const adaptive = Math.min(Math.max(costMs * IDLE_RATIO, MIN_INTERVAL_MS), MAX_INTERVAL_MS);
+    const poll = () => (this.#pollsWhenHidden || !document.hidden) && this.refresh();
+    this.#timer = setTimeout(poll, this.#intervalMs ?? adaptive);
+  }
+
+  #cancel() {
+    clearTimeout(this.#timer);
+    this.#request?.abort();
+  }
+}
+
+export function refreshAll() {
+  active.forEach((resource) => resource.refresh());
+}
+
+document.addEventListener('visibilitychange', () => document.hidden || refreshAll());
+
+/** Renders the state of a resource: loading, failed, or its data, with its age if it is stale. */
+export function resourceView(resource, render) {
+  const { data, error, loadedAt } = resource;
+  if (data !== undefined) {
+    const age = error && h('p.stale-note', `Not updating: showing data from ${ago(loadedAt)}.`);
+    return [age, render(data)];
+  }
+  if (error) {
+    const retry = h('button.button', { onclick: () => resource.refresh() }, 'Try again');
+    return h('div.failure', errorNotice(error), retry);
+  }
+  return h('div.skeleton', { role: 'status', 'aria-label': 'Loading' }, h('i'), h('i'), h('i'));
+}
+
+/** Returns a region that follows `resource`. See `patch` for what `render` may return. */
+export function live(resource, signal, render) {
+  const element = h('div.live');
+  resource.subscribe(() => patch(element, resourceView(resource, render)), signal);
+  return element;
+}
+
+/** Resolves to null instead of failing if the requested object does not exist. */
+export function orNull(promise) {
+  return promise.catch((error) => (error.status === 404 ? null : Promise.reject(error)));
+}

@@ -1,0 +1,30 @@
+/** Locations are `#/path?query`. IDs and topics go in the query, where any text is safe. */
+
+/** Returns `?name=value&...` for the parameters that have a value, or '' if none has. */
+export function queryString(params = {}) {
+  const entries = Object.entries(params).filter(([, value]) => (value ?? '') !== '');
+  return entries.length > 0 ? `?${new URLSearchParams(entries)}` : '';
+}
+
+export function href(path, params) {
+  return `#${path}${queryString(params)}`;
+}
+
+export function currentPath() {
+  return location.hash.slice(1).split('?')[0] || '/';
+}
+
+function currentParams() {
+  return new URLSearchParams(location.hash.replace(/^[^?]*/, ''));
+}
+
+/** Returns a parameter of the current location, or '' if it is absent. */
+export function param(name) {
+  return currentParams().get(name) ?? '';
+}
+
+/** Records the state of the current page in the URL, without loading the page again. */
+export function setParams(changes) {
+  const params = { ...Object.fromEntries(currentParams()), ...changes };
+  history.replaceState(null, '', href(currentPath(), params));
+}

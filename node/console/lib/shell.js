@@ -1,0 +1,136 @@
+/** The frame around every page: navigation, the cluster's status and the page's heading. */
+
+import { hasQuorum, health, topology } from './cluster.js';
+import { badge, link, muted, notice, prose, status, untrusted } from './components.js';
+import { h, patch } from './dom.js';
+import { iconButton } from './form.js';
+import { ago, printable } from './format.js';
+import { sawStaleResponse } from './http.js';
+import { icon } from './icons.js';
+import { href } from './router.js';
+import { identity, isAdmin, logOut } from './session.js';
+import { toggleTheme } from './theme.js';
+
+export function logo() {
+  return h('span.logo', h('img', { src: 'console/favicon.svg', alt: '' }), 'Quorate');
+}
+
+export function createShell(groups, signal) {
+  const navigation = h('nav', { 'aria-label': 'Main' });
+  const sidebar = h('div.sidebar', { id: 'sidebar' }, navigation);
+  const menuButton = iconButton('Menu', 'menu', () => showMenu(menuButton.ariaExpanded !== 'true'));
+  const summary = h('div.cluster-summary');
+  const banner = h('div.banner', { role: 'status', 'aria-label': 'Cluster status' });
+  const main = h('main', { id: 'main', tabindex: -1 });
+
+  function showMenu(isOpen) {
+    menuButton.ariaExpanded = String(isOpen);
+    sidebar.classList.toggle('open', isOpen);
+  }
+
+  function skipToContent(event) {
+    event.preventDefault();
+    main.focus();
+  }
+
+  menuButton.classList.add('menu-button');
+  navigation.onclick = ({ target }) => target.closest('a') && showMenu(false);
+  topology.subscribe(() => {
+    patch(summary, clusterSummary(topology));
+    patch(banner, clusterWarning(topology));
+  }, signal);
+
+  const element = h(
+    'div.shell',
+    { onkeydown: (event) => void (event.key === 'Escape' && showMenu(false)) },
+    h('a.skip-link', { href: '#main', onclick: skipToContent }, 'Skip to content'),
+    h('header.topbar', menuButton, summary, account()),
+    sidebar,
+    h('div.workspace', banner, main),
+  );
+
+  /** Replaces the page. `subject` names what a detail page shows. */
+  function show(route, subject, page) {
+    const isFirstPage = !main.hasChildNodes();
+    const current = route.parent ?? route;
+    const titles = [subject && printable(subject, 60), route.title, 'Quorate'];
+    document.title = titles.filter(Boolean).join(' · ');
+    patch(
+      navigation,
+      link('/', {}, logo()),
+      groups.map((group) => navGroup(group, current)),
+    );
+    main.replaceChildren(pageHeader(route, subject, page), h('div.stack', page.content));
+    showMenu(false);
+    window.scrollTo(0, 0);
+    if (!isFirstPage) main.querySelector('h1').focus({ preventScroll: true });
+  }
+
+  return { element, show };
+}
+
+function navGroup({ title, routes }, current) {
+  const item = (route) => {
+    const attributes = { href: href(route.path), 'aria-current': route === current && 'page' };
+    return h('li', h('a', attributes, icon(route.icon), route.title));
+  };
+  return [title && h('p.nav-title', title), h('ul', { 'aria-label': title }, routes.map(item))];
+}
+
+function pageHeader({ title, parent }, subject, { description, actions }) {
+  return h(
+    'div.page-header',
+    h(
+      'div',
+      parent && h('a.back-link', { href: href(parent.path) }, icon('back'), parent.title),
+      h('h1', { tabindex: -1 }, subject ? untrusted(subject) : title),
+      description && h('p.muted', description),
+    ),
+    h('div.buttons', actions),
+  );
+}
+
+function account() {
+  // The actor of an API key is `key:ID (DESCRIPTION)`.
+  const name = identity.operator ?? identity.actor.match(/\((.+)\)$/s)?.[1] ?? identity.actor;
+  return h(
+    'div.account',
+    h('span.account-name', icon('user'), untrusted(name)),
+    badge(isAdmin() ? 'Admin' : 'Viewer (read-only)'),
+    iconButton('Toggle theme', 'theme', toggleTheme),
+    iconButton('Log out', 'logout', logOut),
+  );
+}
+
+function clusterSummary({ data, error }) {
+  if (!data && !error) return muted('Connecting…');
+  const { label, tone } = error ? { label: 'Unknown', tone: 'bad' } : health(data);
+  return [
+    data && h('strong', untrusted(data.cluster_name)),
+    status(label, tone),
+    data && h('span.via.muted', 'via ', untrusted(data.this_node)),
+  ];
+}
+
+function clusterWarning({ data, error, loadedAt }) {
+  if (error) {
+    // The age changes with every poll, which a screen reader should not announce.
+    const age = data && h('span', { 'aria-live': 'off' }, ` Showing data from ${ago(loadedAt)}.`);
+    const title = error.status === 0 ? 'The node is unreachable' : 'The node reports an error';
+    return notice('bad', title, prose(`${error.message}. Retrying.`), age);
+  }
+  if (!data) return null;
+  if (!hasQuorum(data)) {
+    const { alive, voters, needed } = data.quorum;
+    return notice(
+      'bad',
+      'No quorum: the data may be stale',
+      `Only ${alive} of ${voters} voting cores can be reached; ${needed} are required. `,
+      'You see what this node last knew, and changes fail until the quorum returns.',
+    );
+  }
+  if (data.stale || sawStaleResponse()) {
+    return notice('warn', 'The data may be stale', 'This node cannot reach the leader.');
+  }
+  return null;
+}

@@ -1,0 +1,71 @@
+import { lifetimeField, roleBadge, roleField } from '../lib/access.js';
+import {
+  absoluteTime,
+  badge,
+  inline,
+  mono,
+  prose,
+  relativeTime,
+  untrusted,
+} from '../lib/components.js';
+import { confirmDialog, formDialog, secretDialog } from '../lib/dialog.js';
+import { h } from '../lib/dom.js';
+import { addButton, field, removeButton } from '../lib/form.js';
+import { api, identity } from '../lib/session.js';
+import { actionsColumn, column, list } from '../lib/table.js';
+
+export function apiKeysPage(signal) {
+  return {
+    description: 'Keys give scripts and tools access to the admin API.',
+    actions: addButton('Create API key', createKey),
+    content: list(signal, {
+      label: 'API keys',
+      path: 'api-keys',
+      key: (key) => key.id,
+      empty: ['No API keys', 'Create one for each tool that calls the API.', 'key'],
+      columns: [
+        column('Name', (key) =>
+          inline(h('strong', untrusted(key.name)), isOwn(key) && badge('In use here')),
+        ),
+        column('ID', (key) => mono(key.id)),
+        column('Role', (key) => roleBadge(key.role)),
+        column('Created', (key) => absoluteTime(key.created)),
+        column('Expires', (key) => relativeTime(key.expires, 'Never')),
+        actionsColumn((key) => removeButton('Revoke', () => revokeKey(key))),
+      ],
+    }),
+  };
+}
+
+function isOwn(key) {
+  return key.id === identity.key_id;
+}
+
+function createKey() {
+  formDialog({
+    title: 'Create API key',
+    fields: [
+      field('name', 'Name', { hint: 'Identifies the key in this list and in the audit log.' }),
+      roleField(),
+      lifetimeField('Valid for', '2592000', 'Until it is revoked'),
+    ],
+    action: 'Create',
+    submit: ({ name, role, ttl }) =>
+      api.post('api-keys', { name: name || null, role, ttl_s: Number(ttl) || null }),
+    done: ({ key }) =>
+      secretDialog('API key created', key, prose('Send it as `Authorization: Bearer KEY`.')),
+  });
+}
+
+function revokeKey(key) {
+  const effect = isOwn(key)
+    ? 'You are using it, and will be logged out.'
+    : 'It stops working at once.';
+  confirmDialog({
+    title: 'Revoke API key',
+    text: ['Revoke ', h('strong', untrusted(key.name ?? key.id)), `? ${effect}`],
+    action: 'Revoke',
+    submit: () => api.delete(`api-keys/${key.id}`),
+    done: 'API key revoked',
+  });
+}

@@ -1,0 +1,23 @@
+import { absoluteTime, badge, mono, untrusted } from '../lib/components.js';
+import { column, list } from '../lib/table.js';
+
+export function auditPage(signal) {
+  return {
+    description: 'Every change made through the console, the CLI or the API, newest first.',
+    content: list(signal, {
+      label: 'Audit log',
+      path: 'audit',
+      items: 'entries',
+      key: (entry) => entry.id,
+      empty: ['No entries', 'No change has been made yet.', 'list'],
+      columns: [
+        column('Time', (entry) => absoluteTime(entry.time)),
+        column('Actor', (entry) => untrusted(entry.actor)),
+        column('Action', (entry) => badge(entry.action)),
+        column('Target', (entry) => mono(entry.target)),
+        column('Address', (entry) => mono(entry.address)),
+        column('Node', (entry) => untrusted(entry.node)),
+      ],
+    }),
+  };
+}

@@ -1,0 +1,38 @@
+import { banDialog } from '../lib/access.js';
+import { badge, mono, relativeTime, untrusted } from '../lib/components.js';
+import { confirmDialog } from '../lib/dialog.js';
+import { addButton, removeButton } from '../lib/form.js';
+import { capitalise } from '../lib/format.js';
+import { api } from '../lib/session.js';
+import { actionsColumn, column, list } from '../lib/table.js';
+
+export function bansPage(signal) {
+  return {
+    description: 'A banned client ID, user or IP address cannot connect to any node.',
+    actions: addButton('Add ban', () => banDialog()),
+    content: list(signal, {
+      label: 'Bans',
+      path: 'bans',
+      items: 'bans',
+      key: (ban) => ban.subject,
+      empty: ['No bans', 'No client, user or address is banned.', 'ban'],
+      columns: [
+        column('Kind', ({ subject }) => badge(capitalise(subject.split(':', 1)[0]))),
+        column('Value', ({ subject }) => mono(subject.slice(subject.indexOf(':') + 1))),
+        column('Reason', (ban) => untrusted(ban.reason)),
+        column('Ends', (ban) => relativeTime(ban.until, 'Never')),
+        actionsColumn((ban) => removeButton('Lift', () => liftBan(ban))),
+      ],
+    }),
+  };
+}
+
+function liftBan({ subject }) {
+  confirmDialog({
+    title: 'Lift ban',
+    text: ['Lift the ban on ', mono(subject), '? Matching clients can connect again.'],
+    action: 'Lift ban',
+    submit: () => api.delete(`bans/${encodeURIComponent(subject)}`),
+    done: 'Ban lifted',
+  });
+}

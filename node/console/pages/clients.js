@@ -1,0 +1,62 @@
+import { nodeFilter } from '../lib/cluster.js';
+import {
+  clientLink,
+  connectionStatus,
+  mono,
+  relativeTime,
+  status,
+  untrusted,
+} from '../lib/components.js';
+import { removeButton } from '../lib/form.js';
+import { confirmDrop, confirmKick, userName } from '../lib/mqtt.js';
+import {
+  actionsColumn,
+  column,
+  countColumn,
+  filterField,
+  list,
+  searchField,
+} from '../lib/table.js';
+
+const STATES = [
+  ['', 'Any state'],
+  ['true', 'Connected'],
+  ['false', 'Offline'],
+];
+
+export function clientsPage(signal) {
+  return {
+    description:
+      'The MQTT clients of all nodes. Open one to see why it does or does not get its messages.',
+    content: list(signal, {
+      label: 'Clients',
+      path: 'clients',
+      items: 'clients',
+      key: (client) => client.id,
+      filters: [
+        searchField('Client ID or user name'),
+        nodeFilter(signal, 'All nodes', (node) => node.roles.includes('replicant')),
+        filterField('connected', 'State', { options: STATES }),
+      ],
+      empty: ['No clients', 'Clients appear here as soon as they connect to any node.', 'chip'],
+      columns: [
+        column('Client ID', (client) => clientLink(client.id)),
+        column('State', ({ session }) =>
+          session ? connectionStatus(session.connected) : status('Unknown', 'warn'),
+        ),
+        column('User', ({ session }) => session && userName(session.user)),
+        column('Node', (client) => untrusted(client.node)),
+        column('Address', ({ session }) => mono(session?.address)),
+        column('Since', ({ session }) => relativeTime(session?.since)),
+        countColumn('Subs', ({ session }) => session?.subscriptions),
+        countColumn('In flight', ({ session }) => session?.inflight),
+        countColumn('Queued', ({ session }) => session?.queued),
+        actionsColumn(({ id, session }) =>
+          session?.connected === false
+            ? removeButton('Drop', () => confirmDrop(id))
+            : removeButton('Kick', () => confirmKick(id)),
+        ),
+      ],
+    }),
+  };
+}

@@ -1,0 +1,67 @@
+import {
+  forceLeaveButton,
+  hasQuorum,
+  isCore,
+  isDown,
+  nodeProblems,
+  stateBadge,
+  topology,
+} from '../lib/cluster.js';
+import { badge, card, inline, nodeLink } from '../lib/components.js';
+import { createDiagram } from '../lib/diagram.js';
+import { h, patch } from '../lib/dom.js';
+import { bytes, capitalise, count, duration, plural } from '../lib/format.js';
+import { live } from '../lib/resource.js';
+import { actionsColumn, column, countColumn, table } from '../lib/table.js';
+
+const NODES = {
+  label: 'Nodes',
+  key: (node) => node.name,
+  empty: ['No members', 'This node has not joined a cluster.'],
+  columns: [
+    column('Node', (node) => nodeLink(node.name)),
+    column('Roles', (node) => capitalise(node.roles.join(', '))),
+    column('State', (node) => inline(stateBadge(node.state), warnings(node))),
+    column('Follows', (node) => nodeLink(node.state !== 'leader' && node.details?.follows)),
+    countColumn('Revision', (node) => node.details?.revision),
+    countColumn('Lag', (node) => node.lag),
+    countColumn('Clients', (node) => node.details?.broker?.clients),
+    column('Memory', (node) => bytes(node.details?.memory_bytes), 'number'),
+    column('Uptime', (node) => duration(node.details?.uptime_s), 'number'),
+  ],
+};
+
+export function clusterPage(signal) {
+  const consensus = h('div.buttons');
+  topology.subscribe(({ data }) => patch(consensus, data && consensusBadges(data)), signal);
+  return {
+    description:
+      'Cores agree on the cluster state through Raft. Replicants follow a core, and serve clients.',
+    content: [
+      card({ title: 'Consensus and replication', actions: consensus }, createDiagram(signal)),
+      card({ title: 'Nodes' }, live(topology, signal, nodeTable)),
+    ],
+  };
+}
+
+function consensusBadges(cluster) {
+  const { alive, voters } = cluster.quorum;
+  return [
+    cluster.leader ? badge(`Term ${count(cluster.term)}`, 'info') : badge('No leader', 'bad'),
+    badge(`${alive} of ${plural(voters, 'voter')}`, hasQuorum(cluster) ? 'good' : 'bad'),
+  ];
+}
+
+function nodeTable({ nodes }) {
+  const actions = actionsColumn((node) => forceLeaveButton(node, 'quiet danger'));
+  const columns = nodes.some(isDown) ? [...NODES.columns, actions] : NODES.columns;
+  return table(
+    { ...NODES, columns },
+    nodes.toSorted((a, b) => isCore(b) - isCore(a)),
+  );
+}
+
+function warnings(node) {
+  const total = nodeProblems(node).length + (node.details?.degraded_links.length ?? 0);
+  return total > 0 && badge(plural(total, 'warning'), 'warn');
+}

@@ -1,0 +1,42 @@
+import { errorNotice } from '../lib/components.js';
+import { h } from '../lib/dom.js';
+import { field, form, submitButton } from '../lib/form.js';
+import { logInWithKey, logInWithPassword } from '../lib/session.js';
+import { logo } from '../lib/shell.js';
+
+export function loginPage(error) {
+  const byPassword = form({
+    label: 'Log in with a password',
+    fields: [
+      field('name', 'Operator name', { required: true, autocomplete: 'username' }),
+      field('password', 'Password', {
+        type: 'password',
+        required: true,
+        autocomplete: 'current-password',
+      }),
+    ],
+    buttons: submitButton('Log in'),
+    submit: ({ name, password }) => logInWithPassword(name, password),
+  });
+  const byKey = form({
+    label: 'Log in with a key',
+    fields: field('key', 'API key', { type: 'password', required: true }),
+    buttons: submitButton('Use key', { kind: null }),
+    submit: ({ key }) => logInWithKey(key.trim()),
+    inline: true,
+  });
+  return h(
+    'main.login',
+    logo(),
+    h(
+      'div.card',
+      h('h1', 'Log in to the console'),
+      error && errorNotice(error),
+      byPassword,
+      h('p.divider', 'or'),
+      byKey,
+    ),
+    h('p.muted', 'No account yet? Create one on any node:'),
+    h('code', 'quorate operator add NAME --role admin'),
+  );
+}

@@ -1,0 +1,61 @@
+import { roleBadge, roleField } from '../lib/access.js';
+import { badge, inline, untrusted } from '../lib/components.js';
+import { confirmDialog, formDialog } from '../lib/dialog.js';
+import { h } from '../lib/dom.js';
+import { addButton, button, field, newPasswordField, removeButton } from '../lib/form.js';
+import { api, identity } from '../lib/session.js';
+import { actionsColumn, column, list } from '../lib/table.js';
+
+export function operatorsPage(signal) {
+  return {
+    description: 'The accounts that can log in to this console and the admin API.',
+    actions: addButton('Add operator', addOperator),
+    content: list(signal, {
+      label: 'Operators',
+      path: 'operators',
+      key: (operator) => operator.name,
+      empty: ['No operators', 'Add one to log in with a password instead of a key.', 'badge'],
+      columns: [
+        column('Name', ({ name }) =>
+          inline(h('strong', untrusted(name)), name === identity.operator && badge('You')),
+        ),
+        column('Role', (operator) => roleBadge(operator.role)),
+        actionsColumn(({ name }) => [
+          button('Change password', () => changePassword(name), { kind: 'quiet', admin: true }),
+          removeButton('Remove', () => removeOperator(name)),
+        ]),
+      ],
+    }),
+  };
+}
+
+function addOperator() {
+  formDialog({
+    title: 'Add operator',
+    fields: [field('name', 'Name', { required: true }), newPasswordField('Password'), roleField()],
+    action: 'Add',
+    submit: (operator) => api.post('operators', operator),
+    done: 'Operator added',
+  });
+}
+
+function changePassword(name) {
+  formDialog({
+    title: 'Change password',
+    text: ['This ends all logins of ', h('strong', untrusted(name)), '.'],
+    fields: newPasswordField('New password'),
+    action: 'Change password',
+    submit: (body) => api.post(`operators/${encodeURIComponent(name)}/password`, body),
+    done: 'Password changed',
+  });
+}
+
+function removeOperator(name) {
+  confirmDialog({
+    title: 'Remove operator',
+    text: ['Remove ', h('strong', untrusted(name)), '? This ends all logins of the account.'],
+    action: 'Remove',
+    submit: () => api.delete(`operators/${encodeURIComponent(name)}`),
+    done: 'Operator removed',
+  });
+}

@@ -1,0 +1,118 @@
+import { errorNotice, facts, inline, mono, muted, relativeTime } from '../lib/components.js';
+import { confirmDialog, formDialog, openDialog } from '../lib/dialog.js';
+import { h } from '../lib/dom.js';
+import { button, field, removeButton } from '../lib/form.js';
+import { bytes, plural } from '../lib/format.js';
+import { userName } from '../lib/mqtt.js';
+import { payloadPreview, payloadViewer } from '../lib/payload.js';
+import { param } from '../lib/router.js';
+import { api } from '../lib/session.js';
+import { actionsColumn, column, list, searchField } from '../lib/table.js';
+import { toast } from '../lib/toast.js';
+
+export function retainedPage(signal) {
+  return {
+    description: 'The last retained message of each topic, which new subscribers receive first.',
+    actions: button('Delete by filter', askForFilter, { kind: 'danger', admin: true }),
+    content: list(signal, {
+      label: 'Retained messages',
+      path: 'retained',
+      items: 'messages',
+      key: (message) => message.topic,
+      filters: [
+        searchField('Part of a topic'),
+        searchField('plant/+/status', 'filter', 'Topic filter'),
+      ],
+      empty: ['No retained messages', 'Publish with the retain flag to store one.', 'bookmark'],
+      columns: [
+        column('Topic', (message) => mono(message.topic)),
+        column('Payload', (message) => muted(payloadPreview(message.payload))),
+        column('QoS', (message) => message.qos),
+        column('Size', (message) => bytes(message.payload.size), 'number'),
+        actionsColumn(({ topic }) => [
+          button('View', () => showMessage(topic), { kind: 'quiet' }),
+          removeButton('Delete', () => deleteMessage(topic)),
+        ]),
+      ],
+    }),
+  };
+}
+
+function showMessage(topic) {
+  const content = h('div.stack', muted('Loading…'));
+  openDialog('Retained message', () => content, { wide: true });
+  api.get('retained/message', { topic }).then(
+    (message) => content.replaceChildren(messageFacts(message), payloadViewer(message.payload)),
+    (error) => content.replaceChildren(errorNotice(error)),
+  );
+}
+
+function messageFacts({ topic, qos, payload, user, expires, properties }) {
+  const optional = (label, value) => value && [label, mono(value)];
+  const userProperties = properties.user_properties
+    .slice(0, 20)
+    .map(({ name, value }) => `${name}=${value}`);
+  return facts([
+    ['Topic', mono(topic)],
+    ['QoS', qos],
+    ['Size', bytes(payload.size)],
+    ['Published by', userName(user)],
+    ['Expires', relativeTime(expires, 'Never')],
+    optional('Content type', properties.content_type),
+    optional('Response topic', properties.response_topic),
+    optional('Correlation data', properties.correlation_data),
+    userProperties.length > 0 && ['User properties', inline(userProperties.map(mono))],
+  ]);
+}
+
+function deleteMessage(topic) {
+  confirmDialog({
+    title: 'Delete retained message',
+    text: ['Delete the retained message of ', mono(topic), '? This cannot be undone.'],
+    action: 'Delete',
+    submit: () => deleteMatching(topic),
+    done: 'Retained message deleted',
+  });
+}
+
+function askForFilter() {
+  formDialog({
+    title: 'Delete by filter',
+    fields: field('filter', 'Topic filter', {
+      required: true,
+      value: param('filter'),
+      hint: 'The next step shows how many messages match.',
+    }),
+    action: 'Continue',
+    submit: async ({ filter }) => ({
+      filter,
+      ...(await api.get('retained', { filter, limit: 1 })),
+    }),
+    done: confirmDeleteMatching,
+  });
+}
+
+function confirmDeleteMatching({ filter, total }) {
+  if (total === 0) return toast('No retained message matches', mono(filter), 'info');
+  confirmDialog({
+    title: 'Delete retained messages',
+    text: [
+      `Delete ${plural(total, 'retained message')} matching `,
+      mono(filter),
+      '? This cannot be undone.',
+    ],
+    action: 'Delete',
+    submit: () => deleteMatching(filter),
+    done: (deleted) => toast(`Deleted ${plural(deleted, 'retained message')}`),
+  });
+}
+
+/** Repeats the request, which works for a limited time, until no matching message is left. */
+async function deleteMatching(filter) {
+  let total = 0;
+  for (;;) {
+    const { deleted, remaining } = await api.delete('retained', { filter });
+    total += deleted;
+    if (remaining === 0 || deleted === 0) return total;
+  }
+}

@@ -1,0 +1,156 @@
+import {
+  decisionNotice,
+  managedByFile,
+  ruleConditions,
+  ruleTopic,
+  sourceLabel,
+} from '../lib/access.js';
+import { badge, card, inline, muted, prose } from '../lib/components.js';
+import { confirmDialog, formDialog } from '../lib/dialog.js';
+import { h, patch } from '../lib/dom.js';
+import {
+  QOS_OPTIONS,
+  addButton,
+  field,
+  fieldRow,
+  form,
+  removeButton,
+  submitButton,
+} from '../lib/form.js';
+import { capitalise } from '../lib/format.js';
+import { param } from '../lib/router.js';
+import { api } from '../lib/session.js';
+import { actionsColumn, column, countColumn, filterField, list } from '../lib/table.js';
+import { toast } from '../lib/toast.js';
+
+const PERMISSIONS = [
+  ['allow', 'Allow'],
+  ['deny', 'Deny'],
+];
+const REQUESTS = [
+  ['publish', 'Publish'],
+  ['subscribe', 'Subscribe'],
+];
+const ACTIONS = [['all', 'Publish and subscribe'], ...REQUESTS];
+const POSITIONS = [
+  ['', 'After the other rules of priority 0'],
+  ['first', 'Before all other rules'],
+];
+
+export function rulesPage(signal) {
+  return {
+    description:
+      'ACL rules decide who may publish and subscribe. The first one that matches applies.',
+    actions: addButton('Add rule', addRule),
+    content: [
+      tester(),
+      list(signal, {
+        label: 'Rules',
+        path: 'acl',
+        items: 'rules',
+        key: (rule) => rule.id,
+        above: ({ no_match: permission }) =>
+          h(
+            'header.card-header',
+            h('h2', 'Rules in order'),
+            inline(muted('If none matches'), permissionBadge(permission)),
+          ),
+        empty: ['No rules', 'Once there is a rule, requests that match none are denied.', 'shield'],
+        columns: [
+          column('ID', (rule) => muted(rule.id)),
+          column('Permission', (rule) => permissionBadge(rule.permission)),
+          column('Action', (rule) => new Map(ACTIONS).get(rule.action)),
+          column('Topic', ruleTopic),
+          column('Applies to', ruleConditions),
+          countColumn('Priority', (rule) => rule.priority),
+          column('Managed by', sourceLabel),
+          actionsColumn((rule) =>
+            removeButton('Remove', () => removeRule(rule), managedByFile(rule)),
+          ),
+        ],
+      }),
+    ],
+  };
+}
+
+function permissionBadge(permission) {
+  return badge(capitalise(permission), permission === 'allow' ? 'good' : 'bad');
+}
+
+function tester() {
+  const result = h('div', { role: 'status' });
+  const question = form({
+    label: 'Test a request',
+    fields: [
+      filterField('topic', 'Topic', { required: true, placeholder: 'plant/line-1/temperature' }),
+      filterField('action', 'Action', { options: REQUESTS }),
+      filterField('user', 'User', { placeholder: 'Anonymous' }),
+      filterField('client', 'Client ID', { placeholder: 'Any' }),
+      filterField('address', 'IP address', { placeholder: '0.0.0.0' }),
+      filterField('qos', 'QoS', { options: QOS_OPTIONS.map(([level]) => [level, level]) }),
+      field('retain', 'Retain', { type: 'checkbox' }),
+    ],
+    buttons: submitButton('Test', { kind: null }),
+    async submit(query) {
+      patch(result);
+      patch(result, decisionNotice(await api.get('acl/check', query)));
+    },
+    inline: true,
+  });
+  if (param('topic')) queueMicrotask(() => question.requestSubmit());
+  return card({ title: 'Rule tester' }, question, result);
+}
+
+function addRule() {
+  const placeholders = prose('May contain wildcards, `${username}` and `${clientid}`.');
+  formDialog({
+    title: 'Add rule',
+    text: 'Once the cluster has a rule, requests that match none are denied by default.',
+    fields: [
+      fieldRow(
+        field('permission', 'Permission', { options: PERMISSIONS }),
+        field('action', 'Action', { options: ACTIONS }),
+      ),
+      field('topic', 'Topic filter', { required: true, hint: placeholders }),
+      fieldRow(
+        field('user', 'User', { placeholder: 'Any' }),
+        field('client', 'Client ID', { placeholder: 'Any' }),
+      ),
+      fieldRow(
+        field('address', 'Address range', { placeholder: 'Any, or 10.0.0.0/8' }),
+        field('qos', 'QoS', { options: [['', 'Any'], ...QOS_OPTIONS] }),
+      ),
+      field('position', 'Position', { options: POSITIONS }),
+      field('anonymous', 'Only anonymous clients', { type: 'checkbox' }),
+    ],
+    action: 'Add',
+    submit: ({ user, client, address, qos, position, ...rule }) =>
+      api.post('acl', {
+        ...rule,
+        user: user || null,
+        client: client || null,
+        address: address || null,
+        qos: qos ? [Number(qos)] : null,
+        first: position === 'first',
+      }),
+    done({ shadowed_by: earlier, first_rule: isFirst }) {
+      if (earlier)
+        toast('Rule added', `It has no effect: rule ${earlier.id} decides first.`, 'warn');
+      else toast('Rule added', isFirst && 'Requests that match no rule are now denied.');
+    },
+  });
+}
+
+function removeRule(rule) {
+  confirmDialog({
+    title: 'Remove rule',
+    text: [
+      `Remove rule ${rule.id} (${rule.permission} ${rule.action} `,
+      ruleTopic(rule),
+      ')? This also affects connected clients.',
+    ],
+    action: 'Remove',
+    submit: () => api.delete(`acl/${rule.id}`),
+    done: 'Rule removed',
+  });
+}

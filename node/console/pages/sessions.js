@@ -1,0 +1,73 @@
+import {
+  badge,
+  clientLink,
+  connectionStatus,
+  link,
+  mono,
+  nodeLink,
+  relativeTime,
+} from '../lib/components.js';
+import { removeButton } from '../lib/form.js';
+import { backlogSize, confirmDrop, isGroup } from '../lib/mqtt.js';
+import { api } from '../lib/session.js';
+import {
+  actionsColumn,
+  column,
+  countColumn,
+  filterField,
+  list,
+  searchField,
+} from '../lib/table.js';
+
+const ORDERS = [
+  ['', 'Client ID'],
+  ['backlog', 'Largest backlog'],
+];
+
+export function sessionsPage(signal) {
+  const search = searchField('Client ID');
+  const order = filterField('order', 'Sort by', { options: ORDERS });
+  // The ranking by backlog cannot be searched.
+  const updateSearch = () => {
+    search.querySelector('input').disabled = order.querySelector('select').value === 'backlog';
+  };
+  order.addEventListener('input', updateSearch);
+  updateSearch();
+
+  return {
+    description:
+      'Persistent sessions outlive their node, and collect messages while the client is offline.',
+    content: list(signal, {
+      label: 'Sessions',
+      load: ({ order, ...query }, request) =>
+        order === 'backlog'
+          ? api.get('sessions/backlog', { limit: query.limit }, request)
+          : api.get('sessions', query, request),
+      items: 'sessions',
+      key: (session) => session.client,
+      filters: [search, order],
+      empty: [
+        'No persistent sessions',
+        'A client gets one by connecting with a session expiry interval.',
+      ],
+      columns: [
+        column('Client ID', ({ client }) =>
+          isGroup(client)
+            ? link('/subscribers', { filter: client }, mono(client))
+            : clientLink(client),
+        ),
+        column('State', ({ client, node }) =>
+          isGroup(client) ? badge('Shared group', 'info') : connectionStatus(node !== null),
+        ),
+        column('Node', (session) => nodeLink(session.node)),
+        column('Expires', (session) => relativeTime(session.expires)),
+        countColumn('Subs', (session) => session.subscriptions),
+        column('Backlog', (session) => backlogSize(session.backlog), 'number'),
+        countColumn('Log lag', (session) => session.lag),
+        actionsColumn(
+          ({ client }) => !isGroup(client) && removeButton('Drop', () => confirmDrop(client)),
+        ),
+      ],
+    }),
+  };
+}

@@ -1,0 +1,38 @@
+import { isCore, stateBadge, topology } from '../lib/cluster.js';
+import { badge, inline, muted, status, untrusted } from '../lib/components.js';
+import { h } from '../lib/dom.js';
+import { bytes, count } from '../lib/format.js';
+import { live } from '../lib/resource.js';
+import { column, countColumn, table } from '../lib/table.js';
+
+export function shardsPage(signal) {
+  return {
+    description:
+      'Stores messages for persistent sessions and shared groups. Each shard is a Raft group.',
+    content: h('div.card', live(topology, signal, shardTable)),
+  };
+}
+
+function shardTable({ shards, nodes }) {
+  const largest = (shard, name) => Math.max(...shard.replicas.map((replica) => replica[name]));
+  const replicaColumn = ({ name }) =>
+    column(untrusted(name), (shard) => {
+      const replica = shard.replicas.find(({ node }) => node === name);
+      if (!replica) return status('No response', 'bad');
+      const lag = largest(shard, 'applied') - replica.applied;
+      return inline(stateBadge(replica.state), lag > 0 && muted(`lag ${count(lag)}`));
+    });
+  const columns = [
+    column('Shard', (shard) => h('strong', shard.shard)),
+    column('State', (shard) =>
+      shard.leader ? badge('Available', 'good') : badge('No leader', 'bad'),
+    ),
+    ...nodes.filter(isCore).map(replicaColumn),
+    countColumn('Term', (shard) => largest(shard, 'term')),
+    countColumn('Applied index', (shard) => largest(shard, 'applied')),
+    countColumn('Messages', (shard) => largest(shard, 'messages')),
+    column('Size', (shard) => bytes(largest(shard, 'bytes')), 'number'),
+  ];
+  const empty = ['No shards', 'No core has reported one.', 'database'];
+  return table({ label: 'Shards', columns, empty, key: (shard) => shard.shard }, shards);
+}

@@ -1,0 +1,94 @@
+import { managedByFile, sourceLabel } from '../lib/access.js';
+import { badge, mono, untrusted } from '../lib/components.js';
+import { confirmDialog, formDialog } from '../lib/dialog.js';
+import { h } from '../lib/dom.js';
+import { addButton, button, field, newPasswordField, removeButton } from '../lib/form.js';
+import { api } from '../lib/session.js';
+import { actionsColumn, column, list, searchField } from '../lib/table.js';
+import { toast } from '../lib/toast.js';
+
+export function usersPage(signal) {
+  return {
+    description: 'The names and passwords with which MQTT clients connect.',
+    actions: addButton('Add user', addUser),
+    content: list(signal, {
+      label: 'Users',
+      path: 'users',
+      items: 'users',
+      key: (user) => user.id,
+      filters: [searchField('User name')],
+      empty: ['No users', 'Adding the first user ends anonymous access.', 'user'],
+      columns: [
+        column('Name', (user) => h('strong', untrusted(user.id))),
+        column('Permissions', (user) =>
+          user.superuser ? badge('Superuser', 'warn') : 'By the rules',
+        ),
+        column('Password hash', (user) => mono(user.scheme)),
+        column('Managed by', sourceLabel),
+        actionsColumn(userActions),
+      ],
+    }),
+  };
+}
+
+function userActions(user) {
+  const options = { kind: 'quiet', admin: true, blocked: managedByFile(user) };
+  return [
+    button(
+      user.superuser ? 'Revoke superuser' : 'Make superuser',
+      () => toggleSuperuser(user),
+      options,
+    ),
+    button('Change password', () => changePassword(user), options),
+    removeButton('Remove', () => removeUser(user), options.blocked),
+  ];
+}
+
+function addUser() {
+  formDialog({
+    title: 'Add user',
+    text: 'Once the cluster has a user, anonymous clients are refused by default.',
+    fields: [
+      field('name', 'Name', { required: true }),
+      newPasswordField('Password'),
+      field('superuser', 'Superuser', { type: 'checkbox', hint: 'Rules do not apply to it.' }),
+    ],
+    action: 'Add',
+    submit: (user) => api.post('users', user),
+    done: (user) =>
+      toast('User added', user.first_user && 'It is the first one, which ends anonymous access.'),
+  });
+}
+
+function changePassword({ id }) {
+  formDialog({
+    title: 'Change password',
+    text: ['Clients that connected as ', h('strong', untrusted(id)), ' are disconnected.'],
+    fields: newPasswordField('New password'),
+    action: 'Change password',
+    submit: ({ password }) => api.post('users/update', { name: id, password }),
+    done: 'Password changed',
+  });
+}
+
+function toggleSuperuser({ id, superuser }) {
+  const action = superuser ? 'Revoke superuser' : 'Make superuser';
+  const effect = superuser ? ' will be subject to the rules.' : ' will be exempt from all rules.';
+  confirmDialog({
+    title: action,
+    text: [h('strong', untrusted(id)), effect],
+    action,
+    submit: () => api.post('users/update', { name: id, superuser: !superuser }),
+    done: 'User updated',
+  });
+}
+
+function removeUser({ id }) {
+  confirmDialog({
+    title: 'Remove user',
+    text: ['Remove ', h('strong', untrusted(id)), '? Its clients are disconnected.'],
+    action: 'Remove',
+    submit: () => api.delete('users', { name: id }),
+    done: 'User removed',
+  });
+}

@@ -1,0 +1,106 @@
+/** Every page of the console, and its place in the navigation. */
+
+import { apiKeysPage } from './pages/api-keys.js';
+import { auditPage } from './pages/audit.js';
+import { bansPage } from './pages/bans.js';
+import { clientPage } from './pages/client.js';
+import { clientsPage } from './pages/clients.js';
+import { clusterPage } from './pages/cluster.js';
+import { configPage } from './pages/config.js';
+import { disconnectsPage } from './pages/disconnects.js';
+import { groupsPage } from './pages/groups.js';
+import { historyPage } from './pages/history.js';
+import { nodePage } from './pages/node.js';
+import { notFoundPage } from './pages/not-found.js';
+import { operatorsPage } from './pages/operators.js';
+import { overviewPage } from './pages/overview.js';
+import { publishPage } from './pages/publish.js';
+import { retainedPage } from './pages/retained.js';
+import { routesPage } from './pages/routes.js';
+import { rulesPage } from './pages/rules.js';
+import { sessionsPage } from './pages/sessions.js';
+import { shardsPage } from './pages/shards.js';
+import { subscribersPage } from './pages/subscribers.js';
+import { tokensPage } from './pages/tokens.js';
+import { tracePage } from './pages/trace.js';
+import { usersPage } from './pages/users.js';
+
+/**
+ * @typedef {object} Page
+ * @property {*} [description] One sentence under the heading.
+ * @property {*} [actions] Buttons next to the heading.
+ * @property {*} content
+ *
+ * @typedef {object} Route
+ * @property {string} path
+ * @property {string} title
+ * @property {(signal: AbortSignal) => Page} page The signal aborts when the page is left.
+ * @property {string} [icon]
+ * @property {Route} [parent] The list that a detail page belongs to.
+ * @property {string} [subject] The parameter that names what a detail page shows.
+ */
+
+export const NAVIGATION = [
+  {
+    routes: [{ path: '/', title: 'Overview', icon: 'gauge', page: overviewPage }],
+  },
+  {
+    title: 'Cluster',
+    routes: [
+      { path: '/cluster', title: 'Topology', icon: 'network', page: clusterPage },
+      { path: '/shards', title: 'Message log', icon: 'database', page: shardsPage },
+      { path: '/history', title: 'Membership history', icon: 'history', page: historyPage },
+      { path: '/tokens', title: 'Join tokens', icon: 'ticket', page: tokensPage },
+    ],
+  },
+  {
+    title: 'Clients and sessions',
+    routes: [
+      { path: '/clients', title: 'Clients', icon: 'chip', page: clientsPage },
+      { path: '/sessions', title: 'Sessions', icon: 'inbox', page: sessionsPage },
+      { path: '/disconnects', title: 'Disconnects', icon: 'unplug', page: disconnectsPage },
+    ],
+  },
+  {
+    title: 'Topics',
+    routes: [
+      { path: '/routes', title: 'Routes', icon: 'route', page: routesPage },
+      { path: '/groups', title: 'Shared groups', icon: 'share', page: groupsPage },
+      { path: '/retained', title: 'Retained messages', icon: 'bookmark', page: retainedPage },
+      { path: '/subscribers', title: 'Who receives', icon: 'target', page: subscribersPage },
+    ],
+  },
+  {
+    title: 'Access',
+    routes: [
+      { path: '/users', title: 'Users', icon: 'user', page: usersPage },
+      { path: '/rules', title: 'Rules', icon: 'shield', page: rulesPage },
+      { path: '/bans', title: 'Bans', icon: 'ban', page: bansPage },
+      { path: '/api-keys', title: 'API keys', icon: 'key', page: apiKeysPage },
+      { path: '/operators', title: 'Operators', icon: 'badge', page: operatorsPage },
+      { path: '/audit', title: 'Audit log', icon: 'list', page: auditPage },
+    ],
+  },
+  {
+    title: 'Tools',
+    routes: [
+      { path: '/publish', title: 'Publish and subscribe', icon: 'send', page: publishPage },
+      { path: '/trace', title: 'Live trace', icon: 'pulse', page: tracePage },
+      { path: '/config', title: 'Configuration', icon: 'sliders', page: configPage },
+    ],
+  },
+];
+
+const LISTED = NAVIGATION.flatMap((group) => group.routes);
+const listed = (path) => LISTED.find((route) => route.path === path);
+
+const DETAILS = [
+  { path: '/node', title: 'Node', parent: listed('/cluster'), subject: 'name', page: nodePage },
+  { path: '/client', title: 'Client', parent: listed('/clients'), subject: 'id', page: clientPage },
+];
+
+/** @returns {Route} */
+export function findRoute(path) {
+  const detail = DETAILS.find((route) => route.path === path);
+  return listed(path) ?? detail ?? { path, title: 'Page not found', page: notFoundPage };
+}
