@@ -63,6 +63,7 @@ def check_manifests(workdir):
         chart.pop(("Secret", f"quorate-{name}"))
     assert chart == plain, "the rendered chart differs from deploy/kubernetes"
     check_values(workdir)
+    check_service_monitor(plain)
 
 
 def check_closed(objects):
@@ -144,6 +145,28 @@ def check_values(workdir):
     ]:
         rejected = try_run(*command, "--set", setting)
         assert error in rejected.stderr, rejected
+
+
+def check_service_monitor(objects):
+    """Checks that the ServiceMonitor finds all pods, and that the chart renders the same one."""
+    def render(*options):
+        chart = run("helm", "template", "quorate", DEPLOY / "helm/quorate",
+                    "--set", "serviceMonitor.enabled=true", *options)
+        return parse_objects(chart)["ServiceMonitor", "quorate"]
+
+    monitor = yaml.safe_load((DEPLOY / "monitoring/service-monitor.yaml").read_text())
+    assert render() == monitor, "the chart's ServiceMonitor differs from deploy/monitoring"
+    labels, [endpoint] = monitor["spec"]["selector"]["matchLabels"], monitor["spec"]["endpoints"]
+    [service] = [
+        obj["spec"] for (kind, _), obj in objects.items()
+        if kind == "Service" and labels.items() <= obj["metadata"]["labels"].items()
+        and any(port["name"] == endpoint["port"] for port in obj["spec"]["ports"])
+    ]
+    assert service["selector"] == labels and service["publishNotReadyAddresses"], service
+    [endpoint] = render("--set", "admin.tls.existingSecret=tls", "--namespace", "mqtt",
+                        "--set", "serviceMonitor.tlsConfig.ca.secret.name=ca")["spec"]["endpoints"]
+    tls = {"serverName": "quorate-admin.mqtt.svc", "ca": {"secret": {"name": "ca"}}}
+    assert (endpoint["scheme"], endpoint["tlsConfig"]) == ("https", tls), endpoint
 
 
 def parse_objects(text):

@@ -56,6 +56,18 @@ networkPolicy:
     from:
       - podSelector: {}
 
+# A ServiceMonitor that scrapes every pod. It requires the Prometheus operator. If Prometheus runs
+# in another namespace, add it to `networkPolicy.admin.from`. See docs/guides/monitor.md.
+serviceMonitor:
+  enabled: false
+  # The labels by which Prometheus selects ServiceMonitors. Example: { release: prometheus }
+  labels: {}
+  interval: 15s
+  # How Prometheus verifies the certificate of `admin.tls`. Pods are scraped by IP address, so
+  # `serverName` must be a name in the certificate; it defaults to RELEASE-admin.NAMESPACE.svc.
+  # Example: { ca: { secret: { name: quorate-admin-tls, key: ca.crt } } }
+  tlsConfig: {}
+
 # Cores store the cluster state and replicate it with Raft.
 cores:
   # 1, 3, 5 or 7. Before scaling down, see the Kubernetes section of docs/guides/discovery.md.
