@@ -7,15 +7,16 @@
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
-use quorate_model::access::{Policy, UserName};
+use quorate_model::access::{Client, Decision, Permissions, Policy, Reason, UserName};
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::reason::ReasonCode;
 
 use crate::connection::{Connections, Identity};
 use crate::ids::SessionKey;
-use crate::session::Sessions;
+use crate::session::{SessionEntry, Sessions};
 use crate::shared::Shared;
+use crate::trace::{Subject, TraceKind};
 use crate::turn::{Effect, Turn};
 
 /// Whether a client that authenticated as `identity` may still be connected.
@@ -108,4 +109,35 @@ pub(crate) fn report(shared: &Shared, action: Denied, client: &ClientId, topic: 
         true => tracing::info!(?action, ?client, ?topic, total, "request not authorised"),
         false => tracing::debug!(?action, ?client, ?topic, "request not authorised"),
     }
+}
+
+/// Traces the decision on a request of the session's client. The hot path keeps no reasons, so
+/// `decide` evaluates the rules again.
+#[inline]
+pub(crate) fn trace(
+    shared: &Shared,
+    entry: &SessionEntry,
+    (action, topic): (&str, &str),
+    decide: impl FnOnce(&Permissions, Client<'_>) -> Decision,
+) {
+    if !shared.tracer.is_active() {
+        return;
+    }
+    let (id, policy) = (entry.session.client_id(), shared.policy.get());
+    let client = entry.access.identity().client(id);
+    let decision = decide(&policy.permissions(client), client);
+    let kind = match decision.is_allowed() {
+        true => TraceKind::Allowed,
+        false => TraceKind::Denied,
+    };
+    shared
+        .tracer
+        .record(kind, Subject::topic(id, topic), || match decision.reason {
+            Reason::Rule(rule) => format!("{action}: rule {rule}"),
+            Reason::Superuser => format!("{action}: superuser"),
+            Reason::GrantRule => format!("{action}: rule from the client's token or login"),
+            Reason::Default => format!("{action}: by default, as no rule matches"),
+            Reason::Reserved => format!("{action}: only the broker publishes to $SYS"),
+            Reason::PartialShare => format!("{action}: only some topics of the group are allowed"),
+        });
 }

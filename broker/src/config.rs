@@ -13,6 +13,8 @@ use quorate_mqtt::limits::Limits;
 /// The default has no listeners and a predictable hash seed.
 #[derive(Clone, Debug, Default)]
 pub struct BrokerConfig {
+    /// Names this node in client events.
+    pub node_name: String,
     pub broker: quorate_conf::BrokerConfig,
     /// The enabled listeners.
     pub listeners: Vec<Listener>,
@@ -29,6 +31,7 @@ pub struct BrokerConfig {
 impl BrokerConfig {
     pub fn new(config: &Config, hash_seed: u64) -> Self {
         Self {
+            node_name: config.node.name.to_string(),
             broker: config.broker.clone(),
             listeners: config.listeners.enabled.clone(),
             mqtt: config.mqtt.clone(),

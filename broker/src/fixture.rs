@@ -99,7 +99,7 @@ impl Fixture {
         let now = MonotonicTime::from_millis(1);
         Self {
             turn: Turn::new(ReactorNumber::new(0), now, Arc::clone(&shared.proposals)),
-            sessions: Sessions::new(7, shared.limits.clone()),
+            sessions: Sessions::new(7, shared.limits.clone(), Arc::clone(&shared.tracer)),
             connections: Connections::new(
                 Poll::new().unwrap().registry().try_clone().unwrap(),
                 &shared.config,

@@ -18,12 +18,13 @@
 //! | --- | --- |
 //! | Threads | `broker`, `reactor`, `quic` |
 //! | Input | `revocation`, `shedding`, `ingress`, `connect` |
-//! | Operations | `ownership`, `subscribe`, `publish` |
+//! | Operations | `ownership`, `subscribe`, `publish`, `presence` |
 //! | Delivery | `persistent`, `retained`, `forwarding`, `delivery`, `authorization` |
 //! | Shared by the reactors | `shared`, `cluster`, `mailbox`, `message_log`, `peers`, `routing` |
 //! | A reactor's tables | `session`, `connection`, `turn` |
 //! | Interface to the cluster | `proposals`, `control_plane` |
 //! | Protocols and settings | `config`, `tls`, `websocket`, `proxy_protocol` |
+//! | Observability | `trace`, `disconnects`, `statistics` |
 //! | Basics | `quotas`, `metrics`, `health`, `backlog`, `ids`, `util` |
 
 mod authorization;
@@ -35,6 +36,7 @@ mod connect;
 mod connection;
 mod control_plane;
 mod delivery;
+mod disconnects;
 #[cfg(test)]
 mod fixture;
 mod forwarding;
@@ -47,6 +49,7 @@ mod metrics;
 mod ownership;
 mod peers;
 mod persistent;
+mod presence;
 mod proposals;
 pub mod proxy_protocol;
 mod publish;
@@ -59,13 +62,17 @@ mod routing;
 mod session;
 mod shared;
 mod shedding;
+mod statistics;
 mod subscribe;
 mod tls;
+mod trace;
 mod turn;
 mod util;
 pub mod websocket;
 
-pub use broker::{Broker, Monitor, StartError, SteppedBroker};
+pub use broker::{
+    Broker, BrokerAdmin, ClientReport, Monitor, StartError, SteppedBroker, SubscriptionReport,
+};
 pub use cluster::{Peers, ServingLease};
 pub use config::BrokerConfig;
 pub use connection::ListenerError;
@@ -73,6 +80,9 @@ pub use control_plane::{
     AssignmentCallback, BRIEF_VISIBILITY_WAIT, Committed, ControlPlane, ProposalCallback,
     ReadCallback, Unavailable,
 };
+pub use disconnects::Disconnect;
 pub use health::{Condition, Health, MemoryUsage, Pressure};
 pub use metrics::Metrics;
+pub use peers::LinkFault;
 pub use tls::CertificateError;
+pub use trace::{TraceEvent, TraceEvents, TraceFilter, TraceKind, Tracer};

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use quorate_model::histogram::Histogram;
 use quorate_model::limits::Resource;
+use quorate_model::session::event::DisconnectCause;
 
 use crate::health::Health;
+use crate::util::{Clock, PreciseTime};
 
 #[derive(Debug, Default)]
 pub struct Metrics {
@@ -24,6 +27,23 @@ pub struct Metrics {
     pub unauthenticated: AtomicU64,
     /// Pending logins, and failures of the servers that check them.
     pub logins: Arc<quorate_auth::Stats>,
+    /// Connections whose CONNECT was accepted.
+    pub connects: AtomicU64,
+    /// Accepted connections that have ended, indexed by `DisconnectCause`.
+    pub disconnects: [AtomicU64; DisconnectCause::LOCAL.len()],
+    /// Sessions that expired while their client was offline.
+    pub expired_sessions: AtomicU64,
+    /// Client events that could not be stored, or were dropped because too many were unconfirmed.
+    pub dropped_events: AtomicU64,
+
+    pub packets_received: AtomicU64,
+    pub packets_sent: AtomicU64,
+    pub bytes_received: AtomicU64,
+    pub bytes_sent: AtomicU64,
+    /// From reading a CONNECT to accepting it.
+    pub connect_latency: Histogram,
+    /// From handling a PUBLISH to the end of the turn that acknowledges it.
+    pub puback_latency: Histogram,
     /// Messages that this node's clients have published.
     pub published: AtomicU64,
     /// Messages delivered to this node's clients.
@@ -63,6 +83,31 @@ pub struct Metrics {
     pub visibility_timeouts: AtomicU64,
 }
 
+impl Metrics {
+    /// The messages dropped instead of delivered to a session, by reason.
+    pub fn dropped(&self) -> [(&'static str, u64); 7] {
+        [
+            ("queue_full", &self.dropped_queue_full),
+            ("expired", &self.dropped_expired),
+            ("too_large", &self.dropped_too_large),
+            ("not_authorized", &self.dropped_not_authorized),
+            ("memory_limit", &self.dropped_memory_limit),
+            ("disconnected", &self.dropped_disconnected),
+            ("session_expired", &self.dropped_session_expired),
+        ]
+        .map(|(reason, count)| (reason, count.load(Ordering::Relaxed)))
+    }
+
+    pub fn disconnects_by_reason(&self) -> [(&'static str, u64); DisconnectCause::LOCAL.len()] {
+        DisconnectCause::LOCAL.map(|cause| {
+            (
+                cause.name(),
+                self.disconnects[cause as usize].load(Ordering::Relaxed),
+            )
+        })
+    }
+}
+
 /// Counts one node in `Metrics::relayed_peers` until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct RelayGuard(Arc<Metrics>);
@@ -88,24 +133,44 @@ pub(crate) struct LocalCounters {
     pub(crate) delivered: u64,
     pub(crate) received: u64,
     pub(crate) forwarded: u64,
+    pub(crate) packets_received: u64,
+    pub(crate) packets_sent: u64,
+    pub(crate) bytes_received: u64,
+    pub(crate) bytes_sent: u64,
+    /// Runs of acknowledged publishes that were received at the same time.
+    acks: Vec<(PreciseTime, u64)>,
 }
 
 impl LocalCounters {
-    pub(crate) fn flush_to(&mut self, metrics: &Metrics) {
-        let Self {
-            published,
-            delivered,
-            received,
-            forwarded,
-        } = std::mem::take(self);
+    #[inline]
+    pub(crate) fn record_ack(&mut self, received_at: PreciseTime) {
+        match self.acks.last_mut() {
+            Some((time, count)) if *time == received_at => *count += 1,
+            _ => self.acks.push((received_at, 1)),
+        }
+    }
+
+    pub(crate) fn flush_to(&mut self, metrics: &Metrics, clock: &Clock) {
         for (counter, count) in [
-            (&metrics.published, published),
-            (&metrics.delivered, delivered),
-            (&metrics.received, received),
-            (&metrics.forwarded, forwarded),
+            (&metrics.published, &mut self.published),
+            (&metrics.delivered, &mut self.delivered),
+            (&metrics.received, &mut self.received),
+            (&metrics.forwarded, &mut self.forwarded),
+            (&metrics.packets_received, &mut self.packets_received),
+            (&metrics.packets_sent, &mut self.packets_sent),
+            (&metrics.bytes_received, &mut self.bytes_received),
+            (&metrics.bytes_sent, &mut self.bytes_sent),
         ] {
-            if count > 0 {
-                counter.fetch_add(count, Ordering::Relaxed);
+            if *count > 0 {
+                counter.fetch_add(std::mem::take(count), Ordering::Relaxed);
+            }
+        }
+        if !self.acks.is_empty() {
+            let now = clock.precise_now();
+            for (received_at, count) in self.acks.drain(..) {
+                metrics
+                    .puback_latency
+                    .observe(now.since(received_at), count);
             }
         }
     }

@@ -16,12 +16,15 @@ use crate::cluster::{
 use crate::config::BrokerConfig;
 use crate::connection::{Listener, PartialPacketTotals};
 use crate::control_plane::ControlPlane;
+use crate::disconnects::RecentDisconnects;
 use crate::mailbox::{Mailbox, Mailboxes};
 use crate::metrics::Metrics;
 use crate::proposals::Proposals;
 use crate::quotas::LocalQuotas;
 use crate::routing::Router;
 use crate::session::SessionNumbers;
+use crate::statistics::Statistics;
+use crate::trace::Tracer;
 use crate::util::{Clock, LogThrottle};
 
 pub(crate) struct Shared {
@@ -31,6 +34,9 @@ pub(crate) struct Shared {
     pub(crate) quotas: LocalQuotas,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) tracer: Arc<Tracer>,
+    pub(crate) disconnects: RecentDisconnects,
+    pub(crate) statistics: Statistics,
     pub(crate) mailboxes: Arc<Mailboxes>,
     /// In configuration order.
     pub(crate) listeners: Arc<[Listener]>,
@@ -91,6 +97,9 @@ impl Shared {
             config,
             clock,
             metrics,
+            tracer: Arc::new(Tracer::new(clock)),
+            disconnects: RecentDisconnects::default(),
+            statistics: Statistics::default(),
             mailboxes,
             listeners: listeners.into(),
             authenticator,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 
 use openraft::ServerState;
+use quorate_model::histogram::{Distribution, Histogram};
 use quorate_model::ids::{NodeId, Revision};
 pub use quorate_model::protocol::control::Role;
 
@@ -57,12 +58,21 @@ pub struct ProposalMetrics {
     pub entries: u64,
 }
 
+/// The latencies of one or more Raft groups on this core, since their replicas started.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RaftLatencies {
+    /// From submitting an entry to applying it. Only the leader observes this.
+    pub commit: Distribution,
+    pub fsync: Distribution,
+}
+
 /// The totals behind [`ProposalMetrics`].
 #[derive(Default)]
 pub(crate) struct ProposalCounters {
     pub(crate) commands: AtomicU64,
     pub(crate) retries: AtomicU64,
     pub(crate) entries: AtomicU64,
+    pub(crate) commit_latency: Histogram,
 }
 
 pub(crate) const fn role_from_state(state: ServerState) -> Role {

@@ -7,14 +7,14 @@
 //!
 //! The modules, from the lowest layer up. A module imports only from those listed before it.
 //!
-//! - `ids`, `limits`, `timing`, `text`: basic types and constants.
+//! - `ids`, `limits`, `timing`, `text`, `histogram`: basic types and constants.
 //! - `frame`: the versioned, checksummed container used on disk and on the wire.
 //! - `digest`, `table`: a table of rows, and the hashes with which replicas are compared.
 //! - `quota`: the configurable limits on what clients store.
 //! - `topic`: topic names and filters, and filter matching.
 //! - `retained`, `access`: retained messages; users, principals and ACL rules.
 //! - `admin`: API keys, operator accounts and the audit log.
-//! - `session`: client ownership, persistent sessions and wills.
+//! - `session`: client ownership, persistent sessions, wills and client events.
 //! - `stable_hash`, `routing`: the hash that nodes must agree on, and the route table.
 //! - `cluster`: members, join tokens, CAs, bans and the membership rules.
 //! - `state`: the state machine of the metadata Raft group, its commands and its snapshots.
@@ -35,6 +35,7 @@ pub mod access;
 pub mod admin;
 pub mod cluster;
 pub mod frame;
+pub mod histogram;
 pub mod ids;
 pub mod limits;
 pub mod message_log;

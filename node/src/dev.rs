@@ -3,10 +3,13 @@
 //! 1. `plan` and `ports` choose the node names and ports, which together form the `Plan`.
 //! 2. `process` spawns `quorate node start` for each node.
 //! 3. `formation` joins the cores into one cluster and waits for the replicants.
-//! 4. `summary` prints the result.
+//! 4. `console` creates a link that logs in, `demo` starts simulated devices if requested, and
+//!    `summary` prints the result.
 //! 5. `log_tail` and `report` relay the nodes' warnings and report their exits until a signal
 //!    stops the cluster.
 
+mod console;
+mod demo;
 mod formation;
 mod log_tail;
 mod plan;
@@ -24,6 +27,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_admin::api::{Code, Problem};
 use tempfile::TempDir;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::plan::{Plan, PlanError};
@@ -59,6 +63,9 @@ pub(crate) struct DevArgs {
     /// MQTT port of the first replicant; the others use the following ports
     #[arg(long, default_value_t = 1883)]
     pub(crate) port: u16,
+    /// Connect about 150 simulated devices, so that the console has something to show
+    #[arg(long)]
+    pub(crate) demo: bool,
     /// Override a configuration key on all nodes; can be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
@@ -70,7 +77,12 @@ pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {
     let plan = Plan::load_or_create(cluster_dir.path(), args.cores, args.replicants, args.port);
     let mut plan = plan.map_err(Problem::from)?;
     plan.overrides.clone_from(&args.set);
-    check_overrides(&plan, cluster_dir.path())?;
+    let config = check_overrides(&plan, cluster_dir.path())?;
+    plan.admin_tls = config.admin.cert.is_some();
+    if args.demo && plan.replicants.is_empty() {
+        let error = "--demo needs a replicant for its devices to connect to";
+        return Err(Failure::usage(error, "use --replicants 1 or more"));
+    }
     plan.check_ports().map_err(Problem::from)?;
     for (replicant, requested_port) in plan.replicants.iter().zip(args.port..=u16::MAX) {
         if let Some(port) = replicant.mqtt_port.filter(|port| *port != requested_port) {
@@ -84,7 +96,7 @@ pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {
     for file in [COOKIE_FILE, REPLICANT_SECRET_FILE] {
         create_secret_file(&cluster_dir.path().join(file))?;
     }
-    block_on(run_cluster(&plan, cluster_dir.path(), output))
+    block_on(run_cluster(&plan, cluster_dir.path(), args.demo, output))
 }
 
 /// The directory that contains the data directories of all nodes.
@@ -143,11 +155,16 @@ fn create_secret_file(path: &Path) -> Result<(), Failure> {
     writeln!(file, "{:032x}", random()).map_err(|error| io_error(error).into())
 }
 
-async fn run_cluster(plan: &Plan, cluster_dir: &Path, output: &Output) -> Result<(), Failure> {
+async fn run_cluster(
+    plan: &Plan,
+    cluster_dir: &Path,
+    with_demo: bool,
+    output: &Output,
+) -> Result<(), Failure> {
     let mut signals = StopSignals::new()?;
     let mut nodes = Vec::new();
     let result = tokio::select! {
-        result = form_and_watch(&mut nodes, plan, cluster_dir, output) => result,
+        result = form_and_watch(&mut nodes, plan, cluster_dir, with_demo, output) => result,
         () = signals.next() => Ok(()),
     };
     // Stop the replicants first, because they need the cores to commit their last changes.
@@ -162,6 +179,7 @@ async fn form_and_watch(
     nodes: &mut Vec<NodeProcess>,
     plan: &Plan,
     cluster_dir: &Path,
+    with_demo: bool,
     output: &Output,
 ) -> Result<(), Failure> {
     // Restarted cores need each other for a quorum, so start them all before querying any.
@@ -169,6 +187,8 @@ async fn form_and_watch(
         nodes.push(NodeProcess::start(core, plan, cluster_dir)?);
     }
     formation::form_cluster(nodes, output).await?;
+    // The key is created first, so that a replicant knows it by the time it serves.
+    let console_link = console::link(plan, &nodes[0].client, output).await;
     // Replicants discover the cores themselves, and serve once they have replicated the state.
     for replicant in &plan.replicants {
         nodes.push(NodeProcess::start(replicant, plan, cluster_dir)?);
@@ -176,7 +196,11 @@ async fn form_and_watch(
     for index in plan.cores.len()..nodes.len() {
         formation::wait_until_serving(nodes, index, output).await?;
     }
-    summary::show(nodes, output)?;
+    let devices = match with_demo {
+        true => demo::start(plan),
+        false => JoinSet::new(),
+    };
+    summary::show(nodes, plan, console_link.as_deref(), devices.len(), output)?;
     loop {
         for node in &mut *nodes {
             show_warnings(node, output)?;

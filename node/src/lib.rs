@@ -10,6 +10,7 @@
 //! - `discovery`, `mqtt`: run the automatic search for cores, and the MQTT broker.
 //! - `admin`: the handlers of the admin API, including the health probes and metrics.
 //! - `access_file`: applies the users and ACL rules that `auth.file` declares.
+//! - `mqtt_client`: the MQTT client of `quorate pub`, `quorate sub` and `quorate dev --demo`.
 //! - `terminal`: a command's output, tables and errors.
 //!
 //! Imports run one way: from `cli` to `start` and `dev`, then to `access_file`, then to `admin`,
@@ -24,6 +25,7 @@ mod dev;
 mod discovery;
 mod logging;
 mod mqtt;
+mod mqtt_client;
 mod pki;
 mod platform;
 mod process;

@@ -93,6 +93,41 @@ pub(crate) fn release_free_memory() {
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub(crate) fn release_free_memory() {}
 
+/// The resources that this process uses.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ResourceUsage {
+    pub(crate) cpu_seconds: f64,
+    pub(crate) resident_bytes: u64,
+    pub(crate) virtual_bytes: u64,
+    pub(crate) threads: u64,
+}
+
+impl ResourceUsage {
+    /// `None` if `/proc` is not mounted.
+    pub(crate) fn read() -> Option<Self> {
+        let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+        // The second field is the program's name in parentheses, which may contain anything.
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        // Numbered as in proc_pid_stat(5).
+        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+        Some(Self {
+            cpu_seconds: (field(14)? + field(15)?) as f64
+                / rustix::param::clock_ticks_per_second() as f64,
+            resident_bytes: field(24)? * rustix::param::page_size() as u64,
+            virtual_bytes: field(23)?,
+            threads: field(20)?,
+        })
+    }
+}
+
+/// The number of open file descriptors. Before Linux 6.2, this takes time in proportion to it.
+pub(crate) fn open_file_count() -> Option<u64> {
+    match std::fs::metadata("/proc/self/fd").ok()?.len() {
+        0 => Some(std::fs::read_dir("/proc/self/fd").ok()?.count() as u64),
+        count => Some(count),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -58,26 +58,25 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
     let loaded = config::load(args.config.as_deref(), &args.set, dir)?;
     let logging = logging::init(&loaded.config.log);
     logging.map_err(|error| Failure::internal(error.to_string()))?;
-    let LoadedConfig {
-        config, warnings, ..
-    } = loaded;
-    output.configuration_warnings(&warnings);
+    let config = &loaded.config;
+    output.configuration_warnings(&loaded.warnings);
     // Fail on bad certificates or keys now, before a cluster is formed or joined.
-    mqtt::check_files(&config)?;
-    access_file::check(&config)?;
+    mqtt::check_files(config)?;
+    access_file::check(config)?;
     set_private_umask();
     process::pin_malloc_thresholds();
     let open_files = process::raise_open_file_limit();
     tracing::debug!(?open_files, "open file limit set");
     let runtime = process::build_runtime(tokio::runtime::Builder::new_multi_thread())?;
-    let result = runtime.block_on(serve(config, args.until_stdin_closes));
+    let result = runtime.block_on(serve(&loaded, args.until_stdin_closes));
     // Do not wait for blocking work, such as a read of stdin, which cannot be cancelled.
     runtime.shutdown_background();
     Ok(result?)
 }
 
 /// Locks the data directory, starts all components and stops them again on exit.
-async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> {
+async fn serve(loaded: &LoadedConfig, until_stdin_closes: bool) -> Result<(), Problem> {
+    let config = loaded.config.clone();
     let mut signals = StopSignals::new()?;
     let admin_tls = load_admin_tls(&config)?;
     let dir = DataDir::open(&config.node.data_dir)
@@ -120,14 +119,15 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     if let Some(discovery) = &discovery {
         tokio::spawn(Arc::clone(discovery).track_membership(cluster.clone()));
     }
-    let local_node = Arc::new(LocalNode {
-        cluster: cluster.clone(),
-        config: config.clone(),
-        broker: metrics.clone(),
-        discovery: discovery.clone(),
-    });
+    let local_node = Arc::new(LocalNode::new(
+        cluster.clone(),
+        loaded,
+        metrics.clone(),
+        discovery.clone(),
+    ));
     let access_file = tokio::spawn(access_file::watch(Arc::clone(&local_node)));
-    let service = admin::service(local_node);
+    let service = admin::service(Arc::clone(&local_node));
+    let stats = tokio::spawn(admin::collect_stats(local_node));
     let (stop_admin, admin_stopping) = watch::channel(false);
     if let Some(tls) = admin_tls.clone() {
         tokio::spawn(tls.reload_on_change(config.cluster.timing.values().file_reload));
@@ -179,6 +179,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     };
     tracing::info!("node stopping");
     access_file.abort();
+    stats.abort();
     if !mqtt.is_finished() {
         stop_mqtt.send_replace(true);
         // Cut the drain short after a fatal error: this node can commit nothing more, and other

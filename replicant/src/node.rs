@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
@@ -15,7 +15,7 @@ use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
-use quorate_transport::{PeerDirectory, RefusalLog, Transport};
+use quorate_transport::{PeerDirectory, RefusalLog, Serve, Transport};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -105,6 +105,7 @@ impl Replicant {
                 proposer.clone(),
             )),
             services: Arc::new(Services {
+                admin_handler: OnceLock::new(),
                 settings: settings.clone(),
                 identity: identity.clone(),
                 view: view.clone(),
@@ -233,11 +234,17 @@ impl Replicant {
         request: ControlRequest,
     ) -> Result<ControlResponse, String> {
         if node == self.identity.origin().node {
-            return Ok(self.services.handle_control(request).await);
+            return Ok(self.services.handle_control(&request));
         }
         self.upstream
             .call_control(node, request, CALL_TIMEOUT)
             .await
+    }
+
+    /// Sets the handler of other nodes' admin queries, unless there is one. Until then, they get an
+    /// empty response.
+    pub fn set_admin_handler(&self, handler: Arc<dyn Serve>) {
+        let _ = self.services.admin_handler.set(handler);
     }
 
     /// The number of Raft entries by which this node trails its upstream core.

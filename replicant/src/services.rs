@@ -1,6 +1,6 @@
 //! Serves the RPCs and streams that other nodes send to a replicant.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -17,8 +17,8 @@ use crate::settings::ReplicantSettings;
 use crate::status::Status;
 use crate::view::View;
 
-#[derive(Clone)]
 pub(crate) struct Services {
+    pub(crate) admin_handler: OnceLock<Arc<dyn Serve>>,
     pub(crate) settings: Arc<ReplicantSettings>,
     pub(crate) identity: Arc<IdentityStore>,
     pub(crate) view: Arc<View>,
@@ -62,17 +62,10 @@ impl Services {
         }
     }
 
-    /// Serves the management requests that a replicant supports: its status report and the details
-    /// of its clients.
-    pub(crate) async fn handle_control(&self, request: ControlRequest) -> ControlResponse {
+    /// The only management request that a replicant serves is its status report.
+    pub(crate) fn handle_control(&self, request: &ControlRequest) -> ControlResponse {
         match request {
             ControlRequest::Report => ControlResponse::Report(self.report()),
-            ControlRequest::DescribeClients { clients } => ControlResponse::ClientDetails(
-                self.settings
-                    .forward_handler
-                    .describe_clients(clients)
-                    .await,
-            ),
             _ => cores_only(),
         }
     }
@@ -85,21 +78,22 @@ fn cores_only() -> ControlResponse {
 }
 
 impl Serve for Services {
-    fn serve(&self, _: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
-        let services = self.clone();
-        async move {
-            let response = match (service, ControlRequest::decode(&request)) {
-                (Service::Control, Ok(request)) => services.handle_control(request).await,
-                (Service::Control, Err(error)) => {
-                    ControlResponse::Refused(ControlRefusal::Malformed {
-                        detail: error.to_string(),
-                    })
+    fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
+        let response = match service {
+            Service::Admin => match self.admin_handler.get() {
+                Some(handler) => return handler.serve(caller, service, request),
+                None => Vec::new(),
+            },
+            Service::Control => match ControlRequest::decode(&request) {
+                Ok(request) => self.handle_control(&request).encode(),
+                Err(error) => {
+                    let detail = error.to_string();
+                    ControlResponse::Refused(ControlRefusal::Malformed { detail }).encode()
                 }
-                _ => cores_only(),
-            };
-            Bytes::from(response.encode())
-        }
-        .boxed()
+            },
+            _ => cores_only().encode(),
+        };
+        std::future::ready(Bytes::from(response)).boxed()
     }
 
     fn receive(

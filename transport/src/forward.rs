@@ -6,8 +6,6 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::ids::Origin;
-use quorate_model::protocol::control::ClientReport;
-use quorate_model::session::client_id::ClientId;
 
 use crate::endpoint::Transport;
 use crate::rpc::one_way::OneWayReceiver;
@@ -35,9 +33,6 @@ pub trait ForwardHandler: Send + Sync + 'static {
         route: StreamRoute,
         stream: OneWayReceiver,
     ) -> BoxFuture<'static, ()>;
-
-    /// Returns the state of each of `clients` that this node serves.
-    fn describe_clients(&self, clients: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>>;
 }
 
 /// Passes an incoming stream, direct or relayed, to `handler` together with its original sender.
@@ -61,7 +56,7 @@ pub async fn dispatch_forwarded(
     }
 }
 
-/// A handler that drops incoming streams and reports no clients.
+/// A handler that drops incoming streams .
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoForwarding;
 
@@ -70,9 +65,5 @@ impl ForwardHandler for NoForwarding {
 
     fn receive(&self, _: Origin, _: StreamRoute, _: OneWayReceiver) -> BoxFuture<'static, ()> {
         std::future::ready(()).boxed()
-    }
-
-    fn describe_clients(&self, _: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>> {
-        std::future::ready(Vec::new()).boxed()
     }
 }

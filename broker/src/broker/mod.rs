@@ -1,6 +1,7 @@
 //! The handle to a running broker: binds the listeners, starts the reactor threads, reloads
 //! certificates, and shuts down gracefully.
 
+mod admin;
 mod monitor;
 mod stepped;
 
@@ -11,6 +12,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+pub use admin::{BrokerAdmin, ClientReport, SubscriptionReport};
 use mio::net::TcpListener;
 use mio::{Poll, Waker};
 pub use monitor::Monitor;
@@ -192,6 +194,10 @@ impl Broker {
 
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.shared.metrics
+    }
+
+    pub fn admin(&self) -> BrokerAdmin {
+        BrokerAdmin(Arc::clone(&self.shared))
     }
 
     /// Returns a monitor for this broker. Use only one at a time.

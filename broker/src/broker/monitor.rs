@@ -78,6 +78,7 @@ impl Monitor {
     /// suspended. `memory` is `None` if the node has no memory limit.
     pub fn tick(&mut self, elapsed: Duration, memory: Option<MemoryUsage>) {
         self.shared.metrics.health.set_memory(memory);
+        self.shared.tracer.expire(self.shared.clock.now());
         let mut conditions = Vec::new();
         self.probe_reactors(elapsed, &mut conditions);
         self.check_log(elapsed, &mut conditions);

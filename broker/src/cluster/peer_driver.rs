@@ -186,10 +186,12 @@ async fn send_via_relay(
             }
         }
     };
+    sender.set_relayed(true);
     tokio::select! {
         () = send_frames(inner, sender, stream) => {}
         () = direct_route_restored => {}
     }
+    sender.set_relayed(false);
 }
 
 /// Writes frames to `stream` until the connection is lost or the link is closed.

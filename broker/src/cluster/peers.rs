@@ -16,8 +16,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
-use quorate_model::protocol::control::ClientReport;
-use quorate_model::session::client_id::ClientId;
+
 use quorate_model::state::notice::Notice;
 use quorate_model::state::view::ClusterView;
 use quorate_transport::{ForwardHandler, OneWayReceiver, StreamRoute, Transport};
@@ -30,7 +29,7 @@ use super::lease::ServingLease;
 use super::peer_driver;
 use crate::control_plane::ControlPlane;
 use crate::mailbox::{Mailboxes, ReactorEvent};
-use crate::peers::{BatchKey, PeerEvents, PeerReceiver, PeerSender};
+use crate::peers::{BatchKey, LinkFault, PeerEvents, PeerReceiver, PeerSender};
 
 /// How long to wait for the reactors to handle takeovers. The wait is limited because a reactor
 /// that is shutting down never handles them.
@@ -231,6 +230,14 @@ impl Peers {
         self.inner.sender(node)
     }
 
+    pub(crate) fn degraded_links(&self) -> Vec<(NodeId, LinkFault)> {
+        let senders = self.inner.senders.read();
+        senders
+            .iter()
+            .filter_map(|(node, sender)| Some((*node, sender.fault()?)))
+            .collect()
+    }
+
     /// Returns whether the peers have acknowledged all batches queued for them.
     pub(crate) fn is_flushed(&self) -> bool {
         let senders = self.inner.senders.read();
@@ -392,33 +399,6 @@ impl ForwardHandler for Peers {
             sender.mark_suspect();
         }
         peer_driver::receive_loop(Arc::clone(&self.inner), from, stream).boxed()
-    }
-
-    fn describe_clients(&self, clients: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>> {
-        let (reply, mut replies) = mpsc::channel(clients.len().max(1));
-        if let Some(broker) = self.inner.broker() {
-            // Include the topic filters only if a single client is requested.
-            let detailed = clients.len() == 1;
-            for client in clients {
-                broker
-                    .mailboxes
-                    .for_client(&client)
-                    .push(ReactorEvent::Describe {
-                        client,
-                        detailed,
-                        reply: reply.clone(),
-                    });
-            }
-        }
-        drop(reply);
-        async move {
-            let mut reports = Vec::new();
-            while let Some(report) = replies.recv().await {
-                reports.push(report);
-            }
-            reports
-        }
-        .boxed()
     }
 }
 

@@ -29,6 +29,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{ConnectParams, DisconnectReason, Session};
 
+use super::handshake::trace_refusal;
 use crate::connection::{Connection, Connections, PendingConnect, Phase};
 use crate::ids::{ConnectionKey, SessionKey};
 use crate::ownership::{
@@ -36,11 +37,13 @@ use crate::ownership::{
 };
 use crate::persistent::LogReader;
 use crate::proposals::Continuation;
+use crate::session::trace_packet;
 use crate::session::{PersistentSession, Sessions, awaiting_pubrel, received_qos2_positions};
 use crate::shared::Shared;
+use crate::trace::TraceKind;
 use crate::turn::{Effect, FILTER_WORK, Timer, Turn};
 use crate::util::handler;
-use crate::{authorization, delivery, publish, subscribe};
+use crate::{authorization, delivery, presence, publish, subscribe};
 
 /// How long a CONNECT waits for a handover: long enough for a silent node to be marked down, even
 /// if the leader changes meanwhile.
@@ -123,6 +126,7 @@ impl ClaimHandler<'_> {
         } else {
             return self.sessions[self.sessions.find(&pending.params.client_id)?].connection;
         };
+        trace_refusal(self.shared, &pending.params.client_id, &reason);
         let version = pending.params.negotiated.version;
         self.connections.refuse(key, version, reason, self.turn);
         None
@@ -648,8 +652,10 @@ impl ClaimHandler<'_> {
             connect_seq,
             identity,
             final_auth_data,
+            received_at,
             ..
         } = *pending;
+        let clean_start = params.clean_start;
         let (client, has_will) = (params.client_id.clone(), params.will.is_some());
         let account = identity.user().map(|user| self.shared.quotas.account(user));
         let expires = identity.expires(&self.shared.clock);
@@ -659,8 +665,11 @@ impl ClaimHandler<'_> {
             .is_some_and(|previous| previous.will.delay_s == 0 || !session_present);
         let limits = &self.shared.limits;
         let connack = params.connack(session_present, final_auth_data.as_deref(), limits);
-        self.connections
-            .send(key, &params.negotiated, &Packet::ConnAck(connack));
+        let connack = Packet::ConnAck(connack);
+        trace_packet(&self.shared.tracer, TraceKind::Sent, &client, &connack);
+        self.connections.send(key, &params.negotiated, &connack);
+        let latency = self.shared.clock.precise_now().since(received_at);
+        self.shared.metrics.connect_latency.observe(latency, 1);
         let session = match resumed_session {
             Some(session) => {
                 // `attach` returns the previous connection's will if it is due. The copy that came
@@ -689,6 +698,7 @@ impl ClaimHandler<'_> {
         entry.connect_seq = connect_seq;
         entry.filters.charge_to(account);
         entry.access.set_expires(expires);
+        presence::on_connected(entry, clean_start, self.shared, self.turn);
         if let Some(session_grant) = session_grant {
             self.restore_session(session, session_grant);
         }
@@ -768,11 +778,17 @@ impl ClaimHandler<'_> {
     }
 
     fn refuse_user_mismatch(&mut self, key: ConnectionKey, pending: &PendingConnect) {
+        trace_refusal(
+            self.shared,
+            &pending.params.client_id,
+            &"the client ID belongs to another user",
+        );
         tracing::debug!("connect refused: session belongs to another user");
         self.refuse(key, pending, ReasonCode::NotAuthorized);
     }
 
     fn refuse(&mut self, key: ConnectionKey, pending: &PendingConnect, reason: ReasonCode) {
+        trace_refusal(self.shared, &pending.params.client_id, &reason);
         let version = pending.params.negotiated.version;
         self.connections.refuse(key, version, reason, self.turn);
     }

@@ -6,6 +6,7 @@
 //! other packets continue to flow.
 
 use std::borrow::Cow;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -27,8 +28,9 @@ use crate::connection::{
 };
 use crate::ids::{ConnectionKey, SessionKey};
 use crate::mailbox::ReactorEvent;
-use crate::session::Sessions;
+use crate::session::{Sessions, trace_packet};
 use crate::shared::Shared;
+use crate::trace::{Subject, TraceKind};
 use crate::turn::{Effect, Timer, Turn};
 use crate::util::random_bytes;
 
@@ -67,12 +69,36 @@ impl HandshakeHandler<'_> {
     }
 
     fn on_connect(&mut self, key: ConnectionKey, connect: &Connect<'_>, bytes: usize) {
+        // The client ID is validated later; this copy is only for traces.
+        let traced_client = self
+            .shared
+            .tracer
+            .is_active()
+            .then(|| ClientId::new(connect.client_id).ok())
+            .flatten();
+        if let Some(client) = &traced_client {
+            trace_packet(
+                &self.shared.tracer,
+                TraceKind::Received,
+                client,
+                &Packet::Connect(connect.clone()),
+            );
+        }
+        let refuse = |handler: &mut Self, reason: ReasonCode| {
+            if let Some(client) = &traced_client {
+                trace_refusal(handler.shared, client, &reason);
+            }
+            handler.refuse(key, connect.version, reason);
+        };
         let max_packet_bytes = connect.maximum_packet_size.map_or(u32::MAX, Into::into);
         if max_packet_bytes < MIN_CONNACK_BYTES {
             tracing::debug!(
                 max_packet_bytes,
                 "connect refused: maximum packet size is too small for a CONNACK"
             );
+            if let Some(client) = &traced_client {
+                trace_refusal(self.shared, client, &ReasonCode::PacketTooLarge);
+            }
             self.connections.close(key, self.turn);
             return;
         }
@@ -93,10 +119,10 @@ impl HandshakeHandler<'_> {
         }
         if self.turn.is_fenced() {
             // This node's lease may have expired, so it cannot own clients. Another node can.
-            return self.refuse(key, connect.version, ReasonCode::ServerUnavailable);
+            return refuse(self, ReasonCode::ServerUnavailable);
         }
         if self.shared.metrics.health.is_refusing() {
-            return self.refuse(key, connect.version, ReasonCode::ServerBusy);
+            return refuse(self, ReasonCode::ServerBusy);
         }
         let identity = self
             .connections
@@ -109,12 +135,12 @@ impl HandshakeHandler<'_> {
             // The user is not known yet, so the claim checks the bans again.
             Ok(params) if is_banned(shared, &params.client_id, None, address) => {
                 tracing::debug!("connect refused: client is banned");
-                self.refuse(key, connect.version, ReasonCode::Banned);
+                refuse(self, ReasonCode::Banned);
             }
             Ok(params) => self.authenticate(key, params, connect, bytes),
             Err(refusal) => {
                 tracing::debug!(%refusal, "connect refused: negotiation failed");
-                self.refuse(key, connect.version, refusal.reason());
+                refuse(self, refusal.reason());
             }
         }
     }
@@ -137,7 +163,12 @@ impl HandshakeHandler<'_> {
         let listener = usize::from(identity.listener);
         self.handshakes.connect_count += 1;
         let connect_seq = self.handshakes.connect_count;
-        let mut pending = Box::new(PendingConnect::new(params, identity, connect_seq, deadline));
+        let mut pending = Box::new(PendingConnect::new(
+            params,
+            identity,
+            connect_seq,
+            (self.turn.polled_at(), deadline),
+        ));
         // Exclude the user name and the password from the login budget: the authenticator's queues
         // already count them against their own memory limit.
         let credentials =
@@ -227,6 +258,7 @@ impl HandshakeHandler<'_> {
             Err(refusal) => {
                 let (client, address) = (&pending.params.client_id, pending.identity.address);
                 tracing::debug!(?client, %address, %refusal, "connect refused: login failed");
+                trace_refusal(self.shared, client, &refusal);
                 let reason = report_refusal(self.shared, refusal);
                 self.refuse(key, pending.params.negotiated.version, reason);
             }
@@ -442,6 +474,14 @@ fn begin_exchange(shared: &Shared, listener: usize, method: &str, data: &[u8]) -
     cluster.map_or(Step::Refused(Refusal::Busy), |cluster| {
         scram::begin(data, &nonce(), cluster, &policy)
     })
+}
+
+pub(super) fn trace_refusal(shared: &Shared, client: &ClientId, reason: &dyn Display) {
+    shared
+        .tracer
+        .record(TraceKind::Refused, Subject::client(client), || {
+            reason.to_string()
+        });
 }
 
 /// Counts the refusal, and returns the reason code for the client.

@@ -206,6 +206,8 @@ pub(crate) struct OutputPool {
         reason = "connections take and return the boxes without reallocating"
     )]
     outputs: Vec<Box<Output>>,
+    /// Packets written to any output since the count was last taken.
+    pub(super) packets: u64,
 }
 
 impl OutputPool {
@@ -231,7 +233,9 @@ pub(crate) struct ConnectionOutbox<'a> {
 }
 
 impl ConnectionOutbox<'_> {
+    /// Returns the output for one more packet.
     fn output(&mut self) -> &mut Output {
+        self.pool.packets += 1;
         self.output.get_or_insert_with(|| self.pool.take())
     }
 }

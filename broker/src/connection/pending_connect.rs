@@ -14,6 +14,7 @@ use quorate_mqtt::session::ConnectParams;
 use quorate_mqtt::time::MonotonicTime;
 
 use super::Identity;
+use crate::util::PreciseTime;
 
 /// A CONNECT up to this size is never charged, so large ones cannot lock out ordinary clients.
 const FREE_CONNECT_BYTES: usize = 4 * 1024;
@@ -51,6 +52,7 @@ pub(crate) struct PendingConnect {
     pub(crate) params: ConnectParams,
     /// Increases with each CONNECT. For the same client ID, the higher number takes over.
     pub(crate) connect_seq: u64,
+    pub(crate) received_at: PreciseTime,
     /// Authentication and the claim must finish by this time.
     pub(crate) deadline: MonotonicTime,
     /// Anonymous until authentication has finished.
@@ -88,11 +90,12 @@ impl PendingConnect {
         params: ConnectParams,
         identity: Identity,
         connect_seq: u64,
-        deadline: MonotonicTime,
+        (received_at, deadline): (PreciseTime, MonotonicTime),
     ) -> Self {
         Self {
             params,
             connect_seq,
+            received_at,
             deadline,
             identity,
             charge: None,

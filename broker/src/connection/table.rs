@@ -566,7 +566,10 @@ impl Connections {
             return None;
         }
         let filled = match connection.socket.read(&mut raw[start..end]) {
-            Ok(bytes_read @ 1..) => start + bytes_read,
+            Ok(bytes_read @ 1..) => {
+                turn.counters().bytes_received += bytes_read as u64;
+                start + bytes_read
+            }
             Err(error) if is_transient(&error) => return None,
             _ => {
                 turn.emit(Effect::Abort(key));
@@ -1025,9 +1028,8 @@ impl Connections {
     pub(crate) fn write(&mut self, key: ConnectionKey, turn: &mut Turn) -> Option<Written> {
         let connection = lookup(&mut self.slots, key)?;
         connection.is_dirty = false;
-        let pending_before = connection
-            .may_have_unread
-            .then(|| connection.pending_bytes());
+        let pending_bytes = connection.pending_bytes();
+        let pending_before = connection.may_have_unread.then_some(pending_bytes);
         let status = match (&mut connection.layers, connection.output.as_deref_mut()) {
             _ if connection.has_failed => None,
             (Some(layers), output) => layers.write(output, &mut connection.socket).ok(),
@@ -1038,6 +1040,9 @@ impl Connections {
             self.on_socket_error(key, turn);
             return None;
         };
+        let counters = turn.counters();
+        counters.bytes_sent += pending_bytes.saturating_sub(connection.pending_bytes()) as u64;
+        counters.packets_sent += mem::take(&mut self.outputs.packets);
         if let Some(output) = connection.output.take_if(|output| output.is_empty()) {
             self.outputs.recycle(output);
         }

@@ -32,6 +32,7 @@ use crate::routing::{
 };
 use crate::session::{LogStamp, Loss, Sessions, Target};
 use crate::shared::Shared;
+use crate::trace::{Subject, TraceKind};
 use crate::turn::{Effect, Turn};
 
 /// Limits how many members of a shared-subscription group are tried for one message. If all their
@@ -138,6 +139,14 @@ impl DeliveryHandler<'_> {
         let mut recipients = mem::take(&mut self.delivery.recipients);
         self.deliver_all(message, &mut recipients);
         self.delivery.recipients = recipients;
+    }
+
+    /// Delivers a message that is not forwarded to other nodes.
+    pub(crate) fn deliver_locally(&mut self, message: &MessageRef<'_>) {
+        let groups = GroupSelection::AllExcept(&[]);
+        self.delivery
+            .route(&self.shared.router.read(), message, groups, self.sessions);
+        self.deliver_routed(message);
     }
 
     /// Delivers a message from another reactor to this reactor's subscribers. Groups are skipped,
@@ -385,7 +394,9 @@ impl DeliveryHandler<'_> {
                 self.sessions
                     .notify(session, Input::Writable, self.connections, self.turn);
             }
-            return DeliveryOutcome::Dropped(DropReason::NotAuthorized);
+            let outcome = DeliveryOutcome::Dropped(DropReason::NotAuthorized);
+            self.trace(session, message, outcome);
+            return outcome;
         }
         // A target has extra IDs if several of the session's subscriptions match. Gather all IDs in
         // one slice.
@@ -425,6 +436,9 @@ impl DeliveryHandler<'_> {
         if matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Queued) {
             self.turn.counters().delivered += 1;
         }
+        if outcome != DeliveryOutcome::Sent {
+            self.trace(session, message, outcome);
+        }
         if evicted > 0 {
             self.sessions.record_loss(session, Loss::QueueFull, evicted);
         }
@@ -443,12 +457,42 @@ impl DeliveryHandler<'_> {
         outcome
     }
 
+    /// Traces a delivery that sent no packet.
+    fn trace(&self, session: SessionKey, message: &MessageRef<'_>, outcome: DeliveryOutcome) {
+        if !self.shared.tracer.is_active() {
+            return;
+        }
+        let entry = &self.sessions[session];
+        let (kind, detail) = match (outcome, entry.connection) {
+            (DeliveryOutcome::Sent | DeliveryOutcome::Duplicate, _) => return,
+            (DeliveryOutcome::Dropped(reason), _) => (
+                TraceKind::Dropped,
+                Loss::from_drop(reason).map_or("offline", Loss::name),
+            ),
+            (DeliveryOutcome::Queued | DeliveryOutcome::Deferred, None) => {
+                (TraceKind::Queued, "the client is offline")
+            }
+            (DeliveryOutcome::Queued, Some(_)) => (
+                TraceKind::Queued,
+                "the client has yet to read or acknowledge earlier messages",
+            ),
+            (DeliveryOutcome::Deferred, Some(_)) => (
+                TraceKind::Queued,
+                "the queue is full; kept in the message log",
+            ),
+        };
+        let subject = Subject::message(Some(entry.session.client_id()), message);
+        self.shared
+            .tracer
+            .record(kind, subject, || detail.to_owned());
+    }
+
     #[inline]
     pub(crate) fn count_dropped(&mut self, session: SessionKey, outcome: DeliveryOutcome) {
         if let DeliveryOutcome::Dropped(reason) = outcome
             && let Some(loss) = Loss::from_drop(reason)
         {
-            self.sessions.record_loss(session, loss, 1);
+            self.sessions.count_loss(session, loss);
         }
     }
 }

@@ -46,6 +46,7 @@ use crate::proposals::ForwardedTo;
 use crate::routing::{GroupSelection, RedispatchReason, Router};
 use crate::session::{Sessions, Target};
 use crate::shared::Shared;
+use crate::trace::{Subject, TraceKind};
 use crate::turn::{Effect, Turn};
 use crate::util::{content_hash, handler};
 
@@ -210,6 +211,10 @@ impl ForwardHandler<'_> {
             if drops_qos0 && message.meta.qos == QoS::AtMostOnce && ack_id.is_none() {
                 let not_forwarded = &self.shared.metrics.not_forwarded;
                 not_forwarded.fetch_add(1, Ordering::Relaxed);
+                let subject = Subject::message(None, message);
+                self.shared.tracer.record(TraceKind::Dropped, subject, || {
+                    format!("not forwarded: the link to node {node} is congested")
+                });
                 continue;
             }
             self.turn.counters().forwarded += 1;

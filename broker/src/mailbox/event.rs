@@ -1,26 +1,27 @@
 //! The events that other threads send to a reactor.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quorate_auth::Verdict;
 use quorate_model::ids::Revision;
 use quorate_model::message_log::{Assignment, MessageBatch};
-use quorate_model::protocol::control::ClientReport;
-use quorate_model::session::client_id::ClientId;
+
 use quorate_model::state::notice::Notice;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::{Message, SessionNumber};
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::GroupNumber;
 use quorate_mqtt::time::MonotonicTime;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
-use crate::connection::{Connection, Socket};
+use crate::connection::{Connection, Connections, Socket};
 use crate::ids::{ConnectionKey, PendingAckId};
 use crate::message_log::{LogWaiter, TailBatch};
 use crate::peers::{ReceivedBatch, UnackedBatch};
 use crate::proposals::{ProposalResult, ResyncGuard};
-use crate::session::Target;
+use crate::session::{Sessions, Target};
 
 #[derive(Debug)]
 pub(crate) enum ReactorEvent {
@@ -92,14 +93,12 @@ pub(crate) enum ReactorEvent {
     Notice(Notice, Option<mpsc::Sender<()>>),
     /// A node may have gone down, so CONNECTs that wait for it to hand over a client can proceed.
     MembersChanged,
-    /// An admin request for the state of a client.
-    Describe {
-        client: ClientId,
-        /// Whether to include the client's topic filters.
-        detailed: bool,
-        /// Has capacity for the report, so sending never blocks.
-        reply: mpsc::Sender<ClientReport>,
-    },
+    /// A query of the admin API.
+    Inspect(Inspection),
+    /// A message from the admin API.
+    Publish(PublishRequest),
+    /// Changed statistics under `$SYS/broker/`, for this node's subscribers only.
+    Statistics(Vec<Arc<Message>>),
     /// Users, rules or bans have changed.
     AccessChanged,
     /// Register all of this reactor's clients and their topic filters with the cluster again, for
@@ -133,6 +132,26 @@ pub(crate) struct GroupResponse {
     pub(crate) is_poll: bool,
     /// `None` if the request failed.
     pub(crate) assignment: Option<Assignment>,
+}
+
+type Inspect = dyn FnOnce(&Sessions, &Connections) + Send;
+
+/// A function that reads a reactor's tables.
+pub(crate) struct Inspection(pub(crate) Box<Inspect>);
+
+impl fmt::Debug for Inspection {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Inspection")
+    }
+}
+
+/// Receives whether the message had subscribers, or why it was refused.
+pub(crate) type PublishReply = oneshot::Sender<Result<bool, ReasonCode>>;
+
+#[derive(Debug)]
+pub(crate) struct PublishRequest {
+    pub(crate) message: Arc<Message>,
+    pub(crate) reply: PublishReply,
 }
 
 /// A message handed from one reactor to another for delivery.

@@ -10,7 +10,10 @@ use std::hash::BuildHasher;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-pub(crate) use event::{AcceptedSocket, Dispatch, GroupResponse, ReactorEvent, Recipient};
+pub(crate) use event::{
+    AcceptedSocket, Dispatch, GroupResponse, Inspection, PublishReply, PublishRequest,
+    ReactorEvent, Recipient,
+};
 use foldhash::fast::FixedState;
 use mio::Waker;
 use parking_lot::Mutex;

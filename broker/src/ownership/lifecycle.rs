@@ -21,7 +21,7 @@ use crate::proposals::{Continuation, release_cost};
 use crate::session::Sessions;
 use crate::shared::Shared;
 use crate::turn::{Effect, FILTER_WORK, Turn};
-use crate::{delivery, subscribe};
+use crate::{delivery, presence, subscribe};
 
 pub(crate) struct LifecycleHandler<'a> {
     pub(crate) shared: &'a Shared,
@@ -112,6 +112,7 @@ impl LifecycleHandler<'_> {
         let (handle, entry) = (self.sessions.handle(session), &mut self.sessions[session]);
         delivery::set_connection(self.shared, self.turn.addr(session), entry, None);
         entry.reauthentication = None;
+        presence::on_disconnected(entry, self.shared, self.turn);
         self.drive(session, Input::Closed);
         if self.sessions.contains(handle) {
             // The session outlives the connection, so schedule its next timeout, such as expiry.
@@ -144,7 +145,14 @@ impl LifecycleHandler<'_> {
             if entry.session.next_timeout() > self.turn.now() {
                 return self.sessions.arm_timer(session, self.turn);
             }
+            let is_offline = entry.connection.is_none();
             self.drive(session, Input::Tick);
+            if is_offline && !self.sessions.contains(handle) {
+                self.shared
+                    .metrics
+                    .expired_sessions
+                    .fetch_add(1, Ordering::Relaxed);
+            }
         }
     }
 

@@ -35,9 +35,9 @@ use crate::persistent::LogReader;
 use crate::proposals::{Continuation, DueWill, Reclaim, ResyncGuard};
 use crate::session::Sessions;
 use crate::shared::Shared;
-use crate::subscribe;
 use crate::turn::{Effect, Timer, Turn};
 use crate::util::handler;
+use crate::{presence, subscribe};
 
 #[derive(Debug, Default)]
 pub(crate) struct Ownership {
@@ -329,6 +329,8 @@ impl OwnershipHandler<'_> {
             // that it may have missed messages.
             let reason = DisconnectReason::new(ReasonCode::UseAnotherServer);
             self.lifecycle_handler().disconnect(session, reason);
+        } else if entry.connection.is_some() {
+            presence::announce_connected(entry, false, self.shared, self.turn);
         }
     }
 

@@ -25,4 +25,5 @@ pub(crate) use batch::{
     read_entries_while, split_revision,
 };
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};
+pub use sender::LinkFault;
 pub(crate) use sender::{Load, PeerEvents, PeerSender, Queued, TICK_INTERVAL, UnackedBatch};

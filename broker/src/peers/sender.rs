@@ -55,6 +55,15 @@ pub(crate) enum Load {
     Full,
 }
 
+/// Why a link needs an operator's attention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkFault {
+    /// The peer is reachable only through a core.
+    Relayed,
+    /// The peer is not acknowledging batches.
+    Stalled,
+}
+
 /// The result of queueing a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Queued {
@@ -121,6 +130,8 @@ struct State {
     /// This node failed to reach the peer directly, and the peer has sent no ack since. Unlike
     /// `is_suspect`, this affects the `Load`.
     is_unreachable: bool,
+    /// The link currently runs through a core.
+    is_relayed: bool,
     /// Whether any lane is stalled.
     is_stalled: bool,
     hint_record: HintRecord,
@@ -394,6 +405,18 @@ impl PeerSender {
     /// Returns whether the peer has acknowledged all batches.
     pub(crate) fn is_empty(&self) -> bool {
         self.state.lock().bytes == 0
+    }
+
+    pub(crate) fn set_relayed(&self, is_relayed: bool) {
+        self.state.lock().is_relayed = is_relayed;
+    }
+
+    pub(crate) fn fault(&self) -> Option<LinkFault> {
+        let state = self.state.lock();
+        match state.is_stalled {
+            true => Some(LinkFault::Stalled),
+            false => state.is_relayed.then_some(LinkFault::Relayed),
+        }
     }
 
     pub(crate) fn is_closed(&self) -> bool {

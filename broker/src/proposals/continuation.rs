@@ -14,6 +14,7 @@ use quorate_mqtt::session::AckToken;
 use tokio::sync::mpsc;
 
 use crate::ids::{ConnectionKey, PendingAckId, SessionHandle};
+use crate::util::PreciseTime;
 
 /// Held by each unfinished step of a resync. Nothing is sent on the channel: the task that
 /// requested the resync waits for it to close, which happens when all clones are dropped.
@@ -68,8 +69,8 @@ pub(crate) enum Continuation {
         append_slot: Option<AppendSlot>,
         /// Present if the publisher waits for an acknowledgement.
         publisher: Option<Publisher>,
-        /// Present if the message is a will.
-        will_ack: Option<PendingAckId>,
+        /// Present if the message has no session to acknowledge it to, such as a will.
+        detached_ack: Option<PendingAckId>,
         /// `None` if there are no other nodes.
         forwarded_to: Option<Box<ForwardedTo>>,
     },
@@ -157,6 +158,7 @@ pub(crate) struct Publisher {
     pub(crate) is_matched: bool,
     /// Present if other nodes must also acknowledge the message.
     pub(crate) pending_ack: Option<PendingAckId>,
+    pub(crate) received_at: PreciseTime,
 }
 
 /// The outcome of one proposed command.

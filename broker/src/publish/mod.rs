@@ -9,10 +9,10 @@
 //! Every temporary failure is reported to the session as Server Busy, which makes it close the
 //! connection without an ack, so that the client retransmits. See ADR 0057.
 
+mod detached;
 mod pending_acks;
 mod plan;
 mod release;
-mod will;
 
 use std::mem;
 use std::sync::atomic::Ordering;
@@ -39,6 +39,7 @@ use crate::connection::Connections;
 use crate::delivery::{DeliveryHandler, LocalDelivery};
 use crate::forwarding::{ForwardHandler, Forwarder};
 use crate::ids::{PendingAckId, SessionHandle, SessionKey};
+use crate::mailbox::PublishReply;
 use crate::message_log::LogWaiter;
 use crate::peers::Transmission;
 use crate::persistent::{AppendHandler, Appender, LogReader};
@@ -47,6 +48,7 @@ use crate::retained;
 use crate::routing::{GroupSelection, Router};
 use crate::session::Sessions;
 use crate::shared::Shared;
+use crate::trace::{Subject, TraceKind};
 use crate::turn::{Effect, Turn};
 use crate::util::handler;
 
@@ -55,14 +57,20 @@ pub(crate) struct Publishes {
     pending_acks: PendingAcks<Waiter>,
     /// Reused for the encoded MQTT 5 properties of each PUBLISH.
     properties: Vec<u8>,
+    unconfirmed_events: usize,
 }
 
-/// A packet whose response waits for confirmations, or a will whose removal does.
+/// A packet whose response waits for confirmations, or a detached message.
 #[derive(Debug)]
 enum Waiter {
     Publish(Publisher),
     Release(SessionHandle, PacketId),
     Will(Box<WillId>),
+    Event,
+    Request {
+        reply: PublishReply,
+        is_matched: bool,
+    },
 }
 
 impl Publishes {
@@ -70,6 +78,7 @@ impl Publishes {
         Self {
             pending_acks: PendingAcks::new(),
             properties: Vec::new(),
+            unconfirmed_events: 0,
         }
     }
 
@@ -110,8 +119,10 @@ struct Origin {
     has_dup_flag: bool,
     /// Identifies a persistent session's QoS 2 message, so that nodes can discard a second copy.
     transmission: Option<Transmission>,
-    /// Collects the confirmations of a will, which has no `publisher`.
-    will_ack: Option<PendingAckId>,
+    /// Collects the confirmations of a detached message, which has no `publisher`.
+    detached_ack: Option<PendingAckId>,
+    /// The message comes from the admin API, and can therefore be refused.
+    is_request: bool,
 }
 
 pub(crate) struct PublishHandler<'a> {
@@ -157,6 +168,9 @@ impl PublishHandler<'_> {
             &inbound.publish,
             inbound.topic(),
         );
+        authorization::trace(self.shared, entry, ("publish", topic), |rules, client| {
+            rules.publish(client, topic, publish.qos, publish.retain)
+        });
         let client = entry.session.client_id();
         let is_authorized = entry
             .access
@@ -185,7 +199,8 @@ impl PublishHandler<'_> {
             is_delivered: inbound.already_delivered,
             has_dup_flag: publish.duplicate,
             transmission: self.transmission(session, inbound),
-            will_ack: None,
+            detached_ack: None,
+            is_request: false,
         };
         self.publish(&message, &origin, None);
         self.publishes.properties = properties;
@@ -218,6 +233,7 @@ impl PublishHandler<'_> {
             ack_token,
             is_matched: false,
             pending_ack: None,
+            received_at: self.turn.polled_at(),
         })
     }
 
@@ -238,10 +254,16 @@ impl PublishHandler<'_> {
 
     fn publish(&mut self, message: &MessageRef<'_>, origin: &Origin, will: Option<&ClientWill>) {
         let (shared, now) = (self.shared, self.turn.now());
-        self.turn.counters().published += u64::from(!origin.is_delivered);
+        let is_event = origin.session.is_none() && will.is_none() && !origin.is_request;
+        self.turn.counters().published += u64::from(!origin.is_delivered && !is_event);
         let retain = message.meta.retain.then(|| {
             let entry = origin.session.map(|session| &self.sessions[session]);
-            retained::retain_command(shared, message, retained::owner(entry, will), now)
+            retained::retain_command(
+                shared,
+                message,
+                retained::owner(entry, will, message.topic),
+                now,
+            )
         });
         // A retry would duplicate a will for the live subscribers, so it ignores the hard limit.
         // Each will adds one command at a time, and `quotas.max_will_bytes` bounds their total.
@@ -257,12 +279,47 @@ impl PublishHandler<'_> {
             Some(_) => RetainAction::Propose,
         };
         let router = shared.router.read();
-        match self.plan(message, origin, retain_action, &router) {
+        let plan = self.plan(message, origin, retain_action, &router);
+        if shared.tracer.is_active() {
+            self.trace(message, origin, will, &plan, &router);
+        }
+        match plan {
             Ok(plan) => self.execute(message, origin, &plan, retain, router),
             Err(refusal) => {
                 drop(router);
                 self.refuse(origin, refusal);
             }
+        }
+    }
+
+    #[cold]
+    fn trace(
+        &self,
+        message: &MessageRef<'_>,
+        origin: &Origin,
+        will: Option<&ClientWill>,
+        plan: &Result<Plan, Refusal>,
+        router: &Router,
+    ) {
+        let client = origin
+            .session
+            .map(|session| self.sessions[session].session.client_id());
+        let subject = Subject::message(client.or(will.map(|will| &will.client)), message);
+        let tracer = &self.shared.tracer;
+        match plan {
+            Err(refusal) => tracer.record(TraceKind::Dropped, subject, || {
+                format!("refused: {}", refusal.description())
+            }),
+            Ok(plan) if plan.is_live => {
+                tracer.record(TraceKind::Message, subject, || {
+                    let retain = if message.meta.retain { " retain" } else { "" };
+                    format!("qos={}{retain}", message.meta.qos as u8)
+                });
+                tracer.record(TraceKind::Routed, subject, || {
+                    plan.describe(router.has_match(message.topic))
+                });
+            }
+            Ok(_) => {}
         }
     }
 
@@ -294,7 +351,7 @@ impl PublishHandler<'_> {
             self.append_handler()
                 .source(message, origin.session, ack_token)
         };
-        let has_ack = ack_token.is_some();
+        let has_ack = ack_token.is_some() || origin.is_request;
         Plan::new(message, has_ack, retain_action, destinations, source)
     }
 
@@ -312,15 +369,15 @@ impl PublishHandler<'_> {
             .publisher
             .map(|publisher| self.expect_confirmations(publisher, plan, is_matched));
         let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
-        let ack_id = ack_id.or(origin.will_ack);
-        if let Some(will_ack) = origin.will_ack {
-            self.expect_will_confirmations(will_ack, plan);
+        let ack_id = ack_id.or(origin.detached_ack);
+        if let Some(detached_ack) = origin.detached_ack {
+            self.expect_detached_confirmations(detached_ack, plan, is_matched);
         }
         if let Some(command) = retain.filter(|_| plan.retain_action == RetainAction::Propose) {
             // Propose while holding the router lock. A client that subscribes later misses the live
             // message, but its subscription then commits after this command, so it finds the
             // retained message.
-            self.propose_retain(message, plan, command, publisher, origin.will_ack);
+            self.propose_retain(message, plan, command, publisher, origin.detached_ack);
         }
         drop(router);
         // `route` left the local recipients in `self.delivery`, and `plan` left the peers in
@@ -424,7 +481,7 @@ impl PublishHandler<'_> {
         plan: &Plan,
         command: Command,
         publisher: Option<Publisher>,
-        will_ack: Option<PendingAckId>,
+        detached_ack: Option<PendingAckId>,
     ) {
         let mut forwarded_to = None;
         if plan.is_live {
@@ -437,23 +494,20 @@ impl PublishHandler<'_> {
             forwarded_to = self.forwarder.routes().forwarded_to(&command);
         }
         let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
-        let ack_id = ack_id.or(will_ack);
+        let ack_id = ack_id.or(detached_ack);
         let append_slot = plan
             .append
             .map(|source| self.appender.queue_retained(message, source, ack_id));
         let continuation = Continuation::Retain {
             append_slot,
             publisher,
-            will_ack,
+            detached_ack,
             forwarded_to,
         };
         self.turn.propose(command, continuation);
     }
 
     fn refuse(&mut self, origin: &Origin, refusal: Refusal) {
-        let Some(publisher) = &origin.publisher else {
-            panic!("a publish without an ack was refused: {refusal:?}");
-        };
         if refusal == Refusal::OverRetainedQuota {
             self.count_not_retained();
         }
@@ -461,8 +515,14 @@ impl PublishHandler<'_> {
             Refusal::Temporary => ReasonCode::ServerBusy,
             Refusal::OverRetainedQuota | Refusal::TooLargeForLog => ReasonCode::QuotaExceeded,
         };
-        let input = Input::PublishResult(publisher.ack_token, Err(reason));
-        self.answer(publisher, input);
+        match (&origin.publisher, origin.detached_ack) {
+            (Some(publisher), _) => self.answer(
+                publisher,
+                Input::PublishResult(publisher.ack_token, Err(reason)),
+            ),
+            (None, Some(ack_id)) if origin.is_request => self.fail_with(ack_id, reason),
+            _ => panic!("a publish without an ack was refused: {refusal:?}"),
+        }
     }
 
     /// Unblocks a log append that was waiting for its retain command to finish.
@@ -548,6 +608,8 @@ impl PublishHandler<'_> {
                 self.on_released_by_peers(session, packet_id, ack_id);
             }
             Some(Waiter::Will(id)) => self.turn.remove_will(*id),
+            Some(Waiter::Event) => self.publishes.unconfirmed_events -= 1,
+            Some(Waiter::Request { reply, is_matched }) => _ = reply.send(Ok(is_matched)),
             None => {}
         }
     }
@@ -589,11 +651,20 @@ impl PublishHandler<'_> {
                 self.answer(&publisher, input);
             }
             Some(Waiter::Will(id)) => self.turn.emit(Effect::WillFailed(*id)),
+            Some(Waiter::Event) => {
+                self.publishes.unconfirmed_events -= 1;
+                self.shared
+                    .metrics
+                    .dropped_events
+                    .fetch_add(1, Ordering::Relaxed);
+            }
+            Some(Waiter::Request { reply, .. }) => _ = reply.send(Err(reason)),
             Some(Waiter::Release(..)) | None => {}
         }
     }
 
     fn accept(&mut self, publisher: &Publisher) {
+        self.turn.counters().record_ack(publisher.received_at);
         let accepted = Ok(Accepted {
             has_subscribers: publisher.is_matched,
         });

@@ -86,6 +86,10 @@ impl<P> PendingAcks<P> {
             .is_some_and(|pending| pending.remaining == 1)
     }
 
+    pub(super) fn get_mut(&mut self, ack_id: PendingAckId) -> Option<&mut P> {
+        Some(&mut self.find(ack_id)?.publisher)
+    }
+
     pub(super) fn take_withheld(&mut self) -> Vec<PendingAckId> {
         std::mem::take(&mut self.withheld)
     }

@@ -42,6 +42,16 @@ pub(super) enum Refusal {
     TooLargeForLog,
 }
 
+impl Refusal {
+    pub(super) const fn description(self) -> &'static str {
+        match self {
+            Self::Temporary => "a queue is full, or the node has not loaded the cluster state",
+            Self::OverRetainedQuota => "over the quota for retained messages",
+            Self::TooLargeForLog => "too large for the message log",
+        }
+    }
+}
+
 impl Plan {
     /// `source` returns `None` if the message cannot be logged. A message without an ack cannot be
     /// refused, so it goes wherever it can.
@@ -106,6 +116,31 @@ impl Plan {
             retain_action,
             append: append.filter(|_| may_need_log(retain_action, log_revision)),
             log_revision,
+        }
+    }
+
+    /// Lists the message's destinations, for a trace.
+    pub(super) fn describe(&self, has_local_match: bool) -> String {
+        let peers = match self.peer_count {
+            1 => "1 other node".to_owned(),
+            count => format!("{count} other nodes"),
+        };
+        let destinations = [
+            (has_local_match, "subscribers on this node"),
+            (self.peer_count > 0, &peers),
+            (
+                self.append.and(self.log_revision).is_some(),
+                "the message log",
+            ),
+            (
+                self.retain_action == RetainAction::Propose,
+                "the retained store",
+            ),
+        ];
+        let used = destinations.iter().filter(|(is_used, _)| *is_used);
+        match used.map(|(_, name)| *name).collect::<Vec<_>>().join(", ") {
+            list if list.is_empty() => "no subscribers".to_owned(),
+            list => format!("to {list}"),
         }
     }
 

@@ -153,7 +153,11 @@ impl Reactor {
                 &shared.partial_packets,
                 Arc::clone(&shared.metrics),
             ),
-            sessions: Sessions::new(config.hash_seed, shared.limits.clone()),
+            sessions: Sessions::new(
+                config.hash_seed,
+                shared.limits.clone(),
+                Arc::clone(&shared.tracer),
+            ),
             delivery: LocalDelivery::new(number, shared.mailboxes.len()),
             forwarder: Forwarder::new(),
             replays: Replays::default(),
@@ -269,7 +273,9 @@ impl Reactor {
             let event = ReactorEvent::MigratedConnection(Box::new(connection));
             self.shared.mailboxes[owner.index()].push(event);
         });
-        self.turn.counters().flush_to(&self.shared.metrics);
+        self.turn
+            .counters()
+            .flush_to(&self.shared.metrics, &self.shared.clock);
         Ok(())
     }
 
@@ -333,6 +339,7 @@ impl Reactor {
     fn handle_events(&mut self, events: &Events, yielded: Vec<ConnectionKey>) {
         let now = self.shared.clock.now();
         self.turn.set_now(now);
+        self.turn.set_polled_at(self.shared.clock.precise_now());
         if !self.turn.is_fenced() && !self.shared.lease.is_valid_at(now) {
             self.set_fenced(true);
         }
@@ -472,6 +479,7 @@ impl Reactor {
     /// Handles a packet, and applies backpressure if it added to a full proposal queue.
     #[inline]
     fn handle_packet(&mut self, key: ConnectionKey, frame: Frame<'_>) {
+        self.turn.counters().packets_received += 1;
         // Clear the cost, so that the check below sees only this packet's proposals.
         self.turn.take_proposed_cost();
         self.turn.add_work(match frame.is_subscription_change() {
@@ -738,6 +746,7 @@ impl Reactor {
                     self.publish_handler().publish_will(&will);
                 }
             }
+            Effect::PublishEvent(event) => self.publish_handler().publish_event(&event),
             Effect::WillSettled(id) => _ = self.releases.begin_will(id),
             Effect::WillFailed(id) => _ = self.releases.end_will(&id),
             Effect::ReviewSubscriptions(session) => self.revocation_handler().review(session),
@@ -948,14 +957,13 @@ impl Reactor {
                 self.sweep.restart(self.sessions.slot_count());
                 self.advance_sweep();
             }
-            ReactorEvent::Describe {
-                client,
-                detailed,
-                reply,
-            } => {
-                if let Some(report) = self.sessions.describe(&client, detailed, &self.connections) {
-                    // The requester may have stopped waiting.
-                    let _ = reply.try_send(report);
+            ReactorEvent::Inspect(inspection) => inspection.0(&self.sessions, &self.connections),
+            ReactorEvent::Publish(request) => self.publish_handler().publish_request(request),
+            ReactorEvent::Statistics(messages) => {
+                for message in &messages {
+                    self.delivery_handler()
+                        .deliver_locally(&MessageRef::from_shared(message));
+                    self.run_effects();
                 }
             }
             ReactorEvent::Resync(guard) => {
@@ -1086,7 +1094,7 @@ impl Reactor {
             Continuation::Retain {
                 append_slot,
                 publisher,
-                will_ack,
+                detached_ack,
                 forwarded_to,
             } => {
                 if let Some(slot) = append_slot {
@@ -1095,9 +1103,9 @@ impl Reactor {
                 }
                 self.publish_handler()
                     .on_retain_result(publisher, forwarded_to, reply.as_ref());
-                if let Some(ack_id) = will_ack {
+                if let Some(ack_id) = detached_ack {
                     self.publish_handler()
-                        .on_will_retained(ack_id, reply.as_ref());
+                        .on_detached_retained(ack_id, reply.as_ref());
                 }
             }
         }

@@ -13,16 +13,22 @@ use quorate_mqtt::time::MonotonicTime;
 use crate::proposals::ClientWill;
 use crate::session::SessionEntry;
 use crate::shared::Shared;
+use crate::util::content_hash;
 
-/// The client to charge for a retained message, which comes from a session or is a will.
-pub(crate) fn owner(session: Option<&SessionEntry>, will: Option<&ClientWill>) -> RetainedOwner {
+/// The client to charge for a retained message. One from the admin API has none, so its topic
+/// stands in for the client.
+pub(crate) fn owner(
+    session: Option<&SessionEntry>,
+    will: Option<&ClientWill>,
+    topic: &str,
+) -> RetainedOwner {
     let (client, user) = match (session, will) {
         (Some(entry), _) => (entry.session.client_id(), entry.access.user()),
         (None, Some(will)) => {
             let author = will.author.as_ref();
             (&will.client, author.and_then(|author| author.user.as_ref()))
         }
-        (None, None) => panic!("a message has neither a session nor a will as its origin"),
+        (None, None) => return RetainedOwner::new(None, content_hash(topic.as_bytes())),
     };
     RetainedOwner::new(
         user.map(UserName::as_str),

@@ -181,6 +181,9 @@ impl ReplayHandler<'_> {
         if let Some(window) = self.sessions[session].replay_window() {
             window.cancel_reservations(slot);
         }
+        for (filter, cursor) in &replays {
+            self.send_statistics(session, filter, cursor);
+        }
         // Avoid allocating replay state needlessly, which matters in a burst of subscriptions.
         if !replays.is_empty() && self.is_anything_retained() {
             let mut always_send_through = Revision::default();
@@ -198,6 +201,20 @@ impl ReplayHandler<'_> {
         }
         if self.sessions[session].is_replaying() {
             self.advance(session);
+        }
+    }
+
+    /// Sends this node's statistics, which behave like retained messages but are not replicated.
+    fn send_statistics(
+        &mut self,
+        session: SessionKey,
+        filter: &TopicFilter,
+        cursor: &RetainedCursor,
+    ) {
+        for message in self.shared.statistics.matching(filter) {
+            let mut target = Target::new(session, QoS::AtMostOnce, true, cursor.subscription_id);
+            handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
+                .deliver_to_session(&MessageRef::from_shared(&message), &mut target, None);
         }
     }
 

@@ -36,6 +36,7 @@ use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
 use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::report::SubscriptionSelector;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::{FilterIndex, MatchCache};
@@ -73,6 +74,7 @@ pub(crate) struct Router {
     members: BTreeMap<SessionAddr, Arc<MemberState>>,
     /// The number given to the newest group. Group numbers are local to this node and never reused.
     last_group_number: NonZeroU64,
+    subscription_count: usize,
 }
 
 /// One reactor's cache of the patterns that match its recent topics.
@@ -130,12 +132,60 @@ impl Router {
             groups: BTreeMap::new(),
             members: BTreeMap::new(),
             last_group_number: NonZeroU64::MIN,
+            subscription_count: 0,
         }
     }
 
     /// The shapes of the deep wildcard filters on this node, which include all complex ones.
     pub(crate) const fn deep_shapes(&self) -> &ShapeSet {
         self.index.deep_shapes()
+    }
+
+    pub(crate) const fn subscription_count(&self) -> usize {
+        self.subscription_count
+    }
+
+    /// Whether any subscription matches `topic`.
+    pub(crate) fn has_match(&self, topic: &str) -> bool {
+        let mut has_match = false;
+        self.index.for_each_match(topic, |_| has_match = true);
+        has_match
+    }
+
+    /// Calls `visit` for each selected subscription, with its session.
+    pub(crate) fn for_each_selected(
+        &self,
+        selector: &SubscriptionSelector,
+        mut visit: impl FnMut(SessionAddr),
+    ) {
+        let mut visit_all = |subscribers: &[Subscriber], groups: &[Group]| {
+            let members = groups.iter().flat_map(Group::members);
+            let members = members.map(|member| &member.subscriber);
+            subscribers
+                .iter()
+                .chain(members)
+                .for_each(|subscriber| visit(subscriber.addr));
+        };
+        match selector {
+            SubscriptionSelector::Matching(topic) => {
+                self.index.for_each_match(topic.as_str(), |key| {
+                    let pattern = &self.patterns[key.0];
+                    visit_all(pattern.subscribers().as_slice(), pattern.groups());
+                });
+            }
+            SubscriptionSelector::Exactly(filter) => {
+                if let Some(group) = self.group_by_filter(filter) {
+                    visit_all(&[], std::slice::from_ref(group));
+                } else if let Some(key) = self.index.get(filter.as_str()) {
+                    visit_all(self.patterns[key.0].subscribers().as_slice(), &[]);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn member_count(&self, group: &TopicFilter) -> usize {
+        self.group_by_filter(group)
+            .map_or(0, |group| group.members().len())
     }
 
     pub(crate) fn new_cache() -> RouterCache {
@@ -155,6 +205,7 @@ impl Router {
         let Some(group) = filter.share_group() else {
             let was_live = pattern.has_live_subscribers();
             let existed = pattern.insert(subscriber).is_some();
+            self.subscription_count += usize::from(!existed);
             return SubscribeOutcome {
                 existed,
                 is_first: !was_live && pattern.has_live_subscribers(),
@@ -170,6 +221,7 @@ impl Router {
             groups.insert(number, (key, filter.clone()));
             Arc::new(GroupIdentity { number, filter })
         });
+        self.subscription_count += usize::from(!existed);
         SubscribeOutcome {
             existed,
             is_first,
@@ -188,6 +240,7 @@ impl Router {
 
     /// Removes a subscription. Returns whether the node no longer needs a route for the filter.
     pub(crate) fn unsubscribe(&mut self, addr: SessionAddr, filter: &TopicFilter) -> bool {
+        self.subscription_count -= usize::from(self.subscription(addr, filter).is_some());
         let Some(key) = self.index.get(filter.pattern()).copied() else {
             return false;
         };

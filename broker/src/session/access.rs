@@ -189,6 +189,10 @@ impl SessionAccess {
         restrictions.suspended.insert(filter, subscription);
     }
 
+    pub(crate) fn suspended(&self, filter: &TopicFilter) -> Option<&Subscription> {
+        self.restrictions.as_ref()?.suspended.get(filter)
+    }
+
     pub(crate) fn take_suspended(&mut self) -> Vec<Subscription> {
         let restrictions = self.restrictions.as_mut();
         restrictions.map_or_else(Vec::new, |restrictions| {

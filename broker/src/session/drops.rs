@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_model::session::client_id::ClientId;
@@ -10,6 +11,7 @@ use quorate_mqtt::session::{DropReason, Session};
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::metrics::Metrics;
+use crate::trace::{Subject, TraceKind, Tracer};
 use crate::util::LogThrottle;
 
 /// How long the first warning waits, so that it covers a burst rather than its first message.
@@ -46,22 +48,28 @@ impl Loss {
         }
     }
 
-    /// The label of `quorate_messages_dropped_total`, or `None` for a loss that is part of normal
-    /// operation and therefore not logged.
-    const fn logged_name(self) -> Option<&'static str> {
+    /// The label of `quorate_messages_dropped_total`.
+    pub(crate) const fn name(self) -> &'static str {
         match self {
-            Self::QueueFull => Some("queue_full"),
-            Self::Expired => Some("expired"),
-            Self::TooLarge => Some("too_large"),
-            Self::MemoryLimit => Some("memory_limit"),
-            Self::SessionExpired => Some("session_expired"),
-            Self::NotAuthorized | Self::Disconnected => None,
+            Self::QueueFull => "queue_full",
+            Self::Expired => "expired",
+            Self::TooLarge => "too_large",
+            Self::NotAuthorized => "not_authorized",
+            Self::MemoryLimit => "memory_limit",
+            Self::Disconnected => "disconnected",
+            Self::SessionExpired => "session_expired",
         }
+    }
+
+    /// The other losses are part of normal operation.
+    const fn is_logged(self) -> bool {
+        !matches!(self, Self::NotAuthorized | Self::Disconnected)
     }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Drops {
+    tracer: Arc<Tracer>,
     /// What the messages lost with a connection that closes now are attributed to.
     pub(crate) close_reason: Loss,
     /// The losses that have not been added to the metrics, by reason.
@@ -74,10 +82,30 @@ pub(crate) struct Drops {
 }
 
 impl Drops {
+    pub(super) fn new(tracer: Arc<Tracer>) -> Self {
+        Self {
+            tracer,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn record(&mut self, session: &Session, loss: Loss, messages: usize) {
+        if messages > 0 {
+            let detail = || format!("{}: {messages} held by the session", loss.name());
+            self.tracer.record(
+                TraceKind::Dropped,
+                Subject::client(session.client_id()),
+                detail,
+            );
+            self.count(session, loss, messages);
+        }
+    }
+
+    /// Like `record`, for a loss that has already been traced.
+    pub(super) fn count(&mut self, session: &Session, loss: Loss, messages: usize) {
         let messages = messages as u64;
         self.uncounted[loss as usize] += messages;
-        if messages == 0 || loss.logged_name().is_none() {
+        if !loss.is_logged() {
             return;
         }
         self.unlogged_total += messages;
@@ -125,7 +153,7 @@ impl Drops {
             .iter()
             .take(MAX_LISTED)
             .map(|((_, loss), (client, count))| {
-                let reason = loss.logged_name().unwrap_or_default();
+                let reason = loss.name();
                 format!("{:?}: {count} ({reason})", client.as_str())
             });
         let clients = worst.collect::<Vec<_>>().join(", ");

@@ -7,6 +7,7 @@ mod access;
 mod drops;
 mod filter_set;
 mod forwarded_qos2;
+mod packet_trace;
 mod persistent;
 mod replay_window;
 mod resume_merge;
@@ -14,6 +15,7 @@ mod retained_cursor;
 mod target;
 
 use std::hash::BuildHasher;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use access::SessionAccess;
@@ -23,17 +25,20 @@ pub(crate) use filter_set::{FilterSet, group_cost};
 use foldhash::fast::FixedState;
 pub(crate) use forwarded_qos2::PendingRelease;
 use hashbrown::HashTable;
+use packet_trace::TracingOutbox;
+pub(crate) use packet_trace::trace_packet;
 pub(crate) use persistent::{
     PendingPubcomp, PersistentSession, ReadState, awaiting_pubrel, received_qos2_positions,
 };
 use quorate_auth::scram::Exchange;
-use quorate_model::ids::Epoch;
-use quorate_model::protocol::control::ClientReport;
+use quorate_model::ids::{Epoch, Timestamp};
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::event::DisconnectCause;
 use quorate_model::session::replay::ReplayCheckpoint;
 use quorate_model::state::command::Command;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::SessionNumber;
+use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Context, DisconnectReason, Input, Output, Session};
 use quorate_mqtt::time::MonotonicTime;
@@ -43,15 +48,16 @@ use retained_cursor::RetainedCursors;
 pub(crate) use retained_cursor::{DeliveredLive, RetainedCursor};
 pub(crate) use target::Target;
 
-use crate::connection::{Connections, Identity, NullOutbox, PauseReason};
+use crate::connection::{ConnectionOutbox, Connections, Identity, NullOutbox, PauseReason};
 use crate::ids::{ConnectionKey, SessionHandle, SessionKey};
 use crate::proposals::Continuation;
+use crate::trace::{TraceKind, Tracer};
 use crate::turn::{Effect, Timer, Turn};
 use crate::util::Slab;
 
 /// The furthest ahead that a session's timer is set; `arm_timer` explains why.
 const MAX_TIMER_DELAY_S: u32 = 600;
-const MAX_REPORTED_FILTERS: usize = 1_000;
+
 /// How far a group member's queue may exceed its limits for a message that no other member can
 /// take. That absorbs the backlog of members that leave.
 const RESERVE_FACTOR: usize = 4;
@@ -75,6 +81,10 @@ pub(crate) struct SessionEntry {
     pub(crate) connection: Option<ConnectionKey>,
     /// The sequence number of the session's latest CONNECT, used to order racing connections.
     pub(crate) connect_seq: u64,
+    /// When the client connected or, if it is offline, disconnected.
+    pub(crate) since: Timestamp,
+    /// Why the latest connection ended. `None` while it lasts.
+    pub(crate) disconnect_cause: Option<DisconnectCause>,
     pub(crate) access: SessionAccess,
     /// The re-authentication exchange in progress, if any.
     pub(crate) reauthentication: Option<Box<Exchange>>,
@@ -225,11 +235,12 @@ pub(crate) struct Sessions {
     /// `limits` with the larger queue of `drive_with_reserve`.
     reserve_limits: Limits,
     pub(crate) drops: Drops,
+    tracer: Arc<Tracer>,
 }
 
 impl Sessions {
     #[allow(clippy::disallowed_methods, reason = "in-memory table")]
-    pub(crate) fn new(hash_seed: u64, limits: Limits) -> Self {
+    pub(crate) fn new(hash_seed: u64, limits: Limits, tracer: Arc<Tracer>) -> Self {
         Self {
             entries: Slab::new(),
             by_client: HashTable::new(),
@@ -241,7 +252,8 @@ impl Sessions {
                 ..limits.clone()
             },
             limits,
-            drops: Drops::default(),
+            drops: Drops::new(Arc::clone(&tracer)),
+            tracer,
         }
     }
 
@@ -262,6 +274,8 @@ impl Sessions {
             session,
             connection: None,
             connect_seq: 0,
+            since: Timestamp::default(),
+            disconnect_cause: None,
             access: SessionAccess::new(identity),
             reauthentication: None,
             epoch,
@@ -311,6 +325,11 @@ impl Sessions {
     pub(crate) fn record_loss(&mut self, key: SessionKey, loss: Loss, messages: usize) {
         self.drops
             .record(&self.entries[key.0].session, loss, messages);
+    }
+
+    /// Like `record_loss`, for one message whose delivery has already been traced.
+    pub(crate) fn count_loss(&mut self, key: SessionKey, loss: Loss) {
+        self.drops.count(&self.entries[key.0].session, loss, 1);
     }
 
     pub(crate) fn get(&self, key: SessionKey) -> Option<&SessionEntry> {
@@ -388,6 +407,9 @@ impl Sessions {
         }
         // `input` and `output` are large. Passing them through a closure would copy both.
         let output = match connection.and_then(|key| connections.outbox(key, format)) {
+            Some(outbox) if self.tracer.is_active() => {
+                handle_traced(session, context, input, outbox, &self.tracer)
+            }
             Some(mut outbox) => session.handle(context, input, &mut outbox),
             None => session.handle(context, input, &mut NullOutbox),
         };
@@ -515,36 +537,6 @@ impl Sessions {
         is_current
     }
 
-    /// The report on one client that the admin API shows to operators.
-    pub(crate) fn describe(
-        &self,
-        client: &ClientId,
-        include_filters: bool,
-        connections: &Connections,
-    ) -> Option<ClientReport> {
-        let entry = &self[self.find(client)?];
-        let session = &entry.session;
-        let connection = entry.connection.and_then(|key| connections.get(key));
-        let max_filters = if include_filters {
-            MAX_REPORTED_FILTERS
-        } else {
-            0
-        };
-        Some(ClientReport {
-            client: client.clone(),
-            address: connection.map(|connection| connection.peer.to_string()),
-            user: entry.access.user().map(ToString::to_string),
-            protocol: session.negotiated().version.to_string(),
-            // The client's keep-alive interval plus the grace period; 0 means no timeout.
-            keepalive_timeout_s: session.negotiated().keep_alive_timeout_ms / 1_000,
-            expiry_s: session.session_expiry_s(),
-            subscriptions: entry.filters.len() as u64,
-            queued: session.queued_messages() as u64,
-            inflight: session.inflight_messages() as u64,
-            filters: entry.filters.iter().take(max_filters).cloned().collect(),
-        })
-    }
-
     /// Returns a stamp that no session carries yet, for routing one message.
     pub(crate) fn next_match_stamp(&mut self) -> u32 {
         self.last_match_stamp = self.last_match_stamp.wrapping_add(1);
@@ -576,6 +568,38 @@ impl Sessions {
         entry.target_index = target_index as u32;
         None
     }
+}
+
+#[cold]
+fn handle_traced<'a>(
+    session: &mut Session,
+    context: Context<'_>,
+    input: Input<'a>,
+    inner: ConnectionOutbox<'_>,
+    tracer: &Tracer,
+) -> Output<'a> {
+    let client = &session.client_id().clone();
+    if let Input::Packet(packet) = &input {
+        let mut packet = packet.clone();
+        if let Packet::Publish(publish) = &mut packet
+            && publish.topic.is_empty()
+        {
+            let topic = publish
+                .topic_alias
+                .and_then(|alias| session.aliased_topic(alias));
+            publish.topic = topic.unwrap_or_default();
+        }
+        trace_packet(tracer, TraceKind::Received, client, &packet);
+    }
+    session.handle(
+        context,
+        input,
+        &mut TracingOutbox {
+            inner,
+            tracer,
+            client,
+        },
+    )
 }
 
 impl std::ops::Index<SessionKey> for Sessions {
@@ -618,7 +642,7 @@ mod tests {
     /// Returns the deadlines of all timers set until the keep-alive times out.
     fn timer_deadlines(keep_alive_s: u16) -> Vec<MonotonicTime> {
         let (session, timeout) = session(keep_alive_s);
-        let mut table = Sessions::new(7, Limits::default());
+        let mut table = Sessions::new(7, Limits::default(), Arc::default());
         let key = table.insert(session, epoch(1), crate::fixture::anonymous());
         let entry = &mut table[key];
         let mut deadlines = Vec::new();
@@ -638,7 +662,7 @@ mod tests {
 
     #[test]
     fn handle_and_timer_of_an_ended_session_miss_its_successor() {
-        let mut table = Sessions::new(7, Limits::default());
+        let mut table = Sessions::new(7, Limits::default(), Arc::default());
         let key = table.insert(session(60).0, epoch(1), crate::fixture::anonymous());
         let current = table.handle(key);
         let ended = SessionHandle {

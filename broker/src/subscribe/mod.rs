@@ -59,7 +59,9 @@ use crate::proposals::{Continuation, FilterSlot, Unsubscription};
 use crate::retained::{ReplayHandler, Replays};
 use crate::routing::Subscriber;
 use crate::session::Sessions;
+use crate::session::trace_packet;
 use crate::shared::Shared;
+use crate::trace::TraceKind;
 use crate::turn::{Timer, Turn};
 use crate::util::{Slab, handler};
 
@@ -238,6 +240,12 @@ impl SubscribeHandler<'_> {
         let is_overloaded = self.is_overloaded(session, slot);
         let (shared, entry) = (self.shared, &mut self.sessions[session]);
         let now = self.turn.now();
+        authorization::trace(
+            shared,
+            entry,
+            ("subscribe", filter.pattern()),
+            |rules, client| rules.subscribe(client, &filter, options.qos),
+        );
         let admitted = admission::admit(entry, (&filter, options.qos), is_overloaded, shared, now);
         let client = entry.session.client_id();
         if let Err(reason) = admitted {
@@ -617,6 +625,12 @@ impl SubscribeHandler<'_> {
     fn acknowledge(&mut self, session: SessionHandle, connection: ConnectionKey, ack: &Packet<'_>) {
         let entry = self.sessions.resolve(session);
         if let Some(entry) = entry.filter(|entry| entry.connection == Some(connection)) {
+            trace_packet(
+                &self.shared.tracer,
+                TraceKind::Sent,
+                entry.session.client_id(),
+                ack,
+            );
             self.connections
                 .send(connection, entry.session.negotiated(), ack);
         }

@@ -1,6 +1,9 @@
 //! Calls from a component to a higher layer.
 
+use std::sync::Arc;
+
 use quorate_model::session::will::WillId;
+use quorate_mqtt::message::Message;
 use quorate_mqtt::session::Redispatch;
 
 use crate::ids::{ConnectionKey, PendingAckId, SessionHandle};
@@ -35,6 +38,8 @@ pub(crate) enum Effect {
     Redispatch(Vec<Redispatch>),
     /// Publish a will that this node has taken, unless it is already being published or removed.
     PublishWill(DueWill),
+    /// Publish a client event.
+    PublishEvent(Arc<Message>),
     /// The will's removal has been proposed, so it must not be published from now on.
     WillSettled(WillId),
     /// The will may not have reached every destination. Publish it again when it is next offered.

@@ -17,6 +17,7 @@ pub(crate) use timer::Timer;
 use crate::ids::{ReactorNumber, SessionAddr, SessionKey};
 use crate::metrics::LocalCounters;
 use crate::proposals::{Continuation, Proposals};
+use crate::util::PreciseTime;
 
 const RETRY_DELAY_MS: u64 = 200;
 /// The *work* after which a turn should end, about 20 ms. One unit is the delivery of a message to
@@ -32,6 +33,8 @@ pub(crate) struct Turn {
     reactor: ReactorNumber,
     /// The time of the latest poll.
     now: MonotonicTime,
+    /// The same time, for measuring latencies.
+    polled_at: PreciseTime,
     is_fenced: bool,
     awaits_policy: bool,
     is_draining: bool,
@@ -52,6 +55,7 @@ impl Turn {
         Self {
             reactor,
             now,
+            polled_at: PreciseTime::default(),
             is_fenced: false,
             awaits_policy: false,
             is_draining: false,
@@ -82,6 +86,14 @@ impl Turn {
 
     pub(crate) const fn set_now(&mut self, now: MonotonicTime) {
         self.now = now;
+    }
+
+    pub(crate) const fn polled_at(&self) -> PreciseTime {
+        self.polled_at
+    }
+
+    pub(crate) const fn set_polled_at(&mut self, time: PreciseTime) {
+        self.polled_at = time;
     }
 
     /// Whether this node's lease may have expired, so that other nodes may own its clients.

@@ -1,6 +1,6 @@
 //! The monotonic and wall clocks shared by all reactors.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_model::ids::Timestamp;
 use quorate_mqtt::time::MonotonicTime;
@@ -12,6 +12,16 @@ use tokio::time::Instant;
 pub(crate) struct Clock {
     started_at: Instant,
     wall_clock: fn() -> Timestamp,
+}
+
+/// A time in microseconds, for measuring latencies. It wraps around after 71 minutes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PreciseTime(u32);
+
+impl PreciseTime {
+    pub(crate) fn since(self, earlier: Self) -> Duration {
+        Duration::from_micros(self.0.wrapping_sub(earlier.0).into())
+    }
 }
 
 impl Clock {
@@ -28,6 +38,10 @@ impl Clock {
 
     pub(crate) fn now(&self) -> MonotonicTime {
         self.monotonic_at(Instant::now())
+    }
+
+    pub(crate) fn precise_now(&self) -> PreciseTime {
+        PreciseTime(self.started_at.elapsed().as_micros() as u32)
     }
 
     pub(crate) fn monotonic_at(&self, instant: Instant) -> MonotonicTime {

@@ -5,7 +5,7 @@ mod log_throttle;
 mod slab;
 mod token_bucket;
 
-pub(crate) use clock::Clock;
+pub(crate) use clock::{Clock, PreciseTime};
 pub(crate) use log_throttle::LogThrottle;
 use quorate_model::stable_hash::stable_hash;
 use ring::rand::{SecureRandom, SystemRandom};

@@ -263,8 +263,9 @@ fn sys_topics_cannot_be_forged() {
         (open, watcher.clone(), forger.clone()),
         (closed, as_user("root", watcher), as_user("root", forger)),
     ] {
-        let mut watcher = cluster.subscriber_with(&watcher, "$SYS/#", AtMostOnce);
+        // The forger connects first, so that the watcher does not get its `connected` event.
         let mut client = cluster.connect(&forger);
+        let mut watcher = cluster.subscriber_with(&watcher, "$SYS/#", AtMostOnce);
         for topic in TOPICS {
             cluster.expect_refusal(&with_will(topic, forger.clone()), NotAuthorized);
             client.publish(&message(topic, AtMostOnce, b"x"));

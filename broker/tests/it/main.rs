@@ -9,6 +9,7 @@
 //! - `broken_invariant`: a violated internal invariant stops the broker.
 //! - `catch_up`: persistent sessions that resume with a large backlog.
 //! - `external_auth`: authentication by JWT and by an HTTP backend.
+//! - `observability`: client events, statistics, traces and the queries of the admin API.
 //! - `operator`: broker-wide settings such as bans.
 //! - `ownership`: takeovers between nodes, and wills that must outlast a failure.
 //! - `overload`: temporary failures, floods, memory pressure, lost messages and health.
@@ -27,6 +28,7 @@ mod broken_invariant;
 mod catch_up;
 mod conformance;
 mod external_auth;
+mod observability;
 mod operator;
 mod overload;
 mod ownership;

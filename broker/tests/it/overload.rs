@@ -13,7 +13,6 @@ use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-use quorate_transport::ForwardHandler;
 
 use crate::support::{
     TestBroker, encode_all, message, persistent_connect, retained_message, wait_until,
@@ -31,9 +30,10 @@ fn health(broker: &TestBroker) -> &Health {
 
 fn inflight_messages(broker: &TestBroker, client: &str) -> u64 {
     let clients = vec![ClientId::new(client).unwrap()];
-    let reports = broker.control_plane.peers.describe_clients(clients);
+    let admin = broker.broker().admin();
+    let reports = admin.describe(clients, false);
     let runtime = tokio::runtime::Builder::new_current_thread().build();
-    runtime.unwrap().block_on(reports)[0].inflight
+    runtime.unwrap().block_on(reports)[0].inflight as u64
 }
 
 /// Reports that `percent` of 16 MiB is in use.

@@ -49,6 +49,11 @@ pub struct LoadedConfig {
 }
 
 impl LoadedConfig {
+    /// Each key that has a value, and that value in TOML syntax. Secrets are redacted.
+    pub fn entries(&self) -> impl Iterator<Item = (String, String)> {
+        self.listing.entries()
+    }
+
     /// Renders the effective configuration as TOML with secrets redacted. If `with_origin` is set,
     /// each line ends in a comment that says where its value came from.
     pub fn show(&self, with_origin: bool) -> String {

@@ -41,6 +41,11 @@ impl Listing {
         Ok(Self(lines))
     }
 
+    pub(super) fn entries(&self) -> impl Iterator<Item = (String, String)> {
+        let lines = self.0.iter();
+        lines.map(|(section, name, value)| (format!("{section}.{name}"), value.to_string()))
+    }
+
     pub(super) fn render(&self, origins: Option<&Origins>) -> String {
         let mut text = String::new();
         let mut current_section = "";

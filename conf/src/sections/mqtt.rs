@@ -145,6 +145,10 @@ section! {
         #[key(duration(), default = "10s")]
         pub drain_timeout: HumanDuration,
 
+        /// How often this node publishes its statistics under `$SYS/broker/`; "0s" turns them off.
+        #[key(duration(), default = "10s")]
+        pub sys_interval: HumanDuration,
+
         /// Highest QoS level that clients may use: 0, 1 or 2.
         #[key(qos(), default = 2)]
         pub max_qos: QoS,

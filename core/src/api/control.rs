@@ -8,9 +8,9 @@ use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::LogLayout;
 use quorate_model::protocol::control::{
-    ClientReports, ControlRefusal, ControlRequest, ControlResponse, NodeReport,
+    ClientSelector, ControlRefusal, ControlRequest, ControlResponse, NodeReport,
 };
-use quorate_model::session::client_id::ClientId;
+use quorate_model::state::ClusterState;
 use quorate_transport::KnownPeer;
 
 use crate::health::Health;
@@ -66,8 +66,7 @@ impl ControlService {
             | ControlRequest::RenewCertificate { .. }
             | ControlRequest::Clients { .. }
             | ControlRequest::Sessions { .. }
-            | ControlRequest::SessionsByBacklog { .. }
-            | ControlRequest::DescribeClients { .. } => true,
+            | ControlRequest::SessionsByBacklog { .. } => true,
         }
     }
 
@@ -123,11 +122,17 @@ impl ControlService {
                 .renew_for_replicant(from, &credentials)
                 .map(ControlResponse::Credentials)
                 .map_err(unavailable),
-            ControlRequest::Clients { from, limit } => {
-                Ok(ControlResponse::Clients(self.list_clients(&from, limit)))
-            }
-            ControlRequest::Sessions { from, limit } => {
-                let order = SessionOrder::ByClientIdFrom(from);
+            ControlRequest::Clients {
+                selector,
+                from,
+                limit,
+            } => self.list_clients(*selector, from, limit).await,
+            ControlRequest::Sessions {
+                search,
+                from,
+                limit,
+            } => {
+                let order = SessionOrder::ByClientId { search, from };
                 self.list_sessions(order, limit).await
             }
             ControlRequest::SessionsByBacklog { limit } => {
@@ -137,11 +142,6 @@ impl ControlService {
                 self.shards.leader_reports().await,
             )),
             ControlRequest::Time => Ok(ControlResponse::Time(self.context.clock.now())),
-            ControlRequest::DescribeClients { clients } => {
-                let handler = &self.context.settings.forward_handler;
-                let reports = handler.describe_clients(clients).await;
-                Ok(ControlResponse::ClientDetails(reports))
-            }
         }
     }
 
@@ -154,20 +154,22 @@ impl ControlService {
         Ok(ControlResponse::Sessions(listing.await?))
     }
 
-    /// Lists clients and the nodes that own them, from client ID `start_id` on. Reads the local
+    /// Lists clients and the nodes that own them, from the client ID `from` on. Reads the local
     /// state, which may be stale.
-    fn list_clients(&self, start_id: &str, limit: u32) -> ClientReports {
-        // An empty string is not a valid client ID; it means "from the beginning".
-        let start_id = ClientId::new(start_id).ok();
-        let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
-        self.peers.core().read_local(|state| ClientReports {
-            clients: state
-                .owners_from(start_id.as_ref())
-                .take(limit)
-                .map(|(client, owner)| (client.clone(), owner.node))
-                .collect(),
-            total: state.owner_count() as u64,
-        })
+    async fn list_clients(
+        &self,
+        selector: ClientSelector,
+        from: String,
+        limit: u32,
+    ) -> Result<ControlResponse, ControlRefusal> {
+        let (from, limit) = (
+            list::start_of_page(from),
+            limit.min(MAX_CLIENTS_PER_RESPONSE) as usize,
+        );
+        let owners = self.peers.core().read_local(ClusterState::owners_snapshot);
+        // A search visits every client, and there may be a million.
+        let task = tokio::task::spawn_blocking(move || owners.list(&selector, from, limit));
+        Ok(ControlResponse::Clients(task.await.map_err(unavailable)?))
     }
 
     pub(crate) fn report(&self) -> NodeReport {

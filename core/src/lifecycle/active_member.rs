@@ -361,6 +361,10 @@ impl ActiveMember {
         self.shard_damage.wait().await.clone()
     }
 
+    pub(crate) const fn transport(&self) -> &Transport {
+        &self.transport
+    }
+
     pub(crate) fn lease_deadline(&self) -> Option<Instant> {
         *self.lease_deadline.borrow()
     }

@@ -12,12 +12,12 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp, TokenId};
 use quorate_model::message_log::{Assignment, GroupFetch, LogLayout, LogRead, MessageBatch};
-use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::timing::Timing;
-use quorate_transport::{JoinToken, Serve};
+use quorate_transport::{JoinToken, Serve, Transport};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -42,7 +42,7 @@ use crate::membership::operation::{
 };
 use crate::message_log::Shard;
 use crate::message_log::server::no_shard;
-use crate::metrics::CoreMetrics;
+use crate::metrics::{CoreMetrics, RaftLatencies};
 use crate::raft::propose::proposer::ProposeError;
 use crate::state::core::Core;
 use crate::state::members;
@@ -249,6 +249,28 @@ impl CoreNode {
     pub fn watermark(&self) -> Revision {
         let active = self.active();
         active.map_or(Revision::default(), |active| active.watermark())
+    }
+
+    /// This node's own status. `None` while it is not in a cluster.
+    pub fn report(&self) -> Option<NodeReport> {
+        Some(self.active()?.control.report())
+    }
+
+    /// `None` while the node is not in a cluster.
+    pub fn transport(&self) -> Option<Transport> {
+        Some(self.active()?.transport().clone())
+    }
+
+    /// The latencies of the metadata group, and of all shards of the message log together.
+    pub fn latencies(&self) -> (RaftLatencies, RaftLatencies) {
+        let mut message_log = RaftLatencies::default();
+        for shard in self.open_shards() {
+            let latencies = shard.replica.latencies();
+            message_log.commit = message_log.commit.plus(latencies.commit);
+            message_log.fsync = message_log.fsync.plus(latencies.fsync);
+        }
+        let metadata = self.core().map(|core| core.replica().latencies());
+        (metadata.unwrap_or_default(), message_log)
     }
 
     pub fn refusal_count(&self) -> u64 {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_model::histogram::Histogram;
 use quorate_model::ids::{NodeId, Revision, Timestamp};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::{Command, Request};
@@ -20,7 +21,9 @@ use tokio::sync::{Mutex, SetOnce, watch};
 
 use crate::clock::WallClock;
 use crate::config::{CoreConfig, millis};
-use crate::metrics::{CoreMetrics, ProposalCounters, ProposalMetrics, role_from_state};
+use crate::metrics::{
+    CoreMetrics, ProposalCounters, ProposalMetrics, RaftLatencies, role_from_state,
+};
 use crate::raft::check_quorum::QuorumGate;
 use crate::raft::group::Group;
 use crate::raft::io_mode::{IoHandle, IoMode};
@@ -62,6 +65,7 @@ pub(crate) struct Replica {
     proposal_queue: Arc<ProposalQueue>,
     leader_queue: Arc<LeaderQueue>,
     counters: Arc<ProposalCounters>,
+    sync_latency: Arc<Histogram>,
     entry_time: Arc<EntryTime>,
     /// The number of applied entries.
     applied: watch::Receiver<u64>,
@@ -115,6 +119,7 @@ impl ReplicaBuilder {
         let (log, state_store, worker) =
             quorate_raft_store::open(engine, state.machine, store_config)?;
         let (health, meter, log_reader) = (log.health(), log.meter(), log.reader());
+        let sync_latency = log.sync_latency();
         let io = io.start_worker(worker)?;
         let quorum_gate = QuorumGate::new(config.heartbeat_interval);
         let tie_break = TieBreak::default();
@@ -173,6 +178,7 @@ impl ReplicaBuilder {
             proposal_queue,
             leader_queue,
             counters,
+            sync_latency,
             entry_time,
             applied: state.applied,
             failure: supervisor.failure(),
@@ -263,6 +269,13 @@ impl Replica {
         let read_index = self.leader_reads.join().await?;
         let is_applied = self.wait_applied(read_index).await;
         is_applied.then_some(()).ok_or(Refusal::Stopped)
+    }
+
+    pub(crate) fn latencies(&self) -> RaftLatencies {
+        RaftLatencies {
+            commit: self.counters.commit_latency.distribution(),
+            fsync: self.sync_latency.distribution(),
+        }
     }
 
     pub(crate) fn metrics(&self) -> CoreMetrics {

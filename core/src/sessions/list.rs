@@ -21,7 +21,7 @@ use crate::state::core::Core;
 pub(crate) const MAX_CLIENTS_PER_RESPONSE: u32 = 1_001;
 const MAX_FILTERS: usize = 1_000;
 /// Time allowed for counting the backlogs of all listed sessions together.
-const COUNT_TIME_LIMIT: Duration = Duration::from_millis(300);
+const COUNT_TIME_LIMIT: Duration = Duration::from_millis(200);
 /// Limit on the messages counted per session and shard.
 const MAX_COUNTED_MESSAGES: usize = 10_000;
 /// When ordering by backlog, this many sessions with the highest lag are examined. Lag counts all
@@ -30,10 +30,15 @@ const BACKLOG_CANDIDATES: usize = 1_000;
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) enum SessionOrder {
-    /// In client ID order, starting at the given ID.
-    ByClientIdFrom(String),
+    /// The sessions that contain `search`, in client ID order, starting at `from`.
+    ByClientId { search: String, from: String },
     /// Highest lag first, and sessions with an empty backlog last.
     ByBacklog,
+}
+
+/// An empty string is not a valid client ID, and stands for the first page.
+pub(crate) fn start_of_page(from: String) -> ClientId {
+    ClientId::new(from).unwrap_or_else(|_| ClientId::min_value())
 }
 
 pub(crate) async fn list(
@@ -52,14 +57,14 @@ pub(crate) async fn list(
     let is_by_backlog = matches!(order, SessionOrder::ByBacklog);
     // Select the sessions on a blocking thread, as there may be a million of them.
     let task = tokio::task::spawn_blocking(move || {
-        let clients = match order {
-            // An empty string is not a valid client ID, so the listing then starts at the first
-            // session.
-            SessionOrder::ByClientIdFrom(from) => {
-                sessions.clients_from(ClientId::new(from).ok(), limit)
+        let (clients, total) = match order {
+            SessionOrder::ByClientId { search, from } => {
+                sessions.search(&search, start_of_page(from), limit)
             }
             SessionOrder::ByBacklog => {
-                sessions.most_lagging(&untrimmed_offsets, limit.max(BACKLOG_CANDIDATES))
+                let lagging =
+                    sessions.most_lagging(&untrimmed_offsets, limit.max(BACKLOG_CANDIDATES));
+                (lagging, sessions.count())
             }
         };
         // Topic filters are reported only when a single session is looked up by its ID.
@@ -73,7 +78,7 @@ pub(crate) async fn list(
             reports.filter_map(|client| sessions.report(client, &untrimmed_offsets, max_filters));
         let reports = SessionReports {
             sessions: reports.collect(),
-            total: sessions.count() as u64,
+            total: total as u64,
         };
         (reports, sessions)
     });

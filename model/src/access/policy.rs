@@ -12,6 +12,7 @@ use super::user::{User, UserName};
 use crate::digest::RowHasher;
 use crate::ids::Digest;
 use crate::table::{Schema, Table};
+use crate::text::contains_ignore_case;
 
 /// Digest tag of `PolicySettings`; distinct from the tags of all tables.
 const SETTINGS_TAG: u8 = 20;
@@ -72,6 +73,29 @@ impl Policy {
     pub fn users_from(&self, name: Option<&UserName>) -> impl Iterator<Item = (&UserName, &User)> {
         let from = name.cloned().map_or(Bound::Unbounded, Bound::Included);
         self.users.range((from, Bound::Unbounded))
+    }
+
+    /// Like `users_from`, for the names that contain `search`. Returns up to `limit` users, and the
+    /// total number of such names.
+    pub fn search_users(
+        &self,
+        search: &str,
+        from: Option<&UserName>,
+        limit: usize,
+    ) -> (Vec<(&UserName, &User)>, usize) {
+        let is_selected =
+            |(name, _): &(&UserName, &User)| contains_ignore_case(name.as_str(), search);
+        let total = match search {
+            "" => self.user_count(),
+            _ => self.users_from(None).filter(is_selected).count(),
+        };
+        (
+            self.users_from(from)
+                .filter(is_selected)
+                .take(limit)
+                .collect(),
+            total,
+        )
     }
 
     pub fn user_count(&self) -> usize {

@@ -6,10 +6,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::cluster::node_name::NodeName;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::{NodeId, Origin, Revision, Timestamp};
-use crate::session::client_id::ClientId;
-use crate::topic::filter::TopicFilter;
 
-pub use crate::session::report::{SessionBacklog, SessionReport};
+pub use crate::session::report::{ClientReports, ClientSelector, SessionBacklog, SessionReport};
 
 const CONTROL_REQUEST: Format = Format::new(*b"QCRQ", 1);
 const CONTROL_RESPONSE: Format = Format::new(*b"QCAN", 1);
@@ -37,15 +35,21 @@ pub enum ControlRequest {
     /// To any core: issue new credentials if those in `held` need renewal.
     RenewCertificate { held: Box<HeldCredentials> },
     /// To any core: list clients and their owning nodes, starting at the client ID `from`.
-    Clients { from: String, limit: u32 },
-    /// To the node that owns these clients: report their details.
-    DescribeClients { clients: Vec<ClientId> },
+    Clients {
+        selector: Box<ClientSelector>,
+        from: String,
+        limit: u32,
+    },
     /// To any core: list the message log shards that it leads.
     LedShards,
     /// To any core: read its wall clock.
     Time,
-    /// To any core: list persistent sessions, starting at the client ID `from`.
-    Sessions { from: String, limit: u32 },
+    /// To any core: list the persistent sessions that contain `search`, from the client ID `from`.
+    Sessions {
+        search: String,
+        from: String,
+        limit: u32,
+    },
     /// To any core: list the persistent sessions that lag furthest behind the message log.
     SessionsByBacklog { limit: u32 },
 }
@@ -73,8 +77,6 @@ pub enum ControlResponse {
     /// New credentials, or `None` if the node's current ones need no renewal.
     Credentials(Option<IssuedCredentials>),
     Clients(ClientReports),
-    /// Reports for those of the requested clients that the node knows.
-    ClientDetails(Vec<ClientReport>),
     LedShards(Vec<ShardLeaderReport>),
     Time(Timestamp),
     Sessions(SessionReports),
@@ -89,40 +91,10 @@ pub struct ShardLeaderReport {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct ClientReports {
-    /// Each client with the node that owns it.
-    pub clients: Vec<(ClientId, NodeId)>,
-    /// The number of clients in the cluster, not only on this page.
-    pub total: u64,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SessionReports {
     pub sessions: Vec<SessionReport>,
-    /// The number of persistent sessions in the cluster, not only on this page.
+    /// The number of selected sessions in the cluster, not only on this page.
     pub total: u64,
-}
-
-/// The state of a client, as reported by the node that owns it.
-#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct ClientReport {
-    pub client: ClientId,
-    /// The client's network address, or `None` if it is disconnected.
-    pub address: Option<String>,
-    pub user: Option<String>,
-    /// The MQTT version.
-    pub protocol: String,
-    /// How long the connection may be idle, in seconds. 0 means no limit.
-    pub keepalive_timeout_s: u32,
-    /// The session expiry interval.
-    pub expiry_s: u32,
-    pub subscriptions: u64,
-    /// Messages waiting to be sent to the client.
-    pub queued: u64,
-    /// Messages sent to the client but not yet acknowledged.
-    pub inflight: u64,
-    /// The first few topic filters. Filled only when a single client was requested.
-    pub filters: Vec<TopicFilter>,
 }
 
 /// Describes the credentials that a node currently holds.

@@ -1,8 +1,10 @@
 //! Retained messages as stored in the cluster state. For each topic the message with the highest
 //! revision (Raft log index) wins; wall clocks play no part.
 //!
-//! `scan` finds the messages that match a filter, and `totals` tracks their size and expiry.
+//! `scan` finds the messages that match a filter, `list` pages through them, and `totals` tracks
+//! their size and expiry.
 
+pub mod list;
 pub mod scan;
 pub(crate) mod totals;
 
@@ -64,7 +66,7 @@ impl RetainedOwner {
         Self { user, client_hash }
     }
 
-    pub(crate) fn user(&self) -> Option<&str> {
+    pub fn user(&self) -> Option<&str> {
         (!self.user.is_empty()).then_some(&*self.user)
     }
 }

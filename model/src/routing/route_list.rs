@@ -1,10 +1,11 @@
 //! Paginated listing of the cluster's routes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::NodeId;
 use crate::routing::route_index::Target;
 use crate::routing::route_table::RouteTable;
+use crate::text::contains_ignore_case;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
@@ -43,6 +44,30 @@ impl RouteList {
             from.is_none_or(|from| filter >= from)
                 && topic.is_none_or(|topic| filter.matches(topic))
         })
+    }
+
+    /// Like `page`, for the filters that contain `search`. Also returns the number of such routes
+    /// or, if only groups are selected, of such groups.
+    pub fn search(
+        &self,
+        (search, groups_only): (&str, bool),
+        from: Option<&TopicFilter>,
+        limit: usize,
+    ) -> (BTreeMap<TopicFilter, Vec<NodeId>>, usize) {
+        let is_selected = |filter: &TopicFilter| {
+            (!groups_only || filter.share_group().is_some())
+                && contains_ignore_case(filter.as_str(), search)
+        };
+        let filters = self.0.iter().map(|(key, _)| &key.filter);
+        let selected = filters.filter(|filter| is_selected(filter));
+        let total = match (groups_only, search) {
+            (true, _) => selected.collect::<BTreeSet<_>>().len(),
+            (false, "") => self.len(),
+            (false, _) => selected.count(),
+        };
+        let is_listed =
+            |filter: &TopicFilter| from.is_none_or(|from| filter >= from) && is_selected(filter);
+        (self.first_matching(limit, is_listed), total)
     }
 
     /// Returns the `limit` lowest filters that satisfy `predicate`, each with its nodes.

@@ -8,6 +8,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
 use crate::ids::{Digest, Incarnation, NodeId};
+use crate::session::event::selects_disconnects;
 use crate::table::{Schema, Table, take_rows};
 use crate::topic::filter::TopicFilter;
 use crate::topic::index::trie_bytes;
@@ -34,6 +35,8 @@ pub(crate) struct RouteTable {
 struct Partition {
     rows: Table<Routes>,
     bytes: usize,
+    /// The number of routes that select `disconnected` client events.
+    disconnect_routes: usize,
 }
 
 /// The approximate memory of a route, which counts towards the quotas. The filter counts twice,
@@ -84,10 +87,18 @@ impl RouteTable {
         self.partitions.contains_key(&node)
     }
 
+    /// Whether any client subscribes to `disconnected` client events.
+    pub(crate) fn has_disconnect_subscribers(&self) -> bool {
+        let mut partitions = self.partitions.values();
+        partitions.any(|partition| partition.disconnect_routes > 0)
+    }
+
     pub(crate) fn insert(&mut self, key: RouteKey, incarnation: Incarnation) {
         let partition = self.partitions.entry(key.node).or_default();
         let (old_digest, size) = (partition.rows.digest(), row_bytes(&key));
+        let selects_disconnects = selects_disconnects(&key.filter);
         if partition.rows.insert(key, incarnation).is_none() {
+            partition.disconnect_routes += usize::from(selects_disconnects);
             partition.bytes += size;
             self.bytes += size;
         }
@@ -101,6 +112,7 @@ impl RouteTable {
         };
         let (old_digest, size) = (partition.rows.digest(), row_bytes(key));
         if partition.rows.remove(key).is_some() {
+            partition.disconnect_routes -= usize::from(selects_disconnects(&key.filter));
             partition.bytes -= size;
             self.bytes -= size;
         }

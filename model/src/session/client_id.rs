@@ -31,6 +31,17 @@ impl ClientId {
         Self(Arc::from(filter.as_str()))
     }
 
+    /// The key of a client's `node_down` event, which is stored in the will table. It differs from
+    /// the client's own ID, so that the event neither replaces its will nor delays its next claim.
+    pub(crate) fn for_event(client_hash: u64) -> Self {
+        Self(format!("$SYS/{client_hash:016x}").into())
+    }
+
+    /// Whether the cluster may use this ID for a group or an event, so that clients must not.
+    pub fn is_reserved(&self) -> bool {
+        self.0.starts_with("$SYS/") || self.to_group().is_some()
+    }
+
     /// The inverse of `for_group`: the shared filter, if this is a group's ID.
     pub fn to_group(&self) -> Option<TopicFilter> {
         let is_shared = self.0.starts_with("$share/");

@@ -9,12 +9,13 @@
 //!                               expiry, Release or a non-persistent claim: deleted
 //! ```
 //!
-//! `client_id`, `owner` and `will` hold the per-client types that also apply to non-persistent
-//! sessions. `cursors` is the compact encoding of a session's cursors, and `replay` is its progress
-//! through the retained messages of new subscriptions.
+//! `client_id`, `owner`, `will` and `event` hold the per-client types that also apply to
+//! non-persistent sessions. `cursors` is the compact encoding of a session's cursors, and `replay`
+//! is its progress through the retained messages of new subscriptions.
 
 pub mod client_id;
 pub(crate) mod cursors;
+pub mod event;
 pub mod owner;
 pub mod publish_id;
 pub mod replay;
@@ -391,6 +392,11 @@ impl PersistentSession {
         }
     }
 
+    /// Whether the client has been offline since `mark_owner_lost` was called.
+    pub(crate) fn was_owner_lost(&self) -> bool {
+        self.expires.is_some() && self.cursors.iter().any(|cursor| cursor.sent == Offset::MAX)
+    }
+
     /// Records that the owner was lost without a handover, so any message up to `time` may already
     /// have been sent to the client.
     pub(crate) fn mark_owner_lost(&mut self, time: Timestamp) {
@@ -409,6 +415,14 @@ impl PersistentSession {
 impl PersistentSubscription {
     /// Approximate size of a subscription row and its index entries, excluding its strings.
     const ROW_OVERHEAD_BYTES: usize = 160;
+
+    pub(crate) fn with_filter(&self, filter: &TopicFilter) -> Subscription {
+        Subscription {
+            filter: filter.clone(),
+            since: self.since,
+            params: self.params,
+        }
+    }
 
     pub(crate) fn size(client: &ClientId, filter: &TopicFilter) -> usize {
         Self::ROW_OVERHEAD_BYTES + client.as_str().len() + filter.as_str().len()

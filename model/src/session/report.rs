@@ -1,10 +1,30 @@
-//! What the admin API shows of a persistent session.
+//! What the admin API shows of clients and persistent sessions.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::UserName;
 use crate::ids::{NodeId, Timestamp};
+use crate::session::Subscription;
 use crate::session::client_id::ClientId;
 use crate::topic::filter::TopicFilter;
+use crate::topic::name::TopicName;
+
+/// Restricts a list of clients. The default selects all.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ClientSelector {
+    /// Text that the client ID or the user name must contain.
+    pub search: String,
+    pub node: Option<NodeId>,
+    pub is_connected: Option<bool>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ClientReports {
+    /// Each client with the node that owns it.
+    pub clients: Vec<(ClientId, NodeId)>,
+    /// The number of selected clients in the cluster, not only on this page.
+    pub total: u64,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SessionReport {
@@ -19,8 +39,11 @@ pub struct SessionReport {
     /// The unconsumed messages that match its subscriptions. `None` if they have not been counted.
     pub backlog: Option<SessionBacklog>,
     pub subscriptions: u64,
-    /// The first few topic filters. Filled only when a single session was requested.
-    pub filters: Vec<TopicFilter>,
+    /// The first few subscriptions. Filled only when a single session was requested.
+    pub filters: Vec<Subscription>,
+    pub user: Option<UserName>,
+    /// When the client was released because its node was down, unless it has connected since.
+    pub node_down_at: Option<Timestamp>,
 }
 
 /// The messages in the log that are waiting for one session.
@@ -30,4 +53,20 @@ pub struct SessionBacklog {
     pub bytes: u64,
     /// If false, the counts are lower bounds.
     pub complete: bool,
+}
+
+/// Selects subscriptions by their filter.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SubscriptionSelector {
+    Matching(TopicName),
+    Exactly(TopicFilter),
+}
+
+impl SubscriptionSelector {
+    pub fn selects(&self, filter: &TopicFilter) -> bool {
+        match self {
+            Self::Matching(topic) => filter.matches(topic),
+            Self::Exactly(selected) => selected == filter,
+        }
+    }
 }

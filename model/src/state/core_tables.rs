@@ -6,7 +6,6 @@
 //! incarnation, but lookups find no owner. Each entry releases a bounded number of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 use crate::admin::{AuditLog, Operators};
 use crate::cluster::event::Event;
@@ -14,10 +13,14 @@ use crate::digest::RowHasher;
 use crate::ids::{Digest, Epoch, NodeId, Offset, Origin, Revision, Timestamp};
 use crate::limits::MAX_EVENTS;
 use crate::quota::Usage;
+use crate::retained::{Message, QoS};
 use crate::session::client_id::ClientId;
+use crate::session::event::{ClientEvent, DisconnectCause, Transition};
 use crate::session::owner::Owner;
-use crate::session::will::{StoredWill, TakenWill, WillId};
+use crate::session::will::{StoredWill, TakenWill, Will, WillId};
 use crate::session::{PersistentSession, PersistentSubscription, Subscription};
+use crate::stable_hash::ClientHash;
+use crate::state::client_scan::OwnersSnapshot;
 use crate::state::schema::{
     Authorities, Events, Owners, Requests, Sessions, Subscriptions, TakenWills, Tokens, Tombstones,
     Wills,
@@ -172,14 +175,12 @@ impl CoreTables {
         self.rows.owners.len() - orphans.sum::<usize>()
     }
 
-    /// Lists clients and their owners in client ID order, starting at `client` if it is given.
-    pub(super) fn owners_from(
-        &self,
-        client: Option<&ClientId>,
-    ) -> impl Iterator<Item = (&ClientId, &Owner)> {
-        let from = client.cloned().map_or(Bound::Unbounded, Bound::Included);
-        let rows = self.rows.owners.range((from, Bound::Unbounded));
-        rows.filter(|(_, owner)| !self.has_ended(owner))
+    pub(super) fn owners_snapshot(&self) -> OwnersSnapshot {
+        OwnersSnapshot {
+            owners: self.rows.owners.clone(),
+            ended: self.ended_owners.clone(),
+            count: self.owner_count(),
+        }
     }
 
     pub(super) fn set_owner(&mut self, client: &ClientId, owner: Owner) {
@@ -291,18 +292,34 @@ impl CoreTables {
     }
 
     /// Must precede a command that takes over or inspects the client's will or session.
-    pub(super) fn release_if_orphan(&mut self, client: &ClientId, time: Timestamp) {
+    pub(super) fn release_if_orphan(
+        &mut self,
+        client: &ClientId,
+        view: &ViewTables,
+        time: Timestamp,
+    ) {
         if self.has_orphans()
             && let Some(owner) = self.rows.owners.get(client)
             && self.has_ended(owner)
         {
-            self.abandon(client, time);
+            self.release_orphan(client, view, time);
         }
+    }
+
+    fn release_orphan(&mut self, client: &ClientId, view: &ViewTables, time: Timestamp) {
+        if let Some(owner) = self.rows.owners.get(client)
+            && owner.is_connected
+            && view.routes.has_disconnect_subscribers()
+        {
+            let (id, will) = node_down_event(client, owner, view, time);
+            self.set_taken_will(id, will);
+        }
+        self.abandon(client, time);
     }
 
     /// Does one entry's share of the work that `end_incarnation` has left. The order depends only
     /// on the rows, so a core that has restored a snapshot releases the same orphans.
-    pub(super) fn sweep(&mut self, time: Timestamp) {
+    pub(super) fn sweep(&mut self, view: &ViewTables, time: Timestamp) {
         let (mut count, mut bytes) = (0, 0);
         while count < MAX_SWEPT_PER_ENTRY
             && bytes < MAX_SWEPT_BYTES_PER_ENTRY
@@ -312,7 +329,7 @@ impl CoreTables {
             bytes += session.map_or(0, |session| session.size(&client));
             bytes += self.will(&client).map_or(0, |stored| stored.size(&client));
             count += 1;
-            self.abandon(&client, time);
+            self.release_orphan(&client, view, time);
         }
         for _ in 0..MAX_SWEPT_PER_ENTRY {
             let Some(refs) = self.dropped_refs.last_mut() else {
@@ -388,11 +405,7 @@ impl CoreTables {
         let from = (client.clone(), TopicFilter::min_value());
         let rows = self.rows.subscriptions.range(from..);
         let rows = rows.take_while(move |((row_client, _), _)| *row_client == client);
-        rows.map(|((_, filter), subscription)| Subscription {
-            filter: filter.clone(),
-            since: subscription.since,
-            params: subscription.params,
-        })
+        rows.map(|((_, filter), subscription)| subscription.with_filter(filter))
     }
 
     pub(super) fn logged_filters(
@@ -515,6 +528,50 @@ impl CoreTables {
         assert_eq!(self.clients_by_owner, derived.clients_by_owner);
         assert_eq!(self.ended_owners, derived.ended_owners);
     }
+}
+
+/// The `disconnected` event of an orphan, as a will that its failed node has taken. The leader
+/// therefore offers it to other nodes until one has published it.
+fn node_down_event(
+    client: &ClientId,
+    owner: &Owner,
+    view: &ViewTables,
+    time: Timestamp,
+) -> (WillId, TakenWill) {
+    let member = view.members.get(&owner.node);
+    let event = ClientEvent {
+        clientid: client.as_str(),
+        username: owner.user(),
+        node: &member.map_or_else(|| owner.node.to_string(), |member| member.name.to_string()),
+        epoch: owner.epoch.revision().get(),
+        ts: time.get(),
+        connection: None,
+        transition: Transition::Disconnected {
+            disconnected_at: time.get(),
+            reason: DisconnectCause::NodeDown.name(),
+        },
+    };
+    let will = Will {
+        topic: event.topic(),
+        message: Message {
+            qos: QoS::AtLeastOnce,
+            payload: event.payload(),
+            properties: Vec::new(),
+            expires: None,
+        },
+        retain: false,
+        delay_s: 0,
+        expiry_s: None,
+        author: None,
+    };
+    let taken = TakenWill {
+        will,
+        publisher: owner.origin(),
+        next_offer: time,
+        waiters: Box::default(),
+    };
+    let key = ClientId::for_event(ClientHash::from_client(client).0);
+    ((key, owner.epoch), taken)
 }
 
 fn voters_digest(voters: &BTreeSet<NodeId>) -> Digest {

@@ -17,10 +17,12 @@
 //! - `apply`: the command handlers.
 //! - `view`, `core_tables`: the data, in tables that `schema` defines.
 //! - `session_index`, `session_scan`: derived data and queries for persistent sessions.
+//! - `client_scan`: searches the owners of clients.
 //! - `snapshot`, `consistency`: snapshots, and the invariants checked on restore.
 
 pub(crate) mod apply;
 pub mod change;
+mod client_scan;
 pub mod command;
 pub mod command_size;
 mod consistency;
@@ -58,6 +60,7 @@ use crate::state::schema::AppliedRequest;
 use crate::state::view::ClusterView;
 use crate::topic::filter::TopicFilter;
 
+pub use client_scan::OwnersSnapshot;
 pub use core_tables::GroupCursor;
 pub use session_scan::{LaggingSession, OfflineSession, RetentionNeed, SessionsSnapshot};
 pub use snapshot::chunk::ChunkValidator;
@@ -166,7 +169,7 @@ impl ClusterState {
             let outcome = self.apply_request(request, &mut applied);
             applied.outcomes.push(outcome);
         }
-        self.core.sweep(self.progress.time);
+        self.core.sweep(&self.view.tables, self.progress.time);
         applied
     }
 
@@ -305,12 +308,10 @@ impl ClusterState {
         self.core.owner(client)
     }
 
-    /// Iterates over the clients that have an owner node, in ID order, starting at `client`.
-    pub fn owners_from(
-        &self,
-        client: Option<&ClientId>,
-    ) -> impl Iterator<Item = (&ClientId, &Owner)> {
-        self.core.owners_from(client)
+    /// Takes a point-in-time copy of the owners, which can be scanned without blocking the state
+    /// machine.
+    pub fn owners_snapshot(&self) -> OwnersSnapshot {
+        self.core.owners_snapshot()
     }
 
     /// Whether any will is due at `now` and must be offered to a node for publishing.

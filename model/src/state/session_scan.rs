@@ -6,10 +6,12 @@ use std::ops::Range;
 
 use crate::ids::{Epoch, Offset, Revision, SessionId, Timestamp};
 use crate::session::client_id::ClientId;
-use crate::session::report::SessionReport;
-use crate::session::{Cursor, PersistentSession, PersistentSubscription, is_logged};
+use crate::session::report::{SessionReport, SubscriptionSelector};
+use crate::session::{Cursor, PersistentSession, PersistentSubscription, Subscription, is_logged};
+use crate::state::client_scan::OwnersSnapshot;
 use crate::state::schema::{Sessions, Subscriptions};
 use crate::table::Table;
+use crate::text::contains_ignore_case;
 use crate::topic::filter::TopicFilter;
 
 /// A session whose cursor holds back the trimming of a message log shard.
@@ -86,11 +88,37 @@ impl SessionsSnapshot {
         self.sessions.len()
     }
 
-    /// Returns up to `limit` client IDs in order, starting at `from`.
-    pub fn clients_from(&self, from: Option<ClientId>, limit: usize) -> Vec<ClientId> {
-        let from = from.unwrap_or_else(ClientId::min_value);
-        let rows = self.sessions.range(from..).take(limit);
-        rows.map(|(client, _)| client.clone()).collect()
+    /// Returns up to `limit` client IDs in order, starting at `from`, whose ID or user name
+    /// contains `search`. Also returns the total number of such sessions.
+    pub fn search(&self, search: &str, from: ClientId, limit: usize) -> (Vec<ClientId>, usize) {
+        let contains = |text: &str| contains_ignore_case(text, search);
+        let is_selected = |(client, session): &(&ClientId, &PersistentSession)| {
+            contains(client.as_str()) || session.user().is_some_and(contains)
+        };
+        let page = self.sessions.range(from..).filter(is_selected).take(limit);
+        let total = match search {
+            "" => self.sessions.len(),
+            _ => self.sessions.iter().filter(is_selected).count(),
+        };
+        (page.map(|(client, _)| client.clone()).collect(), total)
+    }
+
+    /// Returns up to `limit` selected subscriptions of the sessions that no node holds, and their
+    /// total number.
+    pub fn unowned_subscribers(
+        &self,
+        owners: &OwnersSnapshot,
+        selector: &SubscriptionSelector,
+        limit: usize,
+    ) -> (Vec<(ClientId, Subscription)>, usize) {
+        let mut selected = self.subscriptions.iter().filter(|((client, filter), _)| {
+            selector.selects(filter) && !owners.is_owned(client) && client.to_group().is_none()
+        });
+        let page = selected.by_ref().take(limit);
+        let page = page.map(|((client, filter), row)| (client.clone(), row.with_filter(filter)));
+        let page: Vec<_> = page.collect();
+        let total = page.len() + selected.count();
+        (page, total)
     }
 
     /// Returns up to `limit` sessions, highest lag first. `shard_ranges` holds the offsets that
@@ -119,7 +147,7 @@ impl SessionsSnapshot {
             count += 1;
             reads_log |= is_logged(filter, subscription.params);
             if filters.len() < max_filters {
-                filters.push(filter.clone());
+                filters.push(subscription.with_filter(filter));
             }
         }
         Some(SessionReport {
@@ -134,6 +162,8 @@ impl SessionsSnapshot {
             backlog: None,
             subscriptions: count,
             filters,
+            user: session.user.clone(),
+            node_down_at: session.was_owner_lost().then_some(session.sent_until),
         })
     }
 

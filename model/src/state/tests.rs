@@ -3,6 +3,7 @@
 
 mod access;
 mod admin;
+mod events;
 mod groups;
 mod handovers;
 mod harness;

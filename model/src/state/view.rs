@@ -18,6 +18,7 @@ use crate::digest::RowHasher;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Origin, Revision, Timestamp};
 use crate::limits::{MAX_RETAINED_PAYLOAD_BYTES, Resource, Scope};
 use crate::quota::{self, Exceeded, Quotas};
+use crate::retained::list::RetainedList;
 use crate::retained::scan::{self, ScanResult};
 use crate::retained::totals::RetainedTotals;
 use crate::retained::{self, Retained, RetainedMessages, RetainedOwner};
@@ -352,6 +353,10 @@ impl ClusterView {
         visit: impl FnMut(&TopicName, &Retained) -> bool,
     ) -> ScanResult {
         scan::scan(&self.tables.retained, filter, after, limit, visit)
+    }
+
+    pub fn retained_list(&self) -> RetainedList {
+        RetainedList(self.tables.retained.clone())
     }
 
     pub fn retained_count(&self) -> usize {

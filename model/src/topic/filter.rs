@@ -84,6 +84,23 @@ impl TopicFilter {
     pub fn matches(&self, topic: &TopicName) -> bool {
         pattern_matches(self.pattern(), topic.as_str())
     }
+
+    /// Whether some topic matches both this filter and `other`, a pattern or a topic name.
+    pub fn overlaps(&self, other: &str) -> bool {
+        let excludes = |a: &str, b: &str| a.starts_with(['+', '#']) && b.starts_with('$');
+        let pattern = self.pattern();
+        if excludes(pattern, other) || excludes(other, pattern) {
+            return false;
+        }
+        let (mut ours, mut theirs) = (pattern.split('/'), other.split('/'));
+        loop {
+            match (ours.next(), theirs.next()) {
+                (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
+                (Some(a), Some(b)) if a == b || a == "+" || b == "+" => {}
+                _ => return false,
+            }
+        }
+    }
 }
 
 /// Whether a valid pattern has wildcards.
@@ -327,6 +344,25 @@ mod tests {
             }
             for miss in misses {
                 assert!(!filter(pattern).matches(&topic(miss)), "{pattern} {miss}");
+            }
+        }
+    }
+
+    #[test]
+    fn filters_overlap_exactly_if_a_topic_matches_both() {
+        // The topics include a witness for every pair of these filters that has one.
+        let filters = "# + +/# +/+ +/a a a/# a/+ a/b a/+/# /+ $a/# $a/+ $share/g/a/+";
+        let topics = "a b $a a/a a/b b/a /a /b $a/a a/a/a";
+        let topics: Vec<_> = topics.split(' ').map(topic).collect();
+        for ours in filters.split(' ').map(filter) {
+            for name in &topics {
+                let overlaps = ours.overlaps(name.as_str());
+                assert_eq!(overlaps, ours.matches(name), "{ours} {name}");
+            }
+            for theirs in filters.split(' ').map(filter) {
+                let mut names = topics.iter();
+                let expected = names.any(|name| ours.matches(name) && theirs.matches(name));
+                assert_eq!(ours.overlaps(theirs.pattern()), expected, "{ours} {theirs}");
             }
         }
     }

@@ -23,7 +23,7 @@ pub(crate) mod tests;
 pub(crate) use acknowledgement::PUBACK_PUBREC_CODES;
 use acknowledgement::PUBREL_PUBCOMP_CODES;
 pub use connect::decode_connect;
-pub use publish::{PublishHead, write_properties};
+pub use publish::{PublishHead, parse_properties, write_properties};
 pub(crate) use suback::min_suback_bytes;
 use thiserror::Error;
 

@@ -173,6 +173,22 @@ pub fn write_properties(properties: &PublishProperties<'_>, out: &mut Vec<u8>) {
     properties.user_properties.write(out);
 }
 
+/// The inverse of [`write_properties`]. `buffer` receives a copy of `encoded`.
+pub fn parse_properties<'a>(
+    encoded: &[u8],
+    buffer: &'a mut Vec<u8>,
+) -> Result<PublishProperties<'a>, DecodeError> {
+    buffer.clear();
+    write_length_prefixed(buffer, |out| out.extend_from_slice(encoded));
+    let mut reader = PropertyReader::read(&mut Reader::new(buffer), ALLOWED_PROPERTIES)?;
+    let mut properties = PublishProperties::default();
+    while let Some(property) = reader.next()? {
+        set_message_property(&mut properties, property)?;
+    }
+    properties.user_properties = reader.user_properties();
+    Ok(properties)
+}
+
 pub(super) const fn first_byte(duplicate: bool, qos: QoS, retain: bool) -> u8 {
     PACKET_TYPE << 4 | (duplicate as u8) << 3 | (qos as u8) << 1 | retain as u8
 }

@@ -93,8 +93,8 @@ pub enum ConnectRefusal {
     NoClientId,
     #[error("client ID is longer than {limit} bytes")]
     ClientIdTooLong { limit: usize },
-    #[error("client ID is reserved: it is the name of a shared subscription")]
-    GroupClientId,
+    #[error("client ID is reserved: it names a shared subscription or starts with $SYS/")]
+    ReservedClientId,
     #[error("will QoS exceeds the broker's maximum QoS")]
     WillQoS,
     #[error("will has the retain flag set, but retained messages are disabled")]
@@ -110,7 +110,7 @@ pub enum ConnectRefusal {
 impl ConnectRefusal {
     pub const fn reason(&self) -> ReasonCode {
         match self {
-            Self::NoClientId | Self::ClientIdTooLong { .. } | Self::GroupClientId => {
+            Self::NoClientId | Self::ClientIdTooLong { .. } | Self::ReservedClientId => {
                 ReasonCode::ClientIdentifierNotValid
             }
             Self::WillQoS => ReasonCode::QoSNotSupported,
@@ -144,10 +144,8 @@ impl ConnectParams {
             let limit = limits.max_client_id_bytes;
             return Err(ConnectRefusal::ClientIdTooLong { limit });
         }
-        // The cluster stores the state of each shared subscription (a *group*) under a client ID
-        // of the form `$share/NAME/FILTER`, so clients may not use such IDs.
-        if client_id.to_group().is_some() {
-            return Err(ConnectRefusal::GroupClientId);
+        if client_id.is_reserved() {
+            return Err(ConnectRefusal::ReservedClientId);
         }
         let will = connect.will.as_ref();
         let will = will.map(|will| check_will(will, limits)).transpose()?;

@@ -10,6 +10,7 @@ use quorate_model::topic::filter::TopicFilter;
 use super::lease::DeliveryLease;
 use super::log_progress::LogPosition;
 use crate::message::{Message, MessageRef};
+use crate::packet_id::PacketId;
 use crate::time::MonotonicTime;
 
 /// The number of a shared subscription group on this node. Numbers are never reused.
@@ -90,6 +91,16 @@ pub enum DropReason {
 pub struct LateDrops {
     pub expired: u32,
     pub too_large: u32,
+}
+
+/// A message that a session holds, as shown to operators.
+#[derive(Clone, Debug)]
+pub struct PendingMessage {
+    /// The packet ID and the name of the awaited packet. `None` if the message is queued.
+    pub awaiting: Option<(PacketId, &'static str)>,
+    pub qos: QoS,
+    /// `None` if the message will never be retransmitted.
+    pub message: Option<Arc<Message>>,
 }
 
 /// The owned form of a `Delivery`, while it is queued or awaiting acknowledgement.

@@ -504,7 +504,8 @@ impl Session {
         if disconnect.reason == ReasonCode::Success {
             self.will = None;
         }
-        self.enter_closing(disconnect.reason)
+        self.enter_closing(ReasonCode::Success);
+        Output::Close(disconnect.reason)
     }
 
     /// Previews a DISCONNECT that has been received but is still queued behind other packets. If it

@@ -76,6 +76,10 @@ impl Inflight {
         self.bytes
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter()
+    }
+
     /// The messages whose receipt the client has not confirmed.
     pub(super) fn unconfirmed(&self) -> impl Iterator<Item = &OutboundMessage> {
         let entries = self.entries.iter();

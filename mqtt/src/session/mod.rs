@@ -36,12 +36,14 @@ mod timers;
 mod transmit;
 mod will;
 
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use ack_order::AckWindow;
 pub use connect::{ConnectParams, ConnectRefusal, NegotiatedLimits};
 pub use delivery::{
-    Delivery, DeliveryOutcome, DropReason, GroupIdentity, GroupNumber, LateDrops, Redispatch,
+    Delivery, DeliveryOutcome, DropReason, GroupIdentity, GroupNumber, LateDrops, PendingMessage,
+    Redispatch,
 };
 use inbound::Inbound;
 pub use lease::{AckLedger, DeliveryLease, LeaseOutcome};
@@ -102,7 +104,7 @@ const _: () = assert!(size_of::<Session>() <= 128);
 enum Phase {
     Attached,
     /// The caller has been asked to close the connection, but has not yet reported it closed.
-    Closing,
+    Closing(ReasonCode),
     /// The client is offline and the session has not expired.
     Detached,
 }
@@ -269,6 +271,29 @@ impl Session {
     /// Whether the session has a connection, including one that is closing.
     pub fn is_attached(&self) -> bool {
         self.phase != Phase::Detached
+    }
+
+    /// Why the session has asked for its connection to be closed, if it has. The reason is
+    /// `Success` after any DISCONNECT from the client.
+    pub const fn close_reason(&self) -> Option<ReasonCode> {
+        match self.phase {
+            Phase::Closing(reason) => Some(reason),
+            Phase::Attached | Phase::Detached => None,
+        }
+    }
+
+    /// Up to `limit` messages in flight, followed by up to `limit` queued ones.
+    pub fn pending_messages(&self, limit: usize) -> Vec<PendingMessage> {
+        let outbound = self.outbound.as_ref();
+        outbound.map_or_else(Vec::new, |outbound| outbound.pending_messages(limit))
+    }
+
+    /// The topic that the client has assigned to an alias.
+    pub fn aliased_topic(&self, alias: NonZeroU16) -> Option<&str> {
+        self.inbound
+            .as_ref()?
+            .resolve_alias(alias)
+            .map(|topic| &**topic)
     }
 
     pub const fn session_expiry_s(&self) -> u32 {
@@ -503,7 +528,7 @@ impl Session {
             // With an expiry interval of 0, `on_closed` ends the session.
             self.session_expiry_s = 0;
         }
-        if self.phase == Phase::Closing {
+        if self.close_reason().is_some() {
             return Output::Nothing;
         }
         self.send_disconnect_and_close(disconnect.reason, None, disconnect.server_reference, outbox)
@@ -536,7 +561,7 @@ impl Session {
             Phase::Attached,
             "connection is already closing or closed"
         );
-        self.phase = Phase::Closing;
+        self.phase = Phase::Closing(reason);
         self.timers.stop(Timer::KeepAlive);
         Output::Close(reason)
     }
@@ -646,7 +671,7 @@ impl Session {
             outbound.validate(&self.negotiated, self.is_attached());
         }
         match self.phase {
-            Phase::Attached | Phase::Closing => {
+            Phase::Attached | Phase::Closing(_) => {
                 assert!(!self.timers.is_set(Timer::SessionExpiry));
                 assert!(!self.timers.is_set(Timer::WillDelay));
             }

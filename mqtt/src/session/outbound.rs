@@ -16,7 +16,7 @@ use quorate_model::session::Cursor;
 
 use super::connect::NegotiatedLimits;
 use super::delivery::{
-    Delivery, DeliveryOutcome, DropReason, LateDrops, OutboundMessage, Redispatch,
+    Delivery, DeliveryOutcome, DropReason, LateDrops, OutboundMessage, PendingMessage, Redispatch,
 };
 use super::inflight::{Awaiting, Entry, Inflight};
 use super::log_progress::{LogPosition, LogProgress};
@@ -63,6 +63,24 @@ impl Outbound {
 
     pub(super) fn queued_bytes(&self) -> usize {
         self.queue.bytes()
+    }
+
+    pub(super) fn pending_messages(&self, limit: usize) -> Vec<PendingMessage> {
+        let inflight = self.inflight.iter().take(limit).map(|entry| {
+            let packet = match entry.awaiting {
+                Awaiting::PubAck => "puback",
+                Awaiting::PubRec => "pubrec",
+                Awaiting::PubComp | Awaiting::Checkpoint(_) => "pubcomp",
+            };
+            (Some((entry.packet_id, packet)), &entry.outbound)
+        });
+        let queued = self.queue.iter().take(limit).map(|queued| (None, queued));
+        let describe = |(awaiting, outbound): (_, &OutboundMessage)| PendingMessage {
+            awaiting,
+            qos: outbound.qos,
+            message: outbound.message.clone(),
+        };
+        inflight.chain(queued).map(describe).collect()
     }
 
     pub(super) fn queued_count(&self) -> usize {

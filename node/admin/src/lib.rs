@@ -10,8 +10,8 @@
 //! Each module imports only from those listed after it:
 //!
 //! - `server`: serves a set of handlers, with access control, limits and the OpenAPI document.
-//! - [`api`]: the types and [`AdminClient`] calls of each resource.
-//! - `client`: performs one HTTP exchange.
+//! - `client`: [`AdminClient`], with one method per endpoint.
+//! - [`api`]: the JSON types of each resource.
 //! - `problem`, `secret`, `socket_path`, `tls`: the error type, redacted strings, the length limit
 //!   of a Unix socket path, and the TLS configuration of both sides.
 
@@ -26,8 +26,8 @@ mod tls;
 pub use api::{HealthCheck, PageRequest};
 pub use client::{AdminClient, ClientError, UrlError};
 pub use server::{
-    AdminService, AdminSocket, Backend, BindError, HttpError, JsonBody, LOGIN_PATH, PathParam,
-    Peer, QueryParams, discard_body, is_import, is_open_to_members, read_at_least, read_small_body,
-    serve_tcp, serve_unix,
+    AdminService, AdminSocket, Backend, BindError, HttpError, JsonBody, LOGIN_PATH, PUBLISH_PATH,
+    PathParam, Peer, QueryParams, STALE_HEADER, discard_body, is_import, is_open_to_members,
+    read_at_least, read_small_body, serve_tcp, serve_unix,
 };
 pub use tls::{ServerTls, TlsError};

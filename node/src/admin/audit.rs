@@ -7,7 +7,7 @@ use quorate_admin::api::{AuditEntryInfo, AuditPage, Problem};
 use quorate_model::admin::AuditEntry;
 use utoipa_axum::routes;
 
-use super::local_node::{HandlerState, Router};
+use super::local_node::{Consistency, HandlerState, Router};
 
 pub(super) fn router() -> Router {
     Router::new().routes(routes!(list_audit))
@@ -23,12 +23,13 @@ pub(super) fn router() -> Router {
 )]
 async fn list_audit(
     State(node): HandlerState,
+    consistency: Consistency,
     page: PageRequest,
 ) -> Result<Json<AuditPage>, Problem> {
     let newest = page.from.as_deref().map_or(Ok(u64::MAX), str::parse::<u64>);
     let newest = newest.map_err(|_| Problem::usage("`from` must be the ID of an audit entry"))?;
     let limit = page.limit as usize + 1;
-    let read = node.read(move |state| {
+    let read = node.read_with(consistency, move |state| {
         let entries = state.audit_log(newest).take(limit);
         let entries = entries.map(|(id, entry)| entry_info(id, entry));
         (

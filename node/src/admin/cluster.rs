@@ -17,12 +17,13 @@ use quorate_model::cluster::event::{Event, EventKind};
 use quorate_model::cluster::member::{Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{NodeId, Revision};
+use quorate_model::state::ClusterState;
 use quorate_wiring::ClusterHandle;
 use serde::Deserialize;
 use utoipa_axum::routes;
 
 use super::caller::Caller;
-use super::local_node::{HandlerState, Router};
+use super::local_node::{Consistency, HandlerState, Router};
 use super::node::this_node;
 use super::problems;
 
@@ -82,14 +83,28 @@ struct HistoryQuery {
 )]
 async fn history(
     State(node): HandlerState,
+    consistency: Consistency,
     QueryParams(query): QueryParams<HistoryQuery>,
 ) -> Result<Json<Vec<HistoryEvent>>, Problem> {
     let limit = PageRequest::check_limit(query.limit.unwrap_or(DEFAULT_HISTORY_LIMIT))?;
     let core = node.core()?;
     // Fetch the whole history: an event may identify a node only by ID, while its name appears in
     // an earlier event.
-    let events = core.history(usize::MAX).await;
-    let events = events.map_err(|error| problems::from_query_error(&error))?;
+    let events = match consistency {
+        Consistency::Linearizable => core
+            .history(usize::MAX)
+            .await
+            .map_err(|error| problems::from_query_error(&error))?,
+        Consistency::Stale => {
+            let copy = |state: &ClusterState| {
+                state
+                    .events()
+                    .map(|(at, event)| (at, event.clone()))
+                    .collect()
+            };
+            node.read_with(consistency, copy).await?
+        }
+    };
     let mut events = history_events(&events, |id| core.member_name(id));
     let excess = events.len().saturating_sub(limit as usize);
     Ok(Json(events.split_off(excess)))
@@ -213,16 +228,7 @@ fn member_status(member: &Member, report: Option<&NodeReport>, max_applied: u64)
         name: member.name.to_string(),
         id: member.id.to_string(),
         roles: role_names(member.roles),
-        state: report.map_or(NodeState::Down, |report| match report.role {
-            Role::Leader => NodeState::Leader,
-            Role::Follower => NodeState::Follower,
-            Role::Candidate => NodeState::Candidate,
-            Role::Learner => NodeState::Learner,
-            Role::Stopped => NodeState::Down,
-            Role::Ready => NodeState::Ready,
-            Role::CatchingUp => NodeState::CatchingUp,
-            Role::Fenced => NodeState::Fenced,
-        }),
+        state: report.map_or(NodeState::Down, |report| node_state(report.role)),
         revision: report.map(|report| report.applied),
         lag: report.map(|report| max_applied.saturating_sub(report.applied)),
         clients: report.and_then(|report| report.clients),
@@ -231,15 +237,32 @@ fn member_status(member: &Member, report: Option<&NodeReport>, max_applied: u64)
             .map_or(&member.version, |report| &report.version)
             .clone(),
         address: member.addresses.join(", "),
-        disk_alarm: report.and_then(|report| match report.disk? {
-            DiskState::Ok => None,
-            DiskState::Low => Some(DiskAlarm::Low),
-            DiskState::Slow => Some(DiskAlarm::Slow),
-        }),
+        disk_alarm: report.and_then(|report| disk_alarm(report.disk?)),
     }
 }
 
-fn role_names(node_roles: Roles) -> Vec<String> {
+pub(super) const fn node_state(role: Role) -> NodeState {
+    match role {
+        Role::Leader => NodeState::Leader,
+        Role::Follower => NodeState::Follower,
+        Role::Candidate => NodeState::Candidate,
+        Role::Learner => NodeState::Learner,
+        Role::Stopped => NodeState::Down,
+        Role::Ready => NodeState::Ready,
+        Role::CatchingUp => NodeState::CatchingUp,
+        Role::Fenced => NodeState::Fenced,
+    }
+}
+
+pub(super) const fn disk_alarm(disk: DiskState) -> Option<DiskAlarm> {
+    match disk {
+        DiskState::Ok => None,
+        DiskState::Low => Some(DiskAlarm::Low),
+        DiskState::Slow => Some(DiskAlarm::Slow),
+    }
+}
+
+pub(super) fn role_names(node_roles: Roles) -> Vec<String> {
     let names = match node_roles {
         Roles::Core => &["core"][..],
         Roles::Replicant => &["replicant"],

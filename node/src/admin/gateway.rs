@@ -2,20 +2,22 @@
 //!
 //! A key is trusted only if the view is known to include every revocation that has returned. That
 //! holds while the node has a lease, because a revocation waits for the visibility watermark. A
-//! core without a lease makes a linearisable read instead.
+//! core without a lease makes a linearisable read instead. If neither is possible, the key still
+//! permits reads, so that operators can see what is wrong; `quorum` decides how many.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::Method;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_admin::api::{AdminRole, Code, Identity, Problem, Secret};
-use quorate_admin::{Backend, LOGIN_PATH, Peer, is_open_to_members};
+use quorate_admin::{Backend, LOGIN_PATH, PUBLISH_PATH, Peer, is_open_to_members};
 use quorate_core::{SystemClock, WallClock};
 use quorate_wiring::ClusterHandle;
 use tokio::time::Instant;
@@ -23,15 +25,18 @@ use tokio::time::Instant;
 use super::api_keys::identity;
 use super::key_secret::{Fingerprint, fingerprint};
 use super::local_node::{LocalNode, OPERATION_TIMEOUT};
+use super::members::Query;
+use super::quorum::Contact;
 use super::tunnel::TunnelClient;
-
-/// Long enough for an election.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 const OPERATION_PATH: &str = "/api/v1/node/operation";
 
-/// The reads that diagnose a lost quorum or lease. They accept a key from a view that may be stale.
-const DIAGNOSTIC_PATHS: [&str; 3] = [
+/// The reads that diagnose a lost quorum or lease. Even an isolated node serves them.
+const DIAGNOSTIC_PATHS: [&str; 7] = [
+    "/api/v1/cluster/alarms",
+    "/api/v1/cluster/stats",
+    "/api/v1/cluster/topology",
+    "/api/v1/whoami",
     "/api/v1/cluster/status",
     "/api/v1/node/discovery",
     OPERATION_PATH,
@@ -43,6 +48,14 @@ const CORE_READS: [&str; 4] = [
     "/api/v1/cluster/history",
     "/api/v1/operators",
     "/api/v1/tokens",
+];
+
+/// The prefixes of the paths on which a replicant can make changes itself.
+const SOCKET_CHANGES: [&str; 4] = [
+    "/api/v1/bans",
+    "/api/v1/client",
+    "/api/v1/retained",
+    "/api/v1/trace",
 ];
 
 pub(super) struct Gateway {
@@ -70,7 +83,13 @@ impl Gateway {
         {
             return Ok(identity);
         }
-        let is_current = self.is_view_current().await;
+        let quorum = &self.node.quorum;
+        let contact = match head.method == Method::GET {
+            true => quorum.check().await,
+            false if quorum.is_current().await => Contact::Current,
+            // No change is accepted without a quorum, whatever the reason.
+            false => Contact::Isolated,
+        };
         let mut found = None;
         self.node.cluster.view(|view| {
             let stored = view.api_key(presented.id);
@@ -78,14 +97,18 @@ impl Gateway {
             let stored = stored.filter(|stored| !stored.has_expired(SystemClock.now()));
             found = stored.map(|stored| identity(presented.id, stored));
         });
+        if found.is_none() && contact == Contact::Outage {
+            found = self.find_outage_login(presented).await;
+        }
         let is_diagnostic = head.method == Method::GET && DIAGNOSTIC_PATHS.contains(&path);
         let identity = match found {
-            Some(identity) if is_current || is_diagnostic => identity,
-            None if is_current => return Err(invalid_key()),
+            Some(identity) if contact != Contact::Isolated || is_diagnostic => identity,
+            None if contact == Contact::Current => return Err(invalid_key()),
             _ => {
                 let error = "cannot verify the API key: this node is not in contact with a quorum";
-                return Err(Problem::new(Code::Unavailable, error)
-                    .with_hint("use another node, or this node's admin.sock"));
+                return Err(Problem::new(Code::Unavailable, error).with_hint(
+                    "use a node that has a quorum; `quorate cluster alarms` shows what is wrong",
+                ));
             }
         };
         let starts_operation = ["/api/v1/node/join", "/api/v1/node/leave"].contains(&path);
@@ -100,19 +123,21 @@ impl Gateway {
         (key == presented && since.elapsed() < OPERATION_TIMEOUT).then_some(identity)
     }
 
-    async fn is_view_current(&self) -> bool {
-        let (lease, core) = match &self.node.cluster {
-            ClusterHandle::Core(node) => (node.lease_deadline(), node.core()),
-            ClusterHandle::Replicant(node) => (node.lease_deadline(), None),
-        };
-        if lease.is_some_and(|deadline| deadline > Instant::now()) {
-            return true;
+    /// Asks the cores whether one of them has issued the key during the outage.
+    async fn find_outage_login(&self, key: Fingerprint) -> Option<Identity> {
+        let members = &self.node.members;
+        let query = &Query::OutageLogin { key_hash: key.hash };
+        let cores = members.select(|member| member.roles.is_core());
+        let mut calls: FuturesUnordered<_> = cores
+            .iter()
+            .map(|core| members.ask(core.id, query))
+            .collect();
+        while let Some(response) = calls.next().await {
+            if let Ok(Some(identity)) = response {
+                return Some(identity);
+            }
         }
-        let Some(core) = core else {
-            return false;
-        };
-        let read = core.read_with_timeout(CONFIRM_TIMEOUT, |_| ());
-        read.await.is_ok()
+        None
     }
 }
 
@@ -123,6 +148,10 @@ impl Backend for Gateway {
         head: &'a Parts,
     ) -> BoxFuture<'a, Result<Identity, Problem>> {
         Box::pin(self.check_key(key, head))
+    }
+
+    fn is_stale(&self) -> bool {
+        self.node.quorum.is_lost()
     }
 
     fn should_forward(&self, peer: &Peer, head: &Parts) -> Result<bool, Problem> {
@@ -150,15 +179,16 @@ impl Backend for Gateway {
 
 fn needs_core(peer: &Peer, head: &Parts) -> bool {
     let path = head.uri.path();
-    if !path.starts_with("/api/v1/") || path.starts_with("/api/v1/node/") {
+    if !path.starts_with("/api/v1/") || path.starts_with("/api/v1/node/") || path == PUBLISH_PATH {
         return false;
     }
     if head.method == Method::GET || head.method == Method::HEAD {
         return CORE_READS.contains(&path);
     }
-    // A replicant may propose kicks and bans itself. They are then audited as its socket's.
-    let is_kick_or_ban = path.starts_with("/api/v1/clients/") || path.starts_with("/api/v1/bans");
-    !(is_kick_or_ban && *peer == Peer::Socket)
+    // A replicant needs no core for these. It takes them only from its socket, because it cannot
+    // write an audit entry that names the caller.
+    let is_local = |prefix: &&str| path.starts_with(prefix);
+    !(*peer == Peer::Socket && SOCKET_CHANGES.iter().any(is_local))
 }
 
 fn invalid_key() -> Problem {

@@ -1,12 +1,16 @@
 //! The running node, as the admin API's handlers see it.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
-use quorate_admin::api::{AdminRole, Code, Problem};
-use quorate_conf::Config;
+use axum::extract::{FromRequestParts, State};
+use axum::http::request::Parts;
+use quorate_admin::STALE_HEADER;
+use quorate_admin::api::{AdminRole, Code, ConfigEntry, Problem};
+use quorate_broker::{BrokerAdmin, Committed};
+use quorate_conf::{Config, LoadedConfig};
 use quorate_core::{CoreNode, QueryError};
 use quorate_model::admin::{AdminCommand, AuditRecord};
 use quorate_model::ids::{NodeId, Revision};
@@ -14,14 +18,18 @@ use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
+use quorate_model::state::view::ClusterView;
 use quorate_replicant::JoinError;
 use quorate_wiring::ClusterHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use utoipa_axum::router::OpenApiRouter;
 
 use super::access::{confirm, try_again};
 use super::caller::Caller;
+use super::members::Members;
 use super::problems;
+use super::quorum::QuorumContact;
+use super::stats_history::StatsHistory;
 use crate::discovery::Discovery;
 use crate::mqtt::BrokerMetricsHandle;
 
@@ -43,9 +51,77 @@ pub(crate) struct LocalNode {
     pub(crate) broker: BrokerMetricsHandle,
     /// `None` if the discovery strategy is `manual`.
     pub(crate) discovery: Option<Arc<Discovery>>,
+    pub(super) config_entries: Vec<ConfigEntry>,
+    pub(super) started_at: Instant,
+    pub(super) members: Members,
+    pub(super) quorum: QuorumContact,
+    pub(super) stats: StatsHistory,
+}
+
+/// As a handler's argument, whether its reads of a core's state may be served without a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Consistency {
+    Linearizable,
+    Stale,
+}
+
+impl Consistency {
+    pub(super) const fn stale_if(is_stale: bool) -> Self {
+        if is_stale {
+            Self::Stale
+        } else {
+            Self::Linearizable
+        }
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Consistency {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        Ok(Self::stale_if(parts.headers.contains_key(STALE_HEADER)))
+    }
 }
 
 impl LocalNode {
+    pub(crate) fn new(
+        cluster: ClusterHandle,
+        loaded: &LoadedConfig,
+        broker: BrokerMetricsHandle,
+        discovery: Option<Arc<Discovery>>,
+    ) -> Self {
+        let entry = |(key, value): (String, String)| ConfigEntry {
+            origin: loaded.origins.get(&key).to_string(),
+            key,
+            value,
+        };
+        Self {
+            members: Members::new(cluster.clone()),
+            quorum: QuorumContact::new(cluster.clone()),
+            cluster,
+            config: loaded.config.clone(),
+            broker,
+            discovery,
+            config_entries: loaded.entries().map(entry).collect(),
+            started_at: Instant::now(),
+            stats: StatsHistory::default(),
+        }
+    }
+
+    pub(super) fn broker(&self) -> Result<&BrokerAdmin, Problem> {
+        self.broker.admin().ok_or_else(|| {
+            Problem::new(Code::Unavailable, "the node is not serving MQTT clients")
+                .with_hint("run `quorate cluster status` to see which nodes are ready")
+        })
+    }
+
+    /// Calls `read` with this node's view.
+    pub(super) fn view<T>(&self, read: impl FnOnce(&ClusterView) -> T) -> Result<T, Problem> {
+        let mut result = None;
+        self.cluster.view(|view| result = Some(read(view)));
+        result.ok_or_else(problems::not_in_cluster)
+    }
+
     /// Returns the core, or the error with which a replicant rejects an operation that needs one.
     pub(super) fn core(&self) -> Result<&CoreNode, Problem> {
         let ClusterHandle::Core(core) = &self.cluster else {
@@ -87,23 +163,19 @@ impl LocalNode {
         move |id| names.get(&id).cloned().unwrap_or_else(|| id.to_string())
     }
 
-    /// Tries each core in turn and returns the first response.
+    /// Returns the first response of a core. A core that is slow to respond does not hold up the
+    /// attempt on the next, so `request` must be idempotent.
     pub(super) async fn call_any_core(
         &self,
         request: ControlRequest,
     ) -> Result<ControlResponse, Problem> {
-        let mut last_error = problems::not_in_cluster();
-        for core in self.cluster.cores() {
-            match self.cluster.call(core, request.clone()).await {
-                Ok(response) => return Ok(response),
-                Err(error) => {
-                    last_error =
-                        Problem::new(Code::Unavailable, format!("no core responded: {error}"))
-                            .with_hint("run `quorate cluster status` to see which nodes are up");
-                }
-            }
+        if self.cluster.cores().is_empty() {
+            return Err(problems::not_in_cluster());
         }
-        Err(last_error)
+        let response = self
+            .cluster
+            .first_core(|core| self.cluster.call(core, request.clone()));
+        response.await.ok_or_else(problems::no_core)
     }
 
     /// Runs `query` on a state that includes everything committed before the call. Needs a core.
@@ -116,6 +188,18 @@ impl LocalNode {
             Ok(read) => Ok(read.value),
             Err(error) => Err(problems::from_query_error(&QueryError::Read(error))),
         }
+    }
+
+    pub(super) async fn read_with<T>(
+        &self,
+        consistency: Consistency,
+        query: impl FnOnce(&ClusterState) -> T,
+    ) -> Result<T, Problem> {
+        if consistency == Consistency::Linearizable {
+            return self.read(query).await;
+        }
+        let core = self.core()?.core().ok_or_else(problems::not_in_cluster)?;
+        Ok(core.read_stale(query).value)
     }
 
     /// Describes a change for the audit log. `action` is like `user.add`.
@@ -150,15 +234,20 @@ impl LocalNode {
         // A viewer's logins and logouts are only logged: repeating them would flush the audit log.
         let is_audited = is_core && caller.identity.role == AdminRole::Admin;
         let commands = command.audited(is_audited.then(|| record.clone()));
-        let outcome = timeout(PROPOSE_TIMEOUT, self.cluster.propose(commands)).await;
-        let outcome = outcome
-            .map_err(|_| try_again("request timed out; it may still take effect"))?
-            .map_err(try_again)?;
+        let outcome = self.propose(commands).await?;
         let reply = outcome.replies.into_iter().next().unwrap_or(Reply::Done);
         let reply = reply.into_result();
         let reply = reply.map_err(|rejection| problems::from_rejection(&rejection))?;
         log_change(&record);
         Ok((outcome.revision, reply))
+    }
+
+    /// Commits `commands` without an audit entry, and waits until this node has applied them.
+    pub(super) async fn propose(&self, commands: Vec<Command>) -> Result<Committed, Problem> {
+        let outcome = timeout(PROPOSE_TIMEOUT, self.cluster.propose(commands)).await;
+        outcome
+            .map_err(|_| try_again("request timed out; it may still take effect"))?
+            .map_err(try_again)
     }
 
     /// Commits a change to keys or operators, and waits until every node with a lease has applied

@@ -13,7 +13,7 @@ use quorate_admin::{HttpError, JsonBody, Peer};
 use quorate_auth::password;
 use quorate_core::{SystemClock, WallClock};
 use quorate_model::access::{PasswordHash, UserName};
-use quorate_model::admin::{AdminCommand, ApiKey, Operator};
+use quorate_model::admin::{AdminCommand, ApiKey, Operator, Role};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use utoipa_axum::router::OpenApiRouter;
@@ -23,10 +23,9 @@ use super::access::blocking;
 use super::api_keys::identity;
 use super::caller::Caller;
 use super::key_secret;
-use super::local_node::{HandlerState, LocalNode, Router};
+use super::local_node::{Consistency, HandlerState, LocalNode, Router};
+use super::quorum::{Contact, LOGIN_LIFETIME};
 use super::throttle::Throttle;
-
-const LOGIN_LIFETIME_MS: u64 = 60 * 60 * 1_000;
 
 /// Passwords that are checked at a time. Other logins wait for up to `QUEUE_TIMEOUT`.
 const MAX_CONCURRENT_CHECKS: usize = 2;
@@ -54,6 +53,8 @@ pub(super) fn router(node: Arc<LocalNode>) -> Router {
 }
 
 /// Exchange an operator's name and password for an API key that is valid for one hour.
+///
+/// Without a quorum, the key has the viewer role and is valid until the quorum returns.
 #[utoipa::path(
     post,
     path = "/api/v1/login",
@@ -70,7 +71,12 @@ async fn login(
     let attempt = (name.clone(), peer.network());
     let charged = logins.throttle.lock().charge(&attempt, Instant::now());
     charged.map_err(|wait| HttpError::too_many_requests("too many failed logins", wait))?;
-    let operator = match logins.check(&name, request.password).await {
+    let node = &logins.node;
+    let is_outage = node.quorum.check().await == Contact::Outage;
+    let operator = match logins
+        .check(&name, request.password, Consistency::stale_if(is_outage))
+        .await
+    {
         Ok(Some(operator)) => operator,
         Ok(None) => {
             // The name is omitted: it may be a password typed into the wrong field.
@@ -89,10 +95,14 @@ async fn login(
 
     let (secret, stored) = key_secret::generate()?;
     let now = SystemClock.now();
-    let expires = now.plus_millis(LOGIN_LIFETIME_MS);
+    let expires = now.plus_millis(LOGIN_LIFETIME.as_millis() as u64);
     let key = ApiKey {
         hash: stored.hash,
-        role: operator.role,
+        role: if is_outage {
+            Role::Viewer
+        } else {
+            operator.role
+        },
         name: None,
         operator: Some(name.clone()),
         created: now,
@@ -107,9 +117,15 @@ async fn login(
         hash: stored.hash,
         expires,
     };
-    let node = &logins.node;
-    node.change_credentials(&caller, "operator.login", target, command)
-        .await?;
+    if is_outage {
+        let address = peer.address();
+        tracing::warn!(operator = ?target, ?address, "read-only login without a quorum");
+        node.quorum
+            .add_outage_login(stored.hash, caller.identity.clone());
+    } else {
+        node.change_credentials(&caller, "operator.login", target, command)
+            .await?;
+    }
     Ok(Json(NewApiKey {
         id: stored.id.to_string(),
         key: secret,
@@ -121,10 +137,15 @@ async fn login(
 
 impl Logins {
     /// Returns the account if it exists and has this password.
-    async fn check(&self, name: &UserName, secret: Secret) -> Result<Option<Operator>, HttpError> {
+    async fn check(
+        &self,
+        name: &UserName,
+        secret: Secret,
+        consistency: Consistency,
+    ) -> Result<Option<Operator>, HttpError> {
         let operator = self
             .node
-            .read(|state| state.operator(name).cloned())
+            .read_with(consistency, |state| state.operator(name).cloned())
             .await?;
         let permit = timeout(QUEUE_TIMEOUT, Arc::clone(&self.checks).acquire_owned()).await;
         let permit = permit.map_err(|_| {

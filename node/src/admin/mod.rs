@@ -7,34 +7,38 @@
 //!
 //! A handler must enforce its own timeout: the server waits for as long as the client does.
 //!
-//! `local_node` is what the handlers act on, `problems` converts errors for operators, and `scrape`
-//! connects `metrics` to `prometheus-client`. `users` and `acl` share `access`, `import` and
-//! `rule_info`.
+//! State that only one node has, such as its sessions, is fetched with a query of `members`, which
+//! `queries` dispatches on that node. `quorum` decides what can be read without a quorum.
+//!
+//! `local_node` is what the handlers act on, and `problems` converts errors for operators. `users`
+//! and `acl` share `access`, `import` and `rule_info`.
 
 mod access;
 mod acl;
 mod api_keys;
 mod audit;
-mod bans;
 mod ca;
 mod caller;
-mod clients;
 mod cluster;
+mod config;
+mod console;
 mod discovery;
 mod gateway;
 mod import;
 mod key_secret;
 mod local_node;
 mod login;
-mod metrics;
+mod members;
+mod messaging;
+mod monitoring;
 mod node;
 mod operators;
-mod probes;
 pub(crate) mod problems;
-mod routes;
+mod queries;
+mod quorum;
 mod rule_info;
-mod scrape;
-mod sessions;
+mod search;
+mod stats_history;
 mod throttle;
 mod tokens;
 mod tunnel;
@@ -43,43 +47,45 @@ mod users;
 use std::sync::Arc;
 
 use quorate_admin::AdminService;
-use quorate_wiring::ClusterHandle;
+
 use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use self::access::blocking;
 use self::gateway::Gateway;
 pub(crate) use self::import::apply_access_file;
 pub(crate) use self::local_node::LocalNode;
-use self::tunnel::TunnelServer;
+pub(crate) use self::monitoring::stats::collect as collect_stats;
+use self::tunnel::{QueryHandler, TunnelServer};
 
-/// Builds the node's admin API. A core also starts to serve it to replicants.
+/// Builds the node's admin API, and starts to serve the other members.
 pub(crate) fn service(local_node: Arc<LocalNode>) -> AdminService {
-    let cluster = local_node.cluster.clone();
+    let (cluster, node) = (local_node.cluster.clone(), Arc::clone(&local_node));
+    let answer: Arc<QueryHandler> = Arc::new(move |query| {
+        let node = Arc::clone(&node);
+        Box::pin(async move { queries::answer(&node, &query).await })
+    });
+    local_node.members.set_local_handler(Arc::clone(&answer));
     let gateway = Arc::new(Gateway::new(Arc::clone(&local_node)));
     let service = AdminService::new(router(local_node), gateway);
-    if let ClusterHandle::Core(core) = &cluster {
-        let tunnel = TunnelServer::new(service.clone(), cluster.clone());
-        core.set_admin_handler(Arc::new(tunnel));
-    }
+    let tunnel = TunnelServer::new(service.clone(), cluster.clone(), answer);
+    cluster.set_admin_handler(Arc::new(tunnel));
     service
 }
 
 fn router(local_node: Arc<LocalNode>) -> OpenApiRouter {
-    metrics::router(Arc::clone(&local_node))
+    monitoring::router(&local_node)
+        .merge(messaging::router())
         .merge(acl::router())
         .merge(api_keys::router())
         .merge(audit::router())
-        .merge(bans::router())
         .merge(ca::router())
-        .merge(clients::router())
         .merge(cluster::router())
+        .merge(config::router())
+        .merge(console::router())
         .merge(discovery::router())
         .merge(login::router(Arc::clone(&local_node)))
         .merge(node::router())
         .merge(operators::router())
-        .merge(probes::router())
-        .merge(routes::router())
-        .merge(sessions::router())
         .merge(tokens::router())
         .merge(users::router())
         .with_state(local_node)

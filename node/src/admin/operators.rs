@@ -12,7 +12,7 @@ use utoipa_axum::routes;
 use super::access::hash;
 use super::api_keys::{api_role, stored_role};
 use super::caller::Caller;
-use super::local_node::{HandlerState, Router};
+use super::local_node::{Consistency, HandlerState, Router};
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -54,8 +54,11 @@ async fn add_operator(
     tag = "credentials",
     responses((status = OK, body = Vec<OperatorInfo>), Problem)
 )]
-async fn list_operators(State(node): HandlerState) -> Result<Json<Vec<OperatorInfo>>, Problem> {
-    let operators = node.read(|state| {
+async fn list_operators(
+    State(node): HandlerState,
+    consistency: Consistency,
+) -> Result<Json<Vec<OperatorInfo>>, Problem> {
+    let operators = node.read_with(consistency, |state| {
         let operators = state.operators();
         let infos = operators.map(|(name, operator)| operator_info(name, api_role(operator.role)));
         infos.collect::<Vec<_>>()

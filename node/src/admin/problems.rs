@@ -362,6 +362,11 @@ pub(crate) fn from_node_error(error: &NodeError) -> Problem {
     }
 }
 
+pub(super) fn no_core() -> Problem {
+    Problem::new(Code::Unavailable, "no core responded")
+        .with_hint("run `quorate cluster status` to see which nodes are up")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

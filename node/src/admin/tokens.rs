@@ -9,13 +9,14 @@ use quorate_admin::api::{
     self, CreateTokenRequest, NewToken, Problem, Secret, TokenInfo, TokenState,
 };
 use quorate_admin::{JsonBody, PathParam};
-use quorate_core::CoreNode;
+use quorate_core::{CoreNode, SystemClock, WallClock};
 use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Timestamp, TokenId};
+use quorate_model::state::ClusterState;
 use utoipa_axum::routes;
 
 use super::caller::Caller;
-use super::local_node::{HandlerState, Router, log_change};
+use super::local_node::{Consistency, HandlerState, Router, log_change};
 use super::problems::from_query_error;
 
 pub(super) fn router() -> Router {
@@ -65,10 +66,26 @@ async fn create_token(
     tag = "tokens",
     responses((status = OK, body = Vec<TokenInfo>), Problem)
 )]
-async fn list_tokens(State(node): HandlerState) -> Result<Json<Vec<TokenInfo>>, Problem> {
+async fn list_tokens(
+    State(node): HandlerState,
+    consistency: Consistency,
+) -> Result<Json<Vec<TokenInfo>>, Problem> {
     let core = node.core()?;
-    let result = core.tokens().await;
-    let (now, tokens) = result.map_err(|error| from_query_error(&error))?;
+    let (now, tokens) = match consistency {
+        Consistency::Linearizable => core
+            .tokens()
+            .await
+            .map_err(|error| from_query_error(&error))?,
+        Consistency::Stale => {
+            let copy = |state: &ClusterState| {
+                state
+                    .tokens()
+                    .map(|(id, token)| (id, token.clone()))
+                    .collect()
+            };
+            (SystemClock.now(), node.read_with(consistency, copy).await?)
+        }
+    };
     let tokens = tokens
         .iter()
         .map(|(id, token)| token_info(core, now, *id, token));

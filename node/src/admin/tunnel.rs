@@ -9,6 +9,8 @@
 //!            Chunk -> Chunk -> ... -> last Chunk
 //! ```
 //!
+//! The same service carries the queries of `members` between any two nodes.
+//!
 //! A message is a 4-byte length, a JSON header of that length, and a body.
 
 use std::collections::BTreeMap;
@@ -31,8 +33,8 @@ use futures::stream;
 use parking_lot::Mutex;
 use quorate_admin::api::{Code, Problem};
 use quorate_admin::{
-    AdminService, HttpError, LOGIN_PATH, Peer, discard_body, is_import, read_at_least,
-    read_small_body,
+    AdminService, HttpError, LOGIN_PATH, Peer, STALE_HEADER, discard_body, is_import,
+    read_at_least, read_small_body,
 };
 use quorate_model::ids::{NodeId, Origin};
 use quorate_transport::{Caller, KnownPeer, Serve, Service, Transport};
@@ -42,7 +44,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::problems::not_in_cluster;
+use super::problems::{no_core, not_in_cluster};
 
 const CHUNK_BYTES: usize = 256 * 1024;
 const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
@@ -53,6 +55,7 @@ const MAX_CONCURRENT_LOGINS: usize = 8;
 const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
+
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -65,7 +68,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const ACK: &[u8] = b"ok";
 
 /// The only headers that are forwarded, in either direction.
-const HEADERS: [HeaderName; 5] = [
+const HEADERS: [HeaderName; 6] = [
+    STALE_HEADER,
     ALLOW,
     AUTHORIZATION,
     CONTENT_TYPE,
@@ -78,7 +82,12 @@ const HEADERS: [HeaderName; 5] = [
 enum Message {
     Ping,
     Request(RequestHead),
-    Chunk { upload: u64, is_last: bool },
+    Chunk {
+        upload: u64,
+        is_last: bool,
+    },
+    /// The body is a query.
+    Query,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -97,6 +106,13 @@ struct ResponseHead {
     headers: Vec<(String, String)>,
     /// The revision of the core's view after the request.
     revision: u64,
+}
+
+/// Answers an encoded query.
+pub(super) type QueryHandler = dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync;
+
+pub(super) fn encode_query(query: &[u8]) -> Bytes {
+    encode(&Message::Query, query)
 }
 
 /// The replicant's end.
@@ -188,21 +204,18 @@ impl TunnelClient {
     }
 
     async fn connect(&self) -> Result<Link, Problem> {
-        let upstream = match &self.cluster {
-            ClusterHandle::Replicant(replicant) => replicant.upstream(),
-            ClusterHandle::Core(_) => None,
-        };
-        let (_, transport) = upstream.ok_or_else(not_in_cluster)?;
-        for core in self.cluster.cores() {
-            let transport = transport.clone();
-            let link = Link { core, transport };
-            let response = link.call(encode(&Message::Ping, &[]), PING_TIMEOUT).await;
-            if response.is_ok_and(|response| response == ACK) {
-                return Ok(link);
+        let transport = self.cluster.transport().ok_or_else(not_in_cluster)?;
+        let ping = |core| {
+            let link = Link {
+                core,
+                transport: transport.clone(),
+            };
+            async move {
+                let response = link.call(encode(&Message::Ping, &[]), PING_TIMEOUT).await?;
+                (response == ACK).then_some(link).ok_or_else(no_core)
             }
-        }
-        Err(Problem::new(Code::Unavailable, "no core responded")
-            .with_hint("run `quorate cluster status` to see which nodes are up"))
+        };
+        self.cluster.first_core(ping).await.ok_or_else(no_core)
     }
 }
 
@@ -240,11 +253,12 @@ impl Link {
 type Chunk = (Bytes, bool);
 type Uploads = Mutex<BTreeMap<(Origin, u64), mpsc::Sender<Chunk>>>;
 
-/// The core's end.
+/// The receiving end. A replicant serves only queries.
 #[derive(Clone)]
 pub(super) struct TunnelServer {
     service: AdminService,
     cluster: ClusterHandle,
+    queries: Arc<QueryHandler>,
     /// One entry per running request with a chunked body. The transport limits their number.
     uploads: Arc<Uploads>,
 }
@@ -259,16 +273,23 @@ impl Drop for UploadGuard<'_> {
 }
 
 impl TunnelServer {
-    pub(super) fn new(service: AdminService, cluster: ClusterHandle) -> Self {
+    pub(super) fn new(
+        service: AdminService,
+        cluster: ClusterHandle,
+        queries: Arc<QueryHandler>,
+    ) -> Self {
         Self {
             service,
             cluster,
+            queries,
             uploads: Arc::default(),
         }
     }
 
     async fn handle(&self, from: KnownPeer, message: Bytes) -> Option<Bytes> {
         match decode::<Message>(&message)? {
+            (Message::Query, query) => return Some((self.queries)(query).await),
+            _ if matches!(self.cluster, ClusterHandle::Replicant(_)) => return None,
             (Message::Ping, _) => {}
             (Message::Request(head), body) => return self.respond(from, head, body).await,
             (Message::Chunk { upload, is_last }, chunk) => {

@@ -19,6 +19,7 @@ use super::access::{apply, blocking, confirm, current_policy, hash, local_policy
 use super::caller::Caller;
 use super::import::{Draft, hash_users, invalid_file};
 use super::local_node::{HandlerState, Router};
+use super::search::Search;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -32,11 +33,12 @@ pub(super) fn router() -> Router {
     get,
     path = "/api/v1/users",
     tag = "access",
-    params(PageRequest),
+    params(Search, PageRequest),
     responses((status = OK, body = UserPage), Problem)
 )]
 async fn list_users(
     State(node): HandlerState,
+    Search { search }: Search,
     page: PageRequest,
 ) -> Result<Json<UserPage>, Problem> {
     let from = page.from.as_deref().map(parse_name).transpose()?;
@@ -47,11 +49,16 @@ async fn list_users(
         scheme: password::scheme(&user.password).to_owned(),
         source: source_info(user.source),
     };
-    let users = policy.users_from(from.as_ref());
-    let mut users: Vec<UserInfo> = users.take(page.limit as usize + 1).map(to_info).collect();
-    let next = page.truncate(&mut users, |user| user.id.clone());
-    let total = policy.user_count() as u64;
-    Ok(Json(UserPage { users, total, next }))
+    blocking(move || {
+        let (users, total) = policy.search_users(&search, from.as_ref(), page.limit as usize + 1);
+        let mut users: Vec<UserInfo> = users.into_iter().map(to_info).collect();
+        let (next, total) = (
+            page.truncate(&mut users, |user| user.id.clone()),
+            total as u64,
+        );
+        Ok(Json(UserPage { users, total, next }))
+    })
+    .await
 }
 
 /// Add an MQTT user. The first user ends anonymous access, unless the configuration keeps it.

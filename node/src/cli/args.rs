@@ -15,9 +15,13 @@ use super::cluster::ClusterCommand;
 use super::global::GlobalArgs;
 use super::node::NodeCommand;
 use super::operators::OperatorCommand;
+use super::pub_sub::publish::PubArgs;
+use super::pub_sub::subscribe::SubArgs;
+use super::retained::RetainedCommand;
 use super::routes::RouteCommand;
 use super::sessions::SessionCommand;
 use super::tokens::TokenCommand;
+use super::trace::TraceArgs;
 use super::users::UserCommand;
 use crate::dev::DevArgs;
 
@@ -67,9 +71,18 @@ pub(super) enum Command {
     /// List, inspect and delete persistent sessions
     #[command(subcommand, arg_required_else_help = true)]
     Session(SessionCommand),
-    /// Show subscribed topic filters and the nodes they route to
+    /// Show subscribed topic filters, shared groups and subscribers
     #[command(subcommand, arg_required_else_help = true)]
     Route(RouteCommand),
+    /// List, show and delete retained messages
+    #[command(subcommand, arg_required_else_help = true)]
+    Retained(RetainedCommand),
+    /// Follow the packets, ACL decisions and drops of a client or topic on all nodes
+    Trace(TraceArgs),
+    /// Publish a message over MQTT
+    Pub(PubArgs),
+    /// Subscribe over MQTT and print the messages
+    Sub(SubArgs),
     /// Add, import, list and remove MQTT users
     #[command(subcommand, arg_required_else_help = true)]
     User(UserCommand),
@@ -101,6 +114,12 @@ pub(super) enum ConfigCommand {
         /// Show where each value came from
         #[arg(long)]
         origin: bool,
+        /// Show the configuration that a node is running with
+        #[arg(long, conflicts_with_all = ["config", "set"])]
+        running: bool,
+        /// With --running, the node to show [default: the responding node]
+        #[arg(long, value_name = "NAME@HOST", requires = "running")]
+        node: Option<String>,
         #[command(flatten)]
         sources: SourceArgs,
     },

@@ -4,21 +4,52 @@ use std::fmt::Display;
 
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
-use quorate_admin::AdminClient;
-use quorate_admin::api::{ClientInfo, SessionInfo};
+use quorate_admin::api::{
+    ClientFilter, ClientInfo, Code, DisconnectInfo, PendingMessage, Problem, SessionInfo,
+    SubscriptionInfo,
+};
+use quorate_admin::{AdminClient, PageRequest};
 
-use super::page::PageArgs;
+use super::page::{PageArgs, limit_parser, warn_unreachable};
 use crate::terminal::{Cell, Failure, Output, Table, Tone, one_line};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClientCommand {
     /// List the MQTT clients of all nodes
-    List(PageArgs),
-    /// Show a client and its subscriptions
+    List {
+        /// Only the clients whose ID or user name contains this text
+        #[arg(long, value_name = "TEXT")]
+        search: Option<String>,
+        /// Only the clients of this node (NAME@HOST)
+        #[arg(long, value_name = "NAME")]
+        node: Option<String>,
+        /// Only the connected clients
+        #[arg(long, conflicts_with = "offline")]
+        connected: bool,
+        /// Only the offline clients whose session a node still holds
+        #[arg(long)]
+        offline: bool,
+        #[command(flatten)]
+        page: PageArgs,
+    },
+    /// Show a client, its subscriptions, its pending messages and its last disconnect
     Show {
         /// MQTT client ID
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         id: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// List recent disconnects and their reasons, newest first
+    Disconnects {
+        /// Only the disconnects of this MQTT client ID
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        id: Option<String>,
+        /// Maximum number of entries to show
+        #[arg(long, value_name = "N", default_value_t = PageRequest::DEFAULT_LIMIT)]
+        #[arg(value_parser = limit_parser())]
+        limit: u32,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -37,21 +68,96 @@ pub(super) async fn run(
     output: &Output,
 ) -> Result<(), Failure> {
     match command {
-        ClientCommand::List(args) => {
-            let page = client.list_clients(&args.request()).await?;
+        ClientCommand::List {
+            search,
+            node,
+            connected,
+            offline,
+            page: args,
+        } => {
+            let filter = ClientFilter {
+                search,
+                node,
+                connected: (connected || offline).then_some(connected),
+            };
+            let page = client.find_clients(&filter, &args.request()).await?;
             output.list(args.json, &page, &table(&page.clients), "no clients")?;
             args.hint_next(page.total, page.next.as_deref(), output);
             Ok(())
         }
-        ClientCommand::Show { id, json } => {
-            let info = client.show_client(&id).await?;
-            output.details(json, &info, &details(&info))
+        ClientCommand::Show { id, json } => show(&client, &id, json, output).await,
+        ClientCommand::Disconnects { id, limit, json } => {
+            let list = client.list_disconnects(id.as_deref(), limit).await?;
+            let table = disconnect_table(&list.disconnects);
+            output.list(json, &list, &table, "no recent disconnects")?;
+            warn_unreachable(&list.unreachable, output);
+            Ok(())
         }
         ClientCommand::Kick { id } => {
             client.kick_client(&id).await?;
             output.line(&format!("requested disconnection of {}", one_line(&id)))
         }
     }
+}
+
+async fn show(client: &AdminClient, id: &str, json: bool, output: &Output) -> Result<(), Failure> {
+    let info = match client.show_client(id).await.map_err(Problem::from) {
+        Ok(info) => info,
+        Err(mut problem) => {
+            if problem.code == Code::NotFound
+                && let Some(last) = last_disconnect(client, id).await
+            {
+                problem
+                    .error
+                    .push_str(&format!("; it disconnected at {last}"));
+            }
+            return Err(problem.into());
+        }
+    };
+    if json {
+        return output.json(&info);
+    }
+    let mut lines = details(&info);
+    let last = last_disconnect(client, id).await;
+    lines.extend(last.map(|text| ("disconnected", text)));
+    output.details(false, &info, &lines)?;
+    if let Some(session) = info.session.filter(|session| !session.messages.is_empty()) {
+        output.line("")?;
+        output.table(&message_table(&session.messages))?;
+    }
+    Ok(())
+}
+
+/// Describes the latest disconnect that the nodes remember. This only supplements other output, so
+/// a failure is ignored.
+pub(super) async fn last_disconnect(client: &AdminClient, id: &str) -> Option<String> {
+    let list = client.list_disconnects(Some(id), 1).await.ok()?;
+    let last = list.disconnects.first()?;
+    Some(format!(
+        "{} from {} ({})",
+        last.time, last.node, last.reason
+    ))
+}
+
+fn disconnect_table(disconnects: &[DisconnectInfo]) -> Table<'_, DisconnectInfo> {
+    Table::new(disconnects)
+        .left("TIME", |entry| &entry.time)
+        .left("CLIENT", |entry| &entry.client)
+        .left("NODE", |entry| &entry.node)
+        .left("ADDRESS", |entry| &entry.address)
+        .left("REASON", |entry| &entry.reason)
+}
+
+fn message_table(messages: &[PendingMessage]) -> Table<'_, PendingMessage> {
+    Table::new(messages)
+        .left("MESSAGE", |message| match message.state.as_str() {
+            "queued" => "queued".to_owned(),
+            packet => format!("awaiting {}", packet.to_uppercase()),
+        })
+        .right("ID", |message| Cell::optional(message.packet_id))
+        .right("QOS", |message| message.qos)
+        .right("BYTES", |message| Cell::optional(message.size))
+        .left("TOPIC", |message| Cell::optional(message.topic.as_deref()))
 }
 
 fn table(clients: &[ClientInfo]) -> Table<'_, ClientInfo> {
@@ -102,9 +208,46 @@ fn details(client: &ClientInfo) -> Vec<(&'static str, String)> {
             ("unacknowledged", session.inflight.to_string()),
             ("subscriptions", session.subscriptions.to_string()),
         ]);
-        lines.extend(session.filters.iter().map(|filter| ("", filter.clone())));
+        lines.extend(subscription_lines(&session.subscription_details));
+        let idle_timeout = match session.keepalive_timeout_s {
+            0 => "none".to_owned(),
+            seconds => format!("{seconds}s"),
+        };
+        let since = match &session.disconnect_reason {
+            Some(reason) => format!("{} ({reason})", session.since),
+            None => session.since.clone(),
+        };
+        lines.extend([
+            ("listener", session.listener.clone()),
+            ("idle timeout", idle_timeout),
+            ("epoch", session.epoch.to_string()),
+            ("since", since),
+        ]);
     }
     lines
+}
+
+pub(super) fn subscription_lines(entries: &[SubscriptionInfo]) -> Vec<(&'static str, String)> {
+    let describe = |entry: &SubscriptionInfo| {
+        let options = subscription_options(entry);
+        ("", format!("{} ({options})", entry.filter))
+    };
+    entries.iter().map(describe).collect()
+}
+
+pub(super) fn subscription_options(subscription: &SubscriptionInfo) -> String {
+    let mut text = format!("QoS {}", subscription.qos);
+    for (is_set, option) in [
+        (subscription.no_local, ", no local"),
+        (subscription.retain_as_published, ", retain as published"),
+        (subscription.stored, ", stored"),
+        (subscription.allowed == Some(false), ", denied by ACL"),
+    ] {
+        if is_set {
+            text.push_str(option);
+        }
+    }
+    text
 }
 
 /// Describes an MQTT session expiry interval, in which `u32::MAX` means never.

@@ -1,5 +1,5 @@
 //! `quorate cluster`: inspects the cluster, removes members and rotates the CA. The larger commands
-//! are in `status`, `watch` and `discovery`.
+//! are in `status`, `watch`, `monitor` and `discovery`.
 
 use clap::Subcommand;
 use quorate_admin::AdminClient;
@@ -8,7 +8,7 @@ use quorate_model::cluster::node_name::NodeName;
 
 use super::discovery::{self, DiscoveryCommand};
 use super::prompt::confirm;
-use super::{status, watch};
+use super::{monitor, status, watch};
 use crate::terminal::{Cell, Failure, Output, Table};
 
 #[derive(Debug, Subcommand)]
@@ -21,6 +21,24 @@ pub(super) enum ClusterCommand {
         /// Refresh every second until Ctrl-C
         #[arg(long)]
         watch: bool,
+    },
+    /// Show which core each node follows, degraded links and the message log's shards
+    Topology {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show the active alarms, and what to do about each
+    Alarms {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show the current totals, message rates and latencies
+    Stats {
+        /// Print JSON, with all samples of the last hour
+        #[arg(long)]
+        json: bool,
     },
     /// Remove a node that is down; it cannot rejoin with its old data
     ForceLeave {
@@ -59,6 +77,9 @@ pub(super) async fn run(
     match command {
         ClusterCommand::Status { json, watch: true } => watch::run(&client, json, output).await,
         ClusterCommand::Status { json, watch: false } => status::run(&client, json, output).await,
+        ClusterCommand::Topology { json } => monitor::topology(&client, json, output).await,
+        ClusterCommand::Alarms { json } => monitor::alarms(&client, json, output).await,
+        ClusterCommand::Stats { json } => monitor::stats(&client, json, output).await,
         ClusterCommand::ForceLeave { name, yes } => {
             let hint = "run `quorate cluster status` to see the node names";
             let name =

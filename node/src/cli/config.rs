@@ -1,23 +1,26 @@
 //! `quorate config`: validates and shows the configuration, and generates examples and
-//! password hashes. Needs no running node.
+//! password hashes. Only `config show --running` needs a running node.
 
 use std::io::{BufRead, Read};
-use std::path::Path;
 
+use quorate_admin::AdminClient;
 use quorate_admin::api::Problem;
 use quorate_conf::example;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::args::{ConfigCommand, ExampleKind};
+use super::global::GlobalArgs;
 use crate::config::load;
 use crate::mqtt;
-use crate::terminal::{Failure, Output};
+use crate::process::block_on;
+use crate::terminal::{Failure, Output, escape_controls};
 
 pub(super) fn run(
     command: &ConfigCommand,
-    dir: Option<&Path>,
+    global: &GlobalArgs,
     output: &Output,
 ) -> Result<(), Failure> {
+    let dir = global.dir.as_deref();
     match command {
         ConfigCommand::Check { sources } => {
             let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
@@ -27,7 +30,18 @@ pub(super) fn run(
             crate::start::load_admin_tls(&loaded.config)?;
             output.line("configuration ok")
         }
-        ConfigCommand::Show { origin, sources } => {
+        ConfigCommand::Show {
+            running: true,
+            origin,
+            node,
+            ..
+        } => {
+            let client = global.client()?;
+            block_on(show_running(&client, node.as_deref(), *origin, output))
+        }
+        ConfigCommand::Show {
+            origin, sources, ..
+        } => {
             let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
             output.configuration_warnings(&loaded.warnings);
             output.text(&loaded.show(*origin))
@@ -38,6 +52,24 @@ pub(super) fn run(
         }
         ConfigCommand::Example { kind } => output.text(&example(to_config_kind(*kind))),
     }
+}
+
+/// Prints the configuration as TOML with dotted keys.
+async fn show_running(
+    client: &AdminClient,
+    node: Option<&str>,
+    with_origin: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut text = String::new();
+    for entry in client.config(node).await?.entries {
+        text.push_str(&format!("{} = {}", entry.key, entry.value));
+        if with_origin {
+            text.push_str(&format!("  # {}", entry.origin));
+        }
+        text.push('\n');
+    }
+    output.text(&escape_controls(text.as_bytes()))
 }
 
 /// Reads one line from stdin, with echo disabled if stdin is a terminal.

@@ -1,8 +1,8 @@
 //! The `quorate` command line: parses the arguments, runs the command and reports the result.
 //!
 //! `args` lists the command groups. Each group has a module with its arguments and its output, and
-//! most call a running node's admin API. They share `global`, `page`, `prompt` and `ttl`.
-//! `usage` rewords clap's errors.
+//! most call a running node's admin API. They share `duration`, `global`, `page`, `prompt` and
+//! `ttl`. `usage` rewords clap's errors.
 
 mod access;
 mod acl;
@@ -14,16 +14,21 @@ mod clients;
 mod cluster;
 mod config;
 mod discovery;
+mod duration;
 mod global;
+mod monitor;
 mod node;
 mod operators;
 mod page;
 mod progress;
 mod prompt;
+mod pub_sub;
+mod retained;
 mod routes;
 mod sessions;
 mod status;
 mod tokens;
+mod trace;
 mod ttl;
 mod usage;
 mod users;
@@ -74,10 +79,14 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         Command::Client(command) => block_on(clients::run(global.client()?, command, output)),
         Command::Session(command) => block_on(sessions::run(global.client()?, command, output)),
         Command::Route(command) => block_on(routes::run(global.client()?, command, output)),
+        Command::Retained(command) => block_on(retained::run(global.client()?, command, output)),
+        Command::Trace(args) => block_on(trace::run(global.client()?, args, output)),
+        Command::Pub(args) => block_on(pub_sub::publish::run(args)),
+        Command::Sub(args) => block_on(pub_sub::subscribe::run(args, output)),
         Command::User(command) => block_on(users::run(global.client()?, command, output)),
         Command::Acl(command) => block_on(acl::run(global.client()?, command, output)),
         Command::Ban(command) => block_on(bans::run(global.client()?, command, output)),
-        Command::Config(command) => config::run(&command, global.dir.as_deref(), output),
+        Command::Config(command) => config::run(&command, &global, output),
         Command::Completions { shell } => usage::write_completions(shell, output),
     }
 }

@@ -1,6 +1,7 @@
-//! The options and the next-page hint of the paginated list commands.
+//! What the list commands share: the paging options, and the notes on incomplete results.
 
 use clap::Args;
+use clap::builder::RangedI64ValueParser;
 use quorate_admin::PageRequest;
 
 use crate::terminal::Output;
@@ -13,7 +14,7 @@ pub(super) struct PageArgs {
     from: Option<String>,
     /// Maximum number of entries to show
     #[arg(long, value_name = "N", default_value_t = PageRequest::DEFAULT_LIMIT)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(PageRequest::MAX_LIMIT)))]
+    #[arg(value_parser = limit_parser())]
     pub(super) limit: u32,
     /// Print JSON
     #[arg(long)]
@@ -35,6 +36,17 @@ impl PageArgs {
             let from = shell_quote(next);
             output.hint(&format!("repeat the command with --from {from}"));
         }
+    }
+}
+
+pub(super) fn limit_parser() -> RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(1..=i64::from(PageRequest::MAX_LIMIT))
+}
+
+pub(super) fn warn_unreachable(nodes: &[String], output: &Output) {
+    if !nodes.is_empty() {
+        let nodes = nodes.join(", ");
+        output.warning(&format!("results are missing from these nodes: {nodes}"));
     }
 }
 

@@ -5,6 +5,7 @@ use clap::builder::NonEmptyStringValueParser;
 use quorate_admin::AdminClient;
 use quorate_admin::api::PersistentSessionInfo;
 
+use super::clients::{last_disconnect, subscription_lines};
 use super::page::PageArgs;
 use crate::terminal::{Cell, Failure, Output, Table, Tone, one_line};
 
@@ -15,6 +16,9 @@ pub(super) enum SessionCommand {
         /// Sort by lag, sessions with a backlog first; these lose messages first (one page only)
         #[arg(long, alias = "neediest", conflicts_with = "from")]
         by_backlog: bool,
+        /// Only the sessions whose client ID contains this text
+        #[arg(long, value_name = "TEXT", conflicts_with = "by_backlog")]
+        search: Option<String>,
         #[command(flatten)]
         page: PageArgs,
     },
@@ -43,11 +47,13 @@ pub(super) async fn run(
     match command {
         SessionCommand::List {
             by_backlog,
+            search,
             page: args,
         } => {
+            let request = args.request();
             let page = match by_backlog {
                 true => client.list_sessions_by_backlog(args.limit).await?,
-                false => client.list_sessions(&args.request()).await?,
+                false => client.find_sessions(search.as_deref(), &request).await?,
             };
             output.list(args.json, &page, &table(&page.sessions), "no sessions")?;
             args.hint_next(page.total, page.next.as_deref(), output);
@@ -55,7 +61,12 @@ pub(super) async fn run(
         }
         SessionCommand::Show { id, json } => {
             let info = client.show_session(&id).await?;
-            output.details(json, &info, &details(&info))
+            let mut lines = details(&info);
+            if !json && !is_group(&info) {
+                let last = last_disconnect(&client, &id).await;
+                lines.extend(last.map(|text| ("disconnected", text)));
+            }
+            output.details(json, &info, &lines)
         }
         SessionCommand::Drop { id } if id.starts_with("$share/") => Err(Failure::usage(
             format!(
@@ -137,6 +148,13 @@ fn details(session: &PersistentSessionInfo) -> Vec<(&'static str, String)> {
         ("lag", format!("{} messages in the log", session.lag)),
         ("subscriptions", session.subscriptions.to_string()),
     ];
-    lines.extend(session.filters.iter().map(|filter| ("", filter.clone())));
+    lines.extend(subscription_lines(&session.subscription_details));
+    lines.extend(session.user.clone().map(|user| ("user", user)));
+    lines.extend(
+        session
+            .node_down_at
+            .clone()
+            .map(|time| ("node down at", time)),
+    );
     lines
 }

@@ -132,7 +132,7 @@ fn table(nodes: &[NodeStatus]) -> Table<'_, NodeStatus> {
         .left("VERSION", |node| &node.version)
 }
 
-fn state_cell(state: NodeState) -> Cell {
+pub(super) fn state_cell(state: NodeState) -> Cell {
     match state {
         NodeState::Leader => Cell::new("leader", Tone::Good),
         NodeState::Follower => Cell::new("follower", Tone::Plain),

@@ -115,14 +115,15 @@ fn misplaced_subcommand(error: &clap::Error, min_similarity: f64) -> Option<Stri
     best_match(scored, min_similarity)
 }
 
-/// Returns the command with the highest score, preferring fewer words on a tie.
+/// Returns the command with the highest score, preferring fewer words on a tie, and then the one
+/// that is declared first.
 fn best_match(scored: impl Iterator<Item = (f64, String)>, min_similarity: f64) -> Option<String> {
     let word_count = |path: &str| path.split(' ').count();
     scored
         .filter(|(similarity, _)| *similarity >= min_similarity)
-        .max_by(|(score, path), (other_score, other_path)| {
-            let by_length = || word_count(other_path).cmp(&word_count(path));
-            score.total_cmp(other_score).then_with(by_length)
+        .min_by(|(score, path), (other_score, other_path)| {
+            let by_length = || word_count(path).cmp(&word_count(other_path));
+            other_score.total_cmp(score).then_with(by_length)
         })
         .map(|(_, path)| path)
 }

@@ -43,7 +43,13 @@ pub(super) enum UserCommand {
         superuser: bool,
     },
     /// List users, without their password hashes
-    List(PageArgs),
+    List {
+        /// Only the users whose name contains this text
+        #[arg(long, value_name = "TEXT")]
+        search: Option<String>,
+        #[command(flatten)]
+        page: PageArgs,
+    },
     /// Remove a user, and disconnect its clients
     Remove {
         /// MQTT user name
@@ -121,8 +127,9 @@ pub(super) async fn run(
             };
             update(&client, &request, &done, output).await
         }
-        UserCommand::List(args) => {
-            let page = client.list_users(&args.request()).await?;
+        UserCommand::List { search, page: args } => {
+            let request = args.request();
+            let page = client.find_users(search.as_deref(), &request).await?;
             output.list(args.json, &page, &table(&page.users), "no users")?;
             args.hint_next(page.total, page.next.as_deref(), output);
             Ok(())

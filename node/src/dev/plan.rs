@@ -16,7 +16,7 @@ use super::ports::{Probe, allocate, probe_tcp, probe_udp};
 
 /// Name of the saved plan in the cluster directory.
 const PLAN_FILE: &str = "dev.json";
-const HOST: &str = "127.0.0.1";
+pub(super) const HOST: &str = "127.0.0.1";
 const DEFAULT_CORES: u16 = 3;
 const DEFAULT_REPLICANTS: u16 = 2;
 const BASE_TRANSPORT_PORT: u16 = 4370;
@@ -35,6 +35,9 @@ pub(super) struct Plan {
     /// The `--set KEY=VALUE` configuration overrides, which every node receives in this run.
     #[serde(skip)]
     pub(super) overrides: Vec<String>,
+    /// Whether the overrides make the admin API use TLS.
+    #[serde(skip)]
+    pub(super) admin_tls: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,6 +141,11 @@ impl Plan {
 
     pub(super) fn nodes(&self) -> impl Iterator<Item = &PlannedNode> {
         self.cores.iter().chain(&self.replicants)
+    }
+
+    pub(super) fn admin_url(&self, node: &PlannedNode) -> String {
+        let scheme = if self.admin_tls { "https" } else { "http" };
+        format!("{scheme}://{}", node.admin_address())
     }
 
     /// Checks that all planned ports are free, by briefly binding them. A node would also report a

@@ -8,7 +8,7 @@ use std::process::{ExitStatus, Stdio};
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{Code, Problem};
-use quorate_conf::Sources;
+use quorate_conf::{Config, Sources};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
@@ -168,8 +168,9 @@ fn node_settings(
 }
 
 /// Validates the user's `--set` overrides once, instead of letting every node fail on them. Also
-/// rejects overrides of the keys that `quorate dev` sets itself.
-pub(super) fn check_overrides(plan: &Plan, cluster_dir: &Path) -> Result<(), Failure> {
+/// rejects overrides of the keys that `quorate dev` sets itself. Returns the configuration that
+/// the overrides alone produce.
+pub(super) fn check_overrides(plan: &Plan, cluster_dir: &Path) -> Result<Config, Failure> {
     for setting in &plan.overrides {
         let key = setting.split('=').next().unwrap_or_default().trim();
         let nodes = plan.nodes();
@@ -185,8 +186,7 @@ pub(super) fn check_overrides(plan: &Plan, cluster_dir: &Path) -> Result<(), Fai
         overrides: plan.overrides.clone(),
         ..Sources::default()
     };
-    quorate_conf::load(&sources)?;
-    Ok(())
+    Ok(quorate_conf::load(&sources)?.config)
 }
 
 fn open_log(path: &Path) -> io::Result<File> {

@@ -1,16 +1,35 @@
-//! Prints the node table and example commands once a `quorate dev` cluster is up.
+//! Prints the node table, the console link and example commands once a `quorate dev` cluster is up.
 
 use std::ffi::OsStr;
 
+use super::plan::Plan;
 use super::process::NodeProcess;
 use crate::terminal::{Cell, Failure, Output, Table};
 
-pub(super) fn show(nodes: &[NodeProcess], output: &Output) -> Result<(), Failure> {
-    output.table(&table(nodes))?;
-    if nodes.iter().any(is_replicant) {
-        output.line("\nConnect MQTT clients to any replicant; messages reach all of them.")?;
-    }
+pub(super) fn show(
+    nodes: &[NodeProcess],
+    plan: &Plan,
+    console_link: Option<&str>,
+    demo_devices: usize,
+    output: &Output,
+) -> Result<(), Failure> {
+    output.table(&table(nodes, plan))?;
     let program = program_name();
+    let mut ports = plan.replicants.iter().filter_map(|node| node.mqtt_port);
+    if let Some(first) = ports.next() {
+        let second = ports.next().unwrap_or(first);
+        output.line("\nConnect MQTT clients to any replicant; messages reach all of them.")?;
+        output.line(&format!("  {program} sub --port {first} -v 'hello/#'"))?;
+        output.line(&format!("  {program} pub --port {second} hello/world hi"))?;
+    }
+    if demo_devices > 0 {
+        output.line(&format!(
+            "\n{demo_devices} simulated clients use the topics sites/#, fleet/# and alerts/#."
+        ))?;
+    }
+    if let Some(link) = console_link {
+        output.line(&format!("\nOpen the console: {link}"))?;
+    }
     output.line("\nTry these in another terminal:")?;
     for command in example_commands(nodes) {
         output.line(&format!("  {program} {command}"))?;
@@ -22,7 +41,7 @@ const fn is_replicant(node: &NodeProcess) -> bool {
     node.plan.mqtt_port.is_some()
 }
 
-fn table(nodes: &[NodeProcess]) -> Table<'_, NodeProcess> {
+fn table<'a>(nodes: &'a [NodeProcess], plan: &Plan) -> Table<'a, NodeProcess> {
     Table::new(nodes)
         .left("NODE", |node| node.plan.node_name())
         .left("ROLE", |node| {
@@ -35,9 +54,7 @@ fn table(nodes: &[NodeProcess]) -> Table<'_, NodeProcess> {
         .right("PID", |node| node.pid)
         .left("MQTT", |node| Cell::optional(node.plan.mqtt_address()))
         .left("CLUSTER (udp)", |node| node.plan.transport_address())
-        .left("ADMIN", |node| {
-            format!("http://{}", node.plan.admin_address())
-        })
+        .left("ADMIN", |node| plan.admin_url(&node.plan))
         .left("DATA", |node| node.dir.display())
 }
 

@@ -5,17 +5,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use quorate_admin::HealthCheck;
-use quorate_broker::{Condition, Metrics};
+use quorate_broker::{BrokerAdmin, Condition, Metrics};
 use quorate_conf::Config;
 
 /// How long a broker thread must be stuck before only a restart is likely to help.
 const DEAD_AFTER_S: u64 = 60;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct BrokerMetricsHandle {
     /// Whether the node is configured to start a broker.
     has_listeners: bool,
     broker: Arc<OnceLock<Arc<Metrics>>>,
+    admin: Arc<OnceLock<BrokerAdmin>>,
     /// The broker's start was delayed because no access file had been applied.
     has_awaited_file: Arc<AtomicBool>,
 }
@@ -25,6 +26,7 @@ impl BrokerMetricsHandle {
         Self {
             has_listeners: !config.listeners.enabled.is_empty(),
             broker: Arc::default(),
+            admin: Arc::default(),
             has_awaited_file: Arc::default(),
         }
     }
@@ -32,6 +34,15 @@ impl BrokerMetricsHandle {
     pub(super) fn attach(&self, metrics: &Arc<Metrics>) {
         // A process starts at most one broker, so the cell is still empty.
         let _ = self.broker.set(Arc::clone(metrics));
+    }
+
+    pub(super) fn attach_admin(&self, admin: BrokerAdmin) {
+        let _ = self.admin.set(admin);
+    }
+
+    /// `None` if no broker has started.
+    pub(crate) fn admin(&self) -> Option<&BrokerAdmin> {
+        self.admin.get()
     }
 
     /// Records why the broker has not started. Returns true the first time.
@@ -127,6 +138,7 @@ mod tests {
         let handle = |has_listeners| BrokerMetricsHandle {
             has_listeners,
             broker: Arc::default(),
+            admin: Arc::default(),
             has_awaited_file: Arc::default(),
         };
         assert!(handle(false).health_checks().is_empty());

@@ -2,11 +2,13 @@
 //!
 //! `file_reload` reloads certificates, and `broker_metrics` exposes the broker's counters to the
 //! admin API. `monitor` watches the broker's health, with the measurements of `memory`.
+//! `statistics` publishes `$SYS/broker/`.
 
 mod broker_metrics;
 mod file_reload;
 mod memory;
 mod monitor;
+mod statistics;
 
 use std::time::Duration;
 
@@ -49,21 +51,24 @@ pub(crate) async fn serve(
         }
     }
     let broker_config = BrokerConfig::new(&config, random_seed());
-    let (control_plane, proposer) = ClusterControlPlane::new(cluster);
+    let (control_plane, proposer) = ClusterControlPlane::new(cluster.clone());
     let proposer = tokio::spawn(proposer);
     let broker = Broker::start_with_peers(broker_config, control_plane, peers);
     let broker = broker.map_err(|error| start_problem(&error))?;
     let monitor = monitor::start(&broker, config.node.max_memory);
     let monitor = monitor.map_err(|error| start_problem(&StartError::System(error)))?;
+    metrics.attach_admin(broker.admin());
     metrics.attach(broker.metrics());
     for (listener, address) in config.listeners.enabled.iter().zip(broker.addresses()) {
         tracing::info!(listener = %listener.id, %address, "MQTT listener started");
     }
+    let statistics = statistics::publish(broker.admin(), &cluster, config.mqtt.sys_interval.get());
     tokio::select! {
-        () = stop => {}
-        never = file_reload::watch(&config, &broker) => match never {},
-        () = wait_for_broker_exit(&broker) => {}
-    }
+            () = stop => {}
+            never = file_reload::watch(&config, &broker) => match never {},
+            never = statistics => match never {},
+    () = wait_for_broker_exit(&broker) => {}
+        }
     drop(monitor);
     let drain_result = tokio::task::spawn_blocking(move || broker.drain()).await;
     // The drain has waited for the last proposals. Peers wait for this node until it deregisters.

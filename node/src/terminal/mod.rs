@@ -10,4 +10,4 @@ pub(crate) use self::failure::Failure;
 pub(crate) use self::output::Output;
 pub(crate) use self::palette::{ColorChoice, Palette, Tone};
 pub(crate) use self::table::{Cell, Table};
-pub(crate) use self::text::one_line;
+pub(crate) use self::text::{escape_controls, one_line, preview};

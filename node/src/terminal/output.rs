@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::failure::Failure;
 use super::palette::{ColorChoice, Palette, Tone};
 use super::table::Table;
-use super::text::one_line;
+use super::text::{escape_controls, one_line};
 
 #[derive(Debug)]
 pub(crate) struct Output {
@@ -43,10 +43,16 @@ impl Output {
 
     /// Writes `text` to stdout without adding a newline.
     pub(crate) fn text(&self, text: &str) -> Result<(), Failure> {
-        let mut stdout = io::stdout().lock();
-        stdout.write_all(text.as_bytes())?;
-        stdout.flush()?;
-        Ok(())
+        write_stdout(text.as_bytes())
+    }
+
+    /// Writes `bytes` unchanged to a pipe or file, and with control characters escaped to a
+    /// terminal.
+    pub(crate) fn untrusted(&self, bytes: &[u8]) -> Result<(), Failure> {
+        match self.stdout_is_terminal {
+            true => self.text(&escape_controls(bytes)),
+            false => write_stdout(bytes),
+        }
     }
 
     pub(crate) fn line(&self, line: &str) -> Result<(), Failure> {
@@ -58,9 +64,26 @@ impl Output {
     }
 
     pub(crate) fn json(&self, value: &impl Serialize) -> Result<(), Failure> {
-        let text = serde_json::to_string_pretty(value).map_err(|error| {
+        self.write_json(serde_json::to_string_pretty(value))
+    }
+
+    /// Prints `value` on one line, as an element of a stream.
+    pub(crate) fn json_line(&self, value: &impl Serialize) -> Result<(), Failure> {
+        self.write_json(serde_json::to_string(value))
+    }
+
+    fn write_json(&self, json: serde_json::Result<String>) -> Result<(), Failure> {
+        let json = json.map_err(|error| {
             Failure::internal(format!("cannot serialise the output as JSON: {error}"))
         })?;
+        let mut text = String::with_capacity(json.len());
+        for ch in json.chars() {
+            match ch {
+                // JSON permits these control characters in strings, but terminals interpret them.
+                '\u{7f}'..='\u{9f}' => text.push_str(&format!("\\u{:04x}", u32::from(ch))),
+                _ => text.push(ch),
+            }
+        }
         self.line(&text)
     }
 
@@ -169,4 +192,11 @@ impl Output {
         let label = self.stderr_palette.paint(tone, &format!("{label}:"));
         self.write_stderr(&format!("{label} {}\n", one_line(text)));
     }
+}
+
+fn write_stdout(bytes: &[u8]) -> Result<(), Failure> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(bytes)?;
+    stdout.flush()?;
+    Ok(())
 }

@@ -1,5 +1,10 @@
 //! Sanitises untrusted text for display in a terminal.
 
+use quorate_admin::api::{Payload, PayloadEncoding};
+
+/// Number of characters of a payload to show in a table or a trace.
+const PREVIEW_CHARS: usize = 80;
+
 /// Replaces control characters with spaces and collapses whitespace. Names and messages come from
 /// other nodes and must not be able to inject terminal escape sequences.
 pub(crate) fn one_line(text: &str) -> String {
@@ -10,6 +15,31 @@ pub(crate) fn one_line(text: &str) -> String {
     clean.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
+/// Escapes invalid UTF-8, and all control characters except line feeds and tabs.
+pub(crate) fn escape_controls(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for ch in chunk.valid().chars() {
+            match ch.is_control() && !matches!(ch, '\n' | '\t') {
+                true => text.extend(ch.escape_default()),
+                false => text.push(ch),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
+/// Returns the beginning of a text payload on one line, or the size of a binary one.
+pub(crate) fn preview(payload: &Payload) -> String {
+    if payload.encoding == PayloadEncoding::Base64 {
+        return format!("({} bytes of binary data)", payload.size);
+    }
+    let start: String = payload.data.chars().take(PREVIEW_CHARS).collect();
+    let is_cut = payload.truncated || start.len() < payload.data.len();
+    format!("{}{}", one_line(&start), if is_cut { "…" } else { "" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -18,5 +48,11 @@ mod tests {
     fn removes_control_characters_and_newlines() {
         assert_eq!(one_line("a\n  b\r\n"), "a b");
         assert_eq!(one_line("\u{1b}[2Jcore1@h\u{7}"), "[2Jcore1@h");
+    }
+
+    #[test]
+    fn escapes_control_sequences_and_invalid_bytes() {
+        let escaped = escape_controls(b"\x1b[2J\xc2\x9b\xff\r\xc3\xa9\n");
+        assert_eq!(escaped, "\\u{1b}[2J\\u{9b}\\xff\\ré\n");
     }
 }

@@ -7,6 +7,13 @@ use serde_json::{Value, json};
 use crate::support::assertions::{EXIT_USAGE, assert_contains};
 use crate::support::scripted_node::ScriptedNode;
 
+fn subscription(filter: &str, stored: bool) -> Value {
+    json!({
+        "filter": filter, "qos": 1, "no_local": false, "retain_as_published": false,
+        "stored": stored,
+    })
+}
+
 fn sample_client() -> Value {
     json!({
         "id": "meter-7",
@@ -15,6 +22,9 @@ fn sample_client() -> Value {
             "connected": true, "address": "10.0.0.7:5000", "protocol": "5.0",
             "keepalive_timeout_s": 90, "expiry_s": 0, "queued": 0, "inflight": 1,
             "subscriptions": 2, "filters": ["a/b", "c/#"],
+            "subscription_details": [subscription("a/b", false), subscription("c/#", false)],
+            "messages": [{"state": "puback", "packet_id": 7, "qos": 1, "topic": "a/b", "size": 4}],
+            "listener": "tcp.default", "epoch": 3, "since": "2026-12-24T17:00:00Z",
         },
     })
 }
@@ -63,11 +73,18 @@ session expiry on disconnect
 queued         0
 unacknowledged 1
 subscriptions  2
-               a/b
-               c/#
+               a/b (QoS 1)
+               c/# (QoS 1)
+listener       tcp.default
+idle timeout   90s
+epoch          3
+since          2026-12-24T17:00:00Z
+
+MESSAGE          ID  QOS  BYTES  TOPIC
+awaiting PUBACK   7    1      4  a/b
 ";
     assert_eq!(output.expect_success(), expected);
-    assert_eq!(node.requests(), [endpoint]);
+    assert_eq!(node.requests()[0], endpoint);
 }
 
 /// A session's lag counts all stored messages after its read position, and its backlog only those
@@ -80,6 +97,7 @@ fn session_list_show_and_drop() {
         "client": "meter-7", "expires": "2026-12-24T18:00:00Z", "lag": 12_345,
         "backlog": {"messages": 12, "bytes": 3_400, "complete": true},
         "subscriptions": 1, "filters": ["a/b"],
+        "subscription_details": [subscription("a/b", true)],
     });
     let page = json!({"sessions": [session], "total": 3, "next": "next"});
     node.respond("GET /sessions", &page);
@@ -102,7 +120,7 @@ expires        2026-12-24T18:00:00Z
 backlog        12 messages, 3400 bytes
 lag            12345 messages in the log
 subscriptions  1
-               a/b
+               a/b (QoS 1, stored)
 ";
     let output = node.cli("session show meter/7");
     assert_eq!(output.expect_success(), expected);
@@ -111,6 +129,7 @@ subscriptions  1
         "GET /sessions?limit=100",
         "GET /sessions/backlog?limit=5",
         show,
+        "GET /disconnects?limit=1&client=meter%2F7",
         "DELETE /clients/meter%2F7",
     ];
     assert_eq!(node.requests(), expected);

@@ -7,13 +7,14 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use quorate_admin::api::ClusterStatus;
+use quorate_admin::api::{ClientPage, ClusterStatus, PersistentSessionPage};
 use rustix::process::{Pid, Signal, test_kill_process};
 use serde_json::json;
 use tempfile::TempDir;
 
 use crate::support::assertions::{
-    EXIT_CONFIG, EXIT_TRY_AGAIN, EXIT_UNAVAILABLE, EXIT_USAGE, assert_contains, assert_refused,
+    EXIT_CONFIG, EXIT_NOT_ALLOWED, EXIT_TRY_AGAIN, EXIT_UNAVAILABLE, EXIT_USAGE, assert_contains,
+    assert_refused,
 };
 use crate::support::command::{CommandOutput, quorate, run, run_to_exit, signal};
 use crate::support::ports::free_port;
@@ -33,7 +34,10 @@ fn lock_default_ports() -> File {
 /// Creates a directory for `--dir` with a `dev.json`, the file in which `quorate dev` saves its
 /// nodes and their ports. The file assigns free ports to `cores` cores and one replicant.
 fn dir_with_port_plan(cores: usize) -> TempDir {
-    let node = |name: &str| json!({"name": name, "transport_port": free_port(), "admin_port": free_port()});
+    let node = |name: &str| {
+        let (transport_port, admin_port) = (free_port(), free_port());
+        json!({"name": name, "transport_port": transport_port, "admin_port": admin_port})
+    };
     let cores: Vec<_> = (1..=cores)
         .map(|number| node(&format!("core{number}")))
         .collect();
@@ -120,10 +124,17 @@ impl DevProcess {
         rows.collect()
     }
 
-    /// The example commands in the banner, which are its indented lines.
+    /// The example commands at the end of the banner, which are indented.
     fn suggested_commands(&self) -> Vec<&str> {
-        let lines = self.banner.lines();
+        let lines = self.banner.split_once("Try these").unwrap().1.lines();
         lines.filter_map(|line| line.strip_prefix("  ")).collect()
+    }
+
+    /// The admin URL and the API key in the console link.
+    fn console_link(&self) -> (String, String) {
+        let mut words = self.banner.split_whitespace();
+        let (url, key) = words.find_map(|word| word.split_once("/#key=")).unwrap();
+        (url.to_owned(), key.to_owned())
     }
 
     fn kill(&mut self) {
@@ -231,6 +242,46 @@ fn check_start_and_cleanup(arguments: &[&str], expected_names: &[&str]) {
     for row in &rows {
         assert!(!process_exists(row.pid), "{row:?}");
     }
+}
+
+#[test]
+fn console_link_authenticates_until_the_next_run() {
+    let base_dir = dir_with_port_plan(1);
+    let list_keys = |(url, key): &(String, String)| {
+        let mut command = quorate(&["--admin", url.as_str(), "api-key", "list"]);
+        command.env("QUORATE_API_KEY", key);
+        run_to_exit(command, "")
+    };
+    let dev = DevProcess::start(&["--dir", path_str(&base_dir)]);
+    let first_link = dev.console_link();
+    assert_contains(list_keys(&first_link).expect_success(), "quorate dev");
+    dev.interrupt();
+
+    let dev = DevProcess::start(&["--dir", path_str(&base_dir)]);
+    let keys = list_keys(&dev.console_link());
+    assert_eq!(keys.expect_success().matches("quorate dev").count(), 1);
+    list_keys(&first_link).expect_failure(EXIT_NOT_ALLOWED);
+}
+
+#[test]
+fn demo_connects_devices_and_builds_a_backlog() {
+    let base_dir = dir_with_port_plan(1);
+    let dev = DevProcess::start(&["--dir", path_str(&base_dir), "--demo"]);
+    let dir = dev.rows()[1].dir.display().to_string();
+    wait_until("the devices are connected", || {
+        let output = run(&["client", "list", "--connected", "--json", "--dir", &dir]);
+        let page: ClientPage = serde_json::from_str(output.expect_success()).unwrap();
+        ensure(page.total >= 140, page.total)
+    });
+    wait_until("an offline session has a backlog", || {
+        let output = run(&["session", "list", "--by-backlog", "--json", "--dir", &dir]);
+        let page: PersistentSessionPage = serde_json::from_str(output.expect_success()).unwrap();
+        let sessions = page.sessions.iter();
+        let offline = sessions.filter(|session| session.expires.is_some());
+        let mut backlogs = offline.filter_map(|session| session.backlog.as_ref());
+        ensure(backlogs.any(|backlog| backlog.messages > 0), &page)
+    });
+    dev.interrupt();
 }
 
 #[test]

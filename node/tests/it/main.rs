@@ -7,6 +7,7 @@
 //! - `dev`: `quorate dev`, which starts a temporary local cluster.
 //! - `client_commands`: the commands that manage MQTT clients, sessions, routes and bans.
 //! - `cluster_commands`: the commands that manage the cluster, its nodes and its join tokens.
+//! - `pub_sub`: `quorate pub`, `sub` and `retained` against a real node.
 //! - `book`: generates the reference pages in `docs/`, and runs the tutorial's commands.
 //!
 //! Membership and certificates:
@@ -34,6 +35,7 @@
 //! - `quic_listener`: MQTT over QUIC.
 //! - `admin_handlers`: the admin API endpoints that no other test calls on a real node.
 //! - `monitoring`: the status, readiness and metrics that a node reports.
+//! - `observability`: traces, searches, alarms and client events across the nodes of a cluster.
 //! - `data_dir`: file permissions in the data directory, and an unwritable log.
 //!
 //! `support` holds the fixtures.
@@ -58,7 +60,9 @@ mod dev;
 mod external_ca;
 mod fleet;
 mod monitoring;
+mod observability;
 mod packet_order;
+mod pub_sub;
 mod quic_listener;
 mod refusals;
 mod security;

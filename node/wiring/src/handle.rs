@@ -1,19 +1,23 @@
 //! `ClusterHandle`: one interface to this node's cluster role, so that callers need not distinguish
 //! cores from replicants.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use quorate_broker::{Committed, Unavailable};
 use quorate_core::CoreNode;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
-use quorate_model::protocol::control::{ControlRequest, ControlResponse};
+use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
 use quorate_replicant::Replicant;
-use tokio::time::{Instant, timeout};
+use quorate_transport::{Serve, Transport};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The most nodes that `diagnose` asks for their status. This many are enough to tell an isolated
 /// node from a cluster-wide outage.
@@ -22,6 +26,8 @@ const MAX_PROBED_PEERS: usize = 9;
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// A lease with less time left is *overdue*: it has missed a renewal.
 const MIN_LEASE_LEFT: Duration = Duration::from_secs(3);
+
+const CORE_STAGGER: Duration = Duration::from_millis(300);
 
 /// The result of probing another node that serves clients.
 #[derive(Clone, Copy, Debug)]
@@ -151,12 +157,62 @@ impl ClusterHandle {
         cores
     }
 
-    pub(crate) fn is_lease_overdue(&self) -> bool {
-        let deadline = match self {
+    /// Runs `attempt` on the `cores`, and returns the first success. Each attempt starts a little
+    /// after the previous one, whether or not that has finished, so that a dead core costs
+    /// little time.
+    pub async fn first_core<T, E, F>(&self, attempt: impl Fn(NodeId) -> F) -> Option<T>
+    where
+        F: Future<Output = Result<T, E>>,
+    {
+        let attempt = &attempt;
+        let attempts = (0..).zip(self.cores()).map(|(position, core)| async move {
+            if position > 0 {
+                sleep(CORE_STAGGER * position).await;
+            }
+            attempt(core).await
+        });
+        let mut attempts: FuturesUnordered<_> = attempts.collect();
+        loop {
+            if let Ok(result) = attempts.next().await? {
+                return Some(result);
+            }
+        }
+    }
+
+    /// This node's own status. `None` while a core is not in a cluster.
+    pub fn report(&self) -> Option<NodeReport> {
+        match self {
+            Self::Core(node) => node.report(),
+            Self::Replicant(node) => Some(node.report()),
+        }
+    }
+
+    /// `None` while this node is not in a cluster.
+    pub fn transport(&self) -> Option<Transport> {
+        match self {
+            Self::Core(node) => node.transport(),
+            Self::Replicant(node) => node.upstream().map(|(_, transport)| transport),
+        }
+    }
+
+    /// Sets the handler of the requests that other nodes send to `Service::Admin`.
+    pub fn set_admin_handler(&self, handler: Arc<dyn Serve>) {
+        match self {
+            Self::Core(node) => node.set_admin_handler(handler),
+            Self::Replicant(node) => node.set_admin_handler(handler),
+        }
+    }
+
+    pub fn lease_deadline(&self) -> Option<Instant> {
+        match self {
             Self::Core(node) => node.lease_deadline(),
             Self::Replicant(node) => node.lease_deadline(),
-        };
-        deadline.is_none_or(|deadline| deadline < Instant::now() + MIN_LEASE_LEFT)
+        }
+    }
+
+    pub(crate) fn is_lease_overdue(&self) -> bool {
+        self.lease_deadline()
+            .is_none_or(|deadline| deadline < Instant::now() + MIN_LEASE_LEFT)
     }
 
     /// Probes some of the other nodes, to find out whether this one lacks a renewal because the

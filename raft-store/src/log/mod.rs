@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
+use quorate_model::histogram::Histogram;
 
 use crate::format::read_entry;
 use crate::format::types::{Entry, EntryPayload, LogId, Vote};
@@ -31,6 +32,7 @@ pub struct LogReader {
 pub(crate) struct SharedLog {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) health: StoreHealth,
+    pub(crate) sync_latency: Arc<Histogram>,
     pub(crate) view: Mutex<LogView>,
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
+use quorate_model::histogram::Histogram;
 
 use crate::format::types::{Entry, LogId, Vote};
 use crate::format::{keys, parts, record};
@@ -48,6 +49,11 @@ impl<C: StoreTypes> LogStore<C> {
     /// Returns a handle for reading log entries outside openraft.
     pub fn reader(&self) -> LogReader {
         self.reader.clone()
+    }
+
+    /// How long the engine takes to sync.
+    pub fn sync_latency(&self) -> Arc<Histogram> {
+        Arc::clone(&self.shared.sync_latency)
     }
 
     pub fn meter(&self) -> StoreMeter {

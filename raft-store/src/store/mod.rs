@@ -52,6 +52,7 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
         meter.record_snapshot(meter.position(), stored.record.total_bytes);
     }
     let shared = Arc::new(SharedLog {
+        sync_latency: Arc::default(),
         engine: Arc::clone(&engine),
         health: health.clone(),
         view: Mutex::new(initial_log_view(&recovered, &config)),

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use openraft::storage::IOFlushed;
+use tokio::time::Instant;
 
 use crate::engine::batches;
 use crate::format::keys::{self, next_key};
@@ -223,7 +224,9 @@ impl<C: StoreTypes> Writer<C> {
     pub(crate) fn sync(&mut self) {
         self.persist_committed();
         if self.failure.is_none() {
+            let started = Instant::now();
             let result = self.engine.sync();
+            self.shared.sync_latency.observe(started.elapsed(), 1);
             self.fail_on_error(result);
             self.dirty = false;
         }

@@ -33,7 +33,7 @@ pub enum Service {
     Shard = 8,
     /// Appends to and reads from the message log.
     Log = 9,
-    /// Admin API requests that a replicant forwards to a core.
+    /// Admin API requests that a replicant forwards to a core, and queries of a node's own state.
     Admin = 10,
 }
 

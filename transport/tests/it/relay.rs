@@ -7,8 +7,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
-use quorate_model::protocol::control::ClientReport;
-use quorate_model::session::client_id::ClientId;
+
 use quorate_test_support::transport::{HANG_TIMEOUT, SECOND, new_ca};
 use quorate_transport::{
     ForwardHandler, OneWayReceiver, OneWaySender, Serve, Service, StreamRoute, Transport,
@@ -23,10 +22,6 @@ struct FrameRecorder(mpsc::Sender<(Origin, Bytes)>);
 
 impl ForwardHandler for FrameRecorder {
     fn set_transport(&self, _: &Transport) {}
-
-    fn describe_clients(&self, _: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>> {
-        std::future::ready(Vec::new()).boxed()
-    }
 
     fn receive(
         &self,

@@ -18,6 +18,7 @@ use quorate_model::limits::MAX_ENTRY_BYTES;
 use quorate_model::protocol::wire;
 use quorate_model::state::command::{Batch, Request};
 use quorate_raft_store::Payload;
+use tokio::time::Instant;
 
 use crate::metrics::ProposalCounters;
 use crate::raft::group::Group;
@@ -122,6 +123,7 @@ impl EntryWriter {
         // `ff` is openraft's "fire and forget": the result arrives later, on `receiver`.
         let (responder, receiver) = ProgressResponder::complete_only();
         let raft = &self.group.raft;
+        let (counters, started) = (Arc::clone(&self.counters), Instant::now());
         let submitted = raft.client_write_ff(Payload(encoded), Some(responder));
         if submitted.await.is_err() {
             let result = Err(Refusal::Stopped);
@@ -129,7 +131,10 @@ impl EntryWriter {
         }
         self.in_flight.push(Box::pin(async move {
             let result = match receiver.await {
-                Ok(Ok(response)) => Ok(response.data),
+                Ok(Ok(response)) => {
+                    counters.commit_latency.observe(started.elapsed(), 1);
+                    Ok(response.data)
+                }
                 Ok(Err(
                     ClientWriteError::ForwardToLeader(forward)
                     | ClientWriteError::LogEntryDiscarded(forward),

@@ -23,7 +23,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
     | Command::RemoveWill { client, .. }
     | Command::Kick { client } = command
     {
-        tx.core.release_if_orphan(client, tx.time);
+        tx.core.release_if_orphan(client, &tx.view.tables, tx.time);
     }
     if let Err(exceeded) = quotas::check(tx, command) {
         tx.was_previous_accepted = false;

@@ -101,12 +101,14 @@ fn overlong_client_id_is_refused() {
 /// The cluster stores a shared subscription's state as a session named `$share/GROUP/FILTER`, so no
 /// client may use such an ID.
 #[test]
-fn shared_subscription_name_is_refused_as_client_id() {
+fn reserved_client_ids_are_refused() {
     let negotiate_id =
         |client_id| negotiate(&v5().with_connect(|connect| connect.client_id = client_id));
     let refusal = negotiate_id("$share/group/topic").unwrap_err();
-    assert_eq!(refusal, ConnectRefusal::GroupClientId);
+    assert_eq!(refusal, ConnectRefusal::ReservedClientId);
     assert_eq!(refusal.reason(), ReasonCode::ClientIdentifierNotValid);
+    // Client events are stored under such IDs.
+    assert_eq!(negotiate_id("$SYS/0123456789abcdef").unwrap_err(), refusal);
     // Without a filter, this is not the name of a shared subscription.
     assert!(negotiate_id("$share/group").is_ok());
 }

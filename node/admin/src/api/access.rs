@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Problem;
-use crate::client::escape;
 
 /// Maximum size of a file to import, and of the access file.
 pub const MAX_ACCESS_TEXT_BYTES: usize = 256 * 1024 * 1024;
@@ -62,16 +61,6 @@ pub fn decode_access_text(bytes: Vec<u8>) -> Result<String, Problem> {
         Problem::usage(format!("line {line}: invalid UTF-8"))
             .with_hint("convert the file to UTF-8, for example with iconv")
     })
-}
-
-/// Appends the parameters that have a value to a path that has a query already.
-pub(super) fn with_parameters(mut path: String, parameters: &[(&str, Option<&str>)]) -> String {
-    for (name, value) in parameters {
-        if let Some(value) = value {
-            path.push_str(&format!("&{name}={}", escape(value)));
-        }
-    }
-    path
 }
 
 #[cfg(test)]

@@ -5,9 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::access::with_parameters;
-use super::{AccessSource, Applied, ImportFormat, PageRequest};
-use crate::client::{AdminClient, ClientError};
+use super::{AccessSource, ImportFormat};
 
 /// Whether a rule allows or denies the requests that it matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -303,60 +301,4 @@ pub struct AclCheckResult {
     pub rule: Option<RuleInfo>,
     /// Whether the name is not that of a stored user, and was checked as an external principal.
     pub external: bool,
-}
-
-impl AdminClient {
-    pub async fn list_rules(&self, page: &PageRequest) -> Result<RulePage, ClientError> {
-        self.find_rules(&RuleFilter::default(), page).await
-    }
-
-    pub async fn find_rules(
-        &self,
-        filter: &RuleFilter,
-        page: &PageRequest,
-    ) -> Result<RulePage, ClientError> {
-        let parameters = [
-            ("user", filter.user.as_deref()),
-            ("client", filter.client.as_deref()),
-        ];
-        let path = with_parameters(page.path("/api/v1/acl"), &parameters);
-        self.get(&path).await
-    }
-
-    pub async fn add_rule(&self, rule: &NewRule) -> Result<RuleCreated, ClientError> {
-        self.post("/api/v1/acl", rule).await
-    }
-
-    pub async fn remove_rule(&self, id: u64) -> Result<Applied, ClientError> {
-        self.delete(&format!("/api/v1/acl/{id}")).await
-    }
-
-    /// Imports all rules in `text`, or none.
-    pub async fn import_rules(
-        &self,
-        options: &RuleImport,
-        text: String,
-    ) -> Result<RulesImported, ClientError> {
-        let (format, replace) = (options.format.as_str(), options.replace);
-        let path = format!("/api/v1/acl/import?format={format}&replace={replace}");
-        self.post_text(&path, text).await
-    }
-
-    pub async fn check_acl(&self, check: &AclCheck) -> Result<AclCheckResult, ClientError> {
-        let action = match check.action {
-            CheckedAction::Publish => "publish",
-            CheckedAction::Subscribe => "subscribe",
-        };
-        let (qos, retain) = (check.qos, check.retain);
-        let path = with_parameters(
-            format!("/api/v1/acl/check?action={action}&qos={qos}&retain={retain}"),
-            &[
-                ("topic", Some(check.topic.as_str())),
-                ("user", check.user.as_deref()),
-                ("client", check.client.as_deref()),
-                ("address", check.address.as_deref()),
-            ],
-        );
-        self.get(&path).await
-    }
 }

@@ -5,8 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Problem, Secret};
-use crate::client::{AdminClient, ClientError};
+use super::Secret;
 
 /// What a caller may do: a `viewer` can read, and an `admin` can also make changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -66,27 +65,4 @@ pub struct CreateApiKeyRequest {
     pub name: Option<String>,
     /// Lifetime in seconds, at least 1. If omitted, the key is valid until it is revoked.
     pub ttl_s: Option<u64>,
-}
-
-impl AdminClient {
-    pub async fn create_api_key(
-        &self,
-        request: &CreateApiKeyRequest,
-    ) -> Result<NewApiKey, ClientError> {
-        self.post("/api/v1/api-keys", request).await
-    }
-
-    pub async fn list_api_keys(&self) -> Result<Vec<ApiKeyInfo>, ClientError> {
-        self.get("/api/v1/api-keys").await
-    }
-
-    pub async fn revoke_api_key(&self, id: &str) -> Result<(), ClientError> {
-        // A secret pasted by mistake must not end up in a URL, which proxies log.
-        if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            let problem = Problem::usage("invalid API key ID")
-                .with_hint("run `quorate api-key list` to see the IDs");
-            return Err(ClientError::Problem(problem));
-        }
-        self.delete(&format!("/api/v1/api-keys/{id}")).await
-    }
 }

@@ -3,9 +3,6 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::PageRequest;
-use crate::client::{AdminClient, ClientError};
-
 /// One page of the audit log, newest entry first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditPage {
@@ -34,10 +31,4 @@ pub struct AuditEntryInfo {
     pub action: String,
     /// The object that was changed; may be empty.
     pub target: String,
-}
-
-impl AdminClient {
-    pub async fn list_audit(&self, page: &PageRequest) -> Result<AuditPage, ClientError> {
-        self.get(&page.path("/api/v1/audit")).await
-    }
 }

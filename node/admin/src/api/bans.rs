@@ -3,9 +3,6 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::PageRequest;
-use crate::client::{AdminClient, ClientError, escape};
-
 /// One page of the active bans, sorted by subject.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BanPage {
@@ -39,20 +36,4 @@ pub struct BanRequest {
     pub reason: String,
     /// Duration of the ban in seconds. If omitted, it lasts until it is removed.
     pub ttl_s: Option<u64>,
-}
-
-impl AdminClient {
-    pub async fn list_bans(&self, page: &PageRequest) -> Result<BanPage, ClientError> {
-        self.get(&page.path("/api/v1/bans")).await
-    }
-
-    pub async fn ban(&self, request: &BanRequest) -> Result<(), ClientError> {
-        self.post("/api/v1/bans", request).await
-    }
-
-    /// Lifts the ban on `subject`, which is `client:ID`, `user:NAME` or `address:IP`.
-    pub async fn unban(&self, subject: &str) -> Result<(), ClientError> {
-        self.delete(&format!("/api/v1/bans/{}", escape(subject)))
-            .await
-    }
 }

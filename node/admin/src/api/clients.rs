@@ -1,17 +1,16 @@
 //! MQTT clients: `/api/v1/clients`.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
-use super::PageRequest;
-use crate::client::{AdminClient, ClientError, escape};
+use super::SubscriptionInfo;
 
 /// One page of the cluster's MQTT clients, sorted by client ID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClientPage {
     /// The clients on this page.
     pub clients: Vec<ClientInfo>,
-    /// Total number of clients across all pages.
+    /// Total number of selected clients across all pages.
     pub total: u64,
     /// Value of `from` for the next page; null on the last page.
     pub next: Option<String>,
@@ -51,20 +50,70 @@ pub struct SessionInfo {
     pub inflight: u64,
     /// Subscribed topic filters, possibly truncated. Only populated for a single client.
     pub filters: Vec<String>,
+    /// The subscriptions of `filters`, with their options.
+    pub subscription_details: Vec<SubscriptionInfo>,
+    /// The first in-flight and queued messages. Only populated for a single client.
+    pub messages: Vec<PendingMessage>,
+    /// The listener that accepted the latest connection, such as `tcp.default`.
+    pub listener: String,
+    /// Ownership epoch. It grows with every connection of the client ID, on any node.
+    pub epoch: u64,
+    /// When the client connected or, if it is offline, disconnected, in RFC 3339 format.
+    pub since: String,
+    /// Why the connection ended, as in `DisconnectInfo`; null if the client is connected.
+    pub disconnect_reason: Option<String>,
 }
 
-impl AdminClient {
-    pub async fn list_clients(&self, page: &PageRequest) -> Result<ClientPage, ClientError> {
-        self.get(&page.path("/api/v1/clients")).await
-    }
+/// A message that a session holds in memory for its client.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PendingMessage {
+    /// `queued`, or the packet that the client has yet to send: `puback`, `pubrec` or `pubcomp`.
+    pub state: String,
+    /// MQTT packet ID; null while the message is queued.
+    pub packet_id: Option<u16>,
+    /// QoS of the delivery.
+    pub qos: u8,
+    /// Topic name; null if the message was freed because it will never be retransmitted.
+    pub topic: Option<String>,
+    /// Size of the payload, in bytes; null if the message was freed.
+    pub size: Option<u64>,
+}
 
-    pub async fn show_client(&self, id: &str) -> Result<ClientInfo, ClientError> {
-        self.get(&format!("/api/v1/clients/{}", escape(id))).await
-    }
+/// Restricts a list of clients.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ClientFilter {
+    /// Only the clients whose ID or user name contains this text, ignoring ASCII case
+    pub search: Option<String>,
+    /// Only the clients of the node with this name
+    pub node: Option<String>,
+    /// Only the connected clients, or only the offline ones
+    pub connected: Option<bool>,
+}
 
-    /// Disconnects the client and discards its session, even a persistent one.
-    pub async fn kick_client(&self, id: &str) -> Result<(), ClientError> {
-        self.delete(&format!("/api/v1/clients/{}", escape(id)))
-            .await
-    }
+/// The most recent disconnects that the nodes remember, newest first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DisconnectList {
+    /// The disconnects.
+    pub disconnects: Vec<DisconnectInfo>,
+    /// Names of the nodes that are up but did not respond, so that the list may be incomplete.
+    pub unreachable: Vec<String>,
+}
+
+/// The end of a client's connection.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DisconnectInfo {
+    /// MQTT client ID.
+    pub client: String,
+    /// Name of the node that served the connection.
+    pub node: String,
+    /// Remote IP address.
+    pub address: String,
+    /// Time in RFC 3339 format.
+    pub time: String,
+    /// Ownership epoch of the connection.
+    pub epoch: u64,
+    /// One of `normal`, `tcp_closed`, `keepalive_timeout`, `takenover`, `kicked`, `not_authorized`,
+    /// `protocol_error`, `quota_exceeded`, `server_busy`, `redirected` and `shutdown`.
+    pub reason: String,
 }

@@ -3,8 +3,6 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::client::{AdminClient, ClientError};
-
 /// The status of the cluster, as seen by the responding node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterStatus {
@@ -146,24 +144,4 @@ pub struct HistoryEvent {
     /// Name of the node that requested the change, if known: the node that received the operator's
     /// command, or the leader for automatic changes.
     pub by: Option<String>,
-}
-
-impl AdminClient {
-    pub async fn status(&self) -> Result<ClusterStatus, ClientError> {
-        self.get("/api/v1/cluster/status").await
-    }
-
-    /// Returns the last `limit` membership events, oldest first.
-    pub async fn history(&self, limit: u32) -> Result<Vec<HistoryEvent>, ClientError> {
-        self.get(&format!("/api/v1/cluster/history?limit={limit}"))
-            .await
-    }
-
-    /// Removes a node that is down from the cluster.
-    pub async fn force_leave(&self, name: &str) -> Result<(), ClientError> {
-        let request = ForceLeaveRequest {
-            name: name.to_owned(),
-        };
-        self.post("/api/v1/cluster/force-leave", &request).await
-    }
 }

@@ -3,8 +3,6 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::client::{AdminClient, ClientError};
-
 /// The status of core discovery on the responding node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DiscoveryStatus {
@@ -39,17 +37,4 @@ pub struct DiscoveredAddress {
 pub struct DiscoveryRequest {
     /// Whether the node should search for cores.
     pub enabled: bool,
-}
-
-impl AdminClient {
-    /// Returns the status of the node's automatic search for a cluster, or `None` if it is
-    /// configured to join manually.
-    pub async fn discovery(&self) -> Result<Option<DiscoveryStatus>, ClientError> {
-        self.get("/api/v1/node/discovery").await
-    }
-
-    pub async fn set_discovery(&self, enabled: bool) -> Result<(), ClientError> {
-        self.post("/api/v1/node/discovery", &DiscoveryRequest { enabled })
-            .await
-    }
 }

@@ -3,8 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{AdminRole, NewApiKey, Secret};
-use crate::client::{AdminClient, ClientError};
+use super::{AdminRole, Secret};
 
 /// Request to exchange an operator's password for a short-lived API key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -30,19 +29,4 @@ pub struct Identity {
     pub operator: Option<String>,
     /// When the key expires, in RFC 3339 format; null if it does not.
     pub expires: Option<String>,
-}
-
-impl AdminClient {
-    pub async fn login(&self, request: &LoginRequest) -> Result<NewApiKey, ClientError> {
-        self.post("/api/v1/login", request).await
-    }
-
-    /// Revokes this client's key, which must come from [`AdminClient::login`].
-    pub async fn logout(&self) -> Result<(), ClientError> {
-        self.post_empty("/api/v1/logout").await
-    }
-
-    pub async fn whoami(&self) -> Result<Identity, ClientError> {
-        self.get("/api/v1/whoami").await
-    }
 }

@@ -1,42 +1,57 @@
-//! The admin API's JSON types and client calls, with one module per resource.
+//! The admin API's JSON types, with one module per resource.
 //!
 //! The types' doc comments become the descriptions in the OpenAPI document.
 
 mod access;
 mod acl;
+mod alarms;
 mod api_keys;
 mod audit;
 mod bans;
-mod ca;
 mod clients;
 mod cluster;
+mod config;
 mod discovery;
 mod login;
+mod messages;
 mod node;
 mod operators;
 mod page;
 mod probes;
+mod retained;
 mod routes;
 mod sessions;
+mod stats;
+mod subscriptions;
 mod tokens;
+mod topology;
+mod trace;
 mod users;
 
 pub use access::*;
 pub use acl::*;
+pub use alarms::*;
 pub use api_keys::*;
 pub use audit::*;
 pub use bans::*;
 pub use clients::*;
 pub use cluster::*;
+pub use config::*;
 pub use discovery::*;
 pub use login::*;
+pub use messages::*;
 pub use node::*;
 pub use operators::*;
 pub use page::*;
 pub use probes::*;
+pub use retained::*;
 pub use routes::*;
 pub use sessions::*;
+pub use stats::*;
+pub use subscriptions::*;
 pub use tokens::*;
+pub use topology::*;
+pub use trace::*;
 pub use users::*;
 
 pub use crate::problem::{Code, Problem};

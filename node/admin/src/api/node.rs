@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{Code, Problem, Secret};
-use crate::client::{AdminClient, ClientError};
 
 /// Request to join another core's cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -69,27 +68,5 @@ impl OperationResult {
         }
         let fallback = Problem::new(Code::Internal, self.message);
         Err(self.error.unwrap_or(fallback))
-    }
-}
-
-impl AdminClient {
-    /// Creates a new cluster with the node as its only member.
-    pub async fn init(&self) -> Result<(), ClientError> {
-        self.post_empty("/api/v1/node/init").await
-    }
-
-    /// Starts joining a cluster. Poll [`AdminClient::operation`] for progress.
-    pub async fn join(&self, request: &JoinRequest) -> Result<(), ClientError> {
-        self.post("/api/v1/node/join", request).await
-    }
-
-    /// Starts leaving the cluster. Poll [`AdminClient::operation`] for progress.
-    pub async fn leave(&self) -> Result<(), ClientError> {
-        self.post_empty("/api/v1/node/leave").await
-    }
-
-    /// Returns the running or most recent `join` or `leave`, if any.
-    pub async fn operation(&self) -> Result<Option<Operation>, ClientError> {
-        self.get("/api/v1/node/operation").await
     }
 }

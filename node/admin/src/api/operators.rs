@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{AdminRole, Secret};
-use crate::client::{AdminClient, ClientError, escape};
 
 /// An account that can log in to the admin API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -37,30 +36,4 @@ pub struct OperatorPassword {
     /// New password of 1 to 1024 bytes.
     #[schema(value_type = String)]
     pub password: Secret,
-}
-
-impl AdminClient {
-    pub async fn add_operator(&self, request: &NewOperator) -> Result<OperatorInfo, ClientError> {
-        self.post("/api/v1/operators", request).await
-    }
-
-    pub async fn list_operators(&self) -> Result<Vec<OperatorInfo>, ClientError> {
-        self.get("/api/v1/operators").await
-    }
-
-    /// Also ends the operator's logins.
-    pub async fn set_operator_password(
-        &self,
-        name: &str,
-        password: Secret,
-    ) -> Result<(), ClientError> {
-        let path = format!("/api/v1/operators/{}/password", escape(name));
-        self.post(&path, &OperatorPassword { password }).await
-    }
-
-    /// Also ends the operator's logins.
-    pub async fn remove_operator(&self, name: &str) -> Result<(), ClientError> {
-        self.delete(&format!("/api/v1/operators/{}", escape(name)))
-            .await
-    }
 }

@@ -3,7 +3,6 @@
 use utoipa::IntoParams;
 
 use super::Problem;
-use crate::client::escape;
 
 /// Selects one page of a sorted list. `from` is the sort key, such as a client ID, at which the
 /// page starts, inclusive. As a handler's argument, it is read from the query and validated.
@@ -37,13 +36,5 @@ impl PageRequest {
         let next = items.get(self.limit as usize).map(key);
         items.truncate(self.limit as usize);
         next
-    }
-
-    /// Returns the path and query that request this page of `list`.
-    pub(super) fn path(&self, list: &str) -> String {
-        match &self.from {
-            Some(from) => format!("{list}?limit={}&from={}", self.limit, escape(from)),
-            None => format!("{list}?limit={}", self.limit),
-        }
     }
 }

@@ -3,9 +3,6 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::PageRequest;
-use crate::client::{AdminClient, ClientError, escape};
-
 /// One page of the cluster's routes, sorted by topic filter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RoutePage {
@@ -26,18 +23,26 @@ pub struct RouteInfo {
     pub nodes: Vec<String>,
 }
 
-impl AdminClient {
-    pub async fn list_routes(&self, page: &PageRequest) -> Result<RoutePage, ClientError> {
-        self.get(&page.path("/api/v1/routes")).await
-    }
+/// One page of the shared subscription groups, sorted by filter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct GroupPage {
+    /// The groups on this page.
+    pub groups: Vec<GroupInfo>,
+    /// Total number of selected groups across all pages.
+    pub total: u64,
+    /// Value of `from` for the next page; null on the last page.
+    pub next: Option<String>,
+}
 
-    /// Lists the routes whose filter matches `topic`.
-    pub async fn match_routes(
-        &self,
-        topic: &str,
-        page: &PageRequest,
-    ) -> Result<RoutePage, ClientError> {
-        let path = page.path("/api/v1/routes/match");
-        self.get(&format!("{path}&topic={}", escape(topic))).await
-    }
+/// A shared subscription group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct GroupInfo {
+    /// The full filter, `$share/GROUP/FILTER`.
+    pub filter: String,
+    /// Names of the nodes that have members.
+    pub nodes: Vec<String>,
+    /// Number of members on the nodes that responded.
+    pub members: u64,
+    /// Whether the group's messages are stored in the message log until they are acknowledged.
+    pub stored: bool,
 }

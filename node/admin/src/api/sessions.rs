@@ -3,15 +3,14 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::PageRequest;
-use crate::client::{AdminClient, ClientError, escape};
+use super::SubscriptionInfo;
 
 /// One page of the cluster's persistent sessions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PersistentSessionPage {
     /// The sessions on this page.
     pub sessions: Vec<PersistentSessionInfo>,
-    /// Total number of persistent sessions.
+    /// Total number of selected sessions across all pages.
     pub total: u64,
     /// Value of `from` for the next page; null on the last page.
     pub next: Option<String>,
@@ -36,6 +35,13 @@ pub struct PersistentSessionInfo {
     pub subscriptions: u64,
     /// Subscribed topic filters, possibly truncated. Only populated for a single session.
     pub filters: Vec<String>,
+    /// The subscriptions of `filters`, with their options.
+    pub subscription_details: Vec<SubscriptionInfo>,
+    /// Name of the user that the session belongs to; null if it is anonymous.
+    pub user: Option<String>,
+    /// When the client was found to be offline because its node had gone down, in RFC 3339 format;
+    /// null if its latest connection did not end that way.
+    pub node_down_at: Option<String>,
 }
 
 /// Messages that are undelivered to, or unacknowledged by, a persistent session.
@@ -47,27 +53,4 @@ pub struct BacklogInfo {
     pub bytes: u64,
     /// False if counting stopped early, so that `messages` and `bytes` are lower bounds.
     pub complete: bool,
-}
-
-impl AdminClient {
-    pub async fn list_sessions(
-        &self,
-        page: &PageRequest,
-    ) -> Result<PersistentSessionPage, ClientError> {
-        self.get(&page.path("/api/v1/sessions")).await
-    }
-
-    /// Lists the `limit` persistent sessions with the largest backlog of undelivered messages.
-    pub async fn list_sessions_by_backlog(
-        &self,
-        limit: u32,
-    ) -> Result<PersistentSessionPage, ClientError> {
-        self.get(&format!("/api/v1/sessions/backlog?limit={limit}"))
-            .await
-    }
-
-    pub async fn show_session(&self, client: &str) -> Result<PersistentSessionInfo, ClientError> {
-        self.get(&format!("/api/v1/sessions/by-client/{}", escape(client)))
-            .await
-    }
 }

@@ -3,8 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Problem, Secret};
-use crate::client::{AdminClient, ClientError};
+use super::Secret;
 
 /// The role that a join token admits. A core token works once; a replicant token can be reused
 /// until it expires.
@@ -66,28 +65,6 @@ pub struct CreateTokenRequest {
     pub role: TokenRole,
     /// Lifetime of the token in seconds.
     pub ttl_s: u64,
-}
-
-impl AdminClient {
-    /// Creates a join token, with which a new node can enter the cluster.
-    pub async fn create_token(&self, request: CreateTokenRequest) -> Result<NewToken, ClientError> {
-        self.post("/api/v1/tokens", &request).await
-    }
-
-    pub async fn list_tokens(&self) -> Result<Vec<TokenInfo>, ClientError> {
-        self.get("/api/v1/tokens").await
-    }
-
-    pub async fn revoke_token(&self, id: &str) -> Result<(), ClientError> {
-        // The ID goes into the URL path, so it must not contain separators.
-        let is_id_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-        if id.is_empty() || !id.bytes().all(is_id_byte) {
-            let problem = Problem::usage("invalid token ID")
-                .with_hint("run `quorate token list` to see the IDs");
-            return Err(ClientError::Problem(problem));
-        }
-        self.delete(&format!("/api/v1/tokens/{id}")).await
-    }
 }
 
 #[cfg(test)]

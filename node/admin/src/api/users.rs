@@ -6,9 +6,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::access::with_parameters;
-use super::{AccessSource, Applied, ImportFormat, PageRequest, Secret};
-use crate::client::{AdminClient, ClientError, escape};
+use super::{AccessSource, ImportFormat, Secret};
 
 /// One page of the MQTT users, sorted by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -101,42 +99,4 @@ pub struct UsersImported {
     pub first_user: bool,
     /// Nodes that are down, and get the change when they rejoin.
     pub unconfirmed: Vec<String>,
-}
-
-impl AdminClient {
-    pub async fn list_users(&self, page: &PageRequest) -> Result<UserPage, ClientError> {
-        self.get(&page.path("/api/v1/users")).await
-    }
-
-    pub async fn add_user(&self, user: &NewUser) -> Result<UserCreated, ClientError> {
-        self.post("/api/v1/users", user).await
-    }
-
-    pub async fn update_user(&self, update: &UserUpdate) -> Result<Applied, ClientError> {
-        self.post("/api/v1/users/update", update).await
-    }
-
-    pub async fn remove_user(&self, name: &str) -> Result<Applied, ClientError> {
-        self.delete(&format!("/api/v1/users?name={}", escape(name)))
-            .await
-    }
-
-    /// Imports all users in `text`, or none.
-    pub async fn import_users(
-        &self,
-        options: &UserImport,
-        text: String,
-    ) -> Result<UsersImported, ClientError> {
-        let iterations = options.iterations.map(|count| count.to_string());
-        let path = with_parameters(
-            format!("/api/v1/users/import?format={}", options.format.as_str()),
-            &[
-                ("algorithm", options.algorithm.as_deref()),
-                ("salt_position", options.salt_position.as_deref()),
-                ("mac", options.mac.as_deref()),
-                ("iterations", iterations.as_deref()),
-            ],
-        );
-        self.post_text(&path, text).await
-    }
 }

@@ -1,6 +1,7 @@
 //! The HTTP side of [`AdminClient`]: one HTTP/1.1 request per connection, with limits on time and
-//! size. The calls of each resource are in `api`.
+//! size. The calls of each resource are in `calls`.
 
+mod calls;
 mod error;
 mod url;
 
@@ -108,11 +109,11 @@ impl AdminClient {
         self.target.to_string()
     }
 
-    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         self.call(Method::GET, path, Vec::new(), READ_TIMEOUT).await
     }
 
-    pub(crate) async fn post<T: DeserializeOwned>(
+    async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
         request: &impl Serialize,
@@ -122,7 +123,7 @@ impl AdminClient {
     }
 
     /// Sends a file to a path that ends in `/import`.
-    pub(crate) async fn post_text<T: DeserializeOwned>(
+    async fn post_text<T: DeserializeOwned>(
         &self,
         path: &str,
         body: String,
@@ -132,18 +133,18 @@ impl AdminClient {
         self.decode(&exchange.await?)
     }
 
-    pub(crate) async fn post_empty(&self, path: &str) -> Result<(), ClientError> {
+    async fn post_empty(&self, path: &str) -> Result<(), ClientError> {
         self.call(Method::POST, path, b"{}".to_vec(), WRITE_TIMEOUT)
             .await
     }
 
-    pub(crate) async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+    async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         self.call(Method::DELETE, path, Vec::new(), WRITE_TIMEOUT)
             .await
     }
 
     /// Calls a health probe. Returns whether the status is 2xx, and the body in either case.
-    pub(crate) async fn probe(&self, path: &str) -> Result<(bool, String), ClientError> {
+    async fn probe(&self, path: &str) -> Result<(bool, String), ClientError> {
         let response = self
             .exchange(Method::GET, path, JSON, Vec::new(), READ_TIMEOUT)
             .await?;
@@ -335,6 +336,6 @@ fn usage_error(error: impl ToString) -> ClientError {
 }
 
 /// Escapes a client ID, topic or name, which may contain any character, for use in a URL.
-pub(crate) fn escape(text: &str) -> String {
+fn escape(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

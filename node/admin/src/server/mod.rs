@@ -36,7 +36,9 @@ pub use self::http_error::HttpError;
 use self::listener::Listener;
 pub use self::router::LOGIN_PATH;
 use self::service::Trust;
-pub use self::service::{AdminService, Backend, Peer, is_open_to_members};
+pub use self::service::{
+    AdminService, Backend, PUBLISH_PATH, Peer, STALE_HEADER, is_open_to_members,
+};
 pub use self::socket::AdminSocket;
 use crate::socket_path::PathTooLong;
 use crate::tls::ServerTls;

@@ -14,7 +14,7 @@ use utoipa_axum::routes;
 use super::http_error::HttpError;
 use crate::problem::Problem;
 
-/// These paths and [`LOGIN_PATH`] are the only ones that need no key.
+/// These paths, [`LOGIN_PATH`] and the console's files are the only ones that need no key.
 pub(super) const PROBE_PATHS: [&str; 3] = ["/livez", "/readyz", "/metrics"];
 pub const LOGIN_PATH: &str = "/api/v1/login";
 

@@ -12,9 +12,11 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Request};
-use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, EXPECT};
+use axum::http::header::{
+    AUTHORIZATION, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, X_CONTENT_TYPE_OPTIONS,
+};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::future::BoxFuture;
 use hyper::service::Service;
@@ -33,6 +35,12 @@ const MAX_CONCURRENT_IMPORTS: usize = 2;
 /// Limits the requests that change state, other than imports. Their handlers keep running after the
 /// caller disconnects, so the connection limit does not bound them. Further requests wait.
 const MAX_CONCURRENT_CHANGES: usize = 256;
+
+/// Marks a response that was served without a quorum. On a request, it permits such a response.
+pub const STALE_HEADER: HeaderName = HeaderName::from_static("quorate-stale");
+pub const PUBLISH_PATH: &str = "/api/v1/publish";
+/// Fits a message of the default maximum size in base64.
+const MAX_PUBLISH_BYTES: usize = 1536 * 1024;
 
 /// How a request reached this node. Handlers find it in the request's extensions, together with the
 /// [`Identity`] if a key was checked.
@@ -75,6 +83,11 @@ pub trait Backend: Send + Sync + 'static {
         key: Secret,
         head: &'a Parts,
     ) -> BoxFuture<'a, Result<Identity, Problem>>;
+
+    /// Whether the node is out of contact with a quorum, so that its state may be outdated.
+    fn is_stale(&self) -> bool {
+        false
+    }
 
     /// Whether an admitted request goes to [`Backend::forward`] instead of a local handler.
     fn should_forward(&self, _peer: &Peer, _head: &Parts) -> Result<bool, Problem> {
@@ -122,11 +135,17 @@ impl AdminService {
     }
 
     pub async fn respond(&self, peer: Peer, request: Request) -> Response {
+        let has_key = request.headers().contains_key(AUTHORIZATION);
         let result = self.dispatch(peer, request).await;
         let mut response = result.unwrap_or_else(IntoResponse::into_response);
         // Responses may contain keys or join tokens, and none is worth caching.
         let no_store = HeaderValue::from_static("no-store");
-        response.headers_mut().insert(CACHE_CONTROL, no_store);
+        let headers = response.headers_mut();
+        headers.insert(CACHE_CONTROL, no_store);
+        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        if has_key && self.backend.is_stale() {
+            headers.insert(STALE_HEADER, HeaderValue::from_static("true"));
+        }
         response
     }
 
@@ -201,6 +220,10 @@ impl AdminService {
                 return Err(Problem::new(Code::NotAllowed, error).with_hint(hint).into());
             }
             head.extensions.insert(identity);
+            if self.backend.is_stale() {
+                head.headers
+                    .insert(STALE_HEADER, HeaderValue::from_static("true"));
+            }
         }
         check_body_headers(head)?;
         Ok(self.backend.should_forward(peer, head)?)
@@ -219,7 +242,9 @@ pub fn is_open_to_members(head: &Parts) -> bool {
 
 fn needs_key(peer: &Peer, head: &Parts) -> bool {
     let path = head.uri.path();
-    let is_public = PROBE_PATHS.contains(&path) || path == LOGIN_PATH;
+    // The console's files hold no data. It logs in and calls the API like any other client.
+    let is_console = is_read(head) && (path == "/" || path.starts_with("/console/"));
+    let is_public = PROBE_PATHS.contains(&path) || path == LOGIN_PATH || is_console;
     match peer {
         Peer::Socket => false,
         Peer::Tcp(_) => !is_public,
@@ -247,6 +272,7 @@ fn missing_key() -> Problem {
 fn body_limit(head: &Parts) -> usize {
     match is_import(head) {
         true => MAX_ACCESS_TEXT_BYTES,
+        false if head.uri.path() == PUBLISH_PATH => MAX_PUBLISH_BYTES,
         false => MAX_BODY_BYTES,
     }
 }

@@ -224,7 +224,116 @@ fn replicant_without_a_lease_serves_only_diagnostics() {
     cluster.cores[0].kill();
     let status = |endpoint| status_of(&cluster.replicants[0], viewer.key.expose(), endpoint);
     wait_for_value("the status of a read", 503, || status("GET /bans"));
-    assert_eq!(status("GET /cluster/status"), 200);
+    for endpoint in ["GET /retained", "GET /config", "POST /publish"] {
+        assert_eq!(status(endpoint), 503, "{endpoint}");
+    }
+    for endpoint in [
+        "GET /whoami",
+        "GET /cluster/status",
+        "GET /cluster/topology",
+        "GET /cluster/alarms",
+    ] {
+        assert_eq!(status(endpoint), 200, "{endpoint}");
+    }
+}
+
+#[test]
+fn replicant_that_missed_a_revocation_refuses_the_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(dir.path(), 1, 1);
+    let (core, replicant) = (&cluster.cores[0], &cluster.replicants[0]);
+    let viewer = create_key(core, "viewer");
+    let status = || status_of(replicant, viewer.key.expose(), "GET /retained");
+    assert_eq!(status(), 200);
+    replicant.pause();
+    core.cli(&format!("api-key revoke {}", viewer.id))
+        .expect_success();
+    replicant.resume();
+    wait_for_value("the status of a read", 401, || {
+        let status = status();
+        assert_ne!(status, 200);
+        status
+    });
+}
+
+#[test]
+fn without_a_quorum_reads_are_stale_and_logins_are_read_only() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), 2, 1);
+    let admin = create_key(&cluster.cores[0], "admin").key;
+    let line = "operator add root --role admin --password-stdin";
+    cli_with(&cluster.cores[0], "", line, PASSWORD).expect_success();
+    let wait_for_read = |node: &Node, key: &str, path: &str, expected: (u16, bool)| {
+        wait_for_value(&format!("{path} on {}", node.name), expected, || {
+            let response = call(node, Some(key), &format!("GET {path}"), &Value::Null);
+            let is_stale = response.head.contains("quorate-stale: true");
+            (response.status, is_stale)
+        });
+    };
+
+    cluster.cores[1].kill();
+    let nodes = [&cluster.cores[0], &cluster.replicants[0]];
+    for node in nodes {
+        for path in ["/clients", "/sessions", "/retained", "/users", "/audit"] {
+            wait_for_read(node, admin.expose(), path, (200, true));
+        }
+        let status = status_of(node, admin.expose(), "DELETE /retained?filter=a");
+        assert_eq!(status, 503);
+    }
+    let session = login(&cluster.replicants[0], "root", PASSWORD).body;
+    assert_eq!(session["role"], "viewer");
+    let key = session["key"].as_str().unwrap();
+    for node in nodes {
+        wait_for_read(node, key, "/clients", (200, true));
+    }
+
+    cluster.cores[1].start();
+    for node in [&cluster.cores[0], &cluster.replicants[0]] {
+        wait_for_read(node, admin.expose(), "/clients", (200, false));
+        assert_eq!(status_of(node, key, "GET /clients"), 401);
+    }
+}
+
+#[test]
+fn console_is_public_but_every_endpoint_needs_a_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let core = Node::start_standalone(dir.path(), "core1");
+    for path in ["/", "/console/app.js"] {
+        let response = core.http_get(path).unwrap();
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        assert_contains(&response, "content-security-policy: default-src 'none'");
+    }
+    // Paths are not normalised, so this one is an unknown file of the console.
+    let response = core.http_get("/console/../api/v1/clients").unwrap();
+    assert!(response.starts_with("HTTP/1.1 404"), "{response}");
+
+    let viewer = create_key(&core, "viewer").key;
+    let document = call(
+        &core,
+        Some(viewer.expose()),
+        "GET /openapi.json",
+        &Value::Null,
+    )
+    .body;
+    let paths = document["paths"].as_object().unwrap();
+    assert!(paths.contains_key("/api/v1/trace"));
+    for (path, operations) in paths {
+        let Some(path) = path
+            .strip_prefix("/api/v1")
+            .filter(|path| *path != "/login")
+        else {
+            continue;
+        };
+        for method in operations.as_object().unwrap().keys() {
+            let endpoint = format!("{} {path}", method.to_uppercase()).replace(['{', '}'], "");
+            let anonymous = call(&core, None, &endpoint, &Value::Null);
+            assert_eq!(anonymous.status, 401, "{endpoint}");
+            if method != "get" && path != "/logout" {
+                let status = status_of(&core, viewer.expose(), &endpoint);
+                assert_eq!(status, 403, "{endpoint}");
+            }
+        }
+    }
 }
 
 #[test]

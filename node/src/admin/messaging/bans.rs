@@ -10,8 +10,8 @@ use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::state::command::Command;
 use utoipa_axum::routes;
 
-use super::caller::Caller;
-use super::local_node::{HandlerState, Router};
+use crate::admin::caller::Caller;
+use crate::admin::local_node::{HandlerState, Router};
 
 pub(super) fn router() -> Router {
     Router::new()

@@ -1,17 +1,19 @@
 //! A `prometheus-client` collector for values that other components own.
 
 use std::fmt;
+use std::time::Duration;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, EncodeMetric,
+    DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, EncodeMetric, MetricEncoder, NoLabelSet,
 };
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::{MetricType, TypedMetric};
 use prometheus_client::registry::Registry;
+use quorate_model::histogram::Distribution;
 
-const NO_LABELS: [(&str, &str); 0] = [];
+pub(super) const NO_LABELS: [(&str, &str); 0] = [];
 
 /// Returns a registry that calls `collect` on each scrape.
 pub(super) fn registry(collect: impl Fn(&mut Scrape<'_>) + Send + Sync + 'static) -> Registry {
@@ -37,7 +39,22 @@ impl Scrape<'_> {
         self.family(name, help, [(NO_LABELS, ConstCounter::new(value))]);
     }
 
-    /// Adds a metric of any type, such as a histogram, with one series per label set.
+    pub(super) fn histograms<L: EncodeLabelSet>(
+        &mut self,
+        name: &str,
+        help: &str,
+        series: impl IntoIterator<Item = (L, Distribution)>,
+    ) {
+        self.family(
+            name,
+            help,
+            series
+                .into_iter()
+                .map(|(labels, counts)| (labels, ConstHistogram(counts))),
+        );
+    }
+
+    /// Adds a metric of any type, with one series per label set.
     pub(super) fn family<L: EncodeLabelSet, M: EncodeMetric + TypedMetric>(
         &mut self,
         name: &str,
@@ -56,6 +73,34 @@ impl Scrape<'_> {
             }
             Ok(())
         });
+    }
+}
+
+struct ConstHistogram(Distribution);
+
+impl TypedMetric for ConstHistogram {
+    const TYPE: MetricType = MetricType::Histogram;
+}
+
+impl EncodeMetric for ConstHistogram {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        // The encoder writes `f64::MAX` as `+Inf`.
+        let seconds = |bound: Option<Duration>| bound.map_or(f64::MAX, |bound| bound.as_secs_f64());
+        let buckets: Vec<_> = self
+            .0
+            .buckets()
+            .map(|(bound, count)| (seconds(bound), count))
+            .collect();
+        encoder.encode_histogram::<NoLabelSet>(
+            self.0.sum().as_secs_f64(),
+            self.0.count(),
+            &buckets,
+            None,
+        )
+    }
+
+    fn metric_type(&self) -> MetricType {
+        Self::TYPE
     }
 }
 

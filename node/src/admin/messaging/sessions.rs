@@ -7,19 +7,23 @@ use axum::extract::State;
 use quorate_admin::api::{
     BacklogInfo, Code, PersistentSessionInfo, PersistentSessionPage, Problem,
 };
-use quorate_admin::{PageRequest, PathParam};
+use quorate_admin::{PageRequest, PathParam, QueryParams};
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, SessionReport};
+use serde::Deserialize;
 use utoipa_axum::routes;
 
-use super::local_node::{HandlerState, LocalNode, Router};
-use super::problems::unexpected_response;
+use super::subscribers::stored_subscription_info;
+use crate::admin::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::problems::unexpected_response;
+use crate::admin::search::Search;
 
 pub(super) fn router() -> Router {
     Router::new()
         .routes(routes!(list_sessions))
         .routes(routes!(list_sessions_by_backlog))
         .routes(routes!(show_session))
+        .routes(routes!(show_session_by_query))
 }
 
 /// List persistent sessions, sorted by client ID.
@@ -27,18 +31,27 @@ pub(super) fn router() -> Router {
     get,
     path = "/api/v1/sessions",
     tag = "sessions",
-    params(PageRequest),
+    params(Search, PageRequest),
     responses((status = OK, body = PersistentSessionPage), Problem)
 )]
 async fn list_sessions(
     State(node): HandlerState,
+    Search { search }: Search,
     page: PageRequest,
 ) -> Result<Json<PersistentSessionPage>, Problem> {
     let from = page.from.clone().unwrap_or_default();
     // Fetch one extra session to find the start of the next page. This also avoids a limit of 1,
     // which would make the core include topic filters.
     let limit = page.limit + 1;
-    let mut found = fetch(&node, ControlRequest::Sessions { from, limit }).await?;
+    let mut found = fetch(
+        &node,
+        ControlRequest::Sessions {
+            search,
+            from,
+            limit,
+        },
+    )
+    .await?;
     found.next = page.truncate(&mut found.sessions, |session| session.client.clone());
     Ok(Json(found))
 }
@@ -73,8 +86,16 @@ async fn show_session(
 ) -> Result<Json<PersistentSessionInfo>, Problem> {
     // Fetch the first session at or after `client`. With a limit of 1, the core includes its topic
     // filters.
-    let (from, limit) = (client.clone(), 1);
-    let found = fetch(&node, ControlRequest::Sessions { from, limit }).await?;
+    let (search, from, limit) = (String::new(), client.clone(), 1);
+    let found = fetch(
+        &node,
+        ControlRequest::Sessions {
+            search,
+            from,
+            limit,
+        },
+    )
+    .await?;
     let mut sessions = found.sessions.into_iter();
     let session = sessions.find(|session| session.client == client);
     session.map(Json).ok_or_else(|| {
@@ -84,6 +105,30 @@ async fn show_session(
         )
         .with_hint("run `quorate session list` to see all sessions")
     })
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct SessionQuery {
+    /// MQTT client ID
+    client: String,
+}
+
+/// Get one persistent session. Unlike a path, the query can hold the IDs `.` and `..`.
+#[utoipa::path(
+    get, path = "/api/v1/session", tag = "sessions",
+    params(SessionQuery),
+    responses(
+        (status = OK, body = PersistentSessionInfo),
+        (status = NOT_FOUND, description = "No such session", body = Problem),
+        Problem
+    )
+)]
+async fn show_session_by_query(
+    node: HandlerState,
+    QueryParams(query): QueryParams<SessionQuery>,
+) -> Result<Json<PersistentSessionInfo>, Problem> {
+    show_session(node, PathParam(query.client)).await
 }
 
 /// The returned page has no `next`; a caller that paginates sets it.
@@ -121,6 +166,17 @@ fn session_info(
             complete: backlog.complete,
         }),
         subscriptions: report.subscriptions,
-        filters: report.filters.iter().map(ToString::to_string).collect(),
+        filters: report
+            .filters
+            .iter()
+            .map(|subscription| subscription.filter.to_string())
+            .collect(),
+        subscription_details: report
+            .filters
+            .iter()
+            .map(stored_subscription_info)
+            .collect(),
+        user: report.user.map(|user| user.to_string()),
+        node_down_at: report.node_down_at.map(|time| time.rfc3339()),
     }
 }

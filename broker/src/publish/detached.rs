@@ -1,18 +1,27 @@
-//! Publishes the wills that this node has taken.
+//! Publishes *detached* messages, which come from no session: the wills that this node has taken,
+//! client events, and requests of the admin API.
 //!
-//! At any QoS, a will needs the same confirmations as a QoS 1 publish, and is removed from the
+//! At any QoS, they need the same confirmations as a QoS 1 publish. A will is then removed from the
 //! cluster state in place of the PUBACK. A will that fails is forgotten, because the leader offers
 //! it again.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
 use quorate_model::state::reply::Reply;
-use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::message::{Message, MessageRef};
+use quorate_mqtt::reason::ReasonCode;
 
 use super::plan::{Plan, RetainAction};
 use super::{Origin, PublishHandler, Waiter};
 use crate::authorization::{self, Denied};
 use crate::ids::PendingAckId;
+use crate::mailbox::PublishRequest;
 use crate::proposals::DueWill;
 use crate::turn::Effect;
+
+/// No publisher can be paused for client events, so a reactor drops those beyond this number.
+const MAX_UNCONFIRMED_EVENTS: usize = 65_536;
 
 impl PublishHandler<'_> {
     /// Publishes a will, unless the client that registered it is no longer authorised to publish
@@ -37,24 +46,79 @@ impl PublishHandler<'_> {
         let waiter = Waiter::Will(Box::new(due.id()));
         let ack_id = self.publishes.pending_acks.add(waiter, 0, false);
         let origin = Origin {
-            will_ack: Some(ack_id),
+            detached_ack: Some(ack_id),
             ..Origin::default()
         };
         self.publish(&message, &origin, Some(will));
         self.confirm(ack_id);
     }
 
-    /// Makes the will wait for the peers, the log and the retained store, as far as `plan` involves
-    /// them.
-    pub(super) fn expect_will_confirmations(&mut self, ack_id: PendingAckId, plan: &Plan) {
+    pub(crate) fn publish_event(&mut self, event: &Arc<Message>) {
+        if self.publishes.unconfirmed_events >= MAX_UNCONFIRMED_EVENTS {
+            self.shared
+                .metrics
+                .dropped_events
+                .fetch_add(1, Ordering::Relaxed);
+            return;
+        }
+        self.publishes.unconfirmed_events += 1;
+        let ack_id = self.publishes.pending_acks.add(Waiter::Event, 0, false);
+        let origin = Origin {
+            detached_ack: Some(ack_id),
+            ..Origin::default()
+        };
+        self.publish(&MessageRef::from_shared(event), &origin, None);
+        self.confirm(ack_id);
+    }
+
+    pub(crate) fn publish_request(&mut self, request: PublishRequest) {
+        let PublishRequest { message, reply } = request;
+        if self.turn.is_fenced() || self.turn.is_draining() {
+            let _ = reply.send(Err(ReasonCode::ServerUnavailable));
+            return;
+        }
+        let waiter = Waiter::Request {
+            reply,
+            is_matched: false,
+        };
+        let ack_id = self.publishes.pending_acks.add(waiter, 0, false);
+        let origin = Origin {
+            detached_ack: Some(ack_id),
+            is_request: true,
+            ..Origin::default()
+        };
+        self.publish(&MessageRef::from_shared(&message), &origin, None);
+        self.confirm(ack_id);
+    }
+
+    /// Makes the message wait for the peers, the log and the retained store, as far as `plan`
+    /// involves them.
+    pub(super) fn expect_detached_confirmations(
+        &mut self,
+        ack_id: PendingAckId,
+        plan: &Plan,
+        has_subscribers: bool,
+    ) {
+        if let Some(Waiter::Request { is_matched, .. }) =
+            self.publishes.pending_acks.get_mut(ack_id)
+        {
+            *is_matched = has_subscribers;
+        }
         let count = plan.remote_acks() + usize::from(plan.retain_action == RetainAction::Propose);
         self.publishes.pending_acks.require(ack_id, count);
     }
 
-    /// Handles the result of a will's retain command. A rejection means that the retained store is
-    /// full, which a retry would not change.
-    pub(crate) fn on_will_retained(&mut self, ack_id: PendingAckId, reply: Option<&Reply>) {
+    /// Handles the result of a retain command. A rejection means that the retained store is full,
+    /// which a retry of a will would not change.
+    pub(crate) fn on_detached_retained(&mut self, ack_id: PendingAckId, reply: Option<&Reply>) {
+        let is_request = matches!(
+            self.publishes.pending_acks.get_mut(ack_id),
+            Some(Waiter::Request { .. })
+        );
         match reply {
+            Some(Reply::Rejected(_)) if is_request => {
+                self.fail_with(ack_id, ReasonCode::QuotaExceeded);
+            }
             Some(_) => self.confirm(ack_id),
             None => self.fail(ack_id),
         }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use utoipa_axum::routes;
 
-use super::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::local_node::{HandlerState, LocalNode, Router};
 
 pub(super) fn router() -> Router {
     Router::new().routes(routes!(livez)).routes(routes!(readyz))

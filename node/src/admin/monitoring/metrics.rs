@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
@@ -12,8 +13,9 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use quorate_admin::api::{Code, Problem};
-use quorate_broker::Metrics as BrokerMetrics;
+use quorate_broker::BrokerAdmin;
 use quorate_core::{CoreMetrics, CoreNode, Role};
+use quorate_model::cluster::member::Roles;
 use quorate_model::ids::Revision;
 use quorate_model::limits::Resource;
 use quorate_model::message_log::FullDisk;
@@ -22,14 +24,22 @@ use quorate_model::state::ClusterState;
 use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Readiness, Replicant};
 use quorate_wiring::ClusterHandle;
+use rustix::process::{Resource as Limit, getrlimit};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::local_node::{LocalNode, Router};
-use super::scrape::{self, Scrape};
+use super::report::quota_usage;
+use super::scrape::{self, NO_LABELS, Scrape};
+use crate::admin::access::blocking;
+use crate::admin::local_node::{LocalNode, Router};
+use crate::process::{ResourceUsage, open_file_count};
 
 pub(super) fn router(node: Arc<LocalNode>) -> Router {
-    let registry = scrape::registry(move |scrape| node_metrics(scrape, &node));
+    let started_at = SystemTime::now();
+    let registry = scrape::registry(move |scrape| {
+        node_metrics(scrape, &node);
+        process_metrics(scrape, started_at);
+    });
     OpenApiRouter::<Arc<Registry>>::new()
         .routes(routes!(metrics))
         .with_state(Arc::new(registry))
@@ -45,9 +55,14 @@ pub(super) fn router(node: Arc<LocalNode>) -> Router {
     )
 )]
 async fn metrics(State(registry): State<Arc<Registry>>) -> Result<Response, Problem> {
-    let mut text = String::new();
-    prometheus_text::encode(&mut text, &registry)
-        .map_err(|_| Problem::new(Code::Internal, "cannot encode the metrics"))?;
+    let encode = move || {
+        let mut text = String::new();
+        prometheus_text::encode(&mut text, &registry)
+            .map_err(|_| Problem::new(Code::Internal, "cannot encode the metrics"))?;
+        Ok(text)
+    };
+    // Counting the open files can take a while.
+    let text = blocking(encode).await?;
     Ok(([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], text).into_response())
 }
 
@@ -61,6 +76,15 @@ fn node_metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
             ConstGauge::new(1_u64),
         )],
     );
+    let labels = [
+        ("node", node.config.node.name.to_string()),
+        ("role", role_label(node.config.node.roles)),
+    ];
+    scrape.family(
+        "quorate_node_info",
+        "Always 1, labelled with this node's name and role.",
+        [(labels, ConstGauge::new(1_u64))],
+    );
     scrape.counter(
         "quorate_peer_rejections_total",
         "Total connections and requests from other nodes that were rejected.",
@@ -70,11 +94,65 @@ fn node_metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
         },
     );
     match &node.cluster {
-        ClusterHandle::Core(core) => core_metrics(scrape, core),
+        ClusterHandle::Core(core) => {
+            core_metrics(scrape, core);
+            member_metrics(scrape, node);
+        }
         ClusterHandle::Replicant(replicant) => replicant_metrics(scrape, replicant),
     }
-    if let Some(broker) = node.broker.get() {
+    if let Some(broker) = node.broker.admin() {
         broker_metrics(scrape, broker);
+    }
+}
+
+fn role_label(roles: Roles) -> String {
+    match roles {
+        Roles::Core => "core",
+        Roles::Replicant => "replicant",
+        Roles::Both => "both",
+    }
+    .to_owned()
+}
+
+/// These have the names that all Prometheus client libraries use.
+fn process_metrics(scrape: &mut Scrape<'_>, started_at: SystemTime) {
+    let since_epoch = started_at.duration_since(UNIX_EPOCH).unwrap_or_default();
+    scrape.gauge(
+        "process_start_time_seconds",
+        "Start time of the process, in seconds since the Unix epoch.",
+        since_epoch.as_secs(),
+    );
+    if let Some(limit) = getrlimit(Limit::Nofile).current {
+        scrape.gauge(
+            "process_max_fds",
+            "Maximum number of open file descriptors.",
+            limit,
+        );
+    }
+    if let Some(count) = open_file_count() {
+        scrape.gauge(
+            "process_open_fds",
+            "Number of open file descriptors.",
+            count,
+        );
+    }
+    if let Some(usage) = ResourceUsage::read() {
+        scrape.family(
+            "process_cpu_seconds_total",
+            "Total user and system CPU time, in seconds.",
+            [(NO_LABELS, ConstCounter::new(usage.cpu_seconds))],
+        );
+        scrape.gauge(
+            "process_resident_memory_bytes",
+            "Resident memory, in bytes.",
+            usage.resident_bytes,
+        );
+        scrape.gauge(
+            "process_virtual_memory_bytes",
+            "Virtual memory, in bytes.",
+            usage.virtual_bytes,
+        );
+        scrape.gauge("process_threads", "Number of threads.", usage.threads);
     }
 }
 
@@ -83,6 +161,18 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
         return;
     };
     raft_metrics(scrape, &core.metrics());
+    let (metadata, message_log) = node.latencies();
+    let groups = [("metadata", metadata), ("message_log", message_log)];
+    scrape.histograms(
+        "quorate_raft_commit_duration_seconds",
+        "Time from submitting a Raft entry to applying it, while this core is the leader.",
+        groups.map(|(group, latencies)| ([("group", group)], latencies.commit)),
+    );
+    scrape.histograms(
+        "quorate_raft_fsync_duration_seconds",
+        "Time to sync the Raft log to this core's disk.",
+        groups.map(|(group, latencies)| ([("group", group)], latencies.fsync)),
+    );
     let disk = node.disk_state();
     scrape.gauge(
         "quorate_disk_low",
@@ -128,15 +218,22 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
     );
 }
 
+fn member_metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
+    let unreachable = node.stats.findings.lock().unreachable.clone();
+    scrape.family(
+        "quorate_cluster_member_up",
+        "Whether the member is up (1), or is marked down or does not respond to this core (0).",
+        node.members.select(|_| true).into_iter().map(|member| {
+            let name = member.name.to_string();
+            let is_up = member.is_up() && !unreachable.contains(&name);
+            let labels = [("member", name), ("role", role_label(member.roles))];
+            (labels, ConstGauge::new(u64::from(is_up)))
+        }),
+    );
+}
+
 fn quota_metrics(scrape: &mut Scrape<'_>, state: &ClusterState) {
-    let view = state.view();
-    let usage = [
-        (Resource::RouteBytes, view.route_bytes()),
-        (Resource::SessionBytes, state.session_bytes()),
-        (Resource::WillBytes, state.will_bytes()),
-        (Resource::RetainedBytes, view.retained_bytes()),
-        (Resource::ComplexShapes, state.complex_shape_count() as u64),
-    ];
+    let (view, usage) = (state.view(), quota_usage(state));
     let series = |resource: Resource, value: u64| {
         let value = i64::try_from(value).unwrap_or(i64::MAX);
         ([("quota", resource.name())], ConstGauge::new(value))
@@ -260,7 +357,59 @@ fn cluster_metrics(scrape: &mut Scrape<'_>, view: &ClusterView) {
     );
 }
 
-fn broker_metrics(scrape: &mut Scrape<'_>, broker: &BrokerMetrics) {
+fn broker_metrics(scrape: &mut Scrape<'_>, admin: &BrokerAdmin) {
+    let broker = admin.metrics();
+    let by_reason = |(reason, count)| ([("reason", reason)], ConstCounter::new(count));
+    scrape.histograms(
+        "quorate_puback_duration_seconds",
+        "Time from handling a PUBLISH with QoS 1 or 2 to acknowledging it.",
+        [(NO_LABELS, broker.puback_latency.distribution())],
+    );
+    scrape.histograms(
+        "quorate_connect_duration_seconds",
+        "Time from reading a CONNECT to accepting it, including authentication.",
+        [(NO_LABELS, broker.connect_latency.distribution())],
+    );
+    scrape.counter(
+        "quorate_connects_total",
+        "Total MQTT connections accepted.",
+        broker.connects.load(Relaxed),
+    );
+    scrape.family(
+        "quorate_disconnects_total",
+        "Total accepted MQTT connections that have ended, by reason.",
+        broker.disconnects_by_reason().map(by_reason),
+    );
+    scrape.counter(
+        "quorate_client_events_dropped_total",
+        "Total connect and disconnect events that may not have reached every subscriber.",
+        broker.dropped_events.load(Relaxed),
+    );
+    scrape.gauge(
+        "quorate_subscriptions",
+        "Number of subscriptions of the sessions on this node.",
+        admin.subscription_count(),
+    );
+    scrape.counter(
+        "quorate_packets_received_total",
+        "Total MQTT packets received from clients.",
+        broker.packets_received.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_packets_sent_total",
+        "Total MQTT packets sent to clients.",
+        broker.packets_sent.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_received_bytes_total",
+        "Total bytes read from the sockets of clients.",
+        broker.bytes_received.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_sent_bytes_total",
+        "Total bytes of MQTT packets written to clients.",
+        broker.bytes_sent.load(Relaxed),
+    );
     scrape.gauge(
         "quorate_connections",
         "Number of open connections on this node's MQTT listeners.",
@@ -311,22 +460,7 @@ fn broker_metrics(scrape: &mut Scrape<'_>, broker: &BrokerMetrics) {
     scrape.family(
         "quorate_messages_dropped_total",
         "Total messages dropped instead of delivered to a session on this node, by reason.",
-        [
-            ("queue_full", broker.dropped_queue_full.load(Relaxed)),
-            ("expired", broker.dropped_expired.load(Relaxed)),
-            ("too_large", broker.dropped_too_large.load(Relaxed)),
-            (
-                "not_authorized",
-                broker.dropped_not_authorized.load(Relaxed),
-            ),
-            ("memory_limit", broker.dropped_memory_limit.load(Relaxed)),
-            ("disconnected", broker.dropped_disconnected.load(Relaxed)),
-            (
-                "session_expired",
-                broker.dropped_session_expired.load(Relaxed),
-            ),
-        ]
-        .map(|(reason, count)| ([("reason", reason)], ConstCounter::new(count))),
+        broker.dropped().map(by_reason),
     );
     scrape.counter(
         "quorate_messages_retain_failed_total",

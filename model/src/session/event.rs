@@ -1,0 +1,183 @@
+//! Client events: the messages under `$SYS` that announce connects and disconnects, with the topics
+//! and field names of EMQX.
+//!
+//! Events of one client can arrive out of order, because different nodes publish them. Consumers
+//! order them by `epoch`; within an epoch, `connected` precedes `disconnected`.
+
+use std::net::IpAddr;
+
+use serde::Serialize;
+
+use crate::topic::filter::TopicFilter;
+use crate::topic::name::TopicName;
+
+const DISCONNECTED_PATTERN: &str = "$SYS/brokers/+/clients/+/disconnected";
+/// A longer client ID is cut in the topic, so that the topic is valid however it is escaped.
+const MAX_TOPIC_ID_CHARS: usize = 4_096;
+
+/// Why a connection ended. The discriminant indexes [`Self::LOCAL`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DisconnectCause {
+    /// The client sent DISCONNECT.
+    Normal,
+    /// The socket was closed or failed.
+    TcpClosed,
+    KeepAliveTimeout,
+    TakenOver,
+    /// An operator kicked or banned the client.
+    Kicked,
+    NotAuthorized,
+    ProtocolError,
+    QuotaExceeded,
+    ServerBusy,
+    /// The client was told to use another server.
+    Redirected,
+    Shutdown,
+    /// The cluster marked the client's node down, or the node restarted.
+    NodeDown,
+}
+
+impl DisconnectCause {
+    /// The causes that a node can observe itself.
+    pub const LOCAL: [Self; 11] = [
+        Self::Normal,
+        Self::TcpClosed,
+        Self::KeepAliveTimeout,
+        Self::TakenOver,
+        Self::Kicked,
+        Self::NotAuthorized,
+        Self::ProtocolError,
+        Self::QuotaExceeded,
+        Self::ServerBusy,
+        Self::Redirected,
+        Self::Shutdown,
+    ];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Normal => "normal",
+            Self::TcpClosed => "tcp_closed",
+            Self::KeepAliveTimeout => "keepalive_timeout",
+            Self::TakenOver => "takenover",
+            Self::Kicked => "kicked",
+            Self::NotAuthorized => "not_authorized",
+            Self::ProtocolError => "protocol_error",
+            Self::QuotaExceeded => "quota_exceeded",
+            Self::ServerBusy => "server_busy",
+            Self::Redirected => "redirected",
+            Self::Shutdown => "shutdown",
+            Self::NodeDown => "node_down",
+        }
+    }
+}
+
+/// The payload of an event. Times are in milliseconds since the Unix epoch.
+#[derive(Debug, Serialize)]
+pub struct ClientEvent<'a> {
+    pub clientid: &'a str,
+    pub username: Option<&'a str>,
+    pub node: &'a str,
+    pub epoch: u64,
+    pub ts: u64,
+    /// `None` if the client's node is down, because only that node knew these.
+    #[serde(flatten)]
+    pub connection: Option<ConnectionFields>,
+    #[serde(flatten)]
+    pub transition: Transition,
+}
+
+#[derive(Debug, Serialize)]
+pub struct ConnectionFields {
+    pub ipaddress: IpAddr,
+    /// The listener's port.
+    pub sockport: u16,
+    pub proto_name: &'static str,
+    pub proto_ver: u8,
+    pub connected_at: u64,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum Transition {
+    Connected {
+        keepalive: u32,
+        clean_start: bool,
+        expiry_interval: u32,
+        connack: u8,
+    },
+    Disconnected {
+        disconnected_at: u64,
+        reason: &'static str,
+    },
+}
+
+impl ClientEvent<'_> {
+    /// The client ID is one topic level, with `/`, `+`, `#` and `%` percent-encoded.
+    pub fn topic(&self) -> TopicName {
+        let mut topic = format!("$SYS/brokers/{}/clients/", self.node);
+        for character in self.clientid.chars().take(MAX_TOPIC_ID_CHARS) {
+            match character {
+                '/' | '+' | '#' | '%' => topic += &format!("%{:02X}", character as u8),
+                _ => topic.push(character),
+            }
+        }
+        topic += match self.transition {
+            Transition::Connected { .. } => "/connected",
+            Transition::Disconnected { .. } => "/disconnected",
+        };
+        TopicName::unchecked(&topic)
+    }
+
+    pub fn payload(&self) -> Vec<u8> {
+        // Serialisation cannot fail: the fields are strings and numbers.
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+}
+
+/// Whether a subscription to `filter` receives the `disconnected` events of any client.
+pub(crate) fn selects_disconnects(filter: &TopicFilter) -> bool {
+    filter.pattern().starts_with("$SYS/") && filter.overlaps(DISCONNECTED_PATTERN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_client_id_is_one_valid_topic_level() {
+        let topic = |clientid| {
+            let transition = Transition::Disconnected {
+                disconnected_at: 1,
+                reason: "normal",
+            };
+            let event = ClientEvent {
+                clientid,
+                username: None,
+                node: "a@b",
+                epoch: 1,
+                ts: 1,
+                connection: None,
+                transition,
+            };
+            TopicName::new(event.topic().as_str()).unwrap()
+        };
+        let expected = "$SYS/brokers/a@b/clients/x%2F%2B%23%25é/disconnected";
+        assert_eq!(topic("x/+#%é").as_str(), expected);
+        let (filter, longest) = (TopicFilter::new(DISCONNECTED_PATTERN), "/".repeat(65_535));
+        assert!(filter.unwrap().matches(&topic(&longest)));
+    }
+
+    #[test]
+    fn only_filters_that_can_match_a_disconnect_select_it() {
+        for (filter, expected) in [
+            ("$SYS/#", true),
+            ("$share/g/$SYS/brokers/+/clients/sensor/+", true),
+            ("$SYS/broker/#", false),
+            ("$SYS/brokers/+/clients/+/connected", false),
+            ("#", false),
+        ] {
+            let selects = selects_disconnects(&TopicFilter::new(filter).unwrap());
+            assert_eq!(selects, expected, "{filter}");
+        }
+    }
+}

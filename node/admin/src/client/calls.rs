@@ -1,0 +1,467 @@
+//! The calls of [`AdminClient`]: one method per endpoint.
+
+use super::{AdminClient, ClientError, escape};
+use crate::api::*;
+
+type Parameter<'a> = (&'a str, Option<&'a str>);
+
+/// Appends the parameters that have a value to the query of `path`.
+fn with_parameters(path: impl Into<String>, parameters: &[Parameter<'_>]) -> String {
+    let mut path = path.into();
+    for (name, value) in parameters {
+        if let Some(value) = value {
+            path.push(if path.contains('?') { '&' } else { '?' });
+            path.push_str(&format!("{name}={}", escape(value)));
+        }
+    }
+    path
+}
+
+/// Returns the path and query that request `page` of `list`.
+fn paged(list: &str, page: &PageRequest) -> String {
+    let path = format!("{list}?limit={}", page.limit);
+    with_parameters(path, &[("from", page.from.as_deref())])
+}
+
+impl AdminClient {
+    pub async fn list_rules(&self, page: &PageRequest) -> Result<RulePage, ClientError> {
+        self.find_rules(&RuleFilter::default(), page).await
+    }
+
+    pub async fn find_rules(
+        &self,
+        filter: &RuleFilter,
+        page: &PageRequest,
+    ) -> Result<RulePage, ClientError> {
+        let parameters = [
+            ("user", filter.user.as_deref()),
+            ("client", filter.client.as_deref()),
+        ];
+        let path = with_parameters(paged("/api/v1/acl", page), &parameters);
+        self.get(&path).await
+    }
+
+    pub async fn add_rule(&self, rule: &NewRule) -> Result<RuleCreated, ClientError> {
+        self.post("/api/v1/acl", rule).await
+    }
+
+    pub async fn remove_rule(&self, id: u64) -> Result<Applied, ClientError> {
+        self.delete(&format!("/api/v1/acl/{id}")).await
+    }
+
+    /// Imports all rules in `text`, or none.
+    pub async fn import_rules(
+        &self,
+        options: &RuleImport,
+        text: String,
+    ) -> Result<RulesImported, ClientError> {
+        let (format, replace) = (options.format.as_str(), options.replace);
+        let path = format!("/api/v1/acl/import?format={format}&replace={replace}");
+        self.post_text(&path, text).await
+    }
+
+    pub async fn check_acl(&self, check: &AclCheck) -> Result<AclCheckResult, ClientError> {
+        let action = match check.action {
+            CheckedAction::Publish => "publish",
+            CheckedAction::Subscribe => "subscribe",
+        };
+        let (qos, retain) = (check.qos, check.retain);
+        let path = with_parameters(
+            format!("/api/v1/acl/check?action={action}&qos={qos}&retain={retain}"),
+            &[
+                ("topic", Some(check.topic.as_str())),
+                ("user", check.user.as_deref()),
+                ("client", check.client.as_deref()),
+                ("address", check.address.as_deref()),
+            ],
+        );
+        self.get(&path).await
+    }
+
+    pub async fn create_api_key(
+        &self,
+        request: &CreateApiKeyRequest,
+    ) -> Result<NewApiKey, ClientError> {
+        self.post("/api/v1/api-keys", request).await
+    }
+
+    pub async fn list_api_keys(&self) -> Result<Vec<ApiKeyInfo>, ClientError> {
+        self.get("/api/v1/api-keys").await
+    }
+
+    pub async fn revoke_api_key(&self, id: &str) -> Result<(), ClientError> {
+        // A secret pasted by mistake must not end up in a URL, which proxies log.
+        if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            let problem = Problem::usage("invalid API key ID")
+                .with_hint("run `quorate api-key list` to see the IDs");
+            return Err(ClientError::Problem(problem));
+        }
+        self.delete(&format!("/api/v1/api-keys/{id}")).await
+    }
+
+    pub async fn list_audit(&self, page: &PageRequest) -> Result<AuditPage, ClientError> {
+        self.get(&paged("/api/v1/audit", page)).await
+    }
+
+    pub async fn list_bans(&self, page: &PageRequest) -> Result<BanPage, ClientError> {
+        self.get(&paged("/api/v1/bans", page)).await
+    }
+
+    pub async fn ban(&self, request: &BanRequest) -> Result<(), ClientError> {
+        self.post("/api/v1/bans", request).await
+    }
+
+    /// Lifts the ban on `subject`, which is `client:ID`, `user:NAME` or `address:IP`.
+    pub async fn unban(&self, subject: &str) -> Result<(), ClientError> {
+        self.delete(&format!("/api/v1/bans/{}", escape(subject)))
+            .await
+    }
+
+    /// Starts replacing the certificate authority (CA) that signs node certificates.
+    pub async fn rotate_ca(&self) -> Result<(), ClientError> {
+        self.post_empty("/api/v1/cluster/ca/rotate").await
+    }
+
+    /// Completes the replacement that `rotate_ca` started: the cluster stops trusting the old CA.
+    pub async fn finish_ca_rotation(&self) -> Result<(), ClientError> {
+        self.post_empty("/api/v1/cluster/ca/finish").await
+    }
+
+    pub async fn list_clients(&self, page: &PageRequest) -> Result<ClientPage, ClientError> {
+        self.get(&paged("/api/v1/clients", page)).await
+    }
+
+    pub async fn show_client(&self, id: &str) -> Result<ClientInfo, ClientError> {
+        self.get(&format!("/api/v1/clients/{}", escape(id))).await
+    }
+
+    /// Disconnects the client and discards its session, even a persistent one.
+    pub async fn kick_client(&self, id: &str) -> Result<(), ClientError> {
+        self.delete(&format!("/api/v1/clients/{}", escape(id)))
+            .await
+    }
+
+    pub async fn status(&self) -> Result<ClusterStatus, ClientError> {
+        self.get("/api/v1/cluster/status").await
+    }
+
+    /// Returns the last `limit` membership events, oldest first.
+    pub async fn history(&self, limit: u32) -> Result<Vec<HistoryEvent>, ClientError> {
+        self.get(&format!("/api/v1/cluster/history?limit={limit}"))
+            .await
+    }
+
+    /// Removes a node that is down from the cluster.
+    pub async fn force_leave(&self, name: &str) -> Result<(), ClientError> {
+        let request = ForceLeaveRequest {
+            name: name.to_owned(),
+        };
+        self.post("/api/v1/cluster/force-leave", &request).await
+    }
+
+    /// Returns the status of the node's automatic search for a cluster, or `None` if it is
+    /// configured to join manually.
+    pub async fn discovery(&self) -> Result<Option<DiscoveryStatus>, ClientError> {
+        self.get("/api/v1/node/discovery").await
+    }
+
+    pub async fn set_discovery(&self, enabled: bool) -> Result<(), ClientError> {
+        self.post("/api/v1/node/discovery", &DiscoveryRequest { enabled })
+            .await
+    }
+
+    pub async fn login(&self, request: &LoginRequest) -> Result<NewApiKey, ClientError> {
+        self.post("/api/v1/login", request).await
+    }
+
+    /// Revokes this client's key, which must come from [`AdminClient::login`].
+    pub async fn logout(&self) -> Result<(), ClientError> {
+        self.post_empty("/api/v1/logout").await
+    }
+
+    pub async fn whoami(&self) -> Result<Identity, ClientError> {
+        self.get("/api/v1/whoami").await
+    }
+
+    /// Creates a new cluster with the node as its only member.
+    pub async fn init(&self) -> Result<(), ClientError> {
+        self.post_empty("/api/v1/node/init").await
+    }
+
+    /// Starts joining a cluster. Poll [`AdminClient::operation`] for progress.
+    pub async fn join(&self, request: &JoinRequest) -> Result<(), ClientError> {
+        self.post("/api/v1/node/join", request).await
+    }
+
+    /// Starts leaving the cluster. Poll [`AdminClient::operation`] for progress.
+    pub async fn leave(&self) -> Result<(), ClientError> {
+        self.post_empty("/api/v1/node/leave").await
+    }
+
+    /// Returns the running or most recent `join` or `leave`, if any.
+    pub async fn operation(&self) -> Result<Option<Operation>, ClientError> {
+        self.get("/api/v1/node/operation").await
+    }
+
+    pub async fn add_operator(&self, request: &NewOperator) -> Result<OperatorInfo, ClientError> {
+        self.post("/api/v1/operators", request).await
+    }
+
+    pub async fn list_operators(&self) -> Result<Vec<OperatorInfo>, ClientError> {
+        self.get("/api/v1/operators").await
+    }
+
+    /// Also ends the operator's logins.
+    pub async fn set_operator_password(
+        &self,
+        name: &str,
+        password: Secret,
+    ) -> Result<(), ClientError> {
+        let path = format!("/api/v1/operators/{}/password", escape(name));
+        self.post(&path, &OperatorPassword { password }).await
+    }
+
+    /// Also ends the operator's logins.
+    pub async fn remove_operator(&self, name: &str) -> Result<(), ClientError> {
+        self.delete(&format!("/api/v1/operators/{}", escape(name)))
+            .await
+    }
+
+    /// Returns whether the liveness probe succeeds.
+    pub async fn is_alive(&self) -> Result<bool, ClientError> {
+        let (is_alive, _) = self.probe("/livez").await?;
+        Ok(is_alive)
+    }
+
+    /// Returns whether the node is ready, and a report with one line per health check.
+    pub async fn readiness(&self) -> Result<(bool, String), ClientError> {
+        self.probe("/readyz?verbose").await
+    }
+
+    pub async fn list_routes(&self, page: &PageRequest) -> Result<RoutePage, ClientError> {
+        self.get(&paged("/api/v1/routes", page)).await
+    }
+
+    /// Lists the routes whose filter matches `topic`.
+    pub async fn match_routes(
+        &self,
+        topic: &str,
+        page: &PageRequest,
+    ) -> Result<RoutePage, ClientError> {
+        let path = paged("/api/v1/routes/match", page);
+        self.get(&format!("{path}&topic={}", escape(topic))).await
+    }
+
+    pub async fn list_sessions(
+        &self,
+        page: &PageRequest,
+    ) -> Result<PersistentSessionPage, ClientError> {
+        self.get(&paged("/api/v1/sessions", page)).await
+    }
+
+    /// Lists the `limit` persistent sessions with the largest backlog of undelivered messages.
+    pub async fn list_sessions_by_backlog(
+        &self,
+        limit: u32,
+    ) -> Result<PersistentSessionPage, ClientError> {
+        self.get(&format!("/api/v1/sessions/backlog?limit={limit}"))
+            .await
+    }
+
+    pub async fn show_session(&self, client: &str) -> Result<PersistentSessionInfo, ClientError> {
+        self.get(&format!("/api/v1/sessions/by-client/{}", escape(client)))
+            .await
+    }
+
+    /// Creates a join token, with which a new node can enter the cluster.
+    pub async fn create_token(&self, request: CreateTokenRequest) -> Result<NewToken, ClientError> {
+        self.post("/api/v1/tokens", &request).await
+    }
+
+    pub async fn list_tokens(&self) -> Result<Vec<TokenInfo>, ClientError> {
+        self.get("/api/v1/tokens").await
+    }
+
+    pub async fn revoke_token(&self, id: &str) -> Result<(), ClientError> {
+        // The ID goes into the URL path, so it must not contain separators.
+        let is_id_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        if id.is_empty() || !id.bytes().all(is_id_byte) {
+            let problem = Problem::usage("invalid token ID")
+                .with_hint("run `quorate token list` to see the IDs");
+            return Err(ClientError::Problem(problem));
+        }
+        self.delete(&format!("/api/v1/tokens/{id}")).await
+    }
+
+    pub async fn list_users(&self, page: &PageRequest) -> Result<UserPage, ClientError> {
+        self.get(&paged("/api/v1/users", page)).await
+    }
+
+    pub async fn add_user(&self, user: &NewUser) -> Result<UserCreated, ClientError> {
+        self.post("/api/v1/users", user).await
+    }
+
+    pub async fn update_user(&self, update: &UserUpdate) -> Result<Applied, ClientError> {
+        self.post("/api/v1/users/update", update).await
+    }
+
+    pub async fn remove_user(&self, name: &str) -> Result<Applied, ClientError> {
+        self.delete(&format!("/api/v1/users?name={}", escape(name)))
+            .await
+    }
+
+    /// Imports all users in `text`, or none.
+    pub async fn import_users(
+        &self,
+        options: &UserImport,
+        text: String,
+    ) -> Result<UsersImported, ClientError> {
+        let iterations = options.iterations.map(|count| count.to_string());
+        let path = with_parameters(
+            format!("/api/v1/users/import?format={}", options.format.as_str()),
+            &[
+                ("algorithm", options.algorithm.as_deref()),
+                ("salt_position", options.salt_position.as_deref()),
+                ("mac", options.mac.as_deref()),
+                ("iterations", iterations.as_deref()),
+            ],
+        );
+        self.post_text(&path, text).await
+    }
+
+    pub async fn find_clients(
+        &self,
+        filter: &ClientFilter,
+        page: &PageRequest,
+    ) -> Result<ClientPage, ClientError> {
+        let connected = filter.connected.map(|connected| connected.to_string());
+        let parameters = [
+            ("search", filter.search.as_deref()),
+            ("node", filter.node.as_deref()),
+            ("connected", connected.as_deref()),
+        ];
+        let path = with_parameters(paged("/api/v1/clients", page), &parameters);
+        self.get(&path).await
+    }
+
+    pub async fn list_disconnects(
+        &self,
+        client: Option<&str>,
+        limit: u32,
+    ) -> Result<DisconnectList, ClientError> {
+        let path = format!("/api/v1/disconnects?limit={limit}");
+        self.get(&with_parameters(path, &[("client", client)]))
+            .await
+    }
+
+    pub async fn find_sessions(
+        &self,
+        search: Option<&str>,
+        page: &PageRequest,
+    ) -> Result<PersistentSessionPage, ClientError> {
+        let path = paged("/api/v1/sessions", page);
+        self.get(&with_parameters(path, &[("search", search)]))
+            .await
+    }
+
+    pub async fn find_routes(
+        &self,
+        search: Option<&str>,
+        page: &PageRequest,
+    ) -> Result<RoutePage, ClientError> {
+        let path = paged("/api/v1/routes", page);
+        self.get(&with_parameters(path, &[("search", search)]))
+            .await
+    }
+
+    pub async fn list_groups(
+        &self,
+        search: Option<&str>,
+        page: &PageRequest,
+    ) -> Result<GroupPage, ClientError> {
+        let path = paged("/api/v1/groups", page);
+        self.get(&with_parameters(path, &[("search", search)]))
+            .await
+    }
+
+    pub async fn list_subscribers(
+        &self,
+        query: &SubscriberQuery,
+    ) -> Result<SubscriberList, ClientError> {
+        let limit = query.limit.map(|limit| limit.to_string());
+        let parameters = [
+            ("topic", query.topic.as_deref()),
+            ("filter", query.filter.as_deref()),
+            ("limit", limit.as_deref()),
+        ];
+        let path = with_parameters("/api/v1/subscribers", &parameters);
+        self.get(&path).await
+    }
+
+    pub async fn list_retained(
+        &self,
+        filter: &RetainedFilter,
+        page: &PageRequest,
+    ) -> Result<RetainedPage, ClientError> {
+        let parameters = [
+            ("filter", filter.filter.as_deref()),
+            ("search", filter.search.as_deref()),
+        ];
+        let path = with_parameters(paged("/api/v1/retained", page), &parameters);
+        self.get(&path).await
+    }
+
+    pub async fn show_retained(&self, topic: &str) -> Result<RetainedMessage, ClientError> {
+        let path = format!("/api/v1/retained/message?topic={}", escape(topic));
+        self.get(&path).await
+    }
+
+    /// Deletes matching messages up to a time and count limit. Repeat while some are `remaining`.
+    pub async fn delete_retained(&self, filter: &str) -> Result<RetainedDeleted, ClientError> {
+        let path = format!("/api/v1/retained?filter={}", escape(filter));
+        self.delete(&path).await
+    }
+
+    pub async fn publish(&self, request: &PublishRequest) -> Result<Published, ClientError> {
+        self.post("/api/v1/publish", request).await
+    }
+
+    /// Starts or continues a trace, and returns its new events.
+    pub async fn poll_trace(&self, request: &TraceRequest) -> Result<TraceBatch, ClientError> {
+        self.post("/api/v1/trace", request).await
+    }
+
+    pub async fn stop_trace(&self, id: &str) -> Result<(), ClientError> {
+        self.delete(&format!("/api/v1/trace/{}", escape(id))).await
+    }
+
+    pub async fn topology(&self) -> Result<Topology, ClientError> {
+        self.get("/api/v1/cluster/topology").await
+    }
+
+    pub async fn alarms(&self) -> Result<Vec<Alarm>, ClientError> {
+        self.get("/api/v1/cluster/alarms").await
+    }
+
+    /// Returns the samples that were taken after the Unix time `after_ms`.
+    pub async fn stats(&self, after_ms: u64) -> Result<Stats, ClientError> {
+        let path = format!("/api/v1/cluster/stats?after_ms={after_ms}");
+        self.get(&path).await
+    }
+
+    /// Returns the configuration of the named node, or else of the responding one.
+    pub async fn config(&self, node: Option<&str>) -> Result<NodeConfig, ClientError> {
+        let path = with_parameters("/api/v1/config", &[("node", node)]);
+        self.get(&path).await
+    }
+
+    pub async fn find_users(
+        &self,
+        search: Option<&str>,
+        page: &PageRequest,
+    ) -> Result<UserPage, ClientError> {
+        let path = paged("/api/v1/users", page);
+        self.get(&with_parameters(path, &[("search", search)]))
+            .await
+    }
+}

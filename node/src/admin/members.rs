@@ -1,0 +1,277 @@
+//! Queries of other members' own state, such as their sessions and traces.
+//!
+//! A query and its response are JSON, so responses can use the admin API's types. Any member may
+//! send any query: none reveals a secret, or a message that the member could not subscribe to.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use parking_lot::Mutex;
+use quorate_admin::api::{Code, Problem, PublishRequest, SubscriberQuery, TraceRequest};
+use quorate_model::admin::KeyHash;
+use quorate_model::cluster::member::Member;
+use quorate_model::ids::NodeId;
+use quorate_transport::Service;
+use quorate_wiring::ClusterHandle;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::problems::{no_core, not_in_cluster};
+use super::tunnel::{QueryHandler, encode_query};
+
+const QUERY_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// A member that is marked down or *silent* rarely responds, and must not slow down every page.
+const DOWN_MEMBER_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long a member counts as silent after a report has timed out. Members are not marked down
+/// without a quorum, and cores that serve no clients never are.
+const SILENCE_MEMORY: Duration = Duration::from_secs(20);
+/// A replicant repeats a query through a core if the direct call takes this long.
+const RELAY_DELAY: Duration = Duration::from_millis(300);
+const MAX_CONCURRENT_QUERIES: usize = 32;
+
+/// Each variant names the type of its response.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum Query {
+    /// `Report`
+    Report,
+    /// To a core: `Stats`
+    Stats { after_ms: u64 },
+    /// `NodeConfig`
+    Config,
+    /// `Vec<(String, SessionInfo)>`
+    Clients {
+        ids: Vec<String>,
+        include_details: bool,
+    },
+    /// `Vec<DisconnectInfo>`
+    Disconnects { client: Option<String>, limit: u32 },
+    /// `SubscriberList`
+    Subscribers(SubscriberQuery),
+    /// To a core, for the sessions that no node holds: `SubscriberList`
+    UnownedSubscribers(SubscriberQuery),
+    /// `Vec<u64>`, the number of members of each group
+    GroupMembers(Vec<String>),
+    /// `NodeEvents`
+    PollTrace {
+        id: u64,
+        request: TraceRequest,
+        cursor: u64,
+    },
+    /// `()`
+    StopTrace { id: u64 },
+    /// `Published`. This is the only query that is not idempotent.
+    Publish(PublishRequest),
+    /// To a core: `Option<Identity>`
+    OutageLogin { key_hash: KeyHash },
+    /// To a core: the response of `node` to `query`
+    Relay { node: u64, query: Box<Self> },
+}
+
+/// The responses of several members.
+pub(super) struct Responses<T> {
+    pub(super) received: Vec<(Member, T)>,
+    /// The names of the members that failed to respond.
+    pub(super) unreachable: Vec<String>,
+}
+
+pub(crate) struct Members {
+    cluster: ClusterHandle,
+    local: OnceLock<Arc<QueryHandler>>,
+    silent_since: Mutex<BTreeMap<NodeId, Instant>>,
+}
+
+impl Members {
+    pub(super) const fn new(cluster: ClusterHandle) -> Self {
+        Self {
+            cluster,
+            local: OnceLock::new(),
+            silent_since: Mutex::new(BTreeMap::new()),
+        }
+    }
+
+    /// Sets the handler of the queries that this node sends to itself.
+    pub(super) fn set_local_handler(&self, handler: Arc<QueryHandler>) {
+        let _ = self.local.set(handler);
+    }
+
+    /// The members in this node's view that satisfy `predicate`, sorted by name.
+    pub(super) fn select(&self, predicate: impl Fn(&Member) -> bool) -> Vec<Member> {
+        let mut members = Vec::new();
+        self.cluster
+            .view(|view| members.extend(view.members().filter(|m| predicate(m)).cloned()));
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members
+    }
+
+    pub(super) fn find(&self, name: &str) -> Result<Member, Problem> {
+        self.select(|member| member.name.to_string() == name)
+            .pop()
+            .ok_or_else(|| {
+                Problem::usage(format!("there is no node {name:?} in the cluster"))
+                    .with_hint("run `quorate cluster status` to see the names")
+            })
+    }
+
+    /// The members that are up and serve clients.
+    pub(super) fn serving(&self) -> Vec<Member> {
+        self.select(|member| member.is_up() && member.roles.is_replicant())
+    }
+
+    pub(super) async fn ask_all<T: DeserializeOwned>(
+        &self,
+        members: Vec<Member>,
+        query: impl Fn(&Member) -> Query,
+    ) -> Responses<T> {
+        let calls = members.into_iter().map(|member| (query(&member), member));
+        let calls = calls
+            .collect::<Vec<_>>()
+            .into_iter()
+            .map(|(query, member)| async move {
+                let response = self.ask_member(&member, &query).await;
+                (member, response)
+            });
+        let mut results = stream::iter(calls).buffered(MAX_CONCURRENT_QUERIES);
+        let (mut received, mut unreachable) = (Vec::new(), Vec::new());
+        while let Some((member, response)) = results.next().await {
+            match response {
+                Some(response) => received.push((member, response)),
+                None => unreachable.push(member.name.to_string()),
+            }
+        }
+        Responses {
+            received,
+            unreachable,
+        }
+    }
+
+    async fn ask_member<T: DeserializeOwned>(&self, member: &Member, query: &Query) -> Option<T> {
+        let is_report = matches!(query, Query::Report);
+        let is_silent = is_report && {
+            let mut silent_since = self.silent_since.lock();
+            silent_since.retain(|_, since| since.elapsed() < SILENCE_MEMORY);
+            silent_since.contains_key(&member.id)
+        };
+        let limit = if member.is_up() && !is_silent {
+            QUERY_TIMEOUT
+        } else {
+            DOWN_MEMBER_TIMEOUT
+        };
+        let response = timeout(limit, self.ask(member.id, query)).await;
+        let response = response.ok().and_then(Result::ok);
+        let mut silent_since = self.silent_since.lock();
+        match response {
+            Some(_) => _ = silent_since.remove(&member.id),
+            None if is_report => _ = silent_since.entry(member.id).or_insert_with(Instant::now),
+            None => {}
+        }
+        response
+    }
+
+    /// Returns the first successful response of a core. A core asks only itself.
+    pub(super) async fn ask_any_core<T: DeserializeOwned>(
+        &self,
+        query: &Query,
+    ) -> Result<T, Problem> {
+        let response = self.call_any_core(query).await?;
+        decode(&response)
+    }
+
+    /// `query` must be idempotent.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        query: &Query,
+    ) -> Result<T, Problem> {
+        let direct = self.call(node, query, QUERY_TIMEOUT);
+        let relayed = async {
+            sleep(RELAY_DELAY).await;
+            let (node, query) = (node.get(), Box::new(query.clone()));
+            self.call_any_core(&Query::Relay { node, query }).await
+        };
+        let is_replicant = matches!(self.cluster, ClusterHandle::Replicant(_));
+        let response = tokio::select! {
+            Ok(response) = direct => response,
+            Ok(response) = within_timeout(relayed), if is_replicant => response,
+            else => return Err(no_response()),
+        };
+        decode(&response)
+    }
+
+    /// Sends `query` at most once.
+    pub(super) async fn ask_once<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        query: &Query,
+        limit: Duration,
+    ) -> Result<T, Problem> {
+        decode(&self.call(node, query, limit).await?)
+    }
+
+    /// Serves `Query::Relay`.
+    pub(super) async fn relay(&self, node: NodeId, query: &Query) -> Bytes {
+        if matches!(query, Query::Relay { .. }) {
+            return Bytes::new();
+        }
+        self.call(node, query, QUERY_TIMEOUT)
+            .await
+            .unwrap_or_default()
+    }
+
+    async fn call_any_core(&self, query: &Query) -> Result<Bytes, Problem> {
+        let response = self
+            .cluster
+            .first_core(|core| self.call(core, query, QUERY_TIMEOUT));
+        response.await.ok_or_else(no_core)
+    }
+
+    async fn call(&self, node: NodeId, query: &Query, limit: Duration) -> Result<Bytes, Problem> {
+        // Serialisation cannot fail: a query consists of strings and numbers.
+        let query = Bytes::from(serde_json::to_vec(query).unwrap_or_default());
+        let mut local_node = None;
+        self.cluster.view(|view| local_node = view.local_node());
+        let response = match self.local.get().filter(|_| local_node == Some(node)) {
+            Some(handler) => timeout(limit, handler(query)).await.ok(),
+            None => {
+                let transport = self.cluster.transport().ok_or_else(not_in_cluster)?;
+                transport
+                    .call(node, Service::Admin, encode_query(&query), limit)
+                    .await
+                    .ok()
+            }
+        };
+        // A node that cannot serve queries yet sends an empty response.
+        response
+            .filter(|response| !response.is_empty())
+            .ok_or_else(no_response)
+    }
+}
+
+async fn within_timeout(
+    call: impl Future<Output = Result<Bytes, Problem>>,
+) -> Result<Bytes, Problem> {
+    timeout(QUERY_TIMEOUT, call)
+        .await
+        .map_err(|_| no_response())?
+}
+
+pub(super) fn encode<T: Serialize>(response: &Result<T, Problem>) -> Bytes {
+    Bytes::from(serde_json::to_vec(response).unwrap_or_default())
+}
+
+fn decode<T: DeserializeOwned>(response: &[u8]) -> Result<T, Problem> {
+    serde_json::from_slice(response).map_err(|error| {
+        Problem::new(
+            Code::Internal,
+            format!("invalid response from another node: {error}"),
+        )
+    })?
+}
+
+fn no_response() -> Problem {
+    Problem::new(Code::Unavailable, "the node did not respond")
+        .with_hint("run `quorate cluster status` to see which nodes are up")
+}

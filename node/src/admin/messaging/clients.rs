@@ -1,0 +1,337 @@
+//! MQTT clients: `/api/v1/clients`. A core knows which node owns each client, and that node knows
+//! the details of its session.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use quorate_admin::api::{
+    ClientFilter, ClientInfo, ClientPage, Code, DisconnectInfo, DisconnectList, PendingMessage,
+    Problem, SessionInfo,
+};
+use quorate_admin::{PageRequest, PathParam, QueryParams};
+use quorate_broker::{ClientReport, Disconnect};
+use quorate_model::cluster::member::Member;
+use quorate_model::ids::NodeId;
+use quorate_model::protocol::control::{
+    ClientReports, ClientSelector, ControlRequest, ControlResponse,
+};
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::command::Command;
+use quorate_mqtt::session;
+use serde::Deserialize;
+use utoipa_axum::routes;
+
+use super::subscribers::subscription_info;
+use crate::admin::caller::Caller;
+use crate::admin::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::members::Query;
+use crate::admin::problems::{UNKNOWN_CLIENT_HINT, unexpected_response};
+use crate::admin::search::Search;
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(list_clients))
+        .routes(routes!(show_client, kick_client))
+        .routes(routes!(show_client_by_query, kick_client_by_query))
+        .routes(routes!(list_disconnects))
+}
+
+/// List the MQTT clients of all nodes, sorted by client ID.
+#[utoipa::path(
+    get,
+    path = "/api/v1/clients",
+    tag = "clients",
+    params(ClientFilter, PageRequest),
+    responses((status = OK, body = ClientPage), Problem)
+)]
+async fn list_clients(
+    State(node): HandlerState,
+    Search { search }: Search,
+    QueryParams(filter): QueryParams<ClientFilter>,
+    page: PageRequest,
+) -> Result<Json<ClientPage>, Problem> {
+    let from = page.from.clone().unwrap_or_default();
+    let owner = filter
+        .node
+        .map(|name| node.members.find(&name))
+        .transpose()?;
+    let selector = ClientSelector {
+        search,
+        node: owner.map(|member| member.id),
+        is_connected: filter.connected,
+    };
+    let mut owners = fetch_owners(&node, selector, from, page.limit + 1).await?;
+    let next = page.truncate(&mut owners.clients, |(client, _)| client.to_string());
+    Ok(Json(ClientPage {
+        clients: describe(&node, &owners.clients, false).await,
+        total: owners.total,
+        next,
+    }))
+}
+
+/// Get one MQTT client, including its topic filters.
+#[utoipa::path(
+    get,
+    path = "/api/v1/clients/{id}",
+    tag = "clients",
+    params(("id" = String, Path, description = "MQTT client ID")),
+    responses((status = OK, body = ClientInfo), Problem)
+)]
+async fn show_client(
+    State(node): HandlerState,
+    PathParam(id): PathParam<String>,
+) -> Result<Json<ClientInfo>, Problem> {
+    // Fetch the first client ID at or after `id`, and keep it only if it is `id` itself.
+    let mut owners = fetch_owners(&node, ClientSelector::default(), id.clone(), 1).await?;
+    owners.clients.retain(|(client, _)| client.as_str() == id);
+    let client = describe(&node, &owners.clients, true).await.pop();
+    client.map(Json).ok_or_else(|| {
+        Problem::new(Code::NotFound, format!("no client with ID {id:?}"))
+            .with_hint(UNKNOWN_CLIENT_HINT)
+    })
+}
+
+/// Disconnect a client and discard its session.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/clients/{id}",
+    tag = "clients",
+    params(("id" = String, Path, description = "MQTT client ID")),
+    responses(
+        (status = NO_CONTENT, description = "Committed; the client's node disconnects it"),
+        Problem
+    )
+)]
+async fn kick_client(
+    State(node): HandlerState,
+    caller: Caller,
+    PathParam(id): PathParam<String>,
+) -> Result<StatusCode, Problem> {
+    let client = ClientId::new(id.as_str()).map_err(Problem::usage)?;
+    let command = Command::Kick { client };
+    node.commit(&caller, "client.kick", id, command).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct ClientQuery {
+    /// MQTT client ID
+    id: String,
+}
+
+/// Get one MQTT client. Unlike a path, the query can hold the IDs `.` and `..`.
+#[utoipa::path(
+    get, path = "/api/v1/client", tag = "clients",
+    params(ClientQuery),
+    responses(
+        (status = OK, body = ClientInfo),
+        (status = NOT_FOUND, description = "No such client", body = Problem),
+        Problem
+    )
+)]
+async fn show_client_by_query(
+    node: HandlerState,
+    QueryParams(query): QueryParams<ClientQuery>,
+) -> Result<Json<ClientInfo>, Problem> {
+    show_client(node, PathParam(query.id)).await
+}
+
+/// Disconnect a client and discard its session. The query can hold any ID.
+#[utoipa::path(
+    delete, path = "/api/v1/client", tag = "clients",
+    params(ClientQuery),
+    responses(
+        (status = NO_CONTENT, description = "Committed; the client's node disconnects it"),
+        (status = NOT_FOUND, description = "No such client", body = Problem),
+        Problem
+    )
+)]
+async fn kick_client_by_query(
+    node: HandlerState,
+    caller: Caller,
+    QueryParams(query): QueryParams<ClientQuery>,
+) -> Result<StatusCode, Problem> {
+    kick_client(node, caller, PathParam(query.id)).await
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DisconnectQuery {
+    /// Only the disconnects of the client with this ID
+    client: Option<String>,
+    /// Maximum number of disconnects, 1-1000 (default 100)
+    limit: Option<u32>,
+}
+
+/// List the most recent disconnects, newest first. Each node remembers its last 10,000.
+#[utoipa::path(
+    get, path = "/api/v1/disconnects", tag = "clients",
+    params(DisconnectQuery),
+    responses((status = OK, body = DisconnectList), Problem)
+)]
+async fn list_disconnects(
+    State(node): HandlerState,
+    QueryParams(DisconnectQuery { client, limit }): QueryParams<DisconnectQuery>,
+) -> Result<Json<DisconnectList>, Problem> {
+    let limit = PageRequest::check_limit(limit.unwrap_or(PageRequest::DEFAULT_LIMIT))?;
+    client
+        .as_deref()
+        .map(ClientId::new)
+        .transpose()
+        .map_err(Problem::usage)?;
+    let (members, query) = (&node.members, Query::Disconnects { client, limit });
+    let responses = members
+        .ask_all::<Vec<DisconnectInfo>>(members.serving(), |_| query.clone())
+        .await;
+    let mut disconnects: Vec<_> = responses
+        .received
+        .into_iter()
+        .flat_map(|(_, list)| list)
+        .collect();
+    disconnects.sort_by(|a, b| (&b.time, b.epoch).cmp(&(&a.time, a.epoch)));
+    disconnects.truncate(limit as usize);
+    Ok(Json(DisconnectList {
+        disconnects,
+        unreachable: responses.unreachable,
+    }))
+}
+
+/// Fetches up to `limit` client IDs, starting at `from`, and the node that owns each.
+async fn fetch_owners(
+    node: &LocalNode,
+    selector: ClientSelector,
+    from: String,
+    limit: u32,
+) -> Result<ClientReports, Problem> {
+    let request = ControlRequest::Clients {
+        selector: Box::new(selector),
+        from,
+        limit,
+    };
+    match node.call_any_core(request).await? {
+        ControlResponse::Clients(owners) => Ok(owners),
+        other => Err(unexpected_response(&other)),
+    }
+}
+
+/// Fetches session details from each client's node. Clients on nodes that do not respond are
+/// returned without details.
+async fn describe(
+    node: &LocalNode,
+    clients: &[(ClientId, NodeId)],
+    include_details: bool,
+) -> Vec<ClientInfo> {
+    let mut by_owner = BTreeMap::<NodeId, Vec<String>>::new();
+    for (client, owner) in clients {
+        by_owner.entry(*owner).or_default().push(client.to_string());
+    }
+    let owners = node
+        .members
+        .select(|member| by_owner.contains_key(&member.id));
+    let query = |owner: &Member| Query::Clients {
+        ids: by_owner[&owner.id].clone(),
+        include_details,
+    };
+    let responses = node
+        .members
+        .ask_all::<Vec<(String, SessionInfo)>>(owners, query)
+        .await;
+    let mut sessions: BTreeMap<_, _> = responses
+        .received
+        .into_iter()
+        .flat_map(|(_, list)| list)
+        .collect();
+    let node_name = node.node_names();
+    let to_info = |(client, owner): &(ClientId, NodeId)| ClientInfo {
+        id: client.to_string(),
+        node: node_name(*owner),
+        session: sessions.remove(client.as_str()),
+    };
+    clients.iter().map(to_info).collect()
+}
+
+pub(in crate::admin) async fn local_clients(
+    node: &LocalNode,
+    ids: Vec<String>,
+    include_details: bool,
+) -> Result<Vec<(String, SessionInfo)>, Problem> {
+    let limit = if include_details {
+        1
+    } else {
+        PageRequest::MAX_LIMIT as usize
+    };
+    let clients = ids
+        .into_iter()
+        .take(limit)
+        .flat_map(ClientId::new)
+        .collect();
+    let reports = node.broker()?.describe(clients, include_details).await;
+    Ok(reports
+        .iter()
+        .map(|report| (report.client.to_string(), session_info(report)))
+        .collect())
+}
+
+pub(in crate::admin) fn local_disconnects(
+    node: &LocalNode,
+    client: Option<String>,
+    limit: u32,
+) -> Result<Vec<DisconnectInfo>, Problem> {
+    let client = client
+        .map(ClientId::new)
+        .transpose()
+        .map_err(Problem::usage)?;
+    let disconnects = node.broker()?.disconnects(client.as_ref(), limit as usize);
+    let to_info = |disconnect: Disconnect| DisconnectInfo {
+        client: disconnect.client.to_string(),
+        node: node.config.node.name.to_string(),
+        address: disconnect.address.to_string(),
+        time: disconnect.time.rfc3339(),
+        epoch: disconnect.epoch.revision().get(),
+        reason: disconnect.cause.name().to_owned(),
+    };
+    Ok(disconnects.into_iter().map(to_info).collect())
+}
+
+fn session_info(report: &ClientReport) -> SessionInfo {
+    let subscriptions = report.subscriptions.iter();
+    SessionInfo {
+        // Only a connected client has a remote address.
+        connected: report.address.is_some(),
+        address: report.address.map(|address| address.to_string()),
+        user: report.user.as_ref().map(ToString::to_string),
+        protocol: report.negotiated.version.to_string(),
+        keepalive_timeout_s: report.negotiated.keep_alive_timeout_ms / 1_000,
+        expiry_s: report.expiry_s,
+        subscriptions: report.subscription_count as u64,
+        queued: report.queued as u64,
+        inflight: report.inflight as u64,
+        filters: subscriptions
+            .clone()
+            .map(|report| report.subscription.filter.to_string())
+            .collect(),
+        subscription_details: subscriptions.map(subscription_info).collect(),
+        messages: report.messages.iter().map(pending_message).collect(),
+        listener: report.listener.clone(),
+        epoch: report.epoch.revision().get(),
+        since: report.since.rfc3339(),
+        disconnect_reason: report.disconnect_cause.map(|cause| cause.name().to_owned()),
+    }
+}
+
+fn pending_message(pending: &session::PendingMessage) -> PendingMessage {
+    let message = pending.message.as_deref();
+    PendingMessage {
+        state: pending
+            .awaiting
+            .map_or("queued", |(_, packet)| packet)
+            .to_owned(),
+        packet_id: pending.awaiting.map(|(id, _)| id.get()),
+        qos: pending.qos as u8,
+        topic: message.map(|message| message.topic().to_owned()),
+        size: message.map(|message| message.payload().len() as u64),
+    }
+}

@@ -1,0 +1,24 @@
+//! The handlers for MQTT clients, their sessions and subscriptions, and messages.
+
+mod bans;
+pub(super) mod clients;
+pub(super) mod publish;
+mod retained;
+pub(super) mod routes;
+mod sessions;
+pub(super) mod subscribers;
+pub(super) mod trace;
+
+use super::local_node::Router;
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .merge(bans::router())
+        .merge(clients::router())
+        .merge(publish::router())
+        .merge(retained::router())
+        .merge(routes::router())
+        .merge(sessions::router())
+        .merge(subscribers::router())
+        .merge(trace::router())
+}

@@ -1,0 +1,153 @@
+//! Publishing over HTTP: `/api/v1/publish`. A node without a broker passes the message to one that
+//! has one.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use quorate_admin::JsonBody;
+use quorate_admin::api::{Code, Problem, PublishRequest, Published};
+use quorate_model::retained::QoS;
+use quorate_model::text;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::codec::UserProperties;
+use quorate_mqtt::packet::PublishProperties;
+use quorate_mqtt::reason::ReasonCode;
+use tokio::time::timeout;
+use utoipa_axum::routes;
+
+use crate::admin::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::members::Query;
+
+/// Long enough for a failed node to be marked down.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) fn router() -> Router {
+    Router::new().routes(routes!(publish))
+}
+
+/// Publish a message. It is not recorded in the audit log.
+#[utoipa::path(
+    post, path = "/api/v1/publish", tag = "tools",
+    request_body = PublishRequest,
+    responses((status = OK, body = Published), Problem)
+)]
+async fn publish(
+    State(node): HandlerState,
+    JsonBody(request): JsonBody<PublishRequest>,
+) -> Result<Json<Published>, Problem> {
+    if node.broker().is_ok() {
+        return publish_locally(&node, &request).await.map(Json);
+    }
+    // The message is sent only once, so first find a node that responds.
+    for member in node.members.serving() {
+        let probe = Query::GroupMembers(Vec::new());
+        if node
+            .members
+            .ask::<Vec<u64>>(member.id, &probe)
+            .await
+            .is_ok()
+        {
+            let query = Query::Publish(request);
+            return node
+                .members
+                .ask_once(member.id, &query, PUBLISH_TIMEOUT)
+                .await
+                .map(Json);
+        }
+    }
+    Err(
+        Problem::new(Code::Unavailable, "no node is serving MQTT clients")
+            .with_hint("start a replicant, or run `quorate cluster status`"),
+    )
+}
+
+pub(in crate::admin) async fn publish_locally(
+    node: &LocalNode,
+    request: &PublishRequest,
+) -> Result<Published, Problem> {
+    let topic = TopicName::new(request.topic.as_str()).map_err(Problem::usage)?;
+    let payload = request.payload_encoding.decode(&request.payload)?;
+    let qos = match request.qos {
+        0 => QoS::AtMostOnce,
+        1 => QoS::AtLeastOnce,
+        2 => QoS::ExactlyOnce,
+        _ => return Err(Problem::usage("qos must be 0, 1 or 2")),
+    };
+    let mut buffer = Vec::new();
+    let properties = properties(request, &payload, &mut buffer)?;
+    let publish = node
+        .broker()?
+        .publish(&topic, (qos, request.retain), &properties, &payload);
+    let result = timeout(PUBLISH_TIMEOUT, publish).await;
+    let result = result.unwrap_or(Err(ReasonCode::ServerBusy));
+    Ok(Published {
+        has_subscribers: result.map_err(refusal)?,
+    })
+}
+
+/// Makes the checks that the decoder makes of a client's PUBLISH.
+fn properties<'a>(
+    request: &'a PublishRequest,
+    payload: &[u8],
+    buffer: &'a mut Vec<u8>,
+) -> Result<PublishProperties<'a>, Problem> {
+    let given = &request.properties;
+    let invalid =
+        |error: &dyn ToString| Problem::usage(format!("invalid property: {}", error.to_string()));
+    let pairs = given
+        .user_properties
+        .iter()
+        .map(|pair| (pair.name.as_str(), pair.value.as_str()));
+    let strings = [
+        given.content_type.as_deref(),
+        given.correlation_data.as_deref(),
+    ];
+    let pair_strings = pairs.clone().flat_map(|(name, value)| [name, value]);
+    for string in strings.into_iter().flatten().chain(pair_strings) {
+        text::check(string).map_err(|error| invalid(&error))?;
+    }
+    let response_topic = given.response_topic.as_deref();
+    response_topic
+        .map(TopicName::new)
+        .transpose()
+        .map_err(|error| invalid(&error))?;
+    let payload_is_utf8 = match given.payload_format_indicator {
+        Some(2..) => return Err(invalid(&"payload_format_indicator must be 0 or 1")),
+        Some(1) if std::str::from_utf8(payload).is_err() => {
+            return Err(invalid(&"the payload is not UTF-8"));
+        }
+        indicator => indicator.map(|indicator| indicator == 1),
+    };
+    Ok(PublishProperties {
+        payload_is_utf8,
+        expiry_s: given.message_expiry_interval,
+        content_type: given.content_type.as_deref(),
+        response_topic,
+        correlation_data: given.correlation_data.as_deref().map(str::as_bytes),
+        user_properties: UserProperties::build(pairs, buffer),
+    })
+}
+
+fn refusal(reason: ReasonCode) -> Problem {
+    let (code, hint) = match reason {
+        ReasonCode::ServerBusy => {
+            let error = "the message was not confirmed; some subscribers may have received it";
+            return Problem::new(Code::TryAgain, error).with_hint("run `quorate cluster alarms`");
+        }
+        ReasonCode::ServerUnavailable => (
+            Code::Unavailable,
+            "the node is overloaded, fenced or stopping; use another",
+        ),
+        ReasonCode::NotAuthorized => (Code::Usage, "only the broker publishes to $SYS"),
+        ReasonCode::QuotaExceeded => (
+            Code::Conflict,
+            "delete retained messages, or raise the limits in `quotas`",
+        ),
+        _ => (
+            Code::Usage,
+            "the limits in the `mqtt` section of the configuration apply",
+        ),
+    };
+    Problem::new(code, format!("the message was refused: {reason}")).with_hint(hint)
+}

@@ -1,0 +1,202 @@
+//! Retained messages: `/api/v1/retained`. They are read from this node's view, and deleted through
+//! Raft.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use quorate_admin::api::{
+    Code, MessageProperties, Payload, Problem, RetainedDeleted, RetainedFilter, RetainedMessage,
+    RetainedPage, UserProperty,
+};
+use quorate_admin::{PageRequest, QueryParams};
+use quorate_model::retained::Retained;
+use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::codec::parse_properties;
+use serde::Deserialize;
+use tokio::time::Instant;
+use utoipa_axum::routes;
+
+use crate::admin::access::blocking;
+use crate::admin::caller::Caller;
+use crate::admin::local_node::{HandlerState, Router};
+use crate::admin::search::Search;
+
+const PREVIEW_BYTES: usize = 128;
+/// One request deletes no more than this many messages, and starts no batch after this time.
+const MAX_DELETED: usize = 50_000;
+const DELETE_TIME_LIMIT: Duration = Duration::from_secs(3);
+/// Limits on one Raft entry, so that clients' commands do not queue behind it for long.
+const MAX_BATCH_TOPICS: usize = 500;
+const MAX_BATCH_BYTES: usize = 512 * 1024;
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(list_retained, delete_retained))
+        .routes(routes!(show_retained))
+}
+
+/// List retained messages, sorted by topic.
+#[utoipa::path(
+    get, path = "/api/v1/retained", tag = "topics",
+    params(RetainedFilter, PageRequest),
+    responses((status = OK, body = RetainedPage), Problem)
+)]
+async fn list_retained(
+    State(node): HandlerState,
+    Search { search }: Search,
+    QueryParams(query): QueryParams<RetainedFilter>,
+    page: PageRequest,
+) -> Result<Json<RetainedPage>, Problem> {
+    let filter = query.filter.as_deref().map(parse_filter).transpose()?;
+    let list = node.view(ClusterView::retained_list)?;
+    blocking(move || {
+        let (from, limit) = (
+            page.from.as_deref().unwrap_or_default(),
+            page.limit as usize + 1,
+        );
+        let (mut topics, total) = list.page((filter.as_ref(), &search), from, limit);
+        let next = page.truncate(&mut topics, ToString::to_string);
+        let preview = |topic| Some(message_info(topic, list.get(topic)?, PREVIEW_BYTES));
+        let messages = topics.iter().filter_map(preview).collect();
+        Ok(Json(RetainedPage {
+            messages,
+            total: total as u64,
+            next,
+        }))
+    })
+    .await
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct TopicQuery {
+    /// Topic name, without wildcards
+    topic: String,
+}
+
+/// Get the retained message of a topic, with its whole payload and its properties.
+#[utoipa::path(
+    get, path = "/api/v1/retained/message", tag = "topics",
+    params(TopicQuery),
+    responses(
+        (status = OK, body = RetainedMessage),
+        (status = NOT_FOUND, description = "No retained message", body = Problem),
+        Problem
+    )
+)]
+async fn show_retained(
+    State(node): HandlerState,
+    QueryParams(query): QueryParams<TopicQuery>,
+) -> Result<Json<RetainedMessage>, Problem> {
+    let topic = TopicName::new(query.topic).map_err(Problem::usage)?;
+    let list = node.view(ClusterView::retained_list)?;
+    let retained = list.get(&topic).ok_or_else(|| {
+        Problem::new(
+            Code::NotFound,
+            format!("no retained message on {:?}", topic.as_str()),
+        )
+        .with_hint("run `quorate retained list` to see the topics")
+    })?;
+    Ok(Json(RetainedMessage {
+        properties: properties(&retained.message.properties),
+        ..message_info(&topic, retained, usize::MAX)
+    }))
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct FilterQuery {
+    /// Topic name, or topic filter with wildcards
+    filter: String,
+}
+
+/// Delete the retained messages that match a filter. Subscribers are not notified.
+#[utoipa::path(
+    delete, path = "/api/v1/retained", tag = "topics",
+    params(FilterQuery),
+    responses((status = OK, body = RetainedDeleted), Problem)
+)]
+async fn delete_retained(
+    State(node): HandlerState,
+    caller: Caller,
+    QueryParams(query): QueryParams<FilterQuery>,
+) -> Result<Json<RetainedDeleted>, Problem> {
+    let filter = parse_filter(&query.filter)?;
+    // Afterwards, the view includes every message that was acknowledged before this request.
+    node.commit(&caller, "retained.delete", query.filter, Command::Barrier)
+        .await?;
+    let list = node.view(ClusterView::retained_list)?;
+    let scan = blocking(move || Ok(list.page((Some(&filter), ""), "", MAX_DELETED)));
+    let (topics, total) = scan.await?;
+    let (mut deleted, deadline) = (0, Instant::now() + DELETE_TIME_LIMIT);
+    while deleted < topics.len() && Instant::now() < deadline {
+        let mut bytes = 0;
+        let batch = topics[deleted..]
+            .iter()
+            .take(MAX_BATCH_TOPICS)
+            .take_while(|topic| {
+                bytes += topic.as_str().len();
+                bytes <= MAX_BATCH_BYTES
+            });
+        let commands: Vec<_> = batch
+            .cloned()
+            .map(|topic| Command::ClearRetained { topic })
+            .collect();
+        deleted += commands.len();
+        node.propose(commands).await?;
+    }
+    Ok(Json(RetainedDeleted {
+        deleted: deleted as u64,
+        remaining: (total - deleted) as u64,
+    }))
+}
+
+fn parse_filter(text: &str) -> Result<TopicFilter, Problem> {
+    let filter = TopicFilter::new(text).map_err(Problem::usage)?;
+    match filter.share_group() {
+        Some(_) => Err(Problem::usage(
+            "a shared subscription matches no retained messages",
+        )),
+        None => Ok(filter),
+    }
+}
+
+fn message_info(topic: &TopicName, retained: &Retained, max_bytes: usize) -> RetainedMessage {
+    let payload = &retained.message.payload;
+    RetainedMessage {
+        topic: topic.to_string(),
+        qos: retained.message.qos as u8,
+        payload: Payload::new(&payload[..payload.len().min(max_bytes)], payload.len()),
+        properties: MessageProperties::default(),
+        user: retained.owner.user().map(str::to_owned),
+        revision: retained.revision.get(),
+        expires: retained.message.expires.map(|time| time.rfc3339()),
+    }
+}
+
+fn properties(encoded: &[u8]) -> MessageProperties {
+    let mut buffer = Vec::new();
+    let properties = parse_properties(encoded, &mut buffer).unwrap_or_default();
+    let user_property = |(name, value): (&str, &str)| UserProperty {
+        name: name.to_owned(),
+        value: value.to_owned(),
+    };
+    MessageProperties {
+        payload_format_indicator: properties.payload_is_utf8.map(u8::from),
+        message_expiry_interval: None,
+        content_type: properties.content_type.map(str::to_owned),
+        response_topic: properties.response_topic.map(str::to_owned),
+        correlation_data: properties
+            .correlation_data
+            .map(|data| String::from_utf8_lossy(data).into_owned()),
+        user_properties: properties
+            .user_properties
+            .iter()
+            .map(user_property)
+            .collect(),
+    }
+}

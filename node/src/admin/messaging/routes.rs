@@ -1,0 +1,164 @@
+//! Routes and shared subscription groups: `/api/v1/routes` and `groups`. They are read
+//! from this node's view.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::State;
+use quorate_admin::api::{GroupInfo, GroupPage, Problem, RouteInfo, RoutePage};
+use quorate_admin::{PageRequest, QueryParams};
+use quorate_model::RouteList;
+use quorate_model::ids::NodeId;
+use quorate_model::state::view::ClusterView;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+use serde::Deserialize;
+use utoipa_axum::routes;
+
+use crate::admin::access::blocking;
+use crate::admin::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::members::Query;
+use crate::admin::search::Search;
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(list_routes))
+        .routes(routes!(match_routes))
+        .routes(routes!(list_groups))
+}
+
+/// List subscribed topic filters and the nodes that have subscribers for them.
+#[utoipa::path(
+    get,
+    path = "/api/v1/routes",
+    tag = "clients",
+    params(Search, PageRequest),
+    responses((status = OK, body = RoutePage), Problem)
+)]
+async fn list_routes(
+    State(node): HandlerState,
+    Search { search }: Search,
+    page: PageRequest,
+) -> Result<Json<RoutePage>, Problem> {
+    route_page(&node, page, move |list, from, limit| {
+        list.search((&search, false), from, limit)
+    })
+    .await
+    .map(Json)
+}
+
+/// List the shared subscription groups.
+#[utoipa::path(
+    get, path = "/api/v1/groups", tag = "topics",
+    params(Search, PageRequest),
+    responses((status = OK, body = GroupPage), Problem)
+)]
+async fn list_groups(
+    State(node): HandlerState,
+    Search { search }: Search,
+    page: PageRequest,
+) -> Result<Json<GroupPage>, Problem> {
+    let found = route_page(&node, page, move |list, from, limit| {
+        list.search((&search, true), from, limit)
+    });
+    let RoutePage {
+        routes,
+        total,
+        next,
+    } = found.await?;
+    let query = Query::GroupMembers(routes.iter().map(|route| route.filter.clone()).collect());
+    let counts = node
+        .members
+        .ask_all::<Vec<u64>>(node.members.serving(), |_| query.clone())
+        .await;
+    let groups = node.view(|view| {
+        let to_info = |(index, RouteInfo { filter, nodes })| GroupInfo {
+            members: counts
+                .received
+                .iter()
+                .filter_map(|(_, counts)| counts.get::<usize>(index))
+                .sum(),
+            stored: TopicFilter::new(filter.as_str())
+                .is_ok_and(|filter| view.has_route(NodeId::LOG, &filter)),
+            filter,
+            nodes,
+        };
+        routes.into_iter().enumerate().map(to_info).collect()
+    })?;
+    Ok(Json(GroupPage {
+        groups,
+        total,
+        next,
+    }))
+}
+
+pub(in crate::admin) fn local_member_counts(
+    node: &LocalNode,
+    groups: Vec<String>,
+) -> Result<Vec<usize>, Problem> {
+    let broker = node.broker()?;
+    let count = |group| TopicFilter::new(group).map_or(0, |group| broker.member_count(&group));
+    Ok(groups.into_iter().map(count).collect())
+}
+
+#[derive(Deserialize)]
+struct TopicQuery {
+    topic: String,
+}
+
+/// List the filters that match a topic, and the nodes that its messages are sent to.
+#[utoipa::path(
+    get,
+    path = "/api/v1/routes/match",
+    tag = "clients",
+    params(
+        ("topic" = String, Query, description = "Topic name, without wildcards"),
+        PageRequest
+    ),
+    responses((status = OK, body = RoutePage), Problem)
+)]
+async fn match_routes(
+    State(node): HandlerState,
+    QueryParams(query): QueryParams<TopicQuery>,
+    page: PageRequest,
+) -> Result<Json<RoutePage>, Problem> {
+    let topic = TopicName::new(query.topic).map_err(|error| {
+        Problem::usage(error).with_hint("use a topic name without wildcards, like plant/7/heat")
+    })?;
+    let scan = move |list: &RouteList, from: Option<&TopicFilter>, limit| {
+        (
+            list.page(Some(&topic), from, limit),
+            list.count_matching(&topic),
+        )
+    };
+    route_page(&node, page, scan).await.map(Json)
+}
+
+/// Filters with their nodes, and the total across all pages.
+type Found = (BTreeMap<TopicFilter, Vec<NodeId>>, usize);
+
+/// Returns one page of the routes that `scan` finds, given the first filter and a limit.
+async fn route_page(
+    node: &LocalNode,
+    page: PageRequest,
+    scan: impl FnOnce(&RouteList, Option<&TopicFilter>, usize) -> Found + Send + 'static,
+) -> Result<RoutePage, Problem> {
+    let from = page.from.clone().map(TopicFilter::new).transpose();
+    let (from, limit) = (from.map_err(Problem::usage)?, page.limit as usize + 1);
+    // A scan may visit millions of rows. It runs on the blocking pool, and on a copy of the route
+    // table so that the view does not stay locked.
+    let list = node.view(ClusterView::route_list)?;
+    let (found, total) = blocking(move || Ok(scan(&list, from.as_ref(), limit))).await?;
+    let node_name = node.node_names();
+    let to_info = |(filter, nodes): (TopicFilter, Vec<NodeId>)| RouteInfo {
+        filter: filter.to_string(),
+        nodes: nodes.into_iter().map(&node_name).collect(),
+    };
+    let mut routes: Vec<RouteInfo> = found.into_iter().map(to_info).collect();
+    let next = page.truncate(&mut routes, |route| route.filter.clone());
+    Ok(RoutePage {
+        routes,
+        total: total as u64,
+        next,
+    })
+}

@@ -1,0 +1,131 @@
+//! Finds the subscribers of a topic or filter on all nodes: `/api/v1/subscribers`.
+
+use axum::Json;
+use axum::extract::State;
+use quorate_admin::api::{
+    Problem, SubscriberInfo, SubscriberList, SubscriberQuery, SubscriptionInfo,
+};
+use quorate_admin::{PageRequest, QueryParams};
+use quorate_broker::SubscriptionReport;
+use quorate_model::retained::QoS;
+use quorate_model::session::Subscription;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::report::SubscriptionSelector;
+use quorate_model::state::ClusterState;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+use utoipa_axum::routes;
+
+use crate::admin::access::blocking;
+use crate::admin::local_node::{Consistency, HandlerState, LocalNode, Router};
+use crate::admin::members::Query;
+
+pub(super) fn router() -> Router {
+    Router::new().routes(routes!(list_subscribers))
+}
+
+/// List the clients that would receive a topic, or that subscribe to a filter.
+#[utoipa::path(
+    get, path = "/api/v1/subscribers", tag = "topics",
+    params(SubscriberQuery),
+    responses((status = OK, body = SubscriberList), Problem)
+)]
+async fn list_subscribers(
+    State(node): HandlerState,
+    QueryParams(query): QueryParams<SubscriberQuery>,
+) -> Result<Json<SubscriberList>, Problem> {
+    let ((_, limit), members) = (parse(&query)?, &node.members);
+    let unowned = Query::UnownedSubscribers(query.clone());
+    let (responses, unowned) = tokio::join!(
+        members.ask_all::<SubscriberList>(members.serving(), |_| Query::Subscribers(query.clone())),
+        members.ask_any_core::<SubscriberList>(&unowned),
+    );
+    let mut all = SubscriberList {
+        unreachable: responses.unreachable,
+        ..unowned?
+    };
+    for (_, list) in responses.received {
+        all.subscribers.extend(list.subscribers);
+        all.total += list.total;
+    }
+    all.subscribers.sort_by(|a, b| a.client.cmp(&b.client));
+    all.subscribers.truncate(limit);
+    Ok(Json(all))
+}
+
+fn parse(query: &SubscriberQuery) -> Result<(SubscriptionSelector, usize), Problem> {
+    let selector = match (query.topic.as_deref(), query.filter.as_deref()) {
+        (Some(topic), None) => {
+            SubscriptionSelector::Matching(TopicName::new(topic).map_err(Problem::usage)?)
+        }
+        (None, Some(filter)) => {
+            SubscriptionSelector::Exactly(TopicFilter::new(filter).map_err(Problem::usage)?)
+        }
+        _ => return Err(Problem::usage("give either a topic or a filter")),
+    };
+    let limit = PageRequest::check_limit(query.limit.unwrap_or(PageRequest::DEFAULT_LIMIT))?;
+    Ok((selector, limit as usize))
+}
+
+pub(in crate::admin) async fn local_subscribers(
+    node: &LocalNode,
+    query: &SubscriberQuery,
+) -> Result<SubscriberList, Problem> {
+    let (selector, limit) = parse(query)?;
+    let (reports, total) = node.broker()?.subscribers(selector, limit).await;
+    let to_info = |report: &SubscriptionReport| SubscriberInfo {
+        client: report.client.to_string(),
+        node: Some(node.config.node.name.to_string()),
+        connected: report.is_connected,
+        subscription: subscription_info(report),
+    };
+    Ok(SubscriberList {
+        subscribers: reports.iter().take(limit).map(to_info).collect(),
+        total: total as u64,
+        unreachable: Vec::new(),
+    })
+}
+
+pub(in crate::admin) async fn unowned_subscribers(
+    node: &LocalNode,
+    query: &SubscriberQuery,
+) -> Result<SubscriberList, Problem> {
+    let (selector, limit) = parse(query)?;
+    let copy = |state: &ClusterState| (state.sessions_snapshot(), state.owners_snapshot());
+    let (sessions, owners) = node.read_with(Consistency::Stale, copy).await?;
+    let scan = blocking(move || Ok(sessions.unowned_subscribers(&owners, &selector, limit)));
+    let (found, total) = scan.await?;
+    let to_info = |(client, subscription): &(ClientId, Subscription)| SubscriberInfo {
+        client: client.to_string(),
+        node: None,
+        connected: false,
+        subscription: stored_subscription_info(subscription),
+    };
+    Ok(SubscriberList {
+        subscribers: found.iter().map(to_info).collect(),
+        total: total as u64,
+        unreachable: Vec::new(),
+    })
+}
+
+pub(super) fn subscription_info(report: &SubscriptionReport) -> SubscriptionInfo {
+    let info = stored_subscription_info(&report.subscription);
+    SubscriptionInfo {
+        stored: info.stored && report.is_persistent,
+        allowed: Some(report.is_allowed),
+        ..info
+    }
+}
+
+/// Describes a subscription of a persistent session.
+pub(super) fn stored_subscription_info(subscription: &Subscription) -> SubscriptionInfo {
+    let params = subscription.params;
+    SubscriptionInfo {
+        filter: subscription.filter.to_string(),
+        qos: params.qos as u8,
+        no_local: params.no_local,
+        retain_as_published: params.retain_as_published,
+        stored: params.qos != QoS::AtMostOnce || params.was_logged,
+        allowed: None,
+    }
+}

@@ -1,0 +1,225 @@
+//! Derives the active alarms from the topology and the nodes' reports. Alarms have no state: one is
+//! active for as long as its condition holds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_admin::api::Severity::{Critical, Warning};
+use quorate_admin::api::{
+    Alarm, DiskAlarm, LinkState, NodeState, Quorum, Severity, Topology, TopologyNode,
+};
+
+use super::report::Report;
+
+/// In revisions. Reports are not taken at the same instant, so some lag is normal under load.
+const MAX_LAG: u64 = 2_000;
+const QUOTA_WARNING_PERCENT: u64 = 80;
+/// The broker starts to disconnect clients at 70%.
+const MEMORY_WARNING_PERCENT: u64 = 60;
+
+/// Returns the alarms, most severe first. `reports` is keyed by node name.
+pub(super) fn evaluate(topology: &Topology, reports: &BTreeMap<String, &Report>) -> Vec<Alarm> {
+    let mut alarms = cluster_alarms(topology, reports);
+    let cores = reports.values().filter_map(|report| report.core.as_ref());
+    let overflowing: BTreeSet<&String> =
+        cores.flat_map(|core| &core.findings.overflowing).collect();
+    for node in &topology.nodes {
+        let mut found = node_alarms(node, topology.stale);
+        let memory = reports
+            .get(&node.name)
+            .and_then(|report| report.memory_percent);
+        if let Some(percent) = memory.filter(|percent| *percent >= MEMORY_WARNING_PERCENT) {
+            found.push(alarm(
+                "memory_high",
+                Warning,
+                format!("{percent}% of the memory limit is in use"),
+                "At 70% the node disconnects the clients that hold the most memory. Add \
+                 replicants, or raise `node.max_memory`.",
+            ));
+        }
+        if overflowing.contains(&node.name) {
+            found.push(alarm(
+                "messages_dropped",
+                Warning,
+                "Messages were dropped for lack of space in the last minute",
+                "The node's log names the subscribers. Speed them up, spread their load over a \
+                 shared subscription, or raise the limits on queues and backlogs.",
+            ));
+        }
+        let name = || Some(node.name.clone());
+        alarms.extend(found.into_iter().map(|alarm| Alarm {
+            node: name(),
+            ..alarm
+        }));
+    }
+    alarms.sort_by_key(|alarm| alarm.severity);
+    alarms
+}
+
+fn alarm(
+    name: &str,
+    severity: Severity,
+    summary: impl Into<String>,
+    action: impl Into<String>,
+) -> Alarm {
+    Alarm {
+        name: name.to_owned(),
+        severity,
+        node: None,
+        summary: summary.into(),
+        action: action.into(),
+    }
+}
+
+fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> Vec<Alarm> {
+    let (
+        mut alarms,
+        Quorum {
+            alive,
+            voters,
+            needed,
+        },
+    ) = (Vec::new(), topology.quorum);
+    if alive < needed {
+        alarms.push(alarm(
+            "no_quorum",
+            Critical,
+            format!("No quorum: {alive} of {voters} cores respond, and {needed} are needed"),
+            "Restart the cores that are down, or restore the network between them. Until then, \
+             clients cannot connect or subscribe, and no message is acknowledged.",
+        ));
+    } else if topology.leader.is_none() {
+        alarms.push(alarm(
+            "no_leader",
+            Critical,
+            "The cores have no leader",
+            "An election takes a few seconds. If this lasts, check the network between the cores \
+             and their logs.",
+        ));
+    } else {
+        for shard in topology
+            .shards
+            .iter()
+            .filter(|shard| shard.leader.is_none())
+        {
+            alarms.push(alarm(
+                "shard_without_leader",
+                Critical,
+                format!("Shard {} of the message log has no leader", shard.shard),
+                "Messages for persistent sessions wait until one is elected. If this lasts, check \
+                 the disks and logs of the cores.",
+            ));
+        }
+    }
+    let core = reports.values().find_map(|report| report.core.as_ref());
+    for (quota, percent) in core.iter().flat_map(|core| &core.quotas) {
+        if *percent >= QUOTA_WARNING_PERCENT {
+            alarms.push(alarm(
+                "quota_nearly_full",
+                Warning,
+                format!("{percent}% of the quota {quota} is in use"),
+                format!(
+                    "Requests beyond it are refused. Delete what is no longer needed, or \
+                     raise `quotas.max_{quota}` on the cores."
+                ),
+            ));
+        }
+    }
+    let versions: BTreeSet<&str> = topology
+        .nodes
+        .iter()
+        .map(|node| node.version.as_str())
+        .collect();
+    if versions.len() > 1 {
+        alarms.push(alarm(
+            "mixed_versions",
+            Warning,
+            format!(
+                "Nodes run different versions: {}",
+                Vec::from_iter(versions).join(", ")
+            ),
+            "Upgrade the remaining nodes.",
+        ));
+    }
+    alarms
+}
+
+/// `is_stale` suppresses the alarms that only follow from the lack of a leader.
+fn node_alarms(node: &TopologyNode, is_stale: bool) -> Vec<Alarm> {
+    let (mut alarms, name) = (Vec::new(), &node.name);
+    let Some(details) = node
+        .details
+        .as_ref()
+        .filter(|_| node.state != NodeState::Down)
+    else {
+        let (severity, summary) = match node.roles.iter().any(|role| role == "core") {
+            true => (
+                Critical,
+                "A core is down, so the cluster tolerates fewer failures",
+            ),
+            false => (
+                Warning,
+                "A replicant is down, and its clients must use other nodes",
+            ),
+        };
+        let action = format!(
+            "Restart it. If it is gone for good, run `quorate cluster force-leave {name}`."
+        );
+        return vec![alarm("node_down", severity, summary, action)];
+    };
+    if node.state == NodeState::Fenced && !is_stale {
+        alarms.push(alarm(
+            "node_fenced",
+            Critical,
+            "The node has no lease, and acknowledges no messages",
+            "Check its connection to the cores. It recovers by itself once it reaches the leader.",
+        ));
+    } else if let Some(lag) = node.lag.filter(|lag| *lag > MAX_LAG) {
+        alarms.push(alarm(
+            "node_lagging",
+            Warning,
+            format!("The node is {lag} revisions behind"),
+            "This is normal after a restart. If it lasts, check the node's CPU, disk and network.",
+        ));
+    }
+    for problem in &details.problems {
+        alarms.push(alarm(
+            "broker_unhealthy",
+            Critical,
+            format!("The broker is unhealthy: {problem}"),
+            "Run `quorate node health` on the node, and check its log.",
+        ));
+    }
+    alarms.extend(details.disk_alarm.map(|disk| match disk {
+        DiskAlarm::Low => alarm(
+            "disk_low",
+            Critical,
+            "The disk is nearly full, so the core has stopped storing messages",
+            "Free or add disk space, or drop the sessions with the largest backlogs.",
+        ),
+        DiskAlarm::Slow => alarm(
+            "disk_slow",
+            Warning,
+            "The disk is much slower than those of the other cores",
+            "The core avoids leadership meanwhile. Check the disk for faults and for other load.",
+        ),
+    }));
+    for link in &details.degraded_links {
+        let (kind, summary) = match link.state {
+            LinkState::Relayed => (
+                "link_relayed",
+                format!("Messages to {} are relayed through a core", link.to),
+            ),
+            LinkState::Broken => (
+                "link_broken",
+                format!("Nothing gets through to {}", link.to),
+            ),
+        };
+        alarms.push(alarm(
+            kind,
+            Warning,
+            summary,
+            "Allow UDP between the transport addresses of the two nodes, and check their load.",
+        ));
+    }
+    alarms
+}

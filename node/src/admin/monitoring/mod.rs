@@ -1,0 +1,25 @@
+//! The handlers that show how the cluster is doing.
+//!
+//! `probes` and `metrics` describe this node, and `scrape` connects the latter to
+//! `prometheus-client`. `topology`, `alarms` and `stats` describe the cluster, and are derived from
+//! every node's `report`.
+
+mod alarms;
+mod metrics;
+mod probes;
+pub(super) mod report;
+mod scrape;
+pub(super) mod stats;
+mod topology;
+
+use std::sync::Arc;
+
+use super::local_node::{LocalNode, Router};
+
+pub(super) fn router(node: &Arc<LocalNode>) -> Router {
+    Router::new()
+        .merge(metrics::router(Arc::clone(node)))
+        .merge(probes::router())
+        .merge(stats::router())
+        .merge(topology::router(Arc::clone(node)))
+}

@@ -1,0 +1,204 @@
+//! A node's report on itself, from which the topology, the alarms and the statistics are derived.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+use quorate_admin::api::{
+    BrokerDetails, DegradedLink, LinkState, ListenerInfo, NodeDetails, NodeState, Problem,
+    ShardReplica,
+};
+use quorate_broker::{BrokerAdmin, LinkFault};
+use quorate_core::{CoreMetrics, CoreNode, Role};
+use quorate_model::histogram::Distribution;
+use quorate_model::ids::Revision;
+use quorate_model::limits::Resource;
+use quorate_model::state::ClusterState;
+use quorate_wiring::ClusterHandle;
+use serde::{Deserialize, Serialize};
+
+use crate::admin::cluster::{disk_alarm, node_state};
+use crate::admin::local_node::LocalNode;
+use crate::admin::problems::not_in_cluster;
+use crate::admin::stats_history::Findings;
+use crate::process::ResourceUsage;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::admin) struct Report {
+    pub(super) state: NodeState,
+    pub(super) details: NodeDetails,
+    pub(super) activity: Activity,
+    /// The percentage of `node.max_memory` that is in use.
+    pub(super) memory_percent: Option<u64>,
+    pub(super) core: Option<CoreReport>,
+}
+
+/// Totals since the process started.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Activity {
+    pub(super) uptime_ms: u64,
+    pub(super) connects: u64,
+    pub(super) disconnects: u64,
+    pub(super) published: u64,
+    pub(super) delivered: u64,
+    pub(super) dropped: u64,
+    /// The part of `dropped` that was due to a lack of space.
+    pub(super) overflowed: u64,
+    pub(super) puback_latency: Distribution,
+    pub(super) connect_latency: Distribution,
+    pub(super) commit_latency: Distribution,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct CoreReport {
+    /// Indexed by shard number.
+    pub(super) shards: Vec<ShardReplica>,
+    pub(super) persistent_sessions: u64,
+    pub(super) retained: u64,
+    /// The percentage in use of each quota, by name.
+    pub(super) quotas: BTreeMap<String, u64>,
+    pub(super) findings: Findings,
+}
+
+pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem> {
+    let status = node.cluster.report().ok_or_else(not_in_cluster)?;
+    let (name, broker) = (node.node_names(), node.broker().ok());
+    let (usage, uptime) = (
+        ResourceUsage::read().unwrap_or_default(),
+        node.started_at.elapsed(),
+    );
+    let memory = broker.and_then(|broker| broker.metrics().health.memory());
+    let links = broker.map_or_else(Vec::new, BrokerAdmin::degraded_links);
+    let link = |(to, fault)| DegradedLink {
+        to: name(to),
+        state: match fault {
+            LinkFault::Relayed => LinkState::Relayed,
+            LinkFault::Stalled => LinkState::Broken,
+        },
+    };
+    let follows = match &node.cluster {
+        ClusterHandle::Core(_) => status.leader.filter(|leader| *leader != status.node),
+        ClusterHandle::Replicant(replicant) => replicant.upstream().map(|(core, _)| core),
+    };
+    let mut report = Report {
+        state: node_state(status.role),
+        details: NodeDetails {
+            term: status.term,
+            revision: status.applied,
+            follows: follows.map(&name),
+            degraded_links: links.into_iter().map(link).collect(),
+            lease_left_ms: status.lease_left_ms,
+            problems: status.broker_problems,
+            disk_alarm: status.disk.and_then(disk_alarm),
+            uptime_s: uptime.as_secs(),
+            cpu_seconds: usage.cpu_seconds,
+            memory_bytes: usage.resident_bytes,
+            memory_limit_bytes: memory.map(|memory| memory.limit),
+            broker: broker.map(|broker| broker_details(node, broker)),
+        },
+        activity: broker.map(broker_activity).unwrap_or_default(),
+        memory_percent: memory.map(|memory| memory.percent()),
+        core: None,
+    };
+    report.activity.uptime_ms = uptime.as_millis() as u64;
+    if let Ok(core) = node.core() {
+        let (metadata, message_log) = core.latencies();
+        report.activity.commit_latency = metadata.commit.plus(message_log.commit);
+        report.activity.dropped += core.dropped_messages();
+        report.activity.overflowed += core.dropped_messages();
+        report.core = core_report(node, core);
+    }
+    Ok(report)
+}
+
+fn broker_details(node: &LocalNode, broker: &BrokerAdmin) -> BrokerDetails {
+    let metrics = broker.metrics();
+    let named = |(reason, count): (&str, u64)| (reason.to_owned(), count);
+    let listeners = node
+        .config
+        .listeners
+        .enabled
+        .iter()
+        .map(|listener| ListenerInfo {
+            name: listener.id.to_string(),
+            address: listener.common.bind.to_string(),
+        });
+    BrokerDetails {
+        listeners: listeners.collect(),
+        clients: metrics.clients.load(Relaxed) as u64,
+        sessions: metrics.sessions.load(Relaxed) as u64,
+        subscriptions: broker.subscription_count() as u64,
+        connects: metrics.connects.load(Relaxed),
+        published: metrics.published.load(Relaxed),
+        delivered: metrics.delivered.load(Relaxed),
+        dropped: metrics.dropped().map(named).into(),
+        disconnects: metrics.disconnects_by_reason().map(named).into(),
+    }
+}
+
+fn broker_activity(broker: &BrokerAdmin) -> Activity {
+    let metrics = broker.metrics();
+    let total = |counts: &[(&str, u64)]| counts.iter().map(|(_, count)| count).sum::<u64>();
+    let not_forwarded = metrics.not_forwarded.load(Relaxed);
+    Activity {
+        connects: metrics.connects.load(Relaxed),
+        disconnects: total(&metrics.disconnects_by_reason()),
+        published: metrics.published.load(Relaxed),
+        delivered: metrics.delivered.load(Relaxed),
+        dropped: total(&metrics.dropped()) + not_forwarded,
+        overflowed: metrics.dropped_queue_full.load(Relaxed)
+            + metrics.dropped_memory_limit.load(Relaxed)
+            + not_forwarded,
+        puback_latency: metrics.puback_latency.distribution(),
+        connect_latency: metrics.connect_latency.distribution(),
+        ..Activity::default()
+    }
+}
+
+fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
+    let replicas = core.shards().into_iter().zip(core.message_log_usage());
+    let shards = replicas.map(|(metrics, (offsets, bytes))| ShardReplica {
+        node: node.config.node.name.to_string(),
+        state: node_state(effective_role(&metrics)),
+        term: metrics.term,
+        applied: metrics.applied.map_or(0, Revision::get),
+        messages: offsets.end.get() - offsets.start.get(),
+        bytes,
+    });
+    let (shards, findings) = (shards.collect(), node.stats.findings.lock().clone());
+    let report = core.core()?.read_stale(|state| {
+        let percent = |(resource, used): (Resource, u64)| {
+            let ceiling = state.view().quotas().ceiling(resource).max(1);
+            (
+                resource.name().to_owned(),
+                used.saturating_mul(100) / ceiling,
+            )
+        };
+        CoreReport {
+            shards,
+            persistent_sessions: state.session_count() as u64,
+            retained: state.view().retained_count() as u64,
+            quotas: quota_usage(state).map(percent).into(),
+            findings,
+        }
+    });
+    Some(report.value)
+}
+
+/// A leader that has lost its quorum leads nothing.
+fn effective_role(metrics: &CoreMetrics) -> Role {
+    match metrics.has_lost_quorum() {
+        true => Role::Candidate,
+        false => metrics.role,
+    }
+}
+
+pub(super) fn quota_usage(state: &ClusterState) -> [(Resource, u64); 5] {
+    let view = state.view();
+    [
+        (Resource::RouteBytes, view.route_bytes()),
+        (Resource::SessionBytes, state.session_bytes()),
+        (Resource::WillBytes, state.will_bytes()),
+        (Resource::RetainedBytes, view.retained_bytes()),
+        (Resource::ComplexShapes, state.complex_shape_count() as u64),
+    ]
+}

@@ -1,0 +1,216 @@
+//! The cluster's recent activity: `/api/v1/cluster/stats`. Every core samples all nodes, so the
+//! history still covers a node that has since failed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use quorate_admin::QueryParams;
+use quorate_admin::api::{Latency, Problem, Sample, Stats};
+use quorate_core::{SystemClock, WallClock};
+use quorate_model::cluster::member::Member;
+use quorate_model::histogram::Distribution;
+use serde::Deserialize;
+use tokio::time::{MissedTickBehavior, interval};
+use utoipa_axum::routes;
+
+use super::report::{Activity, Report};
+use crate::admin::local_node::{HandlerState, LocalNode, Router};
+use crate::admin::members::Query;
+use crate::admin::stats_history::{Findings, SAMPLE_INTERVAL};
+
+/// For how long after its last drop a node counts as overflowing.
+const OVERFLOW_MEMORY: Duration = Duration::from_secs(60);
+
+pub(super) fn router() -> Router {
+    Router::new().routes(routes!(stats))
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct StatsQuery {
+    /// Only the samples after this time, in milliseconds since the Unix epoch
+    #[serde(default)]
+    after_ms: u64,
+}
+
+/// Get the cluster's connections, rates, latencies and backlog over the last hour.
+#[utoipa::path(
+    get, path = "/api/v1/cluster/stats", tag = "cluster",
+    params(StatsQuery),
+    responses((status = OK, body = Stats), Problem)
+)]
+async fn stats(
+    State(node): HandlerState,
+    QueryParams(StatsQuery { after_ms }): QueryParams<StatsQuery>,
+) -> Result<Json<Stats>, Problem> {
+    node.members
+        .ask_any_core(&Query::Stats { after_ms })
+        .await
+        .map(Json)
+}
+
+/// Samples the cluster until the task is aborted. Returns at once on a replicant.
+pub(crate) async fn collect(node: Arc<LocalNode>) {
+    if node.core().is_err() {
+        return;
+    }
+    let (mut sampler, mut has_history) = (Sampler::default(), false);
+    let mut ticks = interval(SAMPLE_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let (members, time_ms) = (node.members.select(Member::is_up), SystemClock.now().get());
+        if members.is_empty() {
+            continue;
+        }
+        if !std::mem::replace(&mut has_history, true) {
+            adopt_history(&node).await;
+        }
+        let responses = node
+            .members
+            .ask_all::<Report>(members, |_| Query::Report)
+            .await;
+        let reports = responses
+            .received
+            .into_iter()
+            .map(|(member, report)| (member.name.to_string(), report));
+        let (sample, findings) = sampler.sample(time_ms, reports.collect(), responses.unreachable);
+        *node.stats.findings.lock() = findings;
+        if let Some(sample) = sample {
+            node.stats.push(sample);
+        }
+    }
+}
+
+/// Starts from the longest history of another core, so that a restart does not erase it.
+async fn adopt_history(node: &LocalNode) {
+    let cores = node
+        .members
+        .select(|member| member.is_up() && member.roles.is_core());
+    let responses = node
+        .members
+        .ask_all::<Stats>(cores, |_| Query::Stats { after_ms: 0 })
+        .await;
+    let histories = responses
+        .received
+        .into_iter()
+        .map(|(_, stats)| stats.samples);
+    for sample in histories.max_by_key(Vec::len).unwrap_or_default() {
+        node.stats.push(sample);
+    }
+}
+
+/// Turns the nodes' totals into rates.
+#[derive(Default)]
+struct Sampler {
+    /// The previous totals of each node that responded, and its uptime at its last overflow.
+    previous: BTreeMap<String, (Activity, Option<u64>)>,
+    previously_unreachable: Vec<String>,
+}
+
+impl Sampler {
+    /// Returns no sample on the first call, when there are no rates yet.
+    fn sample(
+        &mut self,
+        time_ms: u64,
+        reports: Vec<(String, Report)>,
+        unreachable: Vec<String>,
+    ) -> (Option<Sample>, Findings) {
+        let mut sample = Sample {
+            time_ms,
+            nodes: reports.len() as u32,
+            ..Sample::default()
+        };
+        let (previous, mut latencies) = (std::mem::take(&mut self.previous), Activity::default());
+        let mut findings = Findings::default();
+        for (name, report) in reports {
+            add_gauges(&mut sample, &report);
+            let (now, mut overflowed_at) = (report.activity, None);
+            // A smaller uptime means that the node has restarted.
+            if let Some((before, at)) = previous
+                .get(&name)
+                .filter(|(before, _)| before.uptime_ms < now.uptime_ms)
+            {
+                add_rates(&mut sample, &mut latencies, &now, before);
+                overflowed_at = (now.overflowed > before.overflowed)
+                    .then_some(now.uptime_ms)
+                    .or(*at);
+            }
+            if overflowed_at
+                .is_some_and(|at| Duration::from_millis(now.uptime_ms - at) < OVERFLOW_MEMORY)
+            {
+                findings.overflowing.push(name.clone());
+            }
+            self.previous.insert(name, (now, overflowed_at));
+        }
+        sample.puback_latency = percentiles(latencies.puback_latency);
+        sample.connect_latency = percentiles(latencies.connect_latency);
+        sample.commit_latency = percentiles(latencies.commit_latency);
+        findings.unreachable = std::mem::replace(&mut self.previously_unreachable, unreachable);
+        findings
+            .unreachable
+            .retain(|name| self.previously_unreachable.contains(name));
+        ((!previous.is_empty()).then_some(sample), findings)
+    }
+}
+
+fn add_gauges(sample: &mut Sample, report: &Report) {
+    if let Some(broker) = &report.details.broker {
+        sample.clients = sample.clients.saturating_add(broker.clients);
+        sample.subscriptions = sample.subscriptions.saturating_add(broker.subscriptions);
+    }
+    // Every core has a copy of these, so they are not added up.
+    if let Some(core) = &report.core {
+        let shards = core.shards.iter();
+        let messages = shards
+            .clone()
+            .map(|shard| shard.messages)
+            .fold(0, u64::saturating_add);
+        let bytes = shards.map(|shard| shard.bytes).fold(0, u64::saturating_add);
+        sample.persistent_sessions = sample.persistent_sessions.max(core.persistent_sessions);
+        sample.retained = sample.retained.max(core.retained);
+        sample.backlog = sample.backlog.max(messages);
+        sample.backlog_bytes = sample.backlog_bytes.max(bytes);
+    }
+}
+
+fn add_rates(sample: &mut Sample, latencies: &mut Activity, now: &Activity, before: &Activity) {
+    let seconds = (now.uptime_ms - before.uptime_ms) as f64 / 1_000.0;
+    let rate =
+        |total: fn(&Activity) -> u64| total(now).saturating_sub(total(before)) as f64 / seconds;
+    sample.connect_rate += rate(|activity| activity.connects);
+    sample.disconnect_rate += rate(|activity| activity.disconnects);
+    sample.publish_rate += rate(|activity| activity.published);
+    sample.delivery_rate += rate(|activity| activity.delivered);
+    sample.drop_rate += rate(|activity| activity.dropped);
+    for (total, now, before) in [
+        (
+            &mut latencies.puback_latency,
+            now.puback_latency,
+            before.puback_latency,
+        ),
+        (
+            &mut latencies.connect_latency,
+            now.connect_latency,
+            before.connect_latency,
+        ),
+        (
+            &mut latencies.commit_latency,
+            now.commit_latency,
+            before.commit_latency,
+        ),
+    ] {
+        *total = total.plus(now.since(before));
+    }
+}
+
+fn percentiles(distribution: Distribution) -> Option<Latency> {
+    let millis = |quantile| Some(distribution.quantile(quantile)?.as_micros() as f64 / 1_000.0);
+    Some(Latency {
+        p50_ms: millis(0.5)?,
+        p99_ms: millis(0.99)?,
+    })
+}

@@ -1,0 +1,209 @@
+//! The state of consensus and replication, and the alarms that follow from it:
+//! `/api/v1/cluster/topology` and `alarms`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use quorate_admin::api::{
+    Alarm, DegradedLink, LinkState, NodeState, Problem, Quorum, ShardInfo, Topology, TopologyNode,
+};
+use quorate_model::cluster::member::Member;
+use quorate_model::ids::NodeId;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::alarms;
+use super::report::Report;
+use crate::admin::cluster::role_names;
+use crate::admin::local_node::{LocalNode, Router};
+use crate::admin::members::Query;
+
+/// Requests share a survey of the nodes for this long, however many consoles are open.
+const MAX_SURVEY_AGE: Duration = Duration::from_millis(500);
+
+struct Surveys {
+    node: Arc<LocalNode>,
+    latest: Mutex<Option<Arc<Survey>>>,
+}
+
+struct Survey {
+    topology: Topology,
+    alarms: Vec<Alarm>,
+    finished_at: Instant,
+}
+
+pub(super) fn router(node: Arc<LocalNode>) -> Router {
+    OpenApiRouter::<Arc<Surveys>>::new()
+        .routes(routes!(topology))
+        .routes(routes!(list_alarms))
+        .with_state(Arc::new(Surveys {
+            node,
+            latest: Mutex::default(),
+        }))
+}
+
+/// Get the nodes, their links and the shards of the message log. Works without a quorum.
+#[utoipa::path(
+    get, path = "/api/v1/cluster/topology", tag = "cluster",
+    responses((status = OK, body = Topology), Problem)
+)]
+async fn topology(State(surveys): State<Arc<Surveys>>) -> Result<Json<Topology>, Problem> {
+    Ok(Json(surveys.get().await?.topology.clone()))
+}
+
+/// List the active alarms, most severe first. Works without a quorum.
+#[utoipa::path(
+    get, path = "/api/v1/cluster/alarms", tag = "cluster",
+    responses((status = OK, body = Vec<Alarm>), Problem)
+)]
+async fn list_alarms(State(surveys): State<Arc<Surveys>>) -> Result<Json<Vec<Alarm>>, Problem> {
+    Ok(Json(surveys.get().await?.alarms.clone()))
+}
+
+impl Surveys {
+    async fn get(&self) -> Result<Arc<Survey>, Problem> {
+        let mut latest = self.latest.lock().await;
+        if let Some(survey) = latest
+            .as_ref()
+            .filter(|survey| survey.finished_at.elapsed() < MAX_SURVEY_AGE)
+        {
+            return Ok(Arc::clone(survey));
+        }
+        let node = &self.node;
+        let cluster_name =
+            node.view(|view| view.cluster().map(|cluster| cluster.name.to_string()))?;
+        let members = node.members.select(|_| true);
+        let responses = node
+            .members
+            .ask_all::<Report>(members.clone(), |_| Query::Report)
+            .await;
+        let reports = responses
+            .received
+            .into_iter()
+            .map(|(member, report)| (member.id, report));
+        let reports: BTreeMap<NodeId, Report> = reports.collect();
+        let names = (
+            cluster_name.unwrap_or_default(),
+            node.config.node.name.to_string(),
+        );
+        let topology = assemble(names, &members, &reports);
+        let named = members
+            .iter()
+            .filter_map(|member| Some((member.name.to_string(), reports.get(&member.id)?)));
+        let alarms = alarms::evaluate(&topology, &named.collect());
+        let survey = Survey {
+            topology,
+            alarms,
+            finished_at: Instant::now(),
+        };
+        Ok(Arc::clone(latest.insert(Arc::new(survey))))
+    }
+}
+
+fn assemble(
+    (cluster_name, this_node): (String, String),
+    members: &[Member],
+    reports: &BTreeMap<NodeId, Report>,
+) -> Topology {
+    let newest = reports
+        .values()
+        .map(|report| report.details.revision)
+        .max()
+        .unwrap_or(0);
+    let has_responded = |name: &String| {
+        members
+            .iter()
+            .any(|member| member.name.to_string() == *name && reports.contains_key(&member.id))
+    };
+    let to_node = |member: &Member| {
+        let report = reports.get(&member.id);
+        let details = report.map(|report| {
+            let mut details = report.details.clone();
+            let links = &mut details.degraded_links;
+            for to in report
+                .core
+                .iter()
+                .flat_map(|core| &core.findings.unreachable)
+            {
+                if links.iter().all(|link| link.to != *to) {
+                    links.push(DegradedLink {
+                        to: to.clone(),
+                        state: LinkState::Broken,
+                    });
+                }
+            }
+            // A node that is down explains its links.
+            links.retain(|link| has_responded(&link.to));
+            details
+        });
+        TopologyNode {
+            name: member.name.to_string(),
+            id: member.id.to_string(),
+            roles: role_names(member.roles),
+            state: report.map_or(NodeState::Down, |report| report.state),
+            marked_up: member.is_up(),
+            version: member.version.clone(),
+            address: member.addresses.join(", "),
+            lag: details.as_ref().map(|details| newest - details.revision),
+            details,
+        }
+    };
+    let nodes: Vec<TopologyNode> = members.iter().map(to_node).collect();
+    let term = |node: &TopologyNode| node.details.as_ref().map_or(0, |details| details.term);
+    let leaders = nodes.iter().filter(|node| node.state == NodeState::Leader);
+    // A core that is leaving the cluster does not count; one that is joining soon will.
+    let voters = members.iter().filter(|member| member.is_staying_core());
+    let alive = voters
+        .clone()
+        .filter(|member| reports.contains_key(&member.id));
+    let (alive, voters) = (alive.count() as u32, voters.count() as u32);
+    let needed = voters / 2 + 1;
+    let leader = leaders
+        .max_by_key(|node| term(node))
+        .filter(|_| alive >= needed);
+    Topology {
+        cluster_name,
+        this_node,
+        leader: leader.map(|node| node.name.clone()),
+        term: leader
+            .map(term)
+            .or(nodes.iter().map(term).max())
+            .unwrap_or(0),
+        quorum: Quorum {
+            alive,
+            voters,
+            needed,
+        },
+        stale: leader.is_none(),
+        shards: shards(members.iter().filter_map(|member| reports.get(&member.id))),
+        nodes,
+    }
+}
+
+fn shards<'a>(reports: impl Iterator<Item = &'a Report>) -> Vec<ShardInfo> {
+    let mut shards = BTreeMap::<u8, Vec<_>>::new();
+    for core in reports.filter_map(|report| report.core.as_ref()) {
+        for (shard, replica) in (0..u8::MAX).zip(&core.shards) {
+            shards.entry(shard).or_default().push(replica.clone());
+        }
+    }
+    let shards = shards.into_iter().map(|(shard, replicas)| {
+        let leaders = replicas
+            .iter()
+            .filter(|replica| replica.state == NodeState::Leader);
+        let leader = leaders
+            .max_by_key(|replica| replica.term)
+            .map(|replica| replica.node.clone());
+        ShardInfo {
+            shard,
+            leader,
+            replicas,
+        }
+    });
+    shards.collect()
+}

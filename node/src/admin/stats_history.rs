@@ -1,0 +1,53 @@
+//! The samples of the cluster's activity that this core has collected.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_admin::api::{Sample, Stats};
+use serde::{Deserialize, Serialize};
+
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+/// One hour.
+const MAX_SAMPLES: usize = 1_800;
+
+/// What a core has noticed about other nodes while sampling them. Nodes are given by name.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Findings {
+    /// The nodes that are up, but have repeatedly failed to respond.
+    pub(super) unreachable: Vec<String>,
+    /// The nodes that have recently dropped messages for lack of space.
+    pub(super) overflowing: Vec<String>,
+}
+
+#[derive(Default)]
+pub(crate) struct StatsHistory {
+    samples: Mutex<VecDeque<Sample>>,
+    pub(super) findings: Mutex<Findings>,
+}
+
+impl StatsHistory {
+    pub(super) fn push(&self, sample: Sample) {
+        let mut samples = self.samples.lock();
+        // Keeps the samples in order if the clock is set back.
+        while samples
+            .back()
+            .is_some_and(|last| last.time_ms >= sample.time_ms)
+        {
+            samples.pop_back();
+        }
+        if samples.len() == MAX_SAMPLES {
+            samples.pop_front();
+        }
+        samples.push_back(sample);
+    }
+
+    pub(super) fn after(&self, time_ms: u64) -> Stats {
+        let samples = self.samples.lock();
+        let first = samples.partition_point(|sample| sample.time_ms <= time_ms);
+        Stats {
+            interval_ms: SAMPLE_INTERVAL.as_millis() as u64,
+            samples: samples.range(first..).cloned().collect(),
+        }
+    }
+}

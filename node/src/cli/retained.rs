@@ -1,0 +1,148 @@
+//! `quorate retained`: lists, shows and deletes retained messages.
+
+use clap::Subcommand;
+use quorate_admin::api::{Code, Problem, RetainedFilter, RetainedMessage};
+use quorate_admin::{AdminClient, PageRequest};
+
+use super::access::count;
+use super::page::PageArgs;
+use super::prompt::confirm;
+use crate::terminal::{Cell, Failure, Output, Table, one_line, preview};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum RetainedCommand {
+    /// List retained messages, with the beginning of their payloads
+    List {
+        /// Only the topics that match this topic filter, such as 'plant/+/heat'
+        filter: Option<String>,
+        /// Only the topics that contain this text
+        #[arg(long, value_name = "TEXT")]
+        search: Option<String>,
+        #[command(flatten)]
+        page: PageArgs,
+    },
+    /// Show a retained message, its properties and its payload
+    Show {
+        /// Topic name
+        topic: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Delete the retained messages that match a topic filter
+    Delete {
+        /// Topic name or topic filter
+        filter: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+pub(super) async fn run(
+    client: AdminClient,
+    command: RetainedCommand,
+    output: &Output,
+) -> Result<(), Failure> {
+    match command {
+        RetainedCommand::List {
+            filter,
+            search,
+            page: args,
+        } => {
+            let filter = RetainedFilter { filter, search };
+            let page = client.list_retained(&filter, &args.request()).await?;
+            let if_empty = "no retained messages";
+            output.list(args.json, &page, &table(&page.messages), if_empty)?;
+            args.hint_next(page.total, page.next.as_deref(), output);
+            Ok(())
+        }
+        RetainedCommand::Show { topic, json } => {
+            let message = client.show_retained(&topic).await?;
+            output.details(json, &message, &details(&message))?;
+            if json {
+                return Ok(());
+            }
+            let payload = message.payload.encoding.decode(&message.payload.data)?;
+            output.untrusted(&[&b"\n"[..], &payload[..], &b"\n"[..]].concat())?;
+            if message.payload.truncated {
+                output.note("only the beginning of the payload is shown; `quorate sub` prints all");
+            }
+            Ok(())
+        }
+        RetainedCommand::Delete { filter, yes } => delete(&client, &filter, yes, output).await,
+    }
+}
+
+async fn delete(
+    client: &AdminClient,
+    filter: &str,
+    yes: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let messages = |number| count(number, "retained message");
+    let selection = RetainedFilter {
+        filter: Some(filter.to_owned()),
+        search: None,
+    };
+    let page = PageRequest {
+        from: None,
+        limit: 1,
+    };
+    let total = client.list_retained(&selection, &page).await?.total;
+    if total == 0 {
+        return output.line(&format!("no retained messages match {}", one_line(filter)));
+    }
+    let question = format!("Delete {} matching {filter}?", messages(total));
+    confirm(&question, yes)?;
+    let mut deleted = 0;
+    loop {
+        let step = client.delete_retained(filter).await?;
+        deleted += step.deleted;
+        if step.remaining == 0 {
+            return output.line(&format!("deleted {}", messages(deleted)));
+        }
+        let progress = format!("deleted {}, {} left", messages(deleted), step.remaining);
+        if step.deleted == 0 {
+            let problem = Problem::new(Code::TryAgain, format!("no progress: {progress}"));
+            return Err(problem.with_hint("repeat the command").into());
+        }
+        output.note(&progress);
+    }
+}
+
+fn table(messages: &[RetainedMessage]) -> Table<'_, RetainedMessage> {
+    Table::new(messages)
+        .left("TOPIC", |message| &message.topic)
+        .right("QOS", |message| message.qos)
+        .right("BYTES", |message| message.payload.size)
+        .left("EXPIRES", |message| {
+            Cell::optional(message.expires.as_deref())
+        })
+        .left("PAYLOAD", |message| preview(&message.payload))
+}
+
+fn details(message: &RetainedMessage) -> Vec<(&'static str, String)> {
+    let properties = &message.properties;
+    let expires = message.expires.as_deref().unwrap_or("never");
+    let mut lines = vec![
+        ("topic", message.topic.clone()),
+        ("QoS", message.qos.to_string()),
+        ("size", count(message.payload.size, "byte")),
+        ("user", message.user.as_deref().unwrap_or("-").to_owned()),
+        ("revision", message.revision.to_string()),
+        ("expires", expires.to_owned()),
+    ];
+    for (name, value) in [
+        ("content type", &properties.content_type),
+        ("response topic", &properties.response_topic),
+        ("correlation", &properties.correlation_data),
+    ] {
+        lines.extend(value.clone().map(|value| (name, value)));
+    }
+    for property in &properties.user_properties {
+        let text = format!("{}={}", property.name, property.value);
+        lines.push(("user property", text));
+    }
+    lines
+}

@@ -1,0 +1,441 @@
+//! One MQTT 5 connection: framing, keep-alive and the QoS 1 and 2 flows.
+//!
+//! Requests only append to a buffer. [`Connection::next`] does all I/O, and must be polled for the
+//! connection to stay alive.
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::num::{NonZeroU16, NonZeroU32};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use quorate_admin::api::{MessageProperties, Problem, UserProperty};
+use quorate_model::retained::QoS;
+use quorate_mqtt::codec::frame::{Frame, Split, split};
+use quorate_mqtt::codec::{SubscriptionIds, UserProperties, decode, encode, encode_within};
+use quorate_mqtt::packet::{
+    Acknowledgement, ConnAck, Connect, Diagnostics, Disconnect, FilterRequest, Packet, Publish,
+    PublishProperties, Subscribe, SubscribeRequests, SubscriptionOptions,
+};
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::version::Version;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::endpoint::{Endpoint, Stream};
+use super::error::{invalid, lost, refused, timed_out};
+
+/// The largest packet in either direction. The server does not send larger ones.
+pub(crate) const MAX_PACKET_BYTES: usize = 64 << 20;
+const READ_BYTES: usize = 16 << 10;
+/// Publishing pauses while this much output is unwritten, or this many requests are unanswered.
+const MAX_UNSENT_BYTES: usize = 64 << 10;
+const MAX_PENDING: usize = 1_024;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long the server may leave all requests unanswered. Long enough for a leader election.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A message to publish. The topic must be a valid topic name.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Publication<'a> {
+    pub(crate) topic: &'a str,
+    pub(crate) payload: &'a [u8],
+    pub(crate) qos: QoS,
+    pub(crate) retain: bool,
+    pub(crate) properties: PublishProperties<'a>,
+}
+
+/// A received message. Pass it to [`Connection::acknowledge`] once it has been processed.
+#[derive(Debug)]
+pub(crate) struct Message {
+    pub(crate) topic: String,
+    pub(crate) payload: Vec<u8>,
+    pub(crate) qos: QoS,
+    pub(crate) retain: bool,
+    pub(crate) properties: MessageProperties,
+    packet_id: Option<PacketId>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Connecting,
+    Connected,
+    /// The client has queued its DISCONNECT, and sends nothing after it.
+    Closing,
+    /// The server has sent a DISCONNECT.
+    Disconnected,
+}
+
+/// What the server announced in its CONNACK.
+struct ServerLimits {
+    pending: usize,
+    packet_bytes: usize,
+    qos: QoS,
+    retain: bool,
+}
+
+pub(crate) struct Connection {
+    reader: ReadHalf<Box<dyn Stream>>,
+    writer: WriteHalf<Box<dyn Stream>>,
+    input: BytesMut,
+    output: Vec<u8>,
+    /// Whether `output`, or the TLS stream, holds bytes that have not reached the socket.
+    unflushed: bool,
+    state: State,
+    limits: ServerLimits,
+    next_id: PacketId,
+    /// The topic or filter of each unanswered PUBLISH and SUBSCRIBE.
+    pending: HashMap<PacketId, String>,
+    /// Applies while `pending` is not empty, and restarts with every response.
+    response_deadline: Instant,
+    /// Received QoS 2 messages whose PUBREL is outstanding.
+    unreleased: HashSet<PacketId>,
+    keep_alive: Duration,
+    next_ping: Instant,
+    /// Whether nothing has been received since the last PINGREQ.
+    is_silent: bool,
+}
+
+impl Connection {
+    /// Connects and waits for the CONNACK. The fields of `connect` must fit into MQTT strings.
+    pub(crate) async fn open(endpoint: &Endpoint, connect: Connect<'_>) -> Result<Self, Problem> {
+        // Boxed, because the state of a TLS handshake is large.
+        let opened = timeout(CONNECT_TIMEOUT, Box::pin(Self::connect(endpoint, connect))).await;
+        opened.map_err(|_| timed_out(&format!("a CONNACK from {endpoint}")))?
+    }
+
+    async fn connect(endpoint: &Endpoint, mut connect: Connect<'_>) -> Result<Self, Problem> {
+        let (reader, writer) = tokio::io::split(endpoint.open().await?);
+        let mut connection = Self {
+            reader,
+            writer,
+            input: BytesMut::new(),
+            output: Vec::new(),
+            unflushed: false,
+            state: State::Connecting,
+            limits: ServerLimits {
+                pending: MAX_PENDING,
+                packet_bytes: MAX_PACKET_BYTES,
+                qos: QoS::ExactlyOnce,
+                retain: true,
+            },
+            next_id: PacketId::FIRST,
+            pending: HashMap::new(),
+            response_deadline: Instant::now(),
+            unreleased: HashSet::new(),
+            keep_alive: Duration::from_secs(connect.keep_alive_s.max(1).into()),
+            next_ping: Instant::now() + CONNECT_TIMEOUT,
+            is_silent: false,
+        };
+        connect.maximum_packet_size = NonZeroU32::new(MAX_PACKET_BYTES as u32);
+        connection.queue(&Packet::Connect(connect));
+        while connection.state == State::Connecting {
+            connection.next().await?;
+        }
+        Ok(connection)
+    }
+
+    /// Whether all output is written, and all flows are complete.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.unflushed && self.pending.is_empty() && self.unreleased.is_empty()
+    }
+
+    /// Whether flow control permits another [`publish`](Self::publish).
+    pub(crate) fn can_publish(&self) -> bool {
+        self.pending.len() < self.limits.pending && self.output.len() < MAX_UNSENT_BYTES
+    }
+
+    pub(crate) fn publish(&mut self, message: Publication<'_>) -> Result<(), Problem> {
+        if message.qos > self.limits.qos {
+            let error = format!("the server's maximum QoS is {}", self.limits.qos as u8);
+            return Err(Problem::usage(error));
+        }
+        if message.retain && !self.limits.retain {
+            return Err(Problem::usage("the server does not retain messages"));
+        }
+        let publish = Packet::Publish(Publish {
+            duplicate: false,
+            qos: message.qos,
+            retain: message.retain,
+            topic: message.topic,
+            packet_id: (message.qos != QoS::AtMostOnce).then_some(self.next_id),
+            topic_alias: None,
+            subscription_ids: SubscriptionIds::default(),
+            properties: message.properties,
+            payload: message.payload,
+        });
+        self.queue_within_limit(&publish)?;
+        if message.qos != QoS::AtMostOnce {
+            self.await_response(message.topic);
+        }
+        Ok(())
+    }
+
+    /// `filter` must be a valid topic filter. [`next`](Self::next) fails if the server refuses it.
+    pub(crate) fn subscribe(&mut self, filter: &str, qos: QoS) -> Result<(), Problem> {
+        let options = SubscriptionOptions::from_qos(qos);
+        let mut bytes = Vec::new();
+        SubscribeRequests::write([FilterRequest { filter, options }], Version::V5, &mut bytes);
+        let subscribe = Packet::Subscribe(Subscribe {
+            packet_id: self.next_id,
+            subscription_id: None,
+            user_properties: UserProperties::default(),
+            requests: SubscribeRequests::from_encoded(&bytes),
+        });
+        self.queue_within_limit(&subscribe)?;
+        self.await_response(filter);
+        Ok(())
+    }
+
+    pub(crate) fn acknowledge(&mut self, message: &Message) {
+        let Some(id) = message.packet_id else {
+            return;
+        };
+        if message.qos == QoS::ExactlyOnce {
+            self.unreleased.insert(id);
+            self.queue(&Packet::PubRec(success(id)));
+        } else {
+            self.queue(&Packet::PubAck(success(id)));
+        }
+    }
+
+    /// Runs until a message arrives, or returns `None` after any other progress, which may have
+    /// changed [`is_idle`](Self::is_idle) and [`can_publish`](Self::can_publish). Cancel safe.
+    pub(crate) async fn next(&mut self) -> Result<Option<Message>, Problem> {
+        loop {
+            if let Some((first_byte, body)) = self.take_frame()? {
+                let body = &body[..];
+                let packet = decode(Version::V5, Frame { first_byte, body }).map_err(invalid)?;
+                return self.handle(packet);
+            }
+            let deadline = self.check_timers()?;
+            let was_accepted = self.state != State::Connecting;
+            // A server that sends without reading must not make the acknowledgements pile up.
+            let may_read = self.output.len() < MAX_PACKET_BYTES;
+            self.input.reserve(READ_BYTES);
+            tokio::select! {
+                result = flush(&mut self.writer, &mut self.output), if self.unflushed => {
+                    result.map_err(|error| lost(error, was_accepted))?;
+                    self.unflushed = false;
+                    return Ok(None);
+                }
+                result = self.reader.read_buf(&mut self.input), if may_read => match result {
+                    Ok(0) => return Err(lost("closed by the server", was_accepted)),
+                    Ok(_) => self.is_silent = false,
+                    Err(error) => return Err(lost(error, was_accepted)),
+                },
+                () = sleep_until(deadline) => {}
+            }
+        }
+    }
+
+    /// Briefly waits for the open flows, then disconnects normally. Messages that arrive meanwhile
+    /// stay unacknowledged, so that a persistent session keeps them.
+    pub(crate) async fn close(mut self) -> Result<(), Problem> {
+        let settled = timeout(CLOSE_TIMEOUT, self.settle()).await;
+        settled.unwrap_or(Ok(()))?;
+        self.queue(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+        self.state = State::Closing;
+        // Let the server close first: closing a socket with unread input discards unsent output.
+        // This also reveals a DISCONNECT in response to a QoS 0 message.
+        let ended = timeout(CLOSE_TIMEOUT, self.drain()).await;
+        match ended {
+            Ok(problem) if self.state == State::Disconnected => Err(problem),
+            _ => Ok(()),
+        }
+    }
+
+    async fn settle(&mut self) -> Result<(), Problem> {
+        while !self.is_idle() {
+            self.next().await?;
+        }
+        Ok(())
+    }
+
+    async fn drain(&mut self) -> Problem {
+        loop {
+            if let Err(problem) = self.next().await {
+                return problem;
+            }
+        }
+    }
+
+    fn queue(&mut self, packet: &Packet<'_>) {
+        if self.state != State::Closing {
+            encode(Version::V5, packet, &mut self.output);
+            self.unflushed = true;
+        }
+    }
+
+    fn queue_within_limit(&mut self, packet: &Packet<'_>) -> Result<(), Problem> {
+        let limit = self.limits.packet_bytes;
+        encode_within(Version::V5, packet, limit, &mut self.output).map_err(|error| {
+            Problem::usage(error).with_hint("send less, or raise mqtt.max_packet_size on the node")
+        })?;
+        self.unflushed = true;
+        Ok(())
+    }
+
+    /// Records that the request just queued has used `next_id`.
+    fn await_response(&mut self, topic: &str) {
+        if self.pending.is_empty() {
+            self.response_deadline = Instant::now() + RESPONSE_TIMEOUT;
+        }
+        self.pending.insert(self.next_id, topic.to_owned());
+        self.next_id = self.next_id.next();
+    }
+
+    /// Sends a PINGREQ if one is due, and returns when to check again.
+    fn check_timers(&mut self) -> Result<Instant, Problem> {
+        let now = Instant::now();
+        if now >= self.next_ping {
+            if self.is_silent {
+                return Err(timed_out("a PINGRESP"));
+            }
+            self.queue(&Packet::PingReq);
+            self.is_silent = true;
+            self.next_ping = now + self.keep_alive;
+        }
+        if self.pending.is_empty() {
+            Ok(self.next_ping)
+        } else if now < self.response_deadline {
+            Ok(self.next_ping.min(self.response_deadline))
+        } else {
+            Err(timed_out("an acknowledgement"))
+        }
+    }
+
+    /// Removes the first complete packet from the input, and returns its first byte and its body.
+    fn take_frame(&mut self) -> Result<Option<(u8, Bytes)>, Problem> {
+        let first = split(&self.input, MAX_PACKET_BYTES).map_err(invalid)?;
+        let Split::Complete { frame, len } = first else {
+            return Ok(None);
+        };
+        let (first_byte, body_bytes) = (frame.first_byte, frame.body.len());
+        self.input.advance(len - body_bytes);
+        Ok(Some((first_byte, self.input.split_to(body_bytes).freeze())))
+    }
+
+    fn handle(&mut self, packet: Packet<'_>) -> Result<Option<Message>, Problem> {
+        const MESSAGE: &str = "message to";
+        match (self.state == State::Connecting, packet) {
+            (true, Packet::ConnAck(connack)) => self.accept(&connack)?,
+            (false, Packet::Publish(publish)) => return Ok(self.receive(&publish)),
+            (false, Packet::PubRec(ack)) if !ack.reason.is_error() => {
+                self.queue(&Packet::PubRel(success(ack.packet_id)));
+            }
+            (false, Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubComp(ack)) => {
+                self.complete(ack.packet_id, MESSAGE, ack.reason, ack.diagnostics)?;
+            }
+            (false, Packet::PubRel(ack)) => {
+                self.unreleased.remove(&ack.packet_id);
+                self.queue(&Packet::PubComp(success(ack.packet_id)));
+            }
+            (false, Packet::SubAck(ack)) => {
+                let reason = ack.reasons.iter().next();
+                let reason = reason.unwrap_or(ReasonCode::UnspecifiedError);
+                self.complete(ack.packet_id, "subscription to", reason, ack.diagnostics)?;
+            }
+            (false, Packet::PingResp) => {}
+            (_, Packet::Disconnect(disconnect)) => {
+                self.state = State::Disconnected;
+                let what = "closed the connection";
+                return Err(refused(what, disconnect.reason, disconnect.diagnostics));
+            }
+            (_, other) => return Err(invalid(format!("unexpected {}", other.name()))),
+        }
+        Ok(None)
+    }
+
+    fn accept(&mut self, connack: &ConnAck<'_>) -> Result<(), Problem> {
+        if connack.reason.is_error() {
+            let what = "refused the connection";
+            return Err(refused(what, connack.reason, connack.diagnostics));
+        }
+        let server = &connack.capabilities;
+        let pending = server.receive_maximum.map_or(u16::MAX, NonZeroU16::get);
+        let packet_bytes = server.maximum_packet_size.map_or(u32::MAX, NonZeroU32::get);
+        self.limits = ServerLimits {
+            pending: MAX_PENDING.min(usize::from(pending)),
+            packet_bytes: MAX_PACKET_BYTES.min(packet_bytes as usize),
+            qos: server.maximum_qos,
+            retain: server.retain_available,
+        };
+        if let Some(seconds @ 1..) = server.server_keep_alive_s {
+            self.keep_alive = Duration::from_secs(seconds.into());
+        }
+        self.next_ping = Instant::now() + self.keep_alive;
+        self.state = State::Connected;
+        Ok(())
+    }
+
+    /// Ends the flow of a request. `noun` precedes its topic in the error for a refusal.
+    fn complete(
+        &mut self,
+        id: PacketId,
+        noun: &str,
+        reason: ReasonCode,
+        diagnostics: Diagnostics<'_>,
+    ) -> Result<(), Problem> {
+        self.response_deadline = Instant::now() + RESPONSE_TIMEOUT;
+        match self.pending.remove(&id) {
+            Some(topic) if reason.is_error() => {
+                let what = format!("refused the {noun} {topic}");
+                Err(refused(&what, reason, diagnostics))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn receive(&mut self, publish: &Publish<'_>) -> Option<Message> {
+        if let Some(id) = publish.packet_id.filter(|id| self.unreleased.contains(id)) {
+            // A retransmission of a QoS 2 message that has been delivered.
+            self.queue(&Packet::PubRec(success(id)));
+            return None;
+        }
+        Some(Message {
+            topic: publish.topic.to_owned(),
+            payload: publish.payload.to_vec(),
+            qos: publish.qos,
+            retain: publish.retain,
+            properties: to_owned_properties(&publish.properties),
+            packet_id: publish.packet_id,
+        })
+    }
+}
+
+fn success(id: PacketId) -> Acknowledgement<'static> {
+    Acknowledgement::new(id, ReasonCode::Success)
+}
+
+/// Cancel safe: `output` keeps what has not been written.
+async fn flush(writer: &mut WriteHalf<Box<dyn Stream>>, output: &mut Vec<u8>) -> io::Result<()> {
+    while !output.is_empty() {
+        let written = writer.write(output.as_slice()).await?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        output.drain(..written);
+    }
+    writer.flush().await
+}
+
+fn to_owned_properties(properties: &PublishProperties<'_>) -> MessageProperties {
+    let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let user_properties = properties.user_properties.iter();
+    let user_properties = user_properties.map(|(name, value)| UserProperty {
+        name: name.to_owned(),
+        value: value.to_owned(),
+    });
+    MessageProperties {
+        payload_format_indicator: properties.payload_is_utf8.map(u8::from),
+        message_expiry_interval: properties.expiry_s,
+        content_type: properties.content_type.map(str::to_owned),
+        response_topic: properties.response_topic.map(str::to_owned),
+        correlation_data: properties.correlation_data.map(lossy),
+        user_properties: user_properties.collect(),
+    }
+}

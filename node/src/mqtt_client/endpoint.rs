@@ -1,0 +1,103 @@
+//! The address of an MQTT server, and the TCP or TLS stream to it.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_admin::api::{Code, Problem};
+use rustls::crypto::ring::default_provider;
+use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::pem::{self, PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Endpoint {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}:{}", self.host, self.port)
+    }
+}
+
+impl Endpoint {
+    pub(super) async fn open(&self) -> Result<Box<dyn Stream>, Problem> {
+        let host = self.host.trim_matches(['[', ']']);
+        let stream = TcpStream::connect((host, self.port)).await;
+        let stream = stream.map_err(|error| {
+            let error = format!("cannot connect to {self}: {error}");
+            Problem::new(Code::Unavailable, error)
+                .with_hint("check --host and --port, and that the node is running")
+        })?;
+        // Best effort: this only lowers the latency.
+        let _ = stream.set_nodelay(true);
+        let Some(config) = &self.tls else {
+            return Ok(Box::new(stream));
+        };
+        let name = ServerName::try_from(host.to_owned()).map_err(Problem::usage)?;
+        let connector = TlsConnector::from(Arc::clone(config));
+        let stream = connector.connect(name, stream).await.map_err(|error| {
+            let error = format!("TLS handshake with {self} failed: {error}");
+            Problem::new(Code::Unavailable, error).with_hint(
+                "check that the port is a TLS listener, that its certificate names this host, and \
+                 that --ca is its CA",
+            )
+        })?;
+        Ok(Box::new(stream))
+    }
+}
+
+/// Trusts the certificates in `ca`, or the system's roots if it is `None`. `identity` holds the
+/// paths of a client certificate and its private key.
+pub(crate) fn tls_config(
+    ca: Option<&Path>,
+    identity: Option<(&Path, &Path)>,
+) -> Result<Arc<ClientConfig>, Problem> {
+    let unusable = |error: rustls::Error| Problem::usage(format!("cannot set up TLS: {error}"));
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(match ca {
+        Some(ca) => read_certificates(ca)?,
+        None => rustls_native_certs::load_native_certs().certs,
+    });
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(unusable)?
+        .with_root_certificates(roots);
+    let Some((cert, key)) = identity else {
+        return Ok(Arc::new(builder.with_no_client_auth()));
+    };
+    let private_key = PrivateKeyDer::from_pem_file(key);
+    let private_key = private_key.map_err(|error| unreadable(&error, key, "private key"))?;
+    let config = builder.with_client_auth_cert(read_certificates(cert)?, private_key);
+    config.map(Arc::new).map_err(unusable)
+}
+
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Problem> {
+    let certificates: Result<Vec<_>, pem::Error> =
+        CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    let error = match certificates {
+        Ok(certificates) if !certificates.is_empty() => return Ok(certificates),
+        Ok(_) => pem::Error::NoItemsFound,
+        Err(error) => error,
+    };
+    Err(unreadable(&error, path, "certificate"))
+}
+
+/// Omits the parser's error, which may quote a line of a private key.
+fn unreadable(error: &pem::Error, path: &Path, expected: &str) -> Problem {
+    let path = path.display();
+    Problem::usage(match error {
+        pem::Error::Io(error) => format!("cannot read {path}: {error}"),
+        _ => format!("{path} contains no valid {expected} in PEM format"),
+    })
+}

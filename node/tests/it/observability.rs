@@ -1,0 +1,258 @@
+//! Tests that any node shows what the whole cluster is doing, also after nodes have died.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use quorate_admin::PageRequest;
+use quorate_admin::api::{
+    ClientFilter, NodeState, PayloadEncoding, PublishRequest, SubscriberQuery, TraceEvent,
+    TraceRequest,
+};
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::Connect;
+use quorate_mqtt::version::Version;
+use serde_json::Value;
+
+use crate::support::assertions::{EXIT_USAGE, assert_contains};
+use crate::support::client::{Client, connect_v5, message};
+use crate::support::cluster::Cluster;
+use crate::support::load::LargeClusterPermit;
+use crate::support::mqtt::{connect_with, receive_payload, retained_message, subscribed};
+use crate::support::node::Node;
+use crate::support::wait::{WAIT_TIMEOUT, block_on_timeout, ensure, wait_for_value, wait_until};
+
+const PAGE: PageRequest = PageRequest {
+    from: None,
+    limit: 100,
+};
+
+#[test]
+fn any_node_observes_the_whole_cluster() {
+    let _permit = LargeClusterPermit::acquire();
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), 3, 3);
+    trace_covers_all_nodes(&cluster);
+    retained_commands_work_on_any_node(&cluster);
+    core_publishes_through_a_replicant(&cluster);
+    lists_cover_all_nodes(&cluster);
+    nodes_report_their_state(&cluster);
+    clients_of_dead_nodes_are_reported(&mut cluster);
+}
+
+#[track_caller]
+fn call<T, E: Debug>(request: impl Future<Output = Result<T, E>>) -> T {
+    block_on_timeout(WAIT_TIMEOUT, request).unwrap().unwrap()
+}
+
+/// A core, which has no broker, and the replicant that most scenarios connect no client to.
+fn observers(cluster: &Cluster) -> [&Node; 2] {
+    [&cluster.cores[0], &cluster.replicants[2]]
+}
+
+fn persistent(id: &str) -> Connect<'_> {
+    Connect {
+        clean_start: false,
+        session_expiry_s: Some(600),
+        ..Connect::new(Version::V5, id)
+    }
+}
+
+fn trace_covers_all_nodes(cluster: &Cluster) {
+    let _subscriber = subscribed(cluster.address(1), "trace-to", "traced/#");
+    let mut publisher = connect_v5(cluster.address(0), "trace-from");
+    let publish = message("traced/a", QoS::AtLeastOnce, b"x");
+    let [core, replicant] = observers(cluster).map(Node::admin_client);
+    let mut request = TraceRequest {
+        topic: Some("traced/#".to_owned()),
+        ..TraceRequest::default()
+    };
+    let started = call(core.poll_trace(&request));
+    request.cursor = Some(started.cursor);
+    publisher.publish(&publish);
+    // Another node continues the trace.
+    wait_until("both ends of the delivery are traced", || {
+        let events = call(replicant.poll_trace(&request)).events;
+        let has = |kind: &str, index: usize| {
+            let node = &cluster.replicants[index].name;
+            let mut events = events.iter();
+            events.any(|event| event.kind == kind && event.node == *node)
+        };
+        ensure(has("received", 0) && has("sent", 1), &events)
+    });
+    call(replicant.stop_trace(&started.id));
+
+    for node in observers(cluster) {
+        let trace = node.spawn_cli("trace --client trace-from --messages --count 1 --json");
+        wait_until("the command has printed an event", || {
+            publisher.publish(&publish);
+            ensure(trace.is_finished(), "it is still running")
+        });
+        let output = trace.join().unwrap();
+        let event: TraceEvent = serde_json::from_str(output.expect_success()).unwrap();
+        assert_eq!(event.node, cluster.replicants[0].name);
+        assert_eq!(event.payload.unwrap().data, "x");
+    }
+}
+
+fn retained_commands_work_on_any_node(cluster: &Cluster) {
+    let mut publisher = connect_v5(cluster.address(0), "retainer");
+    publisher.publish(&retained_message("other", b"x"));
+    for node in observers(cluster) {
+        for topic in ["plant/a", "plant/b"] {
+            publisher.publish(&retained_message(topic, b"warm"));
+        }
+        wait_until("the messages are listed", || {
+            let list = node.cli("retained list plant/#").stdout;
+            ensure(list.contains("plant/b") && !list.contains("other"), &list)
+        });
+        assert_contains(node.cli("retained show plant/a").expect_success(), "warm");
+        let output = node.cli("retained delete plant/# --yes");
+        assert_contains(output.expect_success(), "deleted 2");
+        node.cli("retained show plant/a").expect_failure(EXIT_USAGE);
+        node.cli("retained show other").expect_success();
+    }
+}
+
+fn core_publishes_through_a_replicant(cluster: &Cluster) {
+    let mut subscriber = subscribed(cluster.address(1), "http-to", "http");
+    let request = PublishRequest {
+        topic: "http".to_owned(),
+        payload: "AP8=".to_owned(),
+        payload_encoding: PayloadEncoding::Base64,
+        qos: 1,
+        ..PublishRequest::default()
+    };
+    let published = call(cluster.cores[0].admin_client().publish(&request));
+    assert!(published.has_subscribers);
+    subscriber.expect_and_ack("http", &[0, 255]);
+}
+
+fn lists_cover_all_nodes(cluster: &Cluster) {
+    let _members = [0, 1].map(|index| {
+        let id = format!("worker-{index}");
+        subscribed(cluster.address(index), &id, "$share/g/jobs/#")
+    });
+    let mut offline = connect_with(cluster.address(0), &persistent("archive"));
+    offline.subscribe_to("jobs/+", QoS::AtLeastOnce);
+    offline.disconnect();
+
+    let query = SubscriberQuery {
+        topic: Some("jobs/a".to_owned()),
+        ..SubscriberQuery::default()
+    };
+    let filter = ClientFilter {
+        search: Some("WORKER".to_owned()),
+        node: Some(cluster.replicants[1].name.clone()),
+        connected: Some(true),
+    };
+    for api in observers(cluster).map(Node::admin_client) {
+        let expected = ["archive false", "worker-0 true", "worker-1 true"];
+        wait_for_value("the subscribers", expected.join(", "), || {
+            let found = call(api.list_subscribers(&query)).subscribers.into_iter();
+            let found = found.map(|found| format!("{} {}", found.client, found.connected));
+            found.collect::<Vec<_>>().join(", ")
+        });
+        wait_for_value("the nodes and members of the group", Some((2, 2)), || {
+            let group = call(api.list_groups(Some("jobs"), &PAGE)).groups.pop();
+            group.map(|group| (group.nodes.len(), group.members))
+        });
+        wait_until("the search finds one client", || {
+            let page = call(api.find_clients(&filter, &PAGE));
+            ensure(page.total == 1 && page.clients[0].id == "worker-1", &page)
+        });
+        let sessions = call(api.find_sessions(Some("chiv"), &PAGE));
+        assert_eq!(sessions.total, 1);
+        let disconnects = call(api.list_disconnects(Some("archive"), 10)).disconnects;
+        assert_eq!(disconnects.len(), 1);
+        assert_eq!(disconnects[0].reason, "normal");
+        assert_eq!(disconnects[0].node, cluster.replicants[0].name);
+    }
+}
+
+fn nodes_report_their_state(cluster: &Cluster) {
+    let mut monitor = subscribed(cluster.address(0), "monitor", "$SYS/broker/uptime");
+    let uptime = String::from_utf8(receive_payload(&mut monitor)).unwrap();
+    let seconds = uptime.strip_suffix(" seconds").map(str::parse::<u64>);
+    assert!(matches!(seconds, Some(Ok(_))), "{uptime}");
+
+    let target = &cluster.replicants[0];
+    let mut settings = target.settings.iter();
+    let token = settings.find_map(|setting| setting.strip_prefix("node.token="));
+    for api in observers(cluster).map(Node::admin_client) {
+        let config = call(api.config(Some(&target.name)));
+        assert_eq!(config.node, target.name);
+        assert!(!format!("{config:?}").contains(token.unwrap()));
+        let mut entries = config.entries.iter();
+        let entry = entries.find(|entry| entry.key == "node.token").unwrap();
+        assert_contains(&entry.origin, "--set");
+
+        wait_for_value("the sampled nodes and clients", Some((6, 1)), || {
+            let latest = call(api.stats(0)).samples.pop();
+            latest.map(|sample| (sample.nodes, sample.clients))
+        });
+        wait_until("every replicant follows a core", || {
+            let topology = call(api.topology());
+            let following = topology.nodes.iter().filter(|node| {
+                let follows = node.details.as_ref().and_then(|node| node.follows.as_ref());
+                node.state == NodeState::Ready && follows.is_some()
+            });
+            let shards = &topology.shards;
+            let is_led = !shards.is_empty() && shards.iter().all(|shard| shard.leader.is_some());
+            let is_complete = following.count() == 3 && topology.quorum.alive == 3;
+            ensure(is_led && is_complete && !topology.stale, &topology)
+        });
+    }
+}
+
+/// The client, epoch, reason (or `connected`) and node of each event. Duplicates are allowed.
+type Events = BTreeSet<(String, u64, String, String)>;
+
+fn receive_events(watcher: &mut Client, events: &mut Events, total: usize) {
+    while events.len() < total {
+        let event: Value = serde_json::from_slice(&receive_payload(watcher)).unwrap();
+        let text = |name: &str| event[name].as_str().map(str::to_owned);
+        let client = text("clientid").unwrap();
+        if client.starts_with("device") {
+            let reason = text("reason").unwrap_or_else(|| "connected".to_owned());
+            let epoch = event["epoch"].as_u64().unwrap();
+            events.insert((client, epoch, reason, text("node").unwrap()));
+        }
+    }
+}
+
+fn clients_of_dead_nodes_are_reported(cluster: &mut Cluster) {
+    let device = |index: usize, address| connect_v5(address, &format!("device{index}"));
+    let (survivor, mut events) = (cluster.address(2), Events::new());
+    let mut watcher = connect_with(survivor, &persistent("watcher"));
+    watcher.subscribe_to("$SYS/brokers/+/clients/+/+", QoS::AtLeastOnce);
+    let _devices = [0, 1].map(|index| device(index, cluster.address(index)));
+    receive_events(&mut watcher, &mut events, 2);
+    watcher.disconnect();
+
+    cluster.replicants[..2].iter_mut().for_each(Node::kill);
+    let name = |index: usize| cluster.replicants[index].name.clone();
+    let api = cluster.replicants[2].admin_client();
+    wait_for_value("the nodes that are down", vec![name(0), name(1)], || {
+        let alarms = call(api.alarms()).into_iter();
+        let down = alarms.filter(|alarm| alarm.name == "node_down");
+        down.filter_map(|alarm| alarm.node).collect()
+    });
+    let _reconnected = [0, 1].map(|index| device(index, survivor));
+    let mut watcher = connect_with(survivor, &persistent("watcher"));
+    receive_events(&mut watcher, &mut events, 6);
+
+    let events = Vec::from_iter(events);
+    for (index, events) in events.chunks(3).enumerate() {
+        let event = |epoch: u64, reason: &str, node: usize| {
+            let client = format!("device{index}");
+            (client, epoch, reason.to_owned(), name(node))
+        };
+        let (old, new) = (events[0].1, events[2].1);
+        let expected = [
+            event(old, "connected", index),
+            event(old, "node_down", index),
+            event(new, "connected", 2),
+        ];
+        assert_eq!(events, expected);
+    }
+}

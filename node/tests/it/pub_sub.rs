@@ -1,0 +1,109 @@
+//! Tests `quorate pub`, `sub` and `retained` against a real node.
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::assertions::{
+    EXIT_NOT_ALLOWED, EXIT_TRY_AGAIN, EXIT_UNAVAILABLE, EXIT_USAGE, assert_contains, assert_refused,
+};
+use crate::support::ca::TestCa;
+use crate::support::command::{CommandOutput, quorate, run, run_to_exit, words};
+use crate::support::node::Node;
+use crate::support::ports::free_port;
+use crate::support::wait::{ensure, wait_until};
+
+fn start_node(settings: Vec<String>) -> (TempDir, Node) {
+    let base_dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(base_dir.path(), "solo", settings);
+    (base_dir, node)
+}
+
+/// Runs `pub` or `sub` against the node's MQTT listener, with `input` on stdin.
+fn mqtt(node: &Node, line: &str, input: &str) -> CommandOutput {
+    let line = format!("{line} --port {}", node.mqtt_address().port());
+    run_to_exit(quorate(&words(&line)), input)
+}
+
+#[test]
+fn messages_arrive_in_order_at_every_qos() {
+    let (_base_dir, node) = start_node(Vec::new());
+    let port = node.mqtt_address().port();
+    let lines: String = (0..200).map(|number| format!("{number}\n")).collect();
+    for qos in 0..=2 {
+        let subscriber = node.spawn_cli(&format!("sub -p {port} -q {qos} -C 200 -W 60 q{qos}/#"));
+        wait_until("the subscriber has a route", || {
+            let routes = node.cli(&format!("route match q{qos}/a")).stdout;
+            ensure(routes.contains("/#"), &routes)
+        });
+        let publish = format!("pub -t q{qos}/a -q {qos} --lines");
+        mqtt(&node, &publish, &lines).expect_quiet_success();
+        assert_eq!(subscriber.join().unwrap().expect_quiet_success(), lines);
+    }
+}
+
+#[test]
+fn persistent_session_keeps_the_messages_that_were_not_printed() {
+    let (_base_dir, node) = start_node(Vec::new());
+    let subscribe = "sub -i logger --session-expiry 1h -q 2 -v -W 60 a/#";
+    mqtt(&node, &format!("{subscribe} -E"), "").expect_quiet_success();
+    mqtt(&node, "pub -q 2 -l a/b", "one\ntwo\n").expect_quiet_success();
+    for expected in ["a/b one\n", "a/b two\n"] {
+        let output = mqtt(&node, &format!("{subscribe} -C 1"), "");
+        assert_eq!(output.expect_quiet_success(), expected);
+    }
+}
+
+#[test]
+fn retained_message_is_delivered_listed_and_deleted() {
+    let (_base_dir, node) = start_node(Vec::new());
+    mqtt(&node, "pub -q 1 --retain plant/heat -3.5", "").expect_quiet_success();
+    let output = mqtt(&node, "sub --json -C 1 -W 60 plant/+", "");
+    let message: Value = serde_json::from_str(output.expect_quiet_success()).unwrap();
+    assert_eq!(message["topic"], "plant/heat");
+    assert_eq!(message["payload"], "-3.5");
+    assert_eq!(message["retain"], true);
+
+    for line in ["retained list plant/#", "retained show plant/heat"] {
+        assert_contains(node.cli(line).expect_success(), "-3.5");
+    }
+    let output = node.cli("retained delete plant/# --yes");
+    assert_eq!(output.expect_success(), "deleted 1 retained message\n");
+    mqtt(&node, "sub -C 1 -W 200ms plant/+", "").expect_failure(EXIT_TRY_AGAIN);
+}
+
+#[test]
+fn refusals_are_reported_with_their_reason() {
+    let (_base_dir, node) = start_node(Vec::new());
+    node.cli("acl add deny --action all --topic secret/#")
+        .expect_success();
+    for (line, error) in [
+        ("pub -q 1 secret/a x", "the message to secret/a"),
+        ("pub -q 2 secret/a x", "the message to secret/a"),
+        ("sub -W 60 secret/#", "the subscription to secret/#"),
+    ] {
+        let parts = [error, "not authorized"];
+        assert_refused(&mqtt(&node, line, ""), EXIT_NOT_ALLOWED, &parts, "acl");
+    }
+    node.cli("ban add client:mallory").expect_success();
+    let output = mqtt(&node, "pub -i mallory a x", "");
+    assert_refused(&output, EXIT_NOT_ALLOWED, &["refused the connection"], "");
+    assert_refused(&mqtt(&node, "pub a/# x", ""), EXIT_USAGE, &["wildcard"], "");
+    let output = run(&words("pub --port 1 a x"));
+    assert_refused(&output, EXIT_UNAVAILABLE, &["cannot connect"], "--port");
+}
+
+#[test]
+fn tls_verifies_the_server() {
+    let (ca, port) = (TestCa::generate(), free_port());
+    let mut settings = ca.listener_settings("tls.default").to_vec();
+    settings.push(format!("listeners.tls.default.bind=127.0.0.1:{port}"));
+    let (_base_dir, _node) = start_node(settings);
+    let publish = |ca: &TestCa| {
+        let mut command = quorate(&words(&format!("pub -p {port} -q 1 a x --ca")));
+        command.arg(ca.file_path("ca.pem"));
+        run_to_exit(command, "")
+    };
+    publish(&ca).expect_quiet_success();
+    let output = publish(&TestCa::generate());
+    assert_refused(&output, EXIT_UNAVAILABLE, &["TLS handshake"], "--ca");
+}
