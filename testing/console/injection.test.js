@@ -1,0 +1,173 @@
+// Hostile client IDs, user names, topics, payloads and reasons. Each must be shown as the text
+// that it is, and must survive links and API paths. Markup that took effect would also fail a test
+// by opening a dialog, requesting another origin or violating the content security policy.
+const assert = require('node:assert/strict');
+const { PERSISTENT } = require('./support/cluster');
+const { suite } = require('./support/suite');
+const { waitUntil } = require('./support/wait');
+
+const hostile = (label) => `${label}"'><img src=x onerror=alert(1)>&amp;?id=%2e`;
+const CLIENT = `${hostile('client')}/../#key=x`;
+const USER = hostile('user');
+const GROUP = hostile('group');
+const TOPIC = `${hostile('topic')}/<script>alert(2)</script>`;
+const PAYLOAD = `${hostile('payload')}<iframe src=//example.invalid>`;
+const REASON = hostile('reason');
+const PROPERTY = hostile('property');
+
+const { cluster, test } = suite({
+  async prepare(cluster) {
+    await cluster.post('users', { name: USER, password: 'secret', superuser: true });
+  },
+});
+
+const connect = (id, options) =>
+  cluster.connect(id, { username: USER, password: 'secret', ...options });
+
+/** Waits until `scope` shows all of `texts`, and checks that none has become an element. */
+async function showsAsText(tab, texts, scope) {
+  for (const text of texts) await tab.sees(text, scope);
+  assert.equal(await tab.page.locator('[onerror], iframe, body script').count(), 0);
+}
+
+/** Checks the dialog that a button opens, and closes it. */
+async function dialogShowsAsText(tab, button, texts) {
+  await button.click();
+  await showsAsText(tab, texts, tab.dialog);
+  await tab.button('Close').click();
+}
+
+test('the content security policy refuses markup and inline scripts', async (tab) => {
+  const response = await tab.page.goto(cluster.url);
+  assert.match(response.headers()['content-security-policy'], /default-src 'none'/);
+  const inject = () => (document.body.innerHTML = '<img src=x onerror=alert(1)>');
+  await assert.rejects(tab.page.evaluate(inject), /TrustedHTML/);
+  // This also shows that a violation would fail any other test.
+  await waitUntil(() => tab.problems.some((problem) => problem.startsWith('CSP violation')));
+  tab.problems.length = 0;
+});
+
+test('pages about clients and subscriptions', async (tab) => {
+  await (await connect(CLIENT)).endAsync();
+  const client = await connect(CLIENT, PERSISTENT);
+  await client.subscribeAsync([TOPIC, `$share/${GROUP}/${TOPIC}/shared`], { qos: 1 });
+  client.handleMessage = () => {};
+  await cluster.post('publish', { topic: TOPIC, payload: PAYLOAD, qos: 1 });
+
+  await tab.logIn();
+  for (const [title, texts] of Object.entries({
+    Sessions: [CLIENT, GROUP],
+    Disconnects: [CLIENT],
+    'Shared groups': [GROUP, TOPIC],
+    Routes: [TOPIC],
+  })) {
+    await tab.visit(title);
+    await showsAsText(tab, texts);
+  }
+  await tab.link(TOPIC).click();
+  await showsAsText(tab, [CLIENT, TOPIC], tab.rows('Subscribers'));
+
+  await tab.visit('Clients');
+  await tab.fill(tab.main, { Search: CLIENT });
+  await showsAsText(tab, [CLIENT, USER]);
+  await tab.follow(CLIENT);
+  await showsAsText(tab, [USER], tab.region('Connection'));
+  await showsAsText(tab, [TOPIC, GROUP], tab.region('Subscriptions'));
+  await showsAsText(tab, [TOPIC], tab.region('In-flight and queued messages'));
+  await tab.submit(tab.main, { 'Would it receive this topic?': TOPIC }, 'Check');
+  await showsAsText(tab, [TOPIC], tab.region('Diagnosis'));
+  await dialogShowsAsText(tab, tab.button('Kick'), [CLIENT]);
+
+  await tab.complete(tab.button('Ban'), 'Ban', { Reason: REASON });
+  await showsAsText(tab, [REASON], tab.region('Diagnosis'));
+  await tab.visit('Bans');
+  await showsAsText(tab, [CLIENT, REASON]);
+  await dialogShowsAsText(tab, tab.button('Lift'), [CLIENT]);
+  await tab.complete(tab.button('Lift'), 'Lift ban');
+  assert.equal((await cluster.get('bans')).total, 0);
+  await tab.visit('Audit log');
+  await showsAsText(tab, [CLIENT, USER]);
+});
+
+test('pages about messages', async (tab) => {
+  const id = hostile('publisher');
+  const client = await connect(id);
+  const properties = { contentType: PROPERTY, userProperties: { [PROPERTY]: PAYLOAD } };
+  const publish = () => client.publishAsync(TOPIC, PAYLOAD, { qos: 1, retain: true, properties });
+
+  await tab.logIn();
+  await tab.visit('Publish and subscribe');
+  await tab.submit(tab.region('Subscribe'), { 'Topic filter': TOPIC }, 'Subscribe');
+  await tab.sees('Waiting for messages');
+  await publish();
+  await showsAsText(tab, [id, TOPIC, PAYLOAD], tab.rows('Messages'));
+  await dialogShowsAsText(tab, tab.button(PAYLOAD), [id, TOPIC, PAYLOAD]);
+
+  await tab.visit('Clients');
+  await tab.follow(id);
+  await tab.link('Trace this client').click();
+  await tab.sees('Waiting for events');
+  await publish();
+  await showsAsText(tab, [id, TOPIC, PAYLOAD], tab.rows('Events'));
+
+  await tab.visit('Retained messages');
+  await showsAsText(tab, [TOPIC, PAYLOAD]);
+  await dialogShowsAsText(tab, tab.button('View'), [TOPIC, PAYLOAD, USER, PROPERTY]);
+  await dialogShowsAsText(tab, tab.button('Delete'), [TOPIC]);
+  await tab.complete(tab.button('Delete'), 'Delete');
+  assert.equal((await cluster.get('retained', { filter: TOPIC })).total, 0);
+});
+
+test('pages about access, and errors that quote their input', async (tab) => {
+  const name = hostile('key');
+  await cluster.post('acl', { permission: 'deny', action: 'all', topic: TOPIC, client: CLIENT });
+  await tab.logIn((await cluster.post('api-keys', { role: 'admin', name })).key);
+  await showsAsText(tab, [name], tab.page.getByRole('banner'));
+  await tab.visit('API keys');
+  await dialogShowsAsText(tab, tab.button('Revoke', tab.rows('API keys', name)), [name]);
+
+  await tab.visit('Rules');
+  await showsAsText(tab, [TOPIC, CLIENT], tab.rows('Rules'));
+  await tab.submit(tab.region('Rule tester'), { Topic: TOPIC, 'Client ID': CLIENT }, 'Test');
+  await showsAsText(tab, [TOPIC], tab.region('Rule tester'));
+  await dialogShowsAsText(tab, tab.button('Remove'), [TOPIC]);
+
+  await tab.visit('Users');
+  await dialogShowsAsText(tab, tab.button('Remove', tab.rows('Users', USER)), [USER]);
+  await tab.button('Add user').click();
+  await tab.submit(tab.dialog, { Name: USER, Password: 'x' }, 'Add');
+  await showsAsText(tab, ['<img src=x onerror=alert(1)>'], tab.dialog.getByRole('alert'));
+});
+
+test('parameters of a crafted link', async (tab) => {
+  await tab.logIn();
+  for (const page of ['client?id', 'node?name']) {
+    await tab.page.goto(`${cluster.url}/#/${page}=${encodeURIComponent(hostile(page))}`);
+    await showsAsText(tab, [hostile(page)]);
+    await tab.loaded();
+  }
+});
+
+test('the client IDs . and .. can be opened and kicked', async (tab) => {
+  await tab.logIn();
+  for (const id of ['.', '..']) {
+    const client = await connect(id, PERSISTENT);
+    await tab.visit('Clients');
+    await tab.follow(id);
+    await tab.sees('Persistent', tab.region('Session'));
+    await tab.complete(tab.button('Kick'), 'Kick');
+    await waitUntil(() => !client.connected);
+  }
+});
+
+test('long and right-to-left text cannot disturb the layout', async (tab) => {
+  await connect(`long-\u202e${'W'.repeat(200)}`);
+  await tab.logIn();
+  await tab.visit('Clients');
+  await tab.seesRow('Clients', 'long-');
+  assert.doesNotMatch(await tab.main.innerText(), /\u202e/);
+  await tab.link(/^long-/).click();
+  await tab.region('Connection').waitFor();
+  await tab.page.setViewportSize({ width: 375, height: 740 });
+  await waitUntil(() => tab.fits());
+});

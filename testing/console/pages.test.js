@@ -1,0 +1,180 @@
+// Every page with the data of the demo: accessibility, themes, narrow screens and the keyboard.
+const assert = require('node:assert/strict');
+const { suite } = require('./support/suite');
+const { waitUntil } = require('./support/wait');
+
+const PHONE = { width: 375, height: 740 };
+
+const row =
+  (table, ...texts) =>
+  (tab) =>
+    tab.seesRow(table, ...texts);
+
+/** The pages of the navigation, each with a function that waits until it shows data. */
+const PAGES = {
+  async Overview(tab) {
+    await tab.sees('3 of 3 up');
+    await tab.main.getByRole('radio', { name: '15 min' }).check({ force: true });
+    await tab.main.getByRole('img', { name: 'Message rate over time' }).waitFor();
+  },
+  Topology: row('Nodes', 'Leader'),
+  'Message log': row('Shards', 'Available', 'Leader'),
+  'Membership history': row('Membership history', 'core2@127.0.0.1 joined'),
+  'Join tokens': row('Join tokens', 'core2@'),
+  Clients: row('Clients', 'austin-meter-01'),
+  Sessions: row('Sessions', 'truck-01'),
+  Disconnects: row('Disconnects', 'alert-archive'),
+  Routes: row('Routes', 'fleet/#'),
+  'Shared groups': row('Shared groups', 'ingest', '4 members'),
+  'Retained messages': row('Retained messages', 'fleet/truck-01/config'),
+  async 'Who receives'(tab) {
+    await tab.submit(tab.main, { Topic: 'sites/berlin/meter/01/telemetry' }, 'Find');
+    await tab.seesRow('Subscribers', 'billing');
+  },
+  // A user would lock the demo's anonymous devices out, so this page is empty.
+  Users: (tab) => tab.sees('No users'),
+  async Rules(tab) {
+    await tab.submit(tab.region('Rule tester'), { Topic: 'fleet/truck-01/status' }, 'Test');
+    await tab.sees('Allowed');
+    await tab.sees('No rules');
+  },
+  Bans: row('Bans', 'Stolen'),
+  'API keys': row('API keys', 'quorate dev', 'In use here'),
+  Operators: row('Operators', 'alice'),
+  'Audit log': row('Audit log', 'api-key.create'),
+  async 'Publish and subscribe'(tab) {
+    const filter = { 'Topic filter': 'sites/lyon/meter/01/#' };
+    await tab.submit(tab.region('Subscribe'), filter, 'Subscribe');
+    await tab.seesRow('Messages', 'power_kw');
+  },
+  async 'Live trace'(tab) {
+    await tab.submit(tab.main, { 'Client ID': 'lyon-meter-01' }, 'Start trace');
+    await tab.seesRow('Events', 'PUBACK');
+  },
+  Configuration: row('Configuration', 'mqtt.max_inflight'),
+};
+
+const { cluster, test } = suite({
+  options: ['--demo'],
+  async prepare(cluster) {
+    await cluster.post('bans', { subject: 'client:truck-99', reason: 'Stolen', ttl_s: 3600 });
+    await cluster.post('operators', { name: 'alice', role: 'admin', password: 'secret' });
+  },
+});
+
+async function checkLayout(tab) {
+  await tab.loaded();
+  for (const colorScheme of ['light', 'dark']) {
+    await tab.page.emulateMedia({ colorScheme });
+    await tab.checkAccessibility();
+  }
+  await tab.page.setViewportSize(PHONE);
+  await waitUntil(() => tab.fits());
+}
+
+const hasFocus = (locator) => locator.evaluate((element) => element.matches(':focus'));
+
+async function tabTo(tab, locator) {
+  await waitUntil(async () => {
+    await tab.page.keyboard.press('Tab');
+    return hasFocus(locator);
+  });
+}
+
+test('the navigation has no page that is missing here', async (tab) => {
+  await tab.logIn();
+  const titles = await tab.navigation.getByRole('listitem').allInnerTexts();
+  assert.deepEqual(titles.sort(), Object.keys(PAGES).sort());
+});
+
+for (const [title, showData] of Object.entries(PAGES)) {
+  test(`page: ${title}`, async (tab) => {
+    await tab.logIn();
+    await tab.visit(title);
+    await showData(tab);
+    await checkLayout(tab);
+  });
+}
+
+test('page: a node', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Topology');
+  await tab.link(/^rep2@\S+, Ready/).click();
+  await tab.seesRow('Listeners', cluster.node('rep2').mqtt);
+  await checkLayout(tab);
+});
+
+test('page: a client', async (tab) => {
+  await tab.logIn();
+  await tab.page.goto(`${cluster.url}/#/client?id=billing`);
+  await tab.seesRow('In-flight and queued messages', 'Awaiting PUBACK');
+  await checkLayout(tab);
+});
+
+test('page: login', async (tab) => {
+  await tab.page.goto(cluster.url);
+  await tab.heading('Log in to the console').waitFor();
+  await checkLayout(tab);
+});
+
+test('page: not found', async (tab) => {
+  await tab.logIn();
+  await tab.page.goto(`${cluster.url}/#/nowhere`);
+  await tab.heading('Page not found').waitFor();
+  await checkLayout(tab);
+});
+
+test('a dialog with a form', async (tab) => {
+  await tab.logIn();
+  await tab.visit('Rules');
+  await tab.button('Add rule').click();
+  await checkLayout(tab);
+  const { x, width } = await tab.dialog.boundingBox();
+  assert.ok(x >= 0 && x + width <= PHONE.width);
+});
+
+test('the theme follows the system until it is toggled, and is remembered', async (tab) => {
+  const body = tab.page.locator('body');
+  const colour = () => body.evaluate((element) => getComputedStyle(element).color);
+  await tab.logIn();
+  const light = await colour();
+  await tab.page.emulateMedia({ colorScheme: 'dark' });
+  await waitUntil(async () => (await colour()) !== light);
+  await tab.button('Toggle theme').click();
+  await waitUntil(async () => (await colour()) === light);
+  await tab.page.reload();
+  await tab.heading('Overview').waitFor();
+  await waitUntil(async () => (await colour()) === light);
+});
+
+test('a narrow screen has its navigation in a menu', async (tab) => {
+  await tab.page.setViewportSize(PHONE);
+  await tab.logIn();
+  await tab.navigation.waitFor({ state: 'hidden' });
+  await tab.button('Menu').click();
+  await tab.visit('Bans');
+  await tab.navigation.waitFor({ state: 'hidden' });
+});
+
+test('the navigation and a dialog work with the keyboard alone', async (tab) => {
+  const { keyboard } = tab.page;
+  await tab.logIn();
+  await keyboard.press('Tab');
+  assert.ok(await hasFocus(tab.link('Skip to content', tab.page)));
+  await tabTo(tab, tab.link('Bans', tab.navigation));
+  await keyboard.press('Enter');
+  await waitUntil(() => hasFocus(tab.heading('Bans')));
+
+  await tabTo(tab, tab.button('Add ban'));
+  await keyboard.press('Enter');
+  assert.ok(await hasFocus(tab.dialog.getByLabel('Ban by')));
+  await keyboard.press('Escape');
+  await tab.dialog.waitFor({ state: 'detached' });
+  assert.ok(await hasFocus(tab.button('Add ban')));
+
+  await keyboard.press('Space');
+  await tabTo(tab, tab.dialog.getByLabel('Value'));
+  await keyboard.type('typed-by-hand');
+  await keyboard.press('Enter');
+  await tab.seesRow('Bans', 'typed-by-hand');
+});

@@ -1,0 +1,60 @@
+// Regenerates the documentation's images of the console: node screenshots.js FOLDER
+const assert = require('node:assert/strict');
+const path = require('node:path');
+const { Cluster } = require('./support/cluster');
+const { Tab, launchBrowser } = require('./support/tab');
+const { waitUntil } = require('./support/wait');
+
+/** The shortest time range of the overview's charts. */
+const HISTORY_MS = 5 * 60_000;
+
+async function capture(tab, folder) {
+  async function save(name, colorScheme = 'light') {
+    await tab.loaded();
+    await tab.page.emulateMedia({ colorScheme });
+    await tab.page.mouse.move(0, 0);
+    await tab.page.screenshot({ path: path.join(folder, `${name}.png`), animations: 'disabled' });
+  }
+
+  await tab.logIn();
+  await tab.sees('No active alarms');
+  await save('console-overview');
+
+  await tab.visit('Topology');
+  await save('console-topology', 'dark');
+
+  await tab.visit('Clients');
+  await tab.fill(tab.main, { Search: 'billing' });
+  await tab.follow('billing');
+  await save('console-client');
+
+  await tab.visit('Live trace');
+  const filter = { 'Topic filter': 'sites/berlin/meter/01/telemetry' };
+  await tab.submit(tab.main, filter, 'Start trace');
+  await tab.rows('Events').nth(20).waitFor();
+  await save('console-trace');
+
+  await tab.visit('Retained messages');
+  await save('console-retained');
+  assert.deepEqual(tab.problems, []);
+}
+
+async function main(folder) {
+  if (!folder) throw new Error('usage: node screenshots.js FOLDER');
+  const cluster = new Cluster();
+  await cluster.start('--demo');
+  console.log('Waiting five minutes for the charts to fill.');
+  await waitUntil(
+    async () => {
+      const { samples } = await cluster.get('cluster/stats');
+      return samples.at(-1).time_ms - samples[0].time_ms > HISTORY_MS;
+    },
+    { timeoutMs: 2 * HISTORY_MS, intervalMs: 5_000 },
+  );
+  const browser = await launchBrowser();
+  await capture(await Tab.open(browser, cluster), folder);
+  await browser.close();
+  cluster.stop();
+}
+
+main(process.argv[2]);
