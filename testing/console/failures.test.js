@@ -14,13 +14,13 @@ describe('a killed leader', () => {
     await tab.logIn();
     await tab.sees('No active alarms');
     await tab.visit('Topology');
-    await tab.link(new RegExp(`^${leader}, Leader`)).waitFor();
+    await tab.node(new RegExp(`^${leader}, Leader`)).waitFor();
 
     cluster.kill(leader);
-    await tab.link(new RegExp(`^${leader}, Down`)).waitFor();
+    await tab.node(new RegExp(`^${leader}, Down`)).waitFor();
     await waitUntil(async () => {
       const { leader: successor } = await cluster.get('cluster/topology');
-      return successor !== leader && tab.link(new RegExp(`^${successor}, Leader`)).isVisible();
+      return successor !== leader && tab.node(new RegExp(`^${successor}, Leader`)).isVisible();
     });
     await tab.sees('2 of 3 voters');
     await tab.checkAccessibility();

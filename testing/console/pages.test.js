@@ -99,7 +99,7 @@ for (const [title, showData] of Object.entries(PAGES)) {
 test('page: a node', async (tab) => {
   await tab.logIn();
   await tab.visit('Topology');
-  await tab.link(/^rep2@\S+, Ready/).click();
+  await tab.node(/^rep2@\S+, Ready/).click();
   await tab.seesRow('Listeners', cluster.node('rep2').mqtt);
   await checkLayout(tab);
 });

@@ -14,8 +14,8 @@ test('the link of quorate dev logs in, and the console shows live data', async (
   await tab.checkAccessibility();
 
   await tab.visit('Topology');
-  await tab.link(/^core\d@\S+, Leader/).waitFor();
-  await tab.link(/^rep2@\S+, Ready, follows core\d/).waitFor();
+  await tab.node(/^core\d@\S+, Leader/).waitFor();
+  await tab.node(/^rep2@\S+, Ready, follows core\d/).waitFor();
 
   await tab.visit('Clients');
   await tab.seesRow('Clients', 'austin-climate-01', 'Connected');

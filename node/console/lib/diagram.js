@@ -93,7 +93,6 @@ function nodeBox(box, label) {
     class: `${isChip ? 'chip' : 'full'} ${tone}`,
     href: href('/node', { name: node.name }),
     title: description,
-    'aria-label': description,
     style: position(box),
   };
   const content = isChip ? chipContent(node, label, tone) : cardContent(node, label);

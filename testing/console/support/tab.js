@@ -47,8 +47,12 @@ class Tab {
     });
     page.on('console', (message) => {
       // The browser also logs error responses of the API, which the console handles.
+      // It fetches the icon again for each page, which fails once the node has been killed.
       const { url } = message.location();
-      if (message.type() === 'error' && !isApi(url)) report(`${message.text()} (${url})`);
+      const isIcon = url.endsWith('/favicon.svg') && message.text().includes('CONNECTION_REFUSED');
+      if (message.type() === 'error' && !isApi(url) && !isIcon) {
+        report(`${message.text()} (${url})`);
+      }
     });
     page.on('request', (request) => {
       if (new URL(request.url()).origin !== cluster.url) report(`request to ${request.url()}`);
@@ -91,6 +95,11 @@ class Tab {
 
   link(name, scope = this.main) {
     return scope.getByRole('link', { name, exact: true });
+  }
+
+  /** A node of the topology diagram, by its description. */
+  node(description) {
+    return this.main.getByTitle(description);
   }
 
   button(name, scope = this.page) {
