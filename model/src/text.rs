@@ -39,11 +39,12 @@ pub fn check(text: &str) -> Result<(), TextError> {
 pub fn has_discouraged_characters(text: &str) -> bool {
     // This pass does not short-circuit, so that the compiler can vectorise it.
     let is_unusual = |byte: u8| !matches!(byte, b' '..=b'~');
-    let is_discouraged = |c: char| {
-        c.is_control() || matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe
-    };
     let bytes = text.as_bytes().iter();
     bytes.fold(false, |found, byte| found | is_unusual(*byte)) && text.contains(is_discouraged)
+}
+
+pub(crate) fn is_discouraged(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe
 }
 
 /// Archives an `Arc<str>` as a plain string: `#[rkyv(with = Text)]`.

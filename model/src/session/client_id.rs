@@ -10,6 +10,8 @@ use crate::text::{Text, TextError};
 use crate::topic::filter::TopicFilter;
 use crate::validated_text::validated_text;
 
+const EVENT_PREFIX: &str = "$SYS/events/";
+
 /// An MQTT client ID. It is never empty: if a client sends none, the broker assigns one before
 /// registering the client with the cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
@@ -34,12 +36,12 @@ impl ClientId {
     /// The key of a client's `node_down` event, which is stored in the will table. It differs from
     /// the client's own ID, so that the event neither replaces its will nor delays its next claim.
     pub(crate) fn for_event(client_hash: u64) -> Self {
-        Self(format!("$SYS/{client_hash:016x}").into())
+        Self(format!("{EVENT_PREFIX}{client_hash:016x}").into())
     }
 
     /// Whether the cluster may use this ID for a group or an event, so that clients must not.
     pub fn is_reserved(&self) -> bool {
-        self.0.starts_with("$SYS/") || self.to_group().is_some()
+        self.0.starts_with(EVENT_PREFIX) || self.to_group().is_some()
     }
 
     /// The inverse of `for_group`: the shared filter, if this is a group's ID.

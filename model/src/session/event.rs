@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 
+use crate::text::is_discouraged;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
@@ -112,13 +113,17 @@ pub enum Transition {
 }
 
 impl ClientEvent<'_> {
-    /// The client ID is one topic level, with `/`, `+`, `#` and `%` percent-encoded.
+    /// The client ID is one topic level, with `/`, `+`, `#` and `%` percent-encoded. So are control
+    /// characters and non-characters, because some consumers disconnect when they receive one.
     pub fn topic(&self) -> TopicName {
         let mut topic = format!("$SYS/brokers/{}/clients/", self.node);
         for character in self.clientid.chars().take(MAX_TOPIC_ID_CHARS) {
-            match character {
-                '/' | '+' | '#' | '%' => topic += &format!("%{:02X}", character as u8),
-                _ => topic.push(character),
+            if "/+#%".contains(character) || is_discouraged(character) {
+                for byte in character.encode_utf8(&mut [0; 4]).bytes() {
+                    topic += &format!("%{byte:02X}");
+                }
+            } else {
+                topic.push(character);
             }
         }
         topic += match self.transition {
@@ -163,7 +168,12 @@ mod tests {
         };
         let expected = "$SYS/brokers/a@b/clients/x%2F%2B%23%25é/disconnected";
         assert_eq!(topic("x/+#%é").as_str(), expected);
-        let (filter, longest) = (TopicFilter::new(DISCONNECTED_PATTERN), "/".repeat(65_535));
+        let expected = "$SYS/brokers/a@b/clients/%0A%C2%85%EF%BF%BF/disconnected";
+        assert_eq!(topic("\n\u{85}\u{ffff}").as_str(), expected);
+        let (filter, longest) = (
+            TopicFilter::new(DISCONNECTED_PATTERN),
+            "\u{10ffff}".repeat(16_383),
+        );
         assert!(filter.unwrap().matches(&topic(&longest)));
     }
 

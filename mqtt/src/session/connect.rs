@@ -93,7 +93,7 @@ pub enum ConnectRefusal {
     NoClientId,
     #[error("client ID is longer than {limit} bytes")]
     ClientIdTooLong { limit: usize },
-    #[error("client ID is reserved: it names a shared subscription or starts with $SYS/")]
+    #[error("client ID is reserved: it names a shared subscription or starts with $SYS/events/")]
     ReservedClientId,
     #[error("will QoS exceeds the broker's maximum QoS")]
     WillQoS,
