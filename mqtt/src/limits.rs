@@ -68,7 +68,7 @@ impl Limits {
 
     /// Whether a property of a message has a character that is not allowed.
     #[inline]
-    pub(crate) fn forbids_properties(&self, properties: &PublishProperties<'_>) -> bool {
+    pub fn forbids_properties(&self, properties: &PublishProperties<'_>) -> bool {
         let is_forbidden = |text: &str| self.forbids_text(text);
         let mut pairs = properties.user_properties.iter();
         properties.content_type.is_some_and(is_forbidden)

@@ -176,6 +176,8 @@ impl BrokerAdmin {
             return Err(ReasonCode::NotAuthorized);
         } else if limits.has_too_many_levels(topic) || limits.forbids_text(topic) {
             return Err(ReasonCode::TopicNameInvalid);
+        } else if limits.forbids_properties(properties) {
+            return Err(ReasonCode::MalformedPacket);
         } else if topic.len() + encoded.len() + payload.len() > limits.max_packet_bytes as usize {
             return Err(ReasonCode::PacketTooLarge);
         } else if qos > limits.max_qos {

@@ -9,7 +9,7 @@ use quorate_admin::api::{
     TraceRequest,
 };
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::Connect;
+use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 use serde_json::Value;
 
@@ -54,6 +54,21 @@ fn persistent(id: &str) -> Connect<'_> {
         clean_start: false,
         session_expiry_s: Some(600),
         ..Connect::new(Version::V5, id)
+    }
+}
+
+/// Discards messages that precede the SUBACK. The broker publishes under `$SYS` at any time.
+fn subscribe_to_system_topic(client: &mut Client, filter: &str) {
+    client.send_subscribe(
+        1,
+        &[(filter, SubscriptionOptions::from_qos(QoS::AtLeastOnce))],
+    );
+    loop {
+        match client.receive().packet() {
+            Packet::SubAck(_) => return,
+            Packet::Publish(publish) => client.acknowledge(&publish),
+            other => panic!("expected a SUBACK, got {other:?}"),
+        }
     }
 }
 
@@ -125,6 +140,12 @@ fn core_publishes_through_a_replicant(cluster: &Cluster) {
     let published = call(cluster.cores[0].admin_client().publish(&request));
     assert!(published.has_subscribers);
     subscriber.expect_and_ack("http", &[0, 255]);
+
+    let mut request = request;
+    request.properties.content_type = Some("a\nb".to_owned());
+    let api = cluster.cores[0].admin_client();
+    let refused = block_on_timeout(WAIT_TIMEOUT, api.publish(&request)).unwrap();
+    assert_contains(&format!("{refused:?}"), "control character");
 }
 
 fn lists_cover_all_nodes(cluster: &Cluster) {
@@ -170,7 +191,8 @@ fn lists_cover_all_nodes(cluster: &Cluster) {
 }
 
 fn nodes_report_their_state(cluster: &Cluster) {
-    let mut monitor = subscribed(cluster.address(0), "monitor", "$SYS/broker/uptime");
+    let mut monitor = connect_v5(cluster.address(0), "monitor");
+    subscribe_to_system_topic(&mut monitor, "$SYS/broker/uptime");
     let uptime = String::from_utf8(receive_payload(&mut monitor)).unwrap();
     let seconds = uptime.strip_suffix(" seconds").map(str::parse::<u64>);
     assert!(matches!(seconds, Some(Ok(_))), "{uptime}");
@@ -224,7 +246,7 @@ fn clients_of_dead_nodes_are_reported(cluster: &mut Cluster) {
     let device = |index: usize, address| connect_v5(address, &format!("device{index}"));
     let (survivor, mut events) = (cluster.address(2), Events::new());
     let mut watcher = connect_with(survivor, &persistent("watcher"));
-    watcher.subscribe_to("$SYS/brokers/+/clients/+/+", QoS::AtLeastOnce);
+    subscribe_to_system_topic(&mut watcher, "$SYS/brokers/+/clients/+/+");
     let _devices = [0, 1].map(|index| device(index, cluster.address(index)));
     receive_events(&mut watcher, &mut events, 2);
     watcher.disconnect();

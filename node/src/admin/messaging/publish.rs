@@ -140,6 +140,14 @@ fn refusal(reason: ReasonCode) -> Problem {
             "the node is overloaded, fenced or stopping; use another",
         ),
         ReasonCode::NotAuthorized => (Code::Usage, "only the broker publishes to $SYS"),
+        ReasonCode::TopicNameInvalid => (
+            Code::Usage,
+            "the topic has too many levels, a control character or a non-character",
+        ),
+        ReasonCode::MalformedPacket => (
+            Code::Usage,
+            "a property contains a control character or a non-character",
+        ),
         ReasonCode::QuotaExceeded => (
             Code::Conflict,
             "delete retained messages, or raise the limits in `quotas`",
