@@ -5,6 +5,9 @@ use std::fmt::Display;
 use super::palette::{Palette, Tone};
 use super::text::one_line;
 
+/// A wider cell, such as a very long topic, overflows its column instead of widening every row.
+const MAX_COLUMN_WIDTH: usize = 200;
+
 /// One line of text, with control characters replaced by spaces. An empty cell is shown as `-`.
 #[derive(Debug)]
 pub(crate) struct Cell {
@@ -88,9 +91,13 @@ impl<'a, T> Table<'a, T> {
     pub(crate) fn render(&self, palette: Palette) -> String {
         let mut lines = vec![String::new(); self.items.len() + 1];
         for (align, cells) in &self.columns {
-            let width = cells.iter().map(Cell::width).max().unwrap_or(0);
+            let widths = cells.iter().map(Cell::width);
+            let width = widths
+                .filter(|width| *width <= MAX_COLUMN_WIDTH)
+                .max()
+                .unwrap_or(0);
             for (line, cell) in lines.iter_mut().zip(cells) {
-                let padding = " ".repeat(width - cell.width());
+                let padding = " ".repeat(width.saturating_sub(cell.width()));
                 let painted = palette.paint(cell.tone, &cell.text);
                 line.extend(match align {
                     Align::Left => [painted.as_str(), padding.as_str(), "  "],
@@ -119,6 +126,14 @@ mod tests {
         let plain = Palette { enabled: false };
         let expected = "NAME       N  END\na       1234  x\né long     -  -\n";
         assert_eq!(table.render(plain), expected);
+    }
+
+    #[test]
+    fn very_wide_cell_does_not_widen_other_rows() {
+        let rows = ["a".to_owned(), "b".repeat(60_000)];
+        let table = Table::new(&rows).left("A", |row| row).left("B", |_| "y");
+        let text = table.render(Palette { enabled: false });
+        assert_eq!(text, format!("A  B\na  y\n{}  y\n", rows[1]));
     }
 
     #[test]

@@ -5,12 +5,17 @@ use quorate_admin::api::{Payload, PayloadEncoding};
 /// Number of characters of a payload to show in a table or a trace.
 const PREVIEW_CHARS: usize = 80;
 
+/// Includes the bidirectional controls, which make a terminal reorder the rest of the line.
+fn is_control(ch: char) -> bool {
+    ch.is_control() || matches!(ch, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 /// Replaces control characters with spaces and collapses whitespace. Names and messages come from
 /// other nodes and must not be able to inject terminal escape sequences.
 pub(crate) fn one_line(text: &str) -> String {
     let clean: String = text
         .chars()
-        .map(|ch| if ch.is_control() { ' ' } else { ch })
+        .map(|ch| if is_control(ch) { ' ' } else { ch })
         .collect();
     clean.split_whitespace().collect::<Vec<_>>().join(" ")
 }
@@ -20,7 +25,7 @@ pub(crate) fn escape_controls(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for ch in chunk.valid().chars() {
-            match ch.is_control() && !matches!(ch, '\n' | '\t') {
+            match is_control(ch) && !matches!(ch, '\n' | '\t') {
                 true => text.extend(ch.escape_default()),
                 false => text.push(ch),
             }
@@ -47,6 +52,7 @@ mod tests {
     #[test]
     fn removes_control_characters_and_newlines() {
         assert_eq!(one_line("a\n  b\r\n"), "a b");
+        assert_eq!(one_line("a\u{202e}b"), "a b");
         assert_eq!(one_line("\u{1b}[2Jcore1@h\u{7}"), "[2Jcore1@h");
     }
 

@@ -56,7 +56,7 @@ fn persistent_session_keeps_the_messages_that_were_not_printed() {
 #[test]
 fn retained_message_is_delivered_listed_and_deleted() {
     let (_base_dir, node) = start_node(Vec::new());
-    mqtt(&node, "pub -q 1 --retain plant/heat -3.5", "").expect_quiet_success();
+    mqtt(&node, "pub -h 127.0.0.1 -q 1 -r plant/heat -3.5", "").expect_quiet_success();
     let output = mqtt(&node, "sub --json -C 1 -W 60 plant/+", "");
     let message: Value = serde_json::from_str(output.expect_quiet_success()).unwrap();
     assert_eq!(message["topic"], "plant/heat");
@@ -69,6 +69,26 @@ fn retained_message_is_delivered_listed_and_deleted() {
     let output = node.cli("retained delete plant/# --yes");
     assert_eq!(output.expect_success(), "deleted 1 retained message\n");
     mqtt(&node, "sub -C 1 -W 200ms plant/+", "").expect_failure(EXIT_TRY_AGAIN);
+}
+
+#[test]
+fn retained_topic_that_exceeds_a_url_does_not_stop_paging() {
+    let (_base_dir, node) = start_node(Vec::new());
+    let long = format!("é/{}", "x".repeat(30_000));
+    for topic in ["è", &long] {
+        mqtt(&node, &format!("pub -q 1 -r {topic} x"), "").expect_quiet_success();
+    }
+    let page = |options: &str| -> Value {
+        let output = node.cli(&format!("retained list {options} --json"));
+        serde_json::from_str(output.expect_success()).unwrap()
+    };
+    let second = page(&format!(
+        "--from {}",
+        page("--limit 1")["next"].as_str().unwrap()
+    ));
+    assert_eq!(second["messages"][0]["topic"], long);
+    let output = node.cli(&format!("retained show {long}"));
+    assert_refused(&output, EXIT_USAGE, &["too long"], "wildcard");
 }
 
 #[test]

@@ -274,6 +274,10 @@ impl AdminClient {
     /// Falls back to the HTTP status if the body is something else, such as a proxy's error page.
     fn parse_problem(&self, response: &RawResponse) -> Problem {
         serde_json::from_slice(&response.body).unwrap_or_else(|_| {
+            if response.status == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE {
+                return Problem::usage("the request's URL is too long")
+                    .with_hint("select a very long topic with a wildcard filter instead");
+            }
             let code = Code::from_status(response.status, response.has_retry_after);
             Problem::new(
                 code,

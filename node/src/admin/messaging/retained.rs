@@ -60,6 +60,8 @@ async fn list_retained(
         );
         let (mut topics, total) = list.page((filter.as_ref(), &search), from, limit);
         let next = page.truncate(&mut topics, ToString::to_string);
+        let next = next.zip(topics.last());
+        let next = next.map(|(next, last)| shortest_cursor(last.as_str(), &next).to_owned());
         let preview = |topic| Some(message_info(topic, list.get(topic)?, PREVIEW_BYTES));
         let messages = topics.iter().filter_map(preview).collect();
         Ok(Json(RetainedPage {
@@ -69,6 +71,13 @@ async fn list_retained(
         }))
     })
     .await
+}
+
+/// The shortest prefix of `next` that sorts after `last`. A whole topic may not fit in a URL.
+fn shortest_cursor<'a>(last: &str, next: &'a str) -> &'a str {
+    let mut ends = next.char_indices().map(|(end, _)| end);
+    let end = ends.find(|end| &next[..*end] > last);
+    &next[..end.unwrap_or(next.len())]
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]

@@ -19,10 +19,12 @@ use crate::platform::random_seed;
 const TCP_PORT: u16 = 1883;
 const TLS_PORT: u16 = 8883;
 
+// `-h` is the host, as it is for mosquitto's clients, so only `--help` prints help.
 #[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
 struct ConnectionArgs {
     /// Host name or IP address of the MQTT listener
-    #[arg(long, default_value = "127.0.0.1")]
+    #[arg(short, long, default_value = "127.0.0.1")]
     host: String,
     /// Port of the MQTT listener [default: 1883, or 8883 with TLS]
     #[arg(short, long)]
@@ -53,6 +55,9 @@ struct ConnectionArgs {
     /// PEM file with the private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
+    /// Print help
+    #[arg(long, action = clap::ArgAction::Help)]
+    help: Option<bool>,
 }
 
 impl ConnectionArgs {
