@@ -21,7 +21,8 @@ const JSON: &str = "Content-Type: application/json\r\n";
 async fn requests_without_a_valid_key_are_challenged() {
     let mut server = TestServer::start().await;
     for line in [
-        "GET /",
+        "POST /",
+        "GET /unknown",
         "GET /api/v1/clients",
         "GET /api/v1/openapi.json",
         "GET /livez/../api/v1/clients",

@@ -11,6 +11,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
+use crate::support::load::LargeClusterPermit;
 use crate::support::wait::{ensure, wait_until};
 
 const NODES: usize = 3;
@@ -39,6 +40,7 @@ fn sticky_uses_one_member() {
 /// Checks that each publisher's messages go to a single member, and that `expected_members` members
 /// are used in total. Covers both clean and persistent sessions.
 fn check_strategy(strategy: &str, expected_members: usize) {
+    let _permit = LargeClusterPermit::acquire();
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 1, 0);
     for node in 0..NODES {
