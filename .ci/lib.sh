@@ -18,6 +18,7 @@ unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 TOOLS=$(realpath -m "${CI_TOOLS:-$TARGET_DIR/ci-tools}")
 DEBUG_DIR=$TARGET_DIR/debug
+RELEASE_BINARY=$TARGET_DIR/release/quorate
 # A step sets these Cargo options to make `integration_tests` test another copy of the workspace.
 workspace_options=()
 
@@ -62,6 +63,10 @@ build() {
     cargo test --quiet --locked --workspace --no-run
 }
 
+build_release() {
+    cargo build --quiet --locked --release
+}
+
 # integration_tests OPTION... FILTER...: runs integration tests. Each filter contains `::`
 # and must match a test, so that renaming a module cannot silently disable a check.
 integration_tests() {
@@ -97,6 +102,10 @@ step_tools() {
 
 step_build() {
     build
+}
+
+step_release() {
+    build_release
 }
 
 # step NAME LIMIT: runs a step in its own process group, which is terminated when the time
