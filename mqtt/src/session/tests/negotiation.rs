@@ -108,7 +108,7 @@ fn reserved_client_ids_are_refused() {
     assert_eq!(refusal, ConnectRefusal::ReservedClientId);
     assert_eq!(refusal.reason(), ReasonCode::ClientIdentifierNotValid);
     // Client events are stored under such IDs.
-    assert_eq!(negotiate_id("$SYS/0123456789abcdef").unwrap_err(), refusal);
+    assert_eq!(negotiate_id("$SYS/events/0123abcd").unwrap_err(), refusal);
     // Without a filter, this is not the name of a shared subscription.
     assert!(negotiate_id("$share/group").is_ok());
 }
