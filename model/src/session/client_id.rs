@@ -10,6 +10,7 @@ use crate::text::{Text, TextError};
 use crate::topic::filter::TopicFilter;
 use crate::validated_text::validated_text;
 
+/// Starts the reserved IDs under which the cluster stores `node_down` events.
 const EVENT_PREFIX: &str = "$SYS/events/";
 
 /// An MQTT client ID. It is never empty: if a client sends none, the broker assigns one before

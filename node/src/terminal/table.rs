@@ -5,7 +5,8 @@ use std::fmt::Display;
 use super::palette::{Palette, Tone};
 use super::text::one_line;
 
-/// A wider cell, such as a very long topic, overflows its column instead of widening every row.
+/// The maximum width of a column, in characters. A wider cell, such as a very long topic, overflows
+/// its column instead of widening every row.
 const MAX_COLUMN_WIDTH: usize = 200;
 
 /// One line of text, with control characters replaced by spaces. An empty cell is shown as `-`.

@@ -5,7 +5,8 @@ use quorate_admin::api::{Payload, PayloadEncoding};
 /// Number of characters of a payload to show in a table or a trace.
 const PREVIEW_CHARS: usize = 80;
 
-/// Includes the bidirectional controls, which make a terminal reorder the rest of the line.
+/// Whether `ch` is a control character, or a Unicode bidirectional control, which makes a terminal
+/// reorder the rest of the line.
 fn is_control(ch: char) -> bool {
     ch.is_control() || matches!(ch, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -57,7 +57,8 @@ fn persistent(id: &str) -> Connect<'_> {
     }
 }
 
-/// Discards messages that precede the SUBACK. The broker publishes under `$SYS` at any time.
+/// Subscribes to `filter` and discards any messages that arrive before the SUBACK, because the
+/// broker publishes under `$SYS` at any time.
 fn subscribe_to_system_topic(client: &mut Client, filter: &str) {
     client.send_subscribe(
         1,

@@ -73,7 +73,8 @@ async fn list_retained(
     .await
 }
 
-/// The shortest prefix of `next` that sorts after `last`. A whole topic may not fit in a URL.
+/// Returns the cursor of the next page: the shortest prefix of its first topic, `next`, that sorts
+/// after this page's `last` topic. The cursor is sent in a URL, where a whole topic may not fit.
 fn shortest_cursor<'a>(last: &str, next: &'a str) -> &'a str {
     let mut ends = next.char_indices().map(|(end, _)| end);
     let end = ends.find(|end| &next[..*end] > last);

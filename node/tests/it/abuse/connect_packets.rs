@@ -173,7 +173,7 @@ fn client_ids_with_special_characters_are_opaque() {
         check_client_id(&target, version, &longest, Some(invalid_id_code));
         // This ID is reserved: the cluster stores the shared subscription's own session under it.
         check_client_id(&target, version, "$share/g/t", Some(invalid_id_code));
-        // So is this one, under which it may store a client event.
+        // This prefix is reserved: the cluster stores `node_down` events under such IDs.
         check_client_id(&target, version, "$SYS/events/0", Some(invalid_id_code));
         bystander.expect_nothing_pending();
     }
