@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use quorate_auth::Authenticator;
 use quorate_model::ids::Revision;
 use quorate_model::quota::Quotas;
 use quorate_mqtt::limits::Limits;
+use quorate_sync::ShardedLock;
 
 use crate::cluster::{
     DeliveredQos2, Inbox, Lease, LivePolicy, LogClient, Peers, PendingRetained, Proposer,
@@ -43,8 +44,7 @@ pub(crate) struct Shared {
     pub(crate) authenticator: Authenticator,
     pub(crate) partial_packets: PartialPacketTotals,
     pub(crate) session_numbers: SessionNumbers,
-    /// Not reentrant: a second read lock deadlocks if a writer is waiting.
-    pub(crate) router: RwLock<Router>,
+    pub(crate) router: ShardedLock<Router>,
     pub(crate) control: Arc<dyn ControlPlane>,
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) proposer: Arc<Proposer>,
@@ -105,7 +105,7 @@ impl Shared {
             authenticator,
             partial_packets: PartialPacketTotals::default(),
             session_numbers: SessionNumbers::default(),
-            router: RwLock::new(router),
+            router: ShardedLock::new(router),
             control,
             proposals,
             proposer: Arc::new(proposer),

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::feed::{FeedPoll, FeedUpdate, VIEW_LOG_TARGET};
 use quorate_model::state::RestoredView;
 use quorate_model::state::view::ClusterView;
+use quorate_sync::ShardedLock;
 use quorate_transport::PeerDirectory;
 use quorate_transport::admission::PeerHint;
 use tokio::sync::watch;
@@ -34,7 +35,7 @@ pub(crate) struct View {
     /// Receives the addresses of the members in the view.
     directory: Arc<PeerDirectory>,
     /// `None` until the first snapshot is installed.
-    replica: RwLock<Option<ViewReplica>>,
+    replica: ShardedLock<Option<ViewReplica>>,
     /// Set while a snapshot is needed. The old view stays readable until it is replaced.
     invalid_view: Mutex<Option<InvalidView>>,
     /// The revision of the view.
@@ -55,7 +56,7 @@ impl View {
         Self {
             observer,
             directory,
-            replica: RwLock::default(),
+            replica: ShardedLock::default(),
             invalid_view: Mutex::default(),
             applied: watch::Sender::default(),
             processed: AtomicU64::new(0),

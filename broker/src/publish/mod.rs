@@ -17,7 +17,6 @@ mod release;
 use std::mem;
 use std::sync::atomic::Ordering;
 
-use parking_lot::RwLockReadGuard;
 use pending_acks::PendingAcks;
 use plan::{Plan, Refusal, RetainAction};
 use quorate_conf::DenyAction;
@@ -33,6 +32,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Accepted, InboundPublish, Input};
 use quorate_mqtt::time::MonotonicTime;
+use quorate_sync::ReadGuard;
 
 use crate::authorization::{self, Denied};
 use crate::connection::Connections;
@@ -362,7 +362,7 @@ impl PublishHandler<'_> {
         origin: &Origin,
         plan: &Plan,
         retain: Option<Command>,
-        router: RwLockReadGuard<'_, Router>,
+        router: ReadGuard<'_, Router>,
     ) {
         let is_matched = !plan.is_live || self.route(message, origin, plan, &router);
         let publisher = origin

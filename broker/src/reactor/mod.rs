@@ -199,6 +199,7 @@ impl Reactor {
 
     /// Runs turns until the reactor has drained, that is, disconnected its clients for shutdown.
     fn run(mut self) -> io::Result<()> {
+        quorate_sync::assign_shard(self.turn.reactor().index());
         let mut events = Events::with_capacity(MAX_EVENTS_PER_POLL);
         while !self.is_finished() {
             self.run_turn(&mut events, self.poll_timeout())?;

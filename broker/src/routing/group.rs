@@ -33,7 +33,7 @@ pub(super) struct Group {
     /// The member that is next in round-robin order or, with the sticky strategy, the current
     /// member.
     next_index: AtomicUsize,
-    /// The number of choices made; it drives the random strategy.
+    /// The number of choices that the random strategy has made.
     selection_count: AtomicU64,
 }
 
@@ -197,7 +197,6 @@ impl Group {
         let is_failed_member =
             |index: &usize| Some(self.members[*index].subscriber.addr) == failed_addr;
         let eligible = indices.filter(|index| !is_failed_member(index));
-        self.selection_count.fetch_add(1, Ordering::Relaxed);
         let load = |index: &usize| self.members[*index].load();
         let mut connected = eligible
             .clone()
@@ -219,9 +218,13 @@ impl Group {
         }
         let next_index = match context.strategy {
             SharedStrategy::Sticky => index,
-            _ => (index + 1) % count,
+            SharedStrategy::RoundRobin | SharedStrategy::Local => (index + 1) % count,
+            SharedStrategy::Random | SharedStrategy::HashClientId | SharedStrategy::HashTopic => 0,
         };
-        self.next_index.store(next_index, Ordering::Relaxed);
+        // Even an unchanged value would evict the cache line from the CPUs of the other reactors.
+        if self.next_index.load(Ordering::Relaxed) != next_index {
+            self.next_index.store(next_index, Ordering::Relaxed);
+        }
         Some(&self.members[index])
     }
 
@@ -247,8 +250,8 @@ impl Group {
             // `select_member` hashes a `RoutingKey` to an index below `count`. Hashing a counter is
             // random enough, because clients do not know the seed.
             SharedStrategy::Random => {
-                RoutingKey(context.hash_seed ^ self.selection_count.load(Ordering::Relaxed))
-                    .select_member(count)
+                let selection = self.selection_count.fetch_add(1, Ordering::Relaxed);
+                RoutingKey(context.hash_seed ^ selection).select_member(count)
             }
             SharedStrategy::HashClientId => {
                 RoutingKey::from_publisher(context.publisher).select_member(count)

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use quinn::AsyncUdpSocket;
+use quorate_model::state::view::ClusterView;
+use quorate_sync::ShardedLock;
 use quorate_transport::{Serve, TaskGroup, Transport};
 use tokio::sync::{Mutex, MutexGuard, Notify, oneshot, watch};
 use tokio::time::Instant;
@@ -28,6 +30,7 @@ use crate::membership::join_error::JoinError;
 use crate::membership::operation::{MembershipOperation, OperationStatus};
 use crate::raft::supervisor::CoreFailure;
 use crate::runtime::new_task_group;
+use crate::state::core::Core;
 
 /// How long to wait for the previous transport to release its socket. QUIC holds it for a few round
 /// trips after closing, and a partition or pause can inflate the round trip to seconds.
@@ -50,6 +53,8 @@ pub(crate) struct Lifecycle {
     stores: Arc<Stores>,
     /// The current incarnation; `None` while the node is not in a cluster.
     active_member: watch::Sender<Option<Arc<ActiveMember>>>,
+    /// The core of `active_member`, which reactors reach here without writing to shared memory.
+    core: ShardedLock<Option<Core>>,
     /// Uses the node's socket while the node is looking for a cluster.
     bootstrap_transport: Mutex<Option<Transport>>,
     membership_lock: Mutex<()>,
@@ -73,6 +78,7 @@ impl Lifecycle {
             identity,
             operation,
             active_member: watch::Sender::new(None),
+            core: ShardedLock::default(),
             bootstrap_transport: Mutex::default(),
             membership_lock: Mutex::default(),
             lease_expired: Notify::new(),
@@ -84,6 +90,21 @@ impl Lifecycle {
 
     pub(crate) fn active_member(&self) -> Option<Arc<ActiveMember>> {
         self.active_member.borrow().clone()
+    }
+
+    pub(crate) fn view(&self, read: impl FnOnce(&ClusterView)) {
+        if let Some(core) = &*self.core.read() {
+            core.read_local(|state| read(state.view()));
+        }
+    }
+
+    fn replace_active_member(
+        &self,
+        active: Option<Arc<ActiveMember>>,
+    ) -> Option<Arc<ActiveMember>> {
+        let mut core = self.core.write();
+        *core = active.as_ref().map(|active| active.core().clone());
+        self.active_member.send_replace(active)
     }
 
     /// The tasks that outlive an incarnation. The group stops when the node begins to shut down.
@@ -137,7 +158,7 @@ impl Lifecycle {
             socket,
         );
         let active = start.await?;
-        self.active_member.send_replace(Some(Arc::clone(&active)));
+        self.replace_active_member(Some(Arc::clone(&active)));
         // `supervise` may stop the incarnation, so it cannot be one of the incarnation's tasks.
         self.tasks
             .spawn_graceful(Arc::clone(self).supervise(Arc::clone(&active)));
@@ -193,7 +214,7 @@ impl Lifecycle {
     /// Stops the current incarnation and the bootstrap server, if they are running.
     pub(crate) async fn stop_incarnation(&self) {
         self.stop_bootstrap_server().await;
-        if let Some(active) = self.active_member.send_replace(None) {
+        if let Some(active) = self.replace_active_member(None) {
             active.shutdown().await;
         }
     }

@@ -16,6 +16,7 @@ use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskStat
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
+use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use quorate_transport::{JoinToken, Serve, Transport};
 use tokio::sync::watch;
@@ -174,6 +175,11 @@ impl CoreNode {
     /// The handle to the replicated cluster state, or `None` while the node is not in a cluster.
     pub fn core(&self) -> Option<Core> {
         Some(self.active()?.core().clone())
+    }
+
+    /// Calls `read` with the local view locked, unless this node is not in a cluster.
+    pub fn view(&self, read: impl FnOnce(&ClusterView)) {
+        self.lifecycle.view(read);
     }
 
     pub fn timing(&self) -> &Timing {

@@ -26,14 +26,14 @@ use crate::raft::read::rounds::ReadRounds;
 use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState, StartError};
 use crate::raft::snapshot::receiver::cluster_state_validator;
 use crate::raft::supervisor::CoreFailure;
-use crate::state::machine::{self, ClusterMachine, SharedMachine};
+use crate::state::machine::{self, ClusterMachine, SharedState};
 use crate::state::observer::ApplyObserver;
 
 /// A cloneable handle to a running core. Stop it with [`Core::shutdown`].
 #[derive(Clone)]
 pub struct Core {
     replica: Arc<Replica>,
-    machine: SharedMachine,
+    state: SharedState,
     /// Batches the read-index requests of this node's readers.
     local_reads: ReadRounds,
 }
@@ -51,13 +51,12 @@ impl Core {
     ) -> Result<Self, StartError> {
         let machine = ClusterMachine::new(&config, observer);
         let (batch_cache, applied) = (machine.batch_cache(), machine.watch_applied());
-        let machine = Arc::new(RwLock::new(machine));
-        let machine_for_time = Arc::clone(&machine);
+        let (state, state_for_time) = (machine.state(), machine.state());
         let replica_state = ReplicaState {
-            machine: Arc::clone(&machine),
+            machine: Arc::new(RwLock::new(machine)),
             batch_cache,
             applied: applied.clone(),
-            state_time: Box::new(move || machine::read(&machine_for_time).state().time()),
+            state_time: Box::new(move || machine::read(&state_for_time).time()),
             new_validator: cluster_state_validator,
         };
         let mut builder =
@@ -74,7 +73,7 @@ impl Core {
         builder.supervisor.spawn("local read rounds", rounds);
         Ok(Self {
             replica: builder.run(),
-            machine,
+            state,
             local_reads,
         })
     }
@@ -179,7 +178,7 @@ impl Core {
 
     /// Like [`Self::read_stale`], but returns only the value.
     pub(crate) fn read_local<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> T {
-        query(machine::read(&self.machine).state())
+        query(&machine::read(&self.state))
     }
 
     pub(crate) fn config(&self) -> &CoreConfig {

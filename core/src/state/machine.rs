@@ -2,13 +2,14 @@
 //! restores snapshots.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::state::reply::Applied;
 use quorate_model::state::{ClusterState, StateSnapshot};
 use quorate_raft_store::{Capture, Machine, MachineError, SnapshotEncoder};
+use quorate_sync::{ReadGuard, ShardedLock};
 use tokio::sync::watch;
 
 use crate::config::CoreConfig;
@@ -18,14 +19,15 @@ use crate::state::observer::ApplyObserver;
 
 /// Adapts [`ClusterState`] to the Raft store, and notifies the observer and readers of each entry.
 pub(crate) struct ClusterMachine {
-    state: ClusterState,
+    /// Has a lock of its own, so that readers bypass the store's lock on the machine.
+    state: SharedState,
     observer: Arc<dyn ApplyObserver>,
     batch_cache: Arc<BatchCache>,
     /// The number of applied entries: the last applied index plus one.
     applied: watch::Sender<u64>,
 }
 
-pub(crate) type SharedMachine = Arc<RwLock<ClusterMachine>>;
+pub(crate) type SharedState = Arc<ShardedLock<ClusterState>>;
 
 struct ClusterSnapshotEncoder(StateSnapshot);
 
@@ -40,15 +42,15 @@ impl ClusterMachine {
             state.exclude_log_routes();
         }
         Self {
-            state,
+            state: Arc::new(ShardedLock::new(state)),
             observer,
             batch_cache: Arc::new(BatchCache::new(config.limits.entries_in_flight)),
             applied: watch::Sender::new(0),
         }
     }
 
-    pub(crate) fn state(&self) -> &ClusterState {
-        &self.state
+    pub(crate) fn state(&self) -> SharedState {
+        Arc::clone(&self.state)
     }
 
     pub(crate) fn batch_cache(&self) -> Arc<BatchCache> {
@@ -59,8 +61,9 @@ impl ClusterMachine {
         self.applied.subscribe()
     }
 
-    fn notify_applied(&self, index: u64, applied: Option<&Applied>) {
-        self.observer.applied(&self.state, applied);
+    /// The caller holds the write lock, so that no reader sees an entry before the observer has.
+    fn notify_applied(&self, state: &ClusterState, index: u64, applied: Option<&Applied>) {
+        self.observer.applied(state, applied);
         self.applied.send_replace(index + 1);
     }
 }
@@ -71,37 +74,40 @@ impl Machine for ClusterMachine {
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Outcomes, MachineError> {
         let batch = self.batch_cache.take_or_decode(index, payload)?;
-        let applied = self.state.apply(Revision::new(index), &batch, payload);
+        let mut state = self.state.write();
+        let applied = state.apply(Revision::new(index), &batch, payload);
         assert_eq!(
             applied.outcomes.len(),
             batch.requests.len(),
             "entry {index}: expected one outcome per request"
         );
-        self.notify_applied(index, Some(&applied));
+        self.notify_applied(&state, index, Some(&applied));
         Ok(Outcomes(applied.outcomes))
     }
 
     fn skip(&mut self, index: u64) -> Outcomes {
+        let mut state = self.state.write();
         // The initial state is already at revision 0.
         if index > 0 {
-            self.state.skip(Revision::new(index));
+            state.skip(Revision::new(index));
         }
-        self.notify_applied(index, None);
+        self.notify_applied(&state, index, None);
         Outcomes::default()
     }
 
     /// Applies a membership entry that is not joint. `voters` is the complete voter set.
     fn apply_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> Outcomes {
         let voters = voters.iter().copied().map(NodeId::new).collect();
-        self.state.apply_voters(Revision::new(index), voters);
-        self.notify_applied(index, None);
+        let mut state = self.state.write();
+        state.apply_voters(Revision::new(index), voters);
+        self.notify_applied(&state, index, None);
         Outcomes::default()
     }
 
     /// Takes a cheap point-in-time copy of the state, which is encoded as a snapshot later.
     fn capture(&self) -> Capture {
         Capture {
-            encoder: Box::new(ClusterSnapshotEncoder(self.state.snapshot())),
+            encoder: Box::new(ClusterSnapshotEncoder(self.state.read().snapshot())),
             // `None`: the snapshot reflects the newest applied entry.
             last_index: None,
         }
@@ -112,7 +118,8 @@ impl Machine for ClusterMachine {
         last_index: Option<u64>,
         chunks: &[Bytes],
     ) -> Result<ClusterState, MachineError> {
-        let restored = ClusterState::restore(self.state.hash_seed(), chunks);
+        let hash_seed = self.state.read().hash_seed();
+        let restored = ClusterState::restore(hash_seed, chunks);
         let restored = restored.map_err(MachineError::new)?;
         let (actual, announced) = (restored.revision(), Revision::new(last_index.unwrap_or(0)));
         if actual != announced {
@@ -126,16 +133,17 @@ impl Machine for ClusterMachine {
     /// Installs a state decoded by `restore`. Returns the previous state, so that the caller can
     /// drop it, which may be slow, outside the lock.
     fn replace(&mut self, mut restored: ClusterState) -> ClusterState {
+        let mut state = self.state.write();
         // A snapshot holds only replicated data, so carry over the local settings made in `new`.
-        if let Some(local_node) = self.state.view().local_node() {
+        if let Some(local_node) = state.view().local_node() {
             restored.set_local_node(local_node);
         }
-        if self.state.view().excludes_log_routes() {
+        if state.view().excludes_log_routes() {
             restored.exclude_log_routes();
         }
-        let previous = std::mem::replace(&mut self.state, restored);
-        self.observer.restored(&self.state);
-        self.applied.send_replace(self.state.revision().get() + 1);
+        let previous = std::mem::replace(&mut *state, restored);
+        self.observer.restored(&state);
+        self.applied.send_replace(state.revision().get() + 1);
         previous
     }
 }
@@ -146,13 +154,15 @@ impl SnapshotEncoder for ClusterSnapshotEncoder {
     }
 }
 
-/// Read-locks the machine. Panics if the lock is poisoned, because a panic during `apply` may have
+/// Read-locks the state. Panics if the lock is poisoned, because a panic during `apply` may have
 /// left an entry half applied.
-pub(crate) fn read(machine: &RwLock<ClusterMachine>) -> RwLockReadGuard<'_, ClusterMachine> {
-    match machine.read() {
-        Ok(guard) => guard,
-        Err(_) => panic!("cluster state lock poisoned by a panic while applying an entry"),
-    }
+pub(crate) fn read(state: &ShardedLock<ClusterState>) -> ReadGuard<'_, ClusterState> {
+    let guard = state.read();
+    assert!(
+        !state.is_poisoned(),
+        "cluster state lock poisoned by a panic while applying an entry"
+    );
+    guard
 }
 
 #[cfg(test)]
@@ -176,10 +186,10 @@ mod tests {
         for announced in [None, Some(0), Some(2)] {
             let error = machine.restore(announced, &chunks).unwrap_err();
             assert!(error.detail.contains("contains revision 1"), "{error}");
-            assert_eq!(machine.state().revision(), Revision::new(2));
+            assert_eq!(machine.state.read().revision(), Revision::new(2));
         }
         let restored = machine.restore(Some(1), &chunks).unwrap();
         machine.replace(restored);
-        assert_eq!(machine.state().revision(), Revision::new(1));
+        assert_eq!(machine.state.read().revision(), Revision::new(1));
     }
 }

@@ -114,11 +114,7 @@ impl ClusterHandle {
     /// Calls `read` with the local view, unless the node has none yet.
     pub fn view(&self, read: impl FnOnce(&ClusterView)) {
         match self {
-            Self::Core(node) => {
-                if let Some(core) = node.core() {
-                    core.read_stale(|state| read(state.view()));
-                }
-            }
+            Self::Core(node) => node.view(read),
             Self::Replicant(node) => node.view(read),
         }
     }

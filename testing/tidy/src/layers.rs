@@ -8,6 +8,7 @@ use crate::{FILES, WORKSPACE, assert_none, relative};
 /// each may use.
 pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("model", ""),
+    ("sync", ""),
     ("mqtt", "model"),
     ("raft-store", "model"),
     ("transport", "model"),
@@ -15,9 +16,9 @@ pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("auth", "model conf"),
     ("admin", ""),
     ("discovery", "model conf"),
-    ("core", "model transport raft-store conf"),
-    ("replicant", "model transport"),
-    ("broker", "model transport mqtt conf auth"),
+    ("core", "model sync transport raft-store conf"),
+    ("replicant", "model sync transport"),
+    ("broker", "model sync transport mqtt conf auth"),
     ("wiring", "model transport broker core replicant"),
     (
         "node",
