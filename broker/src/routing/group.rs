@@ -8,6 +8,8 @@
 //! All reactors (broker threads) choose concurrently, holding only a read lock on the subscription
 //! table, so the state that a choice updates is atomic.
 
+use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
@@ -30,6 +32,10 @@ pub(super) struct Group {
     /// this `Group` has been removed.
     pub(super) identity: Arc<GroupIdentity>,
     members: Vec<Member>,
+    /// The index of each member in `members`.
+    indices: BTreeMap<SessionAddr, u32>,
+    /// The number of members with QoS 1 or 2.
+    reliable_count: u32,
     /// The member that is next in round-robin order or, with the sticky strategy, the current
     /// member.
     next_index: AtomicUsize,
@@ -75,6 +81,10 @@ impl Member {
 
     pub(super) fn is_connected(&self) -> bool {
         !self.state.is_offline.load(Ordering::Relaxed)
+    }
+
+    fn is_reliable(&self) -> bool {
+        self.subscriber.options.qos != QoS::AtMostOnce
     }
 
     fn load(&self) -> u32 {
@@ -124,6 +134,8 @@ impl Group {
         Self {
             name: name.into(),
             identity,
+            indices: BTreeMap::from([(first_member.subscriber.addr, 0)]),
+            reliable_count: u32::from(first_member.is_reliable()),
             members: vec![first_member],
             next_index: AtomicUsize::new(0),
             selection_count: AtomicU64::new(0),
@@ -133,23 +145,29 @@ impl Group {
     /// Adds or replaces a member. Returns whether the session was already a member.
     pub(super) fn insert(&mut self, member: Member) -> bool {
         let addr = member.subscriber.addr;
-        let mut members = self.members.iter_mut();
-        if let Some(existing) = members.find(|candidate| candidate.subscriber.addr == addr) {
-            *existing = member;
+        self.reliable_count += u32::from(member.is_reliable());
+        if let Some(index) = self.index_of(addr) {
+            let replaced = mem::replace(&mut self.members[index], member);
+            self.reliable_count -= u32::from(replaced.is_reliable());
             return true;
         }
+        self.indices.insert(addr, self.members.len() as u32);
         self.members.push(member);
         false
     }
 
-    /// Removes a member. Returns whether the group is now empty.
+    /// Removes a member, whose place the last one takes. Returns whether the group is now empty.
     pub(super) fn remove(&mut self, addr: SessionAddr) -> bool {
-        if let Some(index) = self.index_of(addr) {
-            self.members.remove(index);
-            let next_index = self.next_index.get_mut();
-            // The later members have moved down; keep pointing at the same one.
-            if index < *next_index {
-                *next_index -= 1;
+        if let Some(index) = self.indices.remove(&addr) {
+            let removed = self.members.swap_remove(index as usize);
+            self.reliable_count -= u32::from(removed.is_reliable());
+            if let Some(moved) = self.members.get(index as usize) {
+                self.indices.insert(moved.subscriber.addr, index);
+                // Keep pointing at the same member.
+                let next_index = self.next_index.get_mut();
+                if *next_index == self.members.len() {
+                    *next_index = index as usize;
+                }
             }
         }
         self.members.is_empty()
@@ -160,9 +178,8 @@ impl Group {
     }
 
     /// Returns whether some member has subscribed with QoS 1 or 2.
-    pub(super) fn has_reliable_member(&self) -> bool {
-        let mut members = self.members.iter();
-        members.any(|member| member.subscriber.options.qos != QoS::AtMostOnce)
+    pub(super) const fn has_reliable_member(&self) -> bool {
+        self.reliable_count > 0
     }
 
     pub(super) fn members(&self) -> &[Member] {
@@ -181,9 +198,7 @@ impl Group {
     }
 
     fn index_of(&self, addr: SessionAddr) -> Option<usize> {
-        self.members
-            .iter()
-            .position(|candidate| candidate.subscriber.addr == addr)
+        self.indices.get(&addr).map(|index| *index as usize)
     }
 
     /// Chooses the member for a message, preferring connected ones. Among those it prefers the

@@ -158,26 +158,22 @@ impl Router {
         selector: &SubscriptionSelector,
         mut visit: impl FnMut(SessionAddr),
     ) {
-        let mut visit_all = |subscribers: &[Subscriber], groups: &[Group]| {
-            let members = groups.iter().flat_map(Group::members);
-            let members = members.map(|member| &member.subscriber);
-            subscribers
-                .iter()
-                .chain(members)
-                .for_each(|subscriber| visit(subscriber.addr));
-        };
+        let mut visit = |subscriber: &Subscriber| visit(subscriber.addr);
         match selector {
             SubscriptionSelector::Matching(topic) => {
                 self.index.for_each_match(topic.as_str(), |key| {
                     let pattern = &self.patterns[key.0];
-                    visit_all(pattern.subscribers().as_slice(), pattern.groups());
+                    pattern.subscribers().iter().for_each(&mut visit);
+                    let members = pattern.groups().iter().flat_map(Group::members);
+                    members.for_each(|member| visit(&member.subscriber));
                 });
             }
             SubscriptionSelector::Exactly(filter) => {
                 if let Some(group) = self.group_by_filter(filter) {
-                    visit_all(&[], std::slice::from_ref(group));
+                    let members = group.members().iter();
+                    members.for_each(|member| visit(&member.subscriber));
                 } else if let Some(key) = self.index.get(filter.as_str()) {
-                    visit_all(self.patterns[key.0].subscribers().as_slice(), &[]);
+                    self.patterns[key.0].subscribers().iter().for_each(visit);
                 }
             }
         }
@@ -365,7 +361,9 @@ impl Router {
                 if reactor == this_reactor {
                     recipients.add(subscribers, message, match_stamp, sessions);
                 // Skip a reactor whose subscribers will all read the message from the log.
-                } else if !is_logged || subscribers.iter().any(|subscriber| !subscriber.is_logged())
+                } else if !is_logged
+                    || pattern.has_live_subscribers()
+                        && !subscribers.iter().all(Subscriber::is_logged)
                 {
                     recipients.other_reactors.insert(reactor);
                 }
@@ -446,17 +444,12 @@ impl Router {
         };
         for key in matching {
             let all_subscribers = self.patterns[key.0].subscribers();
-            let Some((_, local)) = all_subscribers
-                .by_reactor()
-                .find(|(reactor, _)| *reactor == this_reactor)
-            else {
-                continue;
-            };
+            let local = || all_subscribers.on_reactor(this_reactor).flatten();
             // Either set can have thousands of members, so iterate over the smaller one.
-            if local.len() <= readers.len() {
+            if local().nth(readers.len()).is_none() {
                 let is_reader =
                     |subscriber: &&Subscriber| readers.contains_key(&subscriber.addr.session);
-                local.iter().filter(is_reader).for_each(&mut add);
+                local().filter(is_reader).for_each(&mut add);
             } else {
                 let subscribers = readers
                     .keys()
@@ -501,9 +494,7 @@ impl Router {
         let matching = cache.matches(&self.index, message.topic);
         let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
         for key in matching {
-            let mut by_reactor = self.patterns[key.0].subscribers().by_reactor();
-            if let Some((_, subscribers)) = by_reactor.find(|(reactor, _)| *reactor == this_reactor)
-            {
+            for subscribers in self.patterns[key.0].subscribers().on_reactor(this_reactor) {
                 recipients.add(subscribers, message, match_stamp, sessions);
             }
         }

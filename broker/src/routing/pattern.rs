@@ -106,7 +106,7 @@ impl Pattern {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.groups.is_none() && self.subscribers.as_slice().is_empty()
+        self.groups.is_none() && self.subscribers.is_empty()
     }
 }
 

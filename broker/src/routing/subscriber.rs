@@ -1,6 +1,7 @@
 //! A session's subscription, and a compact sorted set of the subscriptions to one topic filter.
 
 use std::num::NonZeroU32;
+use std::slice;
 use std::sync::Arc;
 
 use quorate_model::ids::Revision;
@@ -12,6 +13,9 @@ use quorate_mqtt::session::GroupIdentity;
 
 use crate::ids::{ReactorNumber, SessionAddr};
 use crate::session::Target;
+
+/// Bounds the subscribers that an insertion or removal moves.
+const MAX_CHUNK_LEN: usize = 512;
 
 /// One session's subscription to one filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,37 +95,51 @@ pub(super) enum Subscribers {
     #[default]
     Empty,
     One(Subscriber),
-    Many(Vec<Subscriber>),
+    /// Consecutive, non-empty chunks. Fan-out reads each as a slice.
+    Many(Vec<Vec<Subscriber>>),
 }
 
 impl Subscribers {
-    pub(super) fn as_slice(&self) -> &[Subscriber] {
-        match self {
-            Self::Empty => &[],
-            Self::One(subscriber) => std::slice::from_ref(subscriber),
-            Self::Many(subscribers) => subscribers,
-        }
+    pub(super) const fn is_empty(&self) -> bool {
+        matches!(self, Self::Empty)
     }
 
-    /// Returns the subscribers grouped by the reactor that owns their session.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Subscriber> {
+        self.chunks_from(ReactorNumber(0)).flatten()
+    }
+
+    /// Skips the chunks that have only subscribers of reactors before `first`.
+    fn chunks_from(&self, first: ReactorNumber) -> impl Iterator<Item = &[Subscriber]> {
+        let (one, many) = match self {
+            Self::Empty => (None, [].as_slice()),
+            Self::One(subscriber) => (Some(subscriber), [].as_slice()),
+            Self::Many(chunks) => (None, chunks.as_slice()),
+        };
+        let skipped = many.partition_point(|chunk| chunk[chunk.len() - 1].addr.reactor < first);
+        let many = many[skipped..].iter().map(Vec::as_slice);
+        one.map(slice::from_ref).into_iter().chain(many)
+    }
+
+    /// Returns the subscribers in runs whose sessions belong to one reactor. A reactor can have
+    /// several runs.
     pub(super) fn by_reactor(&self) -> impl Iterator<Item = (ReactorNumber, &[Subscriber])> {
-        let mut rest = self.as_slice();
-        std::iter::from_fn(move || {
-            let reactor = rest.first()?.addr.reactor;
-            let is_only_reactor = rest.last()?.addr.reactor == reactor;
-            let count = match is_only_reactor {
-                true => rest.len(),
-                false => rest.partition_point(|subscriber| subscriber.addr.reactor == reactor),
-            };
-            let (chunk, remaining) = rest.split_at(count);
-            rest = remaining;
-            Some((reactor, chunk))
-        })
+        runs(self.chunks_from(ReactorNumber(0)))
+    }
+
+    /// Returns the runs of one reactor.
+    pub(super) fn on_reactor(&self, reactor: ReactorNumber) -> impl Iterator<Item = &[Subscriber]> {
+        runs(self.chunks_from(reactor))
+            .take_while(move |(owner, _)| *owner <= reactor)
+            .filter_map(move |(owner, run)| (owner == reactor).then_some(run))
     }
 
     pub(super) fn get(&self, addr: SessionAddr) -> Option<&Subscriber> {
-        let subscribers = self.as_slice();
-        subscribers.get(subscribers.binary_search_by_key(&addr, sort_key).ok()?)
+        let chunk = match self {
+            Self::Empty => return None,
+            Self::One(subscriber) => slice::from_ref(subscriber),
+            Self::Many(chunks) => chunks[chunk_index(chunks, addr)].as_slice(),
+        };
+        chunk.get(chunk.binary_search_by_key(&addr, sort_key).ok()?)
     }
 
     /// Adds or replaces a session's subscription.
@@ -130,33 +148,143 @@ impl Subscribers {
             Self::One(existing) if existing.addr != subscriber.addr => {
                 let mut both = vec![*existing, subscriber];
                 both.sort_unstable_by_key(sort_key);
-                *self = Self::Many(both);
+                *self = Self::Many(vec![both]);
             }
             Self::Empty | Self::One(_) => *self = Self::One(subscriber),
-            Self::Many(all) => match all.binary_search_by_key(&subscriber.addr, sort_key) {
-                Ok(index) => all[index] = subscriber,
-                Err(index) => all.insert(index, subscriber),
-            },
+            Self::Many(chunks) => {
+                let index = chunk_index(chunks, subscriber.addr);
+                let chunk = &mut chunks[index];
+                match chunk.binary_search_by_key(&subscriber.addr, sort_key) {
+                    Ok(position) => chunk[position] = subscriber,
+                    Err(position) => chunk.insert(position, subscriber),
+                }
+                if chunk.len() >= MAX_CHUNK_LEN {
+                    let upper = chunk.split_off(MAX_CHUNK_LEN / 2);
+                    chunk.shrink_to_fit();
+                    chunks.insert(index + 1, upper);
+                }
+            }
         }
     }
 
     pub(super) fn remove(&mut self, addr: SessionAddr) -> Option<Subscriber> {
-        let removed = *self.get(addr)?;
-        match self {
-            Self::Empty | Self::One(_) => *self = Self::Empty,
-            Self::Many(subscribers) => {
-                if let Ok(index) = subscribers.binary_search_by_key(&addr, sort_key) {
-                    subscribers.remove(index);
-                }
-                if let [last] = subscribers[..] {
-                    *self = Self::One(last);
-                }
-            }
+        let Self::Many(chunks) = self else {
+            let removed = *self.get(addr)?;
+            *self = Self::Empty;
+            return Some(removed);
+        };
+        let index = chunk_index(chunks, addr);
+        let position = chunks[index].binary_search_by_key(&addr, sort_key).ok()?;
+        let removed = chunks[index].remove(position);
+        let len = chunks[index].len();
+        if len == 0 {
+            chunks.remove(index);
+        } else if index > 0 && chunks[index - 1].len() + len <= MAX_CHUNK_LEN / 2 {
+            let upper = chunks.remove(index);
+            chunks[index - 1].extend(upper);
+        }
+        if let [only] = chunks.as_slice()
+            && let [last] = only[..]
+        {
+            *self = Self::One(last);
         }
         Some(removed)
     }
 }
 
+/// The index of the chunk in which `addr` belongs.
+fn chunk_index(chunks: &[Vec<Subscriber>], addr: SessionAddr) -> usize {
+    chunks[1..].partition_point(|chunk| chunk[0].addr <= addr)
+}
+
+/// Splits chunks wherever the reactor changes.
+fn runs<'a>(
+    mut chunks: impl Iterator<Item = &'a [Subscriber]>,
+) -> impl Iterator<Item = (ReactorNumber, &'a [Subscriber])> {
+    let mut rest: &'a [Subscriber] = &[];
+    std::iter::from_fn(move || {
+        if rest.is_empty() {
+            rest = chunks.next()?;
+        }
+        let reactor = rest.first()?.addr.reactor;
+        let is_only_reactor = rest.last()?.addr.reactor == reactor;
+        let count = match is_only_reactor {
+            true => rest.len(),
+            false => rest.partition_point(|subscriber| subscriber.addr.reactor == reactor),
+        };
+        let (run, remaining) = rest.split_at(count);
+        rest = remaining;
+        Some((reactor, run))
+    })
+}
+
 const fn sort_key(subscriber: &Subscriber) -> SessionAddr {
     subscriber.addr
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::ids::SessionKey;
+
+    fn assert_holds(subscribers: &Subscribers, expected: &BTreeSet<SessionAddr>) {
+        assert!(
+            subscribers
+                .iter()
+                .map(sort_key)
+                .eq(expected.iter().copied())
+        );
+        for reactor in (0..4).map(ReactorNumber) {
+            let actual = subscribers.on_reactor(reactor).flatten().map(sort_key);
+            assert!(
+                actual.eq(expected
+                    .iter()
+                    .copied()
+                    .filter(|addr| addr.reactor == reactor))
+            );
+        }
+        if let Subscribers::Many(chunks) = subscribers {
+            assert!(
+                chunks
+                    .iter()
+                    .all(|chunk| (1..MAX_CHUNK_LEN).contains(&chunk.len()))
+            );
+        }
+    }
+
+    #[test]
+    fn subscribers_stay_sorted_while_chunks_split_and_merge() {
+        const COUNT: u32 = 5_000;
+        // Each stride is coprime to `COUNT`, and so yields every address once.
+        let shuffled = |stride: u32| {
+            (0..COUNT).map(move |index| {
+                let number = index * stride % COUNT;
+                SessionAddr {
+                    reactor: ReactorNumber((number % 3) as u8),
+                    session: SessionKey(number),
+                }
+            })
+        };
+        let (mut subscribers, mut expected) = (Subscribers::default(), BTreeSet::new());
+        for addr in shuffled(1_237).chain(shuffled(1)) {
+            subscribers.insert(Subscriber {
+                addr,
+                subscription_id: None,
+                options: SubscriptionOptions::from_qos(QoS::AtMostOnce),
+                logged_since: Subscriber::LIVE,
+            });
+            expected.insert(addr);
+        }
+        for addr in shuffled(2_003) {
+            if expected.len().is_multiple_of(250) || expected.len() < 4 {
+                assert_holds(&subscribers, &expected);
+            }
+            assert_eq!(subscribers.get(addr).map(sort_key), expected.take(&addr));
+            assert!(subscribers.remove(addr).is_some());
+            assert!(subscribers.remove(addr).is_none());
+        }
+        assert!(subscribers.is_empty());
+    }
 }

@@ -311,6 +311,25 @@ fn group_prefers_connected_members() {
 }
 
 #[test]
+fn sticky_member_is_kept_while_others_leave() {
+    let mut fixture = Fixture::new(SharedStrategy::Sticky);
+    let [first, second, last] = [1, 2, 3].map(|number| fixture.add_member(number));
+    fixture.set_connected(first, false);
+    fixture.set_connected(second, false);
+    assert_eq!(fixture.choose(1), [last]);
+    fixture.set_connected(second, true);
+    let shared = filter(GROUP);
+    for leaving in [first, second] {
+        fixture.router.unsubscribe(local_addr(leaving), &shared);
+        assert_eq!(fixture.choose(2), [last; 2]);
+    }
+    assert!(fixture.router.has_reliable_member(&shared));
+    fixture.subscribe(last, GROUP, with_qos(QoS::AtMostOnce));
+    assert!(!fixture.router.has_reliable_member(&shared));
+    assert!(fixture.router.unsubscribe(local_addr(last), &shared));
+}
+
+#[test]
 fn memberships_share_one_state_that_ends_with_the_last() {
     let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
     let member = fixture.add_member(1);
