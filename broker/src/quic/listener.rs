@@ -1,5 +1,10 @@
-//! A QUIC listener: a thread and Tokio runtime that accept connections and bridge them to reactors.
+//! A QUIC listener: a thread that reads the socket and accepts connections, and *workers* that
+//! share with it the work of bridging the connections to reactors.
+//!
+//! Each thread has a Tokio runtime of its own. All tasks of a connection, including quinn's, run on
+//! one of them, so they never wake each other across threads.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -8,7 +13,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quinn::{Endpoint, EndpointConfig, Incoming, TokioRuntime, VarInt};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -23,7 +28,7 @@ use crate::util::TokenBucket;
 /// to become idle.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Handle to the listener thread. Dropping it also stops the thread.
+/// Handle to the listener thread. Dropping it also stops the thread and its workers.
 pub(crate) struct QuicListener {
     endpoint: Endpoint,
     commands: watch::Sender<ListenerCommand>,
@@ -40,8 +45,8 @@ pub(super) enum ListenerCommand {
 }
 
 impl QuicListener {
-    /// Starts the thread on a bound socket. `listener` is this listener's index in the
-    /// configuration.
+    /// Starts as many threads as there are reactors, on a bound socket. `listener` is this
+    /// listener's index in the configuration.
     pub(crate) fn start(
         socket: UdpSocket,
         shared: &Arc<Shared>,
@@ -66,10 +71,24 @@ impl QuicListener {
             let config = server_config(&tls.current()).map_err(io::Error::other)?;
             endpoint.set_server_config(Some(config));
         }
-        let acceptor = Acceptor::new(endpoint.clone(), state, receiver);
+        let workers = (1..shared.mailboxes.len()).map(|worker| {
+            Builder::new_multi_thread()
+                .worker_threads(1)
+                .thread_name(format!("quic-{listener}-{worker}"))
+                .enable_all()
+                .build()
+        });
+        let workers = workers.collect::<io::Result<Vec<Runtime>>>()?;
+        let runtimes = workers.iter().chain([&runtime]).map(Runtime::handle);
+        let runtimes = runtimes.cloned().collect();
+        let acceptor = Acceptor::new(endpoint.clone(), state, receiver, runtimes);
         let thread = std::thread::Builder::new()
             .name(format!("quic-{listener}"))
-            .spawn(move || acceptor.run(&runtime))?;
+            .spawn(move || {
+                let result = acceptor.run(&runtime);
+                drop(workers);
+                result
+            })?;
         Ok(Self {
             endpoint,
             commands,
@@ -109,6 +128,8 @@ struct Acceptor {
     /// Limits the rate of new connections; each takes one token. `None` if there is no limit.
     connect_limiter: Option<TokenBucket>,
     connections: JoinSet<()>,
+    /// The runtimes of the workers and of this thread. The first gets the next connection.
+    runtimes: VecDeque<Handle>,
 }
 
 impl Acceptor {
@@ -116,6 +137,7 @@ impl Acceptor {
         endpoint: Endpoint,
         state: Arc<AcceptState>,
         commands: watch::Receiver<ListenerCommand>,
+        runtimes: VecDeque<Handle>,
     ) -> Self {
         let rate = state.shared.listeners[state.listener]
             .config
@@ -127,6 +149,7 @@ impl Acceptor {
             commands,
             connect_limiter: rate.map(|rate| TokenBucket::full(rate, now)),
             connections: JoinSet::new(),
+            runtimes,
             state,
         }
     }
@@ -177,7 +200,8 @@ impl Acceptor {
         match ConnectionPermit::try_acquire(&self.state) {
             Some(permit) => {
                 let task = serve(permit, incoming, self.commands.clone());
-                self.connections.spawn(task);
+                self.connections.spawn_on(task, &self.runtimes[0]);
+                self.runtimes.rotate_left(1);
             }
             None => {
                 tracing::debug!(%peer, "connection refused: listener is at its connection limit");

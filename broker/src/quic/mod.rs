@@ -2,7 +2,7 @@
 //! (event-loop thread), which treats it like a TCP connection.
 //!
 //! ```text
-//!                  QuicListener: a thread, a runtime, an endpoint
+//!                  QuicListener: an endpoint, a thread per reactor
 //! client                 |                                      reactor
 //! control stream <-> Bridge <===== socket pair, MQTT as on TCP =====> Connection
 //! data streams   <->   | uplink:   merges complete packets from all streams
