@@ -135,10 +135,11 @@ async fn send_loop(inner: &PeersInner, sender: &PeerSender) {
     }
 }
 
-/// Queues all unacknowledged batches again, and this node's acks of the peer's batches, since both
-/// may have been lost with the connection.
+/// Queues all unacknowledged batches again, with this node's member counts and its acks of the
+/// peer's batches, since they may have been lost with the connection.
 fn prepare_resend(inner: &PeersInner, sender: &PeerSender) {
     sender.rewind();
+    sender.reset_member_counts(&inner.own_counts.lock());
     sender.queue_acks(&inner.receiver(sender.peer.node).acks());
 }
 
@@ -268,6 +269,7 @@ async fn handle_frame(
         } => {
             *link_id = opened_id;
             receiver.open(opened_id);
+            inner.peer_counts.write().remove(&receiver.node);
             // Repeat the acks, which the peer may not have received.
             if let Some(sender) = inner.sender(receiver.node) {
                 sender.queue_acks(&receiver.acks());
@@ -301,6 +303,13 @@ async fn handle_frame(
                 BatchStatus::StaleLink => {
                     return Err(format!("link {link_id:#x} has been superseded"));
                 }
+            }
+        }
+        Frame::Members(changes) => {
+            let mut peer_counts = inner.peer_counts.write();
+            let counts = peer_counts.entry(receiver.node).or_default();
+            for (group, count) in changes {
+                counts.set(group, count);
             }
         }
         Frame::Acks(acks) => {

@@ -19,6 +19,8 @@ use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 
 use quorate_model::state::notice::Notice;
 use quorate_model::state::view::ClusterView;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_sync::{ReadGuard, ShardedLock};
 use quorate_transport::{ForwardHandler, OneWayReceiver, StreamRoute, Transport};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
@@ -29,7 +31,7 @@ use super::lease::ServingLease;
 use super::peer_driver;
 use crate::control_plane::ControlPlane;
 use crate::mailbox::{Mailboxes, ReactorEvent};
-use crate::peers::{BatchKey, LinkFault, PeerEvents, PeerReceiver, PeerSender};
+use crate::peers::{BatchKey, LinkFault, MemberCounts, PeerEvents, PeerReceiver, PeerSender};
 
 /// How long to wait for the reactors to handle takeovers. The wait is limited because a reactor
 /// that is shutting down never handles them.
@@ -57,6 +59,11 @@ pub(super) struct PeersInner {
     link_counter: AtomicU32,
     /// The receiving end of each peer's link to this node.
     receivers: Mutex<BTreeMap<NodeId, Arc<PeerReceiver>>>,
+    /// What this node has announced to its peers. Locked after `senders`, and held while counts are
+    /// queued, so that they stay in order.
+    pub(super) own_counts: Mutex<MemberCounts>,
+    /// What each peer has announced.
+    pub(super) peer_counts: ShardedLock<BTreeMap<NodeId, MemberCounts>>,
     /// The node-to-node transport and its tokio runtime. `None` until `set_transport` is called.
     network: RwLock<Option<(Transport, Handle)>>,
     /// Weak, so that a stopped broker is freed while this handle lives on.
@@ -94,6 +101,10 @@ impl Peers {
         self.inner
             .receivers
             .lock()
+            .retain(|node, _| view.member(*node).is_some());
+        self.inner
+            .peer_counts
+            .write()
             .retain(|node, _| view.member(*node).is_some());
         self.reconcile_links();
         self.check_for_lost_hints(view);
@@ -230,6 +241,23 @@ impl Peers {
         self.inner.sender(node)
     }
 
+    /// Tells the peers how many connected members this node has in `group`, unless they know that
+    /// closely enough.
+    pub(crate) fn announce_members(&self, group: &TopicFilter, count: u32) {
+        let senders = self.inner.senders.read();
+        let mut own_counts = self.inner.own_counts.lock();
+        if own_counts.update(group, count) {
+            for sender in senders.values() {
+                sender.queue_member_count(group, count);
+            }
+        }
+    }
+
+    /// The counts that the peers have announced. Lock the view first, if it is needed too.
+    pub(crate) fn member_counts(&self) -> ReadGuard<'_, BTreeMap<NodeId, MemberCounts>> {
+        self.inner.peer_counts.read()
+    }
+
     pub(crate) fn degraded_links(&self) -> Vec<(NodeId, LinkFault)> {
         let senders = self.inner.senders.read();
         senders
@@ -310,6 +338,7 @@ impl PeersInner {
         let counter = self.link_counter.fetch_add(1, Ordering::Relaxed) + 1;
         let link_id = incarnation.get() << 32 | u64::from(counter);
         let sender = Arc::new(PeerSender::new(peer, link_id, incarnation));
+        sender.reset_member_counts(&self.own_counts.lock());
         // The peer may have sent batches before this link existed; acknowledge them now.
         if let Some(receiver) = self.receivers.lock().get(&peer.node) {
             sender.queue_acks(&receiver.acks());

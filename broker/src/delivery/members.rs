@@ -28,6 +28,7 @@ pub(crate) fn set_connection(
         let is_connected = connection.is_some();
         shared.router.read().set_connected(addr, is_connected);
         for filter in shared_filters {
+            shared.router.read().recount(addr, filter);
             shared.mailboxes.notify_group_changed(filter);
         }
     }

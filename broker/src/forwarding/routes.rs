@@ -3,13 +3,14 @@
 //! A route in the view maps a topic filter to a node or to the message log. For each matching
 //! group, a single node is chosen to get the message.
 
+use std::cell::Cell;
 use std::mem;
 
 use quorate_conf::SharedStrategy;
 use quorate_model::Target;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::FullDisk;
-use quorate_model::routing::affinity::RoutingKey;
+use quorate_model::routing::rotation::Rotation;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -77,6 +78,9 @@ enum CachedRoute {
         nodes: Box<[NodeId]>,
         /// The group also has a route to the message log, and reads logged messages from there.
         is_logged: bool,
+        /// The topic's round-robin position. It starts at random, so that topics which are not
+        /// cached for long are spread over the nodes too.
+        rotation: Cell<Option<Rotation>>,
     },
 }
 
@@ -183,7 +187,7 @@ impl Routes {
             destinations.is_unknown = false;
             *last_view_revision = Some(view.revision());
             for route in view.cached_targets(topic, cache, CachedRoute::from_target) {
-                let (filter, nodes) = match route {
+                let (filter, nodes, rotation) = match route {
                     CachedRoute::Node(node) => {
                         add_node(chosen, *node);
                         continue;
@@ -208,14 +212,27 @@ impl Routes {
                     }
                     // No peer has members, so local routing alone serves the group.
                     CachedRoute::Group { nodes, .. } if nodes.is_empty() => continue,
-                    CachedRoute::Group { filter, nodes, .. } => (filter, nodes),
+                    CachedRoute::Group {
+                        filter,
+                        nodes,
+                        rotation,
+                        ..
+                    } => (filter, nodes, rotation),
                 };
                 *selection_count = selection_count.wrapping_add(1);
                 let local_group = router.group_number(filter);
                 let has_connected_member =
                     local_group.is_some_and(|group| router.has_connected_member(group));
                 let local_node = view.local_node().filter(|_| has_connected_member);
-                if let Some(node) = selector.select(filter, nodes, local_node, *selection_count) {
+                let peer_counts = shared.peers.member_counts();
+                let members = |node: NodeId| match Some(node) == local_node {
+                    true => router.connected_count(filter).unwrap_or(0).max(1),
+                    false => peer_counts
+                        .get(&node)
+                        .map_or(1, |counts| counts.get(filter)),
+                };
+                let turn = (rotation, *selection_count);
+                if let Some(node) = selector.select(filter, nodes, local_node, members, turn) {
                     add_node(chosen, node).push(filter.clone());
                     excluded_groups.extend(local_group);
                 }
@@ -264,6 +281,7 @@ impl CachedRoute {
                     nodes: nodes.filter(|node| node.is_real_node()).collect(),
                     // The message log appears among the members under a pseudo node ID.
                     is_logged: members.contains(&NodeId::LOG),
+                    rotation: Cell::new(None),
                 }
             }
         }
@@ -276,24 +294,35 @@ impl GroupNodeSelector<'_> {
     /// `local_node` is set if this node has connected members. The `Local` strategy then keeps the
     /// message here. Other strategies treat this node as a candidate like those in `nodes`. That
     /// way a strategy with *affinity*, which keeps the messages of one topic or publisher together,
-    /// makes the same choice on every node.
+    /// makes the same choice on every node. The remaining strategies weight each node by its
+    /// `members`.
     fn select(
         &self,
         filter: &TopicFilter,
         nodes: &[NodeId],
         local_node: Option<NodeId>,
-        selection_count: u64,
+        members: impl Fn(NodeId) -> u32,
+        (rotation, selection_count): (&Cell<Option<Rotation>>, u64),
     ) -> Option<NodeId> {
         if self.strategy == SharedStrategy::Local && local_node.is_some() {
             return None;
         }
-        let key = match self.strategy.affinity() {
-            Some(affinity) => affinity.key(filter.as_str(), self.topic, self.publisher),
-            // The choice is pseudo-random, because all groups share the counter and strict rotation
-            // could therefore starve a node.
-            None => RoutingKey(selection_count),
+        let mut candidates = nodes.iter().copied().chain(local_node);
+        let chosen = match self.strategy.affinity() {
+            Some(affinity) => {
+                let key = affinity.key(filter.as_str(), self.topic, self.publisher);
+                key.select_node(candidates)
+            }
+            None => {
+                let is_random = self.strategy == SharedStrategy::Random;
+                let position = rotation.get().filter(|_| !is_random);
+                let random = || Rotation(content_hash(&selection_count.to_le_bytes()));
+                let weights = candidates.clone().map(&members);
+                let (index, next) = position.unwrap_or_else(random).select(weights)?;
+                rotation.set(Some(next));
+                candidates.nth(index)
+            }
         };
-        let chosen = key.select_node(nodes.iter().copied().chain(local_node));
         chosen.filter(|node| Some(*node) != local_node)
     }
 }
@@ -303,6 +332,32 @@ mod tests {
     use quorate_model::topic::name::TopicName;
 
     use super::*;
+
+    #[test]
+    fn nodes_are_chosen_in_proportion_to_their_members() {
+        let filter = TopicFilter::new("$share/g/t").unwrap();
+        let [local, peer] = [1, 2].map(NodeId::new);
+        let members = |node: NodeId| if node == peer { 2 } else { 1 };
+        for (strategy, is_cached, expected) in [
+            (SharedStrategy::RoundRobin, true, 2_000..=2_000),
+            (SharedStrategy::RoundRobin, false, 1_850..=2_150),
+            (SharedStrategy::Random, true, 1_850..=2_150),
+        ] {
+            let selector = GroupNodeSelector {
+                strategy,
+                topic: "t",
+                publisher: None,
+            };
+            let rotation = Cell::new(None);
+            let forwarded = (0..3_000).filter_map(|count| {
+                if !is_cached {
+                    rotation.set(None);
+                }
+                selector.select(&filter, &[peer], Some(local), members, (&rotation, count))
+            });
+            assert!(expected.contains(&forwarded.count()), "{strategy:?}");
+        }
+    }
 
     #[test]
     fn late_destinations_exclude_earlier_recipients_and_group_nodes() {

@@ -106,6 +106,7 @@ struct GroupState {
     backoff_ms: u64,
     paused_until: Option<MonotonicTime>,
     reported_limit: u64,
+    connected_members: u32,
     /// The session in which the group is registered, or 0.
     registered_in: u64,
     /// The number of the latest report that included the group.
@@ -172,6 +173,7 @@ impl GroupState {
         let mut report = GroupReport {
             group,
             limit,
+            members: self.connected_members,
             acked: mem::take(&mut self.new_acks),
             returned: mem::take(&mut self.returned),
             held: None,
@@ -225,9 +227,10 @@ impl GroupConsumer {
     }
 
     /// Consumes the group from now on. If it does so already, reports the group's limit again.
-    pub(crate) fn activate(&mut self, group: &TopicFilter) {
+    pub(crate) fn activate(&mut self, group: &TopicFilter, connected_members: u32) {
         let state = self.groups.entry(group.clone()).or_default();
         state.window = self.config.max_window;
+        state.connected_members = connected_members;
         (state.is_retired, state.is_stalled, state.paused_until) = (false, false, None);
         state.mark_changed(group, &mut self.changed);
         self.is_report_due = true;
@@ -468,7 +471,7 @@ mod tests {
     /// A consumer that has registered `group()`.
     fn consumer() -> GroupConsumer {
         let mut consumer = new_consumer();
-        consumer.activate(&group());
+        consumer.activate(&group(), 1);
         assert_eq!(report(&mut consumer, Ready).unwrap().held, Some(vec![]));
         consumer
     }
@@ -494,7 +497,7 @@ mod tests {
     fn idle_groups_share_one_poll_and_are_not_reported_again() {
         let mut consumer = new_consumer();
         for number in 0..5_000 {
-            consumer.activate(&TopicFilter::new(format!("$share/{number}/t")).unwrap());
+            consumer.activate(&TopicFilter::new(format!("$share/{number}/t")).unwrap(), 1);
         }
         assert!(!consumer.start_poll());
         let reports = std::iter::from_fn(|| report(&mut consumer, Ready)).count();

@@ -4,12 +4,13 @@
 //! The sender keeps each batch until it is acknowledged, so a link can resume on a new connection.
 //! A link that replaces an earlier one has a higher ID.
 //!
-//! There are three kinds of frame, identified by their first byte:
+//! There are four kinds of frame, identified by their first byte:
 //!
 //! ```text
 //! open     0 | link ID: 8 | incarnation: 8
 //! batch    1 | lane: 1 | seq: 8 | revision? | (message | tracked | release)*
 //! acks     2 | link ID: 8 | (lane: 1 | seq: 8)*
+//! members  3 | (group filter: 2+n | connected members: 4)*
 //!
 //! message  flags: 1 | topic: 2+n | properties: 4+n | payload: 4+n
 //!          | milliseconds to expiry: 8, if it expires
@@ -35,6 +36,7 @@ use quorate_model::ids::{Epoch, Incarnation, Revision, SessionId};
 use quorate_model::message_log::{PublishId, UnreleasedId};
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
 use quorate_mqtt::time::MonotonicTime;
 use thiserror::Error;
@@ -42,6 +44,7 @@ use thiserror::Error;
 const KIND_OPEN: u8 = 0;
 const KIND_BATCH: u8 = 1;
 const KIND_ACKS: u8 = 2;
+const KIND_MEMBERS: u8 = 3;
 /// The size of a batch frame's header: kind, lane and sequence number.
 pub(super) const HEADER_BYTES: usize = 10;
 /// The position of the sequence number in that header.
@@ -78,6 +81,8 @@ pub(crate) enum Frame {
         messages: Bytes,
     },
     Acks(BatchAcks),
+    /// How many connected members the sender now has in these groups.
+    Members(Vec<(TopicFilter, u32)>),
 }
 
 /// Cumulative acknowledgements for one link: the highest acknowledged sequence number in each lane.
@@ -100,6 +105,8 @@ pub(crate) enum BatchError {
     InvalidUtf8,
     #[error("message has an empty topic")]
     EmptyTopic,
+    #[error("invalid group filter")]
+    InvalidFilter,
 }
 
 /// Encodes messages for one node into a batch. The buffer starts with space for the frame header,
@@ -267,6 +274,21 @@ impl Frame {
         bytes.into()
     }
 
+    /// Takes from `counts` until the frame has `max_bytes`.
+    pub(super) fn encode_members(
+        counts: &mut BTreeMap<TopicFilter, u32>,
+        max_bytes: usize,
+    ) -> Bytes {
+        let mut bytes = vec![KIND_MEMBERS];
+        while bytes.len() < max_bytes
+            && let Some((group, count)) = counts.pop_first()
+        {
+            put_u16_prefixed(&mut bytes, group.as_str().as_bytes());
+            bytes.extend_from_slice(&count.to_le_bytes());
+        }
+        bytes.into()
+    }
+
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, BatchError> {
         let mut reader = Reader(bytes);
         match reader.read_u8()? {
@@ -292,6 +314,15 @@ impl Frame {
                     acks.lanes.insert(reader.read_u8()?, reader.read_u64()?);
                 }
                 Ok(Self::Acks(acks))
+            }
+            KIND_MEMBERS => {
+                let mut counts = Vec::new();
+                while !reader.0.is_empty() {
+                    let group = TopicFilter::new(reader.read_str()?);
+                    let group = group.map_err(|_| BatchError::InvalidFilter)?;
+                    counts.push((group, u32::from_le_bytes(reader.read_array()?)));
+                }
+                Ok(Self::Members(counts))
             }
             kind => Err(BatchError::UnknownKind(kind)),
         }
@@ -599,7 +630,10 @@ mod tests {
             link_id: 9,
             incarnation,
         };
+        let count = (TopicFilter::new("$share/g/t").unwrap(), 2);
+        let members = Frame::encode_members(&mut BTreeMap::from([count.clone()]), usize::MAX);
         for (bytes, frame) in [
+            (members, Frame::Members(vec![count])),
             (Frame::encode_open(9, incarnation), open),
             (Frame::encode_acks(&acks), Frame::Acks(acks)),
         ] {

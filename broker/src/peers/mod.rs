@@ -12,11 +12,12 @@
 //! duplicates.
 //!
 //! `sender` and `receiver` are the two ends of a link, and `batch` is the wire format. `hints`
-//! decides when the sender stops waiting for an unresponsive peer. They do no I/O: `cluster` opens
-//! the links and drives them.
+//! decides when the sender stops waiting for an unresponsive peer. `member_counts` is what nodes
+//! tell each other about their groups. They do no I/O: `cluster` opens the links and drives them.
 
 mod batch;
 mod hints;
+mod member_counts;
 mod receiver;
 mod sender;
 
@@ -24,6 +25,7 @@ pub(crate) use batch::{
     BatchEntry, BatchWriter, Frame, MAX_HOPS, ReceivedMessage, Transmission, read_entries,
     read_entries_while, split_revision,
 };
+pub(crate) use member_counts::MemberCounts;
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};
 pub use sender::LinkFault;
 pub(crate) use sender::{Load, PeerEvents, PeerSender, Queued, TICK_INTERVAL, UnackedBatch};

@@ -19,10 +19,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_model::cluster::hints::HintStatus;
 use quorate_model::ids::{Incarnation, Origin};
+use quorate_model::topic::filter::TopicFilter;
 use tokio::sync::Notify;
 
 use super::batch::{BatchAcks, BatchWriter, Frame, HEADER_BYTES, without_qos0};
 use super::hints::{Condition, HintRecord};
+use super::member_counts::MemberCounts;
 use crate::ids::{PendingAckId, ReactorNumber};
 
 /// Once this much is unacknowledged, clients that publish to the peer are paused.
@@ -122,6 +124,8 @@ struct State {
     bytes: usize,
     /// Acks for the peer's batches that have not been sent yet.
     outgoing_acks: BatchAcks,
+    /// This node's member counts that have not been sent yet; only the latest of each group.
+    outgoing_counts: BTreeMap<TopicFilter, u32>,
     /// The peer has sent an ack since the last call to `take_probe_due`.
     made_progress: bool,
     /// The peer cannot reach this node directly, so the reverse route may be broken too. This only
@@ -237,6 +241,19 @@ impl PeerSender {
         }
     }
 
+    pub(crate) fn queue_member_count(&self, group: &TopicFilter, count: u32) {
+        self.state
+            .lock()
+            .outgoing_counts
+            .insert(group.clone(), count);
+        self.changed.notify_one();
+    }
+
+    /// Replaces the queued counts before a new stream, at whose start the peer forgets all counts.
+    pub(crate) fn reset_member_counts(&self, counts: &MemberCounts) {
+        self.state.lock().outgoing_counts = counts.to_map();
+    }
+
     /// Makes the next `take_probe_due` return true. Called when the peer cannot reach this node
     /// directly.
     pub(crate) fn mark_suspect(&self) {
@@ -279,11 +296,13 @@ impl PeerSender {
         })
     }
 
-    /// Returns whether any ack or batch is waiting to be sent.
+    /// Returns whether any ack, member count or batch is waiting to be sent.
     pub(crate) fn has_unsent(&self) -> bool {
         let state = self.state.lock();
         let mut lanes = state.lanes.values();
-        !state.outgoing_acks.lanes.is_empty() || lanes.any(|lane| lane.sent < lane.batches.len())
+        !state.outgoing_acks.lanes.is_empty()
+            || !state.outgoing_counts.is_empty()
+            || lanes.any(|lane| lane.sent < lane.batches.len())
     }
 
     /// Appends the next frames to send, if any, to `frames`.
@@ -292,6 +311,12 @@ impl PeerSender {
         let acks = mem::take(&mut state.outgoing_acks);
         if !acks.lanes.is_empty() {
             frames.push(Frame::encode_acks(&acks));
+        }
+        if !state.outgoing_counts.is_empty() {
+            frames.push(Frame::encode_members(
+                &mut state.outgoing_counts,
+                MAX_SEND_BYTES,
+            ));
         }
         let mut taken_bytes = 0;
         while taken_bytes < MAX_SEND_BYTES
@@ -534,6 +559,22 @@ mod tests {
         let (mut batch, groups) = (BatchWriter::default(), std::iter::empty::<&str>());
         batch.add(&message, groups, 0, MonotonicTime::NEVER);
         batch
+    }
+
+    #[test]
+    fn only_the_latest_member_count_is_sent() {
+        let (sender, group) = (new_sender(), TopicFilter::new("$share/g/t").unwrap());
+        for count in [2, 3] {
+            sender.queue_member_count(&group, count);
+        }
+        assert!(sender.has_unsent());
+        let mut frames = Vec::new();
+        sender.take_frames(&mut frames);
+        assert_eq!(
+            Frame::decode(&frames[0]),
+            Ok(Frame::Members(vec![(group, 3)]))
+        );
+        assert!(!sender.has_unsent());
     }
 
     #[test]

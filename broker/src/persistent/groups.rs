@@ -83,7 +83,10 @@ impl GroupHandler<'_> {
     /// Starts or stops consuming the group. It is consumed even while its members are offline, so
     /// that a new shard leader need not wait for this node.
     fn update_group(&mut self, group: &TopicFilter, logged_at: Option<Revision>) {
-        let has_members = self.shared.router.read().group_number(group).is_some();
+        let connected = self.shared.router.read().connected_count(group);
+        let (has_members, connected) = (connected.is_some(), connected.unwrap_or(0));
+        // Even a logged group gets its QoS 0 messages by forwarding.
+        self.shared.peers.announce_members(group, connected);
         if let Some(revision) = logged_at
             && has_members
             && self.open_consumers()
@@ -91,7 +94,7 @@ impl GroupHandler<'_> {
             self.groups.direct.remove(group);
             self.groups.min_revision = revision;
             for consumer in &mut self.groups.consumers {
-                consumer.activate(group);
+                consumer.activate(group, connected);
             }
             return;
         }

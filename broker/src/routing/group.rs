@@ -36,6 +36,8 @@ pub(super) struct Group {
     indices: BTreeMap<SessionAddr, u32>,
     /// The number of members with QoS 1 or 2.
     reliable_count: u32,
+    /// The number of members with `is_counted` set.
+    connected_count: AtomicU32,
     /// The member that is next in round-robin order or, with the sticky strategy, the current
     /// member.
     next_index: AtomicUsize,
@@ -50,6 +52,8 @@ pub(super) struct Member {
     /// a slot in a reactor's session table, and slots are reused.
     pub(super) session_number: SessionNumber,
     state: Arc<MemberState>,
+    /// Whether the member was connected when it joined, or at the latest [`Group::recount`].
+    is_counted: AtomicBool,
 }
 
 /// Shared by all memberships of a session, so that a change costs the same however many groups the
@@ -67,7 +71,7 @@ pub(super) struct MemberState {
 const MAX_CANDIDATES: usize = 64;
 
 impl Member {
-    pub(super) const fn new(
+    pub(super) fn new(
         subscriber: Subscriber,
         session_number: SessionNumber,
         state: Arc<MemberState>,
@@ -75,12 +79,17 @@ impl Member {
         Self {
             subscriber,
             session_number,
+            is_counted: AtomicBool::new(!state.is_offline.load(Ordering::Relaxed)),
             state,
         }
     }
 
     pub(super) fn is_connected(&self) -> bool {
         !self.state.is_offline.load(Ordering::Relaxed)
+    }
+
+    fn is_counted(&self) -> bool {
+        self.is_counted.load(Ordering::Relaxed)
     }
 
     fn is_reliable(&self) -> bool {
@@ -136,6 +145,7 @@ impl Group {
             identity,
             indices: BTreeMap::from([(first_member.subscriber.addr, 0)]),
             reliable_count: u32::from(first_member.is_reliable()),
+            connected_count: AtomicU32::new(u32::from(first_member.is_counted())),
             members: vec![first_member],
             next_index: AtomicUsize::new(0),
             selection_count: AtomicU64::new(0),
@@ -146,9 +156,11 @@ impl Group {
     pub(super) fn insert(&mut self, member: Member) -> bool {
         let addr = member.subscriber.addr;
         self.reliable_count += u32::from(member.is_reliable());
+        *self.connected_count.get_mut() += u32::from(member.is_counted());
         if let Some(index) = self.index_of(addr) {
             let replaced = mem::replace(&mut self.members[index], member);
             self.reliable_count -= u32::from(replaced.is_reliable());
+            *self.connected_count.get_mut() -= u32::from(replaced.is_counted());
             return true;
         }
         self.indices.insert(addr, self.members.len() as u32);
@@ -161,6 +173,7 @@ impl Group {
         if let Some(index) = self.indices.remove(&addr) {
             let removed = self.members.swap_remove(index as usize);
             self.reliable_count -= u32::from(removed.is_reliable());
+            *self.connected_count.get_mut() -= u32::from(removed.is_counted());
             if let Some(moved) = self.members.get(index as usize) {
                 self.indices.insert(moved.subscriber.addr, index);
                 // Keep pointing at the same member.
@@ -171,6 +184,24 @@ impl Group {
             }
         }
         self.members.is_empty()
+    }
+
+    /// Updates the count of connected members. Only the member's own reactor may call this.
+    pub(super) fn recount(&self, addr: SessionAddr) {
+        let Some(member) = self.index_of(addr).map(|index| &self.members[index]) else {
+            return;
+        };
+        let is_connected = member.is_connected();
+        if member.is_counted.swap(is_connected, Ordering::Relaxed) != is_connected {
+            match is_connected {
+                true => self.connected_count.fetch_add(1, Ordering::Relaxed),
+                false => self.connected_count.fetch_sub(1, Ordering::Relaxed),
+            };
+        }
+    }
+
+    pub(super) fn connected_count(&self) -> u32 {
+        self.connected_count.load(Ordering::Relaxed)
     }
 
     pub(super) fn has_connected_member(&self) -> bool {

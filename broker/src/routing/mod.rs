@@ -271,6 +271,18 @@ impl Router {
         }
     }
 
+    /// Must follow `set_connected` for each of the session's groups.
+    pub(crate) fn recount(&self, addr: SessionAddr, filter: &TopicFilter) {
+        if let Some(group) = self.group_by_filter(filter) {
+            group.recount(addr);
+        }
+    }
+
+    /// The number of connected members, or `None` if the group has no members on this node.
+    pub(crate) fn connected_count(&self, filter: &TopicFilter) -> Option<u32> {
+        self.group_by_filter(filter).map(Group::connected_count)
+    }
+
     /// Records whether messages are queued for a group member. Called when the first message is
     /// queued, and again whenever the member consumes one, to show that it is making progress.
     pub(crate) fn set_busy(&self, addr: SessionAddr, is_busy: bool) {

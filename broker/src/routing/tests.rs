@@ -311,6 +311,23 @@ fn group_prefers_connected_members() {
 }
 
 #[test]
+fn only_connected_members_are_counted() {
+    let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
+    let [offline, leaving, staying] = [1, 2, 3].map(|number| fixture.add_member(number));
+    let shared = filter(GROUP);
+    fixture.set_connected(offline, false);
+    for member in [offline, offline, staying] {
+        fixture.router.recount(local_addr(member), &shared);
+        fixture.subscribe(member, GROUP, with_qos(QoS::AtMostOnce));
+        assert_eq!(fixture.router.connected_count(&shared), Some(2));
+    }
+    for (member, count) in [(offline, Some(2)), (leaving, Some(1)), (staying, None)] {
+        fixture.router.unsubscribe(local_addr(member), &shared);
+        assert_eq!(fixture.router.connected_count(&shared), count);
+    }
+}
+
+#[test]
 fn sticky_member_is_kept_while_others_leave() {
     let mut fixture = Fixture::new(SharedStrategy::Sticky);
     let [first, second, last] = [1, 2, 3].map(|number| fixture.add_member(number));

@@ -48,7 +48,7 @@ pub struct ConsumerReport {
 /// How the leader chooses the node for a message that has not been delivered before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Placement {
-    /// The nodes that have room take turns.
+    /// The nodes that have room take turns, in proportion to their members.
     #[default]
     RoundRobin,
     /// The publisher's node if it has room, and otherwise as `RoundRobin`.
@@ -64,6 +64,8 @@ pub struct GroupReport {
     pub group: TopicFilter,
     /// The leader assigns messages while the consumer holds less than this, by [`delivery_cost`].
     pub limit: u64,
+    /// The number of connected members on the consumer's node.
+    pub members: u32,
     /// Messages that were delivered to a member or cannot be delivered to any.
     pub acked: Vec<Offset>,
     /// Messages that no member has taken or acknowledged, to be assigned again.

@@ -9,8 +9,10 @@
 //! - `route_index`: the index derived from it that matches topics.
 //! - `route_list`: a point-in-time copy of the table for paginated listing.
 //! - `affinity`: hash-based selection of a shared subscription's node and member.
+//! - `rotation`: weighted round-robin selection of a shared subscription's node.
 
 pub mod affinity;
+pub mod rotation;
 pub(crate) mod route_index;
 pub(crate) mod route_list;
 pub(crate) mod route_table;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use quorate_model::ids::{NodeId, Offset, Revision};
 use quorate_model::message_log::{FetchedMessage, GroupReport, Placement, Record, delivery_cost};
 use quorate_model::routing::affinity::RoutingKey;
+use quorate_model::routing::rotation::Rotation;
 use quorate_model::state::GroupCursor;
 use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
@@ -48,8 +49,7 @@ pub(super) struct GroupDeliveryState {
     inherited_end: Offset,
     placement: Placement,
     registrations: Vec<Registration>,
-    /// The index of the registration that is next in round-robin order.
-    rotation: usize,
+    rotation: Rotation,
     queue: BTreeMap<Offset, Pending>,
     in_flight: BTreeMap<Offset, InFlight>,
     /// Acknowledged messages at or after `next`, which the scan must skip.
@@ -67,6 +67,8 @@ struct Registration {
     consumer: ConsumerId,
     session: u64,
     limit: u64,
+    /// The consumer's turns per round: one per connected member, and none while `limit` is zero.
+    weight: u32,
     /// The cost of the consumer's messages in `in_flight`.
     held: u64,
     /// The group is in the consumer's `waiting` queue.
@@ -163,7 +165,7 @@ impl GroupDeliveryState {
             inherited_end,
             placement: Placement::default(),
             registrations: Vec::new(),
-            rotation: 0,
+            rotation: Rotation::default(),
             queue: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             acked: BTreeSet::new(),
@@ -221,6 +223,10 @@ impl GroupDeliveryState {
         }
         if let Some(entry) = self.registration(consumer) {
             entry.limit = report.limit;
+            entry.weight = match report.limit {
+                0 => 0,
+                _ => report.members.max(1),
+            };
         }
     }
 
@@ -241,6 +247,7 @@ impl GroupDeliveryState {
                 consumer,
                 session,
                 limit: 0,
+                weight: 0,
                 held: 0,
                 is_waiting: false,
             }),
@@ -438,9 +445,11 @@ impl GroupDeliveryState {
         if index.is_some() || matches!(preference, Preference::Key(_)) {
             return index;
         }
-        let mut indices = (self.rotation..self.rotation + count).map(|index| index % count);
+        let weights = self.registrations.iter().map(|entry| entry.weight);
+        let (first, rotation) = self.rotation.select(weights)?;
+        let mut indices = (first..count).chain(0..first);
         let index = indices.find(|index| self.registrations[*index].has_room(id, consumers))?;
-        self.rotation = index + 1;
+        self.rotation = rotation;
         Some(index)
     }
 

@@ -109,6 +109,7 @@ fn progress(group: &str, limit: u64, acked: &[u64], returned: &[u64]) -> GroupRe
     GroupReport {
         group: TopicFilter::new(group).unwrap(),
         limit,
+        members: 1,
         acked: offsets(acked),
         returned: offsets(returned),
         held: None,
@@ -222,6 +223,20 @@ fn message_has_one_holder_until_it_is_acked() {
     assert_eq!(fixture.poll(1).cursors[0].1, Some(Offset::new(5)));
     fixture.append("$other", 9);
     assert!(fixture.receive(1).is_empty() && fixture.checkpoint().is_empty());
+}
+
+#[test]
+fn nodes_get_messages_in_proportion_to_their_members() {
+    let mut fixture = Fixture::new();
+    for (node, members) in [(1, 2), (2, 1)] {
+        let report = GroupReport {
+            members,
+            ..registration(GROUP, UNLIMITED, &[], &[])
+        };
+        fixture.report(node, vec![report]);
+    }
+    fixture.append("t", 120);
+    assert_eq!([1, 2].map(|node| fixture.receive(node).len()), [80, 40]);
 }
 
 #[test]

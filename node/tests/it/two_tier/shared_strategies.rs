@@ -1,6 +1,6 @@
-//! Tests of the hash and sticky shared subscription strategies, with publishers and group members
-//! on different nodes. Each strategy must consistently pick the same member, whichever node a
-//! message is published on.
+//! Tests of the shared subscription strategies, with publishers and group members on different
+//! nodes. Whichever node a message is published on, the hash and sticky strategies must pick the
+//! same member, and round robin must give all members equal shares.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,6 +37,45 @@ fn sticky_uses_one_member() {
     check_strategy("sticky", 1);
 }
 
+#[test]
+fn round_robin_is_even_across_nodes_with_unequal_members() {
+    const SHARE: usize = 10;
+    let _permit = LargeClusterPermit::acquire();
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(dir.path(), 1, 0);
+    for node in 0..NODES {
+        let replicant = cluster.new_replicant(dir.path(), &format!("rep{node}"));
+        cluster.add_replicant(replicant);
+    }
+    for (topic, qos) in [("forwarded", QoS::AtMostOnce), ("logged", QoS::AtLeastOnce)] {
+        // Two members are on node 0, one is on node 1, and none is on node 2.
+        let mut members: [Client; 3] = std::array::from_fn(|member| {
+            let mut client = connect_v5(cluster.address(member % 2), &format!("{topic}{member}"));
+            client.subscribe_to(&format!("$share/g/{topic}"), qos);
+            let read_timeout = Some(Duration::from_millis(20));
+            let socket = client.socket.as_ref().unwrap();
+            socket.set_read_timeout(read_timeout).unwrap();
+            client
+        });
+        for node in 0..NODES {
+            let mut publisher = connect_v5(cluster.address(node), &format!("{topic}-from-{node}"));
+            // Retry, because a SUBACK does not wait until the member count has been announced.
+            let mut shares = [0; 3];
+            let is_even = (0..MAX_ROUNDS).any(|_| {
+                for _ in 0..3 * SHARE {
+                    publisher.publish(&message(topic, qos, b"x"));
+                }
+                shares = [0; 3];
+                for (_, member) in receive(&mut members, 3 * SHARE) {
+                    shares[member] += 1;
+                }
+                shares == [SHARE; 3]
+            });
+            assert!(is_even, "{topic} from node {node}: {shares:?}");
+        }
+    }
+}
+
 /// Checks that each publisher's messages go to a single member, and that `expected_members` members
 /// are used in total. Covers both clean and persistent sessions.
 fn check_strategy(strategy: &str, expected_members: usize) {
@@ -58,7 +97,7 @@ fn check_strategy(strategy: &str, expected_members: usize) {
                 ..Connect::new(Version::V5, &id)
             });
             client.subscribe_to(&format!("$share/g/{prefix}/#"), QoS::AtLeastOnce);
-            // `receive_all` polls the members in turn, so a read must not block for long.
+            // `receive` polls the members in turn, so a read must not block for long.
             let read_timeout = Some(Duration::from_millis(20));
             let socket = client.socket.as_ref().unwrap();
             socket.set_read_timeout(read_timeout).unwrap();
@@ -70,7 +109,9 @@ fn check_strategy(strategy: &str, expected_members: usize) {
         let mut pairs = BTreeSet::new();
         let is_pinned = (0..MAX_ROUNDS).any(|_| {
             publish_from_every_node(&cluster, prefix);
-            pairs = receive_all(&mut members);
+            pairs = receive(&mut members, NODES * PUBLISHERS)
+                .into_iter()
+                .collect();
             let used_members: BTreeSet<usize> = pairs.iter().map(|(_, member)| *member).collect();
             (pairs.len(), used_members.len()) == (PUBLISHERS, expected_members)
         });
@@ -91,9 +132,8 @@ fn publish_from_every_node(cluster: &Cluster, prefix: &str) {
     }
 }
 
-/// Receives the messages of one `publish_from_every_node`, and returns the distinct pairs of topic
-/// and index of the receiving member.
-fn receive_all(members: &mut [Client]) -> BTreeSet<(String, usize)> {
+/// Receives `count` messages, and returns the topic and the index of the receiving member for each.
+fn receive(members: &mut [Client], count: usize) -> Vec<(String, usize)> {
     let mut pairs = Vec::new();
     wait_until("all messages arrive", || {
         for (index, member) in members.iter_mut().enumerate() {
@@ -103,7 +143,7 @@ fn receive_all(members: &mut [Client]) -> BTreeSet<(String, usize)> {
                 member.acknowledge(&publish);
             }
         }
-        ensure(pairs.len() >= NODES * PUBLISHERS, pairs.len())
+        ensure(pairs.len() >= count, pairs.len())
     });
-    pairs.into_iter().collect()
+    pairs
 }
