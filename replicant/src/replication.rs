@@ -32,6 +32,10 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(750);
 /// Timeout for a snapshot chunk, and the upper limit for the first poll after a failover, when many
 /// replicants may reach the same core at once.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// A snapshot transfer cannot continue on another core. From this chunk on, about 10 MB in, a
+/// failed request is therefore repeated, up to `MAX_CHUNK_ATTEMPTS` times in all.
+const FIRST_RETRIED_CHUNK: u32 = 100;
+const MAX_CHUNK_ATTEMPTS: u32 = 5;
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Short enough to try several cores within one lease.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -228,14 +232,21 @@ impl Replication<'_> {
             let granted_seq = self.status.lease().granted_seq();
             if granted_seq != last_renewal.0 {
                 last_renewal = (granted_seq, Instant::now());
-            } else if last_renewal.1.elapsed() >= RENEWAL_TIMEOUT {
+            }
+            if self.view.needs_snapshot() {
+                return None;
+            }
+            // Only this core is sure to hold the changes that this node still lacks. Leaving it
+            // earlier could force another snapshot, after which this node would be as far behind.
+            if !is_caught_up {
+                continue;
+            }
+            if last_renewal.1.elapsed() >= RENEWAL_TIMEOUT {
                 return Some(Interruption::UpstreamFailed(String::from(
                     "no lease renewal through this core; it may be cut off from the leader",
                 )));
             }
-            if is_caught_up {
-                backoff.reset();
-            }
+            backoff.reset();
             if is_core_lagging
                 && selector.avoid(core, &self.view.cores(self.identity), Instant::now())
             {
@@ -250,11 +261,8 @@ impl Replication<'_> {
                     return None;
                 }
             }
-            // Only this core is sure to hold the changes that this node still lacks, so switch to a
-            // preferred core only after catching up.
-            let should_rebalance = is_caught_up
-                && selector.choose(&self.view.cores(self.identity), Instant::now()) != Some(core);
-            if should_rebalance || self.view.needs_snapshot() {
+            let preferred = selector.choose(&self.view.cores(self.identity), Instant::now());
+            if preferred != Some(core) {
                 return None;
             }
         }
@@ -305,21 +313,18 @@ impl Replication<'_> {
     async fn restore_snapshot(&self, core: NodeId) -> Result<(), Interruption> {
         // The lease holds only for a node that processes every entry, and a snapshot skips some.
         self.status.lease().revoke();
-        let mut restoring = RestoringView::default();
+        let node = self.identity.origin().node;
+        let mut restoring = RestoringView::new(self.settings.hash_seed, node);
         let mut chunk = 0;
         loop {
-            // The core counts a snapshot request as a poll for the purposes of the lease.
-            let poll_seq = self.status.lease().record_poll(Instant::now());
-            let request = FeedRequest::Snapshot { chunk, poll_seq };
-            let (bytes, is_last) =
-                match call_feed(self.transport, core, &request, MAX_REQUEST_TIMEOUT).await? {
-                    FeedResponse::SnapshotChunk { bytes, is_last } => (bytes, is_last),
-                    other => {
-                        return Err(Interruption::UpstreamFailed(format!(
-                            "unexpected response to a snapshot request: {other:?}"
-                        )));
-                    }
-                };
+            let (bytes, is_last) = match self.fetch_chunk(core, chunk).await? {
+                FeedResponse::SnapshotChunk { bytes, is_last } => (bytes, is_last),
+                other => {
+                    return Err(Interruption::UpstreamFailed(format!(
+                        "unexpected response to a snapshot request: {other:?}"
+                    )));
+                }
+            };
             let pushed = restoring.push(&bytes);
             pushed.map_err(Interruption::upstream_failed)?;
             chunk += 1;
@@ -327,15 +332,29 @@ impl Replication<'_> {
                 break;
             }
         }
-        let restored = restoring.finish(self.settings.hash_seed);
-        let restored = restored.map_err(Interruption::upstream_failed)?;
+        let restored = restoring.finish().map_err(Interruption::upstream_failed)?;
         self.status.advance(StageEvent::SnapshotFetched);
-        if !self.view.install(restored, self.identity.origin().node) {
+        if !self.view.install(restored, node) {
             return Err(Interruption::UpstreamFailed(String::from(
                 "the core's snapshot is older than this node's view",
             )));
         }
         Ok(())
+    }
+
+    async fn fetch_chunk(&self, core: NodeId, chunk: u32) -> Result<FeedResponse, Interruption> {
+        let mut attempt = 1;
+        loop {
+            // The core counts a snapshot request as a poll for the purposes of the lease.
+            let poll_seq = self.status.lease().record_poll(Instant::now());
+            let request = FeedRequest::Snapshot { chunk, poll_seq };
+            let result = call_feed(self.transport, core, &request, MAX_REQUEST_TIMEOUT).await;
+            if result.is_ok() || chunk < FIRST_RETRIED_CHUNK || attempt == MAX_CHUNK_ATTEMPTS {
+                return result;
+            }
+            attempt += 1;
+            tokio::time::sleep(MAX_RETRY_DELAY).await;
+        }
     }
 
     fn invalidate_view(&self, reason: InvalidView) {

@@ -20,6 +20,9 @@ use crate::identity_store::IdentityStore;
 use crate::observer::ViewObserver;
 use crate::view_replica::{Divergence, ViewReplica};
 
+/// Freeing a view with this many routes would delay the next poll, so another thread does it.
+const LARGE_VIEW_ROUTES: usize = 100_000;
+
 /// Why the view must be replaced by a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InvalidView {
@@ -79,10 +82,10 @@ impl View {
     /// the current view and returns `false`, because clients may have seen the effects of the newer
     /// revisions. An older snapshot is accepted only after a `HistoryMismatch`.
     pub(crate) fn install(&self, restored: RestoredView, local_node: NodeId) -> bool {
-        let replica = ViewReplica::restored(restored, local_node);
+        let replica = ViewReplica::restored(restored);
         let revision = replica.revision();
         let is_history_mismatch = *self.invalid_view.lock() == Some(InvalidView::HistoryMismatch);
-        {
+        let previous = {
             let mut current = self.replica.write();
             let current_revision = current.as_ref().map(ViewReplica::revision);
             if !is_history_mismatch
@@ -92,7 +95,12 @@ impl View {
             }
             self.update_members(replica.view(), local_node);
             self.observer.access_changed(replica.view());
-            *current = Some(replica);
+            current.replace(replica)
+        };
+        if let Some(previous) = previous
+            && previous.view().route_count() >= LARGE_VIEW_ROUTES
+        {
+            tokio::task::spawn_blocking(move || drop(previous));
         }
         *self.invalid_view.lock() = None;
         // Count first, so that a task that `applied` wakes sees the new count.

@@ -66,11 +66,9 @@ impl PartialEntry {
 }
 
 impl ViewReplica {
-    pub(crate) fn restored(restored: RestoredView, local_node: NodeId) -> Self {
-        let mut view = restored.view;
-        view.set_local_node(local_node);
+    pub(crate) fn restored(restored: RestoredView) -> Self {
         Self {
-            view,
+            view: restored.view,
             revision: restored.revision,
             chain_hash: restored.chain_hash,
         }
@@ -139,7 +137,7 @@ mod tests {
             revision: Revision::new(5),
             chain_hash: Digest::new(5),
         };
-        ViewReplica::restored(restored, NodeId::new(1))
+        ViewReplica::restored(restored)
     }
 
     fn update(revision: u64, changes: Vec<Vec<u8>>, digest: Option<Digest>) -> FeedUpdate {

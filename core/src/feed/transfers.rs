@@ -127,7 +127,7 @@ mod tests {
         let chunk = |chunk| transfers.chunk(NODE, chunk, || state.view_snapshot());
         let refused = |index| FeedResponse::Refused(FeedRefusal::NoSuchChunk { chunk: index });
         assert_eq!(chunk(1), refused(1));
-        let mut restoring = RestoringView::default();
+        let mut restoring = RestoringView::new(1, NODE);
         let mut index = 0;
         loop {
             let first = chunk(index);
@@ -144,7 +144,7 @@ mod tests {
             }
         }
         assert_eq!(chunk(index), refused(index));
-        assert_eq!(restoring.finish(1).unwrap().digest, state.view().digest());
+        assert_eq!(restoring.finish().unwrap().digest, state.view().digest());
         transfers.finish(NODE);
         assert_eq!(chunk(index), refused(index));
     }

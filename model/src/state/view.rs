@@ -164,9 +164,7 @@ impl ClusterView {
     /// Whether routes of `holder` belong in the index. The local node's do not, nor do the message
     /// log's if they are excluded.
     fn is_indexed(&self, holder: NodeId) -> bool {
-        let local_node = self.local_node;
-        let is_local = local_node
-            .is_some_and(|local_node| holder == local_node || holder == local_node.reader());
+        let is_local = self.local_node.is_some_and(|node| is_held_by(holder, node));
         let is_excluded_log = self.excludes_log_routes && holder == NodeId::LOG;
         !is_local && !is_excluded_log
     }
@@ -472,6 +470,20 @@ impl ClusterView {
         }
     }
 
+    /// Builds the route index now if this node will need it. For a restored view that is not shared
+    /// yet: built on demand, the index would block the view's other users for seconds.
+    pub fn prepare_route_index(&self) {
+        let has_pseudo_routes = || self.indexed_routes().any(|(_, node)| !node.is_real_node());
+        if !self.excludes_log_routes || has_pseudo_routes() {
+            self.route_index();
+        }
+    }
+
+    /// `index` must hold exactly the routes that belong in the index.
+    pub(in crate::state) fn set_route_index(&mut self, index: RouteIndex) {
+        self.route_index = OnceLock::from(index);
+    }
+
     fn route_index(&self) -> &RouteIndex {
         self.route_index.get_or_init(|| {
             let mut index = RouteIndex::new(self.hash_seed);
@@ -488,6 +500,11 @@ impl ClusterView {
         let indexed = routes.filter(|(key, _)| self.is_indexed(key.node));
         indexed.map(|(key, _)| (&key.filter, key.node))
     }
+}
+
+/// Whether `holder` is `node` itself or its reader of the message log.
+pub(in crate::state) fn is_held_by(holder: NodeId, node: NodeId) -> bool {
+    holder == node || holder == node.reader()
 }
 
 impl ViewTables {

@@ -4,13 +4,14 @@
 use crate::access::tables::AccessTables;
 use crate::frame::{self, FrameError};
 use crate::ids::{Digest, NodeId, Revision};
+use crate::routing::route_index::RouteIndex;
 use crate::routing::route_table::RouteKey;
 use crate::session::client_id::ClientId;
 use crate::state::Progress;
 use crate::state::consistency::find_violation;
 use crate::state::core_tables::{CoreRows, CoreTables};
 use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkOrder};
-use crate::state::view::{ClusterView, ViewTables};
+use crate::state::view::{ClusterView, ViewTables, is_held_by};
 use crate::topic::filter::TopicFilter;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,9 +31,14 @@ pub enum RestoreError {
     Inconsistent { detail: String },
 }
 
-/// Rebuilds a view from the chunks of `ClusterState::view_snapshot` as they arrive.
-#[derive(Default)]
-pub struct RestoringView(Restorer);
+/// Rebuilds a view from the chunks of `ClusterState::view_snapshot` as they arrive. The route
+/// index grows with each chunk, so that no step takes time in proportion to the number of routes.
+pub struct RestoringView {
+    restorer: Restorer,
+    index: Box<RouteIndex>,
+    hash_seed: u64,
+    local_node: NodeId,
+}
 
 /// A restored view with its position in the Raft log.
 #[derive(Debug)]
@@ -46,20 +52,40 @@ pub struct RestoredView {
 }
 
 impl RestoringView {
-    pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        self.0.push(bytes)
+    /// `hash_seed` seeds the route index, which omits the routes of `local_node`.
+    pub fn new(hash_seed: u64, local_node: NodeId) -> Self {
+        Self {
+            restorer: Restorer::default(),
+            index: Box::new(RouteIndex::new(hash_seed)),
+            hash_seed,
+            local_node,
+        }
     }
 
-    /// Checks that the snapshot is complete and matches its digest. `hash_seed` seeds the in-memory
-    /// topic index.
-    pub fn finish(self, hash_seed: u64) -> Result<RestoredView, RestoreError> {
-        let restorer = self.0;
+    pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        let chunk = self.restorer.decode(bytes)?;
+        if let Chunk::Routes(rows) = &chunk {
+            for (key, _) in rows {
+                if !is_held_by(key.node, self.local_node) {
+                    self.index.insert(&key.filter, key.node);
+                }
+            }
+        }
+        self.restorer.insert(chunk);
+        Ok(())
+    }
+
+    /// Checks that the snapshot is complete and matches its digest.
+    pub fn finish(self) -> Result<RestoredView, RestoreError> {
+        let restorer = self.restorer;
         restorer.order.finish()?;
         let (recorded, computed) = (restorer.digest, restorer.view.digest());
         if recorded != computed {
             return Err(RestoreError::DigestMismatch { recorded, computed });
         }
-        let mut view = ClusterView::from_tables(restorer.view, hash_seed);
+        let mut view = ClusterView::from_tables(restorer.view, self.hash_seed);
+        view.set_local_node(self.local_node);
+        view.set_route_index(*self.index);
         view.advance(restorer.progress.revision);
         Ok(RestoredView {
             view,
@@ -82,10 +108,14 @@ struct Restorer {
 }
 
 impl Restorer {
-    fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+    fn decode(&mut self, bytes: &[u8]) -> Result<Chunk, RestoreError> {
         let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes);
         let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
         self.order.push(chunk.kind())?;
+        Ok(chunk)
+    }
+
+    fn insert(&mut self, chunk: Chunk) {
         match chunk {
             Chunk::Header {
                 revision,
@@ -143,7 +173,6 @@ impl Restorer {
             Chunk::AuditLog(rows) => self.core.audit_log.extend(rows),
             Chunk::End { digest } => self.digest = digest,
         }
-        Ok(())
     }
 
     /// Returns a subscription key that shares its strings with rows already restored, to save
@@ -183,7 +212,8 @@ pub(in crate::state) fn restore(
 ) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
     let mut restorer = Restorer::default();
     for bytes in chunks {
-        restorer.push(bytes.as_ref())?;
+        let chunk = restorer.decode(bytes.as_ref())?;
+        restorer.insert(chunk);
     }
     restorer.finish(hash_seed)
 }
@@ -197,10 +227,12 @@ mod tests {
     use crate::cluster::token::{Token, TokenRole};
     use crate::ids::{Incarnation, Timestamp, TokenId};
     use crate::limits::{MAX_CORES, MAX_EVENTS, MAX_TOKENS};
+    use crate::routing::route_index::Target;
     use crate::samples::{candidate, client, epoch, filter, member, origin, token};
     use crate::session::owner::Owner;
     use crate::state::ClusterState;
     use crate::state::change::Change;
+    use crate::topic::name::TopicName;
 
     fn set_token(state: &mut ClusterState, id: u64, token: Token) {
         state.core.rows.tokens.insert(TokenId::new(id), token);
@@ -229,6 +261,29 @@ mod tests {
     fn set_member(state: &mut ClusterState, id: u64, roles: Roles) {
         let member = member(candidate(id, roles));
         state.view.apply_change(&Change::MemberSet(member));
+    }
+
+    #[test]
+    fn restored_view_indexes_the_routes_of_other_nodes() {
+        let mut state = ClusterState::new(7);
+        for node in [1, 2] {
+            let (origin, filter) = (origin(node, 1), filter("a/+"));
+            state
+                .view
+                .apply_change(&Change::RouteAdded { origin, filter });
+        }
+        let mut snapshot = state.view_snapshot();
+        let mut restoring = RestoringView::new(3, NodeId::new(1));
+        while let Some(chunk) = snapshot.next_chunk() {
+            restoring.push(&chunk).unwrap();
+        }
+        let view = restoring.finish().unwrap().view;
+        let mut targets = 0;
+        view.for_each_target(&TopicName::new("a/b").unwrap(), |target| {
+            assert_eq!(target, Target::Node(NodeId::new(2)));
+            targets += 1;
+        });
+        assert_eq!(targets, 1);
     }
 
     /// Each corruption bypasses `apply`, so the digest is valid and only the invariant check can

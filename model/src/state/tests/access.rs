@@ -285,11 +285,12 @@ fn import_continues_after_a_snapshot() {
     assert_eq!(contents(cluster.policy()), "eve 1");
 
     // A replicant that starts from the view's snapshot has the draft too.
-    let (mut snapshot, mut restoring) = (cluster.state.view_snapshot(), RestoringView::default());
+    let mut snapshot = cluster.state.view_snapshot();
+    let mut restoring = RestoringView::new(5, NodeId::new(1));
     while let Some(chunk) = snapshot.next_chunk() {
         restoring.push(&chunk).unwrap();
     }
-    let mut view = restoring.finish(5).unwrap().view;
+    let mut view = restoring.finish().unwrap().view;
     for command in [stage(1, vec![add_rule()]), commit(1)] {
         let changes = cluster.effects(1, command).changes;
         changes.iter().for_each(|change| view.apply_change(change));
