@@ -76,8 +76,6 @@ pub struct CoreLimits {
     pub append_entries: u64,
     /// Size of one peer message, sent or received.
     pub message_bytes: usize,
-    /// Size of a snapshot that this node accepts from a leader.
-    pub snapshot_bytes: u64,
 }
 
 /// When to take a snapshot and how much of the Raft log to purge.
@@ -204,7 +202,6 @@ impl Default for CoreLimits {
             waiting_reads: 65_536,
             append_entries: 64,
             message_bytes: 24 * MIB,
-            snapshot_bytes: 4 * 1024 * MIB as u64,
         }
     }
 }

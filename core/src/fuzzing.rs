@@ -4,7 +4,6 @@
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
 
-use crate::raft::snapshot::receiver::{SnapshotReceiver, cluster_state_validator};
 use crate::raft::types::{SnapshotMeta, Vote};
 use crate::raft::wire::check;
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal, RequestVote};
@@ -63,12 +62,8 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
             );
         }
         PeerRequest::SnapshotBegin(begin) => {
-            let mut receiver =
-                SnapshotReceiver::new(MAX_MESSAGE_BYTES as u64, cluster_state_validator);
-            receiver.begin(from, begin.clone())?;
+            check::check_snapshot(from, &begin)?;
             drop(SnapshotMeta::from(begin.meta));
-            // No chunks were sent, so this exercises how an incomplete snapshot is rejected.
-            receiver.finish(from, begin.transfer_id)?;
         }
         PeerRequest::TransferLeader { vote, .. } | PeerRequest::LogReverted { vote } => {
             check::check_leader(from, vote)?;

@@ -1,5 +1,7 @@
 //! Configuration of the Raft store: cache and queue limits, and where snapshot work runs.
 
+use crate::StoreError;
+
 /// Settings of one store. The caller has already validated them.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
@@ -17,7 +19,7 @@ pub struct StoreConfig {
     /// Snapshot chunks are written and synced about this many bytes at a time, so that a log write
     /// never waits for a whole snapshot.
     pub snapshot_sync_bytes: usize,
-    /// Where snapshots are encoded and restored.
+    /// Where snapshots are encoded, read and restored.
     pub offload: Offload,
 }
 
@@ -26,9 +28,24 @@ pub struct StoreConfig {
 pub enum Offload {
     /// On tokio's blocking thread pool. Used in production.
     Blocking,
-    /// In the calling task, yielding after each encoded chunk. Used by the simulator, where a
-    /// second thread would break determinism.
+    /// In the calling task. Used by the simulator, where a second thread would break determinism.
     Inline,
+}
+
+impl Offload {
+    /// Runs `work`. On the thread pool, it completes even if the future is dropped.
+    pub async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        match self {
+            Self::Inline => work(),
+            Self::Blocking => {
+                let result = tokio::task::spawn_blocking(work).await;
+                result.map_err(|error| StoreError::machine("a snapshot", error))?
+            }
+        }
+    }
 }
 
 impl Default for StoreConfig {

@@ -38,7 +38,7 @@ pub enum StoreError {
          the build that wrote it"
     )]
     IncompatibleLayout { location: String },
-    /// A snapshot received from the leader is damaged, or the state machine cannot decode it.
+    /// The state machine cannot decode a snapshot received from the leader.
     #[error("snapshot {snapshot} was rejected and the state is unchanged: {detail}")]
     SnapshotRejected { snapshot: String, detail: String },
     #[error("the state machine failed at {location}: {detail}")]

@@ -8,13 +8,13 @@
 //!                   Machine
 //! ```
 //!
-//! A single [`IoWorker`] performs all writes. It drains the job queue, writes the jobs in order,
-//! syncs once, and only then acknowledges them. [`open()`] cleans up after a crash and rejects
-//! stores that are corrupt or in an unknown format.
+//! A single [`IoWorker`] writes all keys. It drains the job queue, writes the jobs in order,
+//! syncs once, and only then acknowledges them. Only [`ChunkFiles`] bypass it. [`open()`] cleans up
+//! after a crash and rejects stores that are corrupt or in an unknown format.
 //!
 //! The modules, from the lowest layer up. A module imports only from those listed before it.
 //!
-//! - `config`, `error`, `machine`: settings, failures, and the state machine's interface.
+//! - `error`, `config`, `machine`: failures, settings, and the state machine's interface.
 //! - `engine`: the key-value engines.
 //! - `format`: how Raft's types are stored as keys and values.
 //! - `log`: the in-memory state of the log, and the read path.
@@ -41,6 +41,7 @@ pub mod types {
 }
 
 pub use config::{Offload, StoreConfig};
+pub use engine::chunk_files::ChunkFiles;
 pub use engine::memory::MemoryEngine;
 pub use engine::segments::{SegmentEngine, SegmentOptions};
 pub use engine::sled::SledEngine;
@@ -48,10 +49,11 @@ pub use engine::{Engine, KeyValue, Tree, Write};
 pub use error::{StoreError, StoreHealth};
 pub use format::types::{Payload, StoreTypes};
 pub use log::LogReader;
-pub use machine::{Capture, Machine, MachineError, SnapshotEncoder};
+pub use machine::{Capture, Machine, MachineError, SnapshotDecoder, SnapshotEncoder};
 pub use snapshot::builder::SnapshotBuilder;
-pub use snapshot::file::SnapshotFile;
+pub use snapshot::file::{ChunkHasher, SnapshotFile};
 pub use snapshot::meter::StoreMeter;
+pub use snapshot::{SnapshotStore, SnapshotWriter};
 pub use store::log::LogStore;
 pub use store::state_machine::StateMachineStore;
 pub use store::{OpenedStore, open};

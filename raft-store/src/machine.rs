@@ -4,7 +4,6 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use openraft::AppDataResponse;
 
 /// The replicated state machine. It lives in memory and is rebuilt at startup from the newest
@@ -40,13 +39,9 @@ pub trait Machine: Send + Sync + 'static {
         false
     }
 
-    /// Decodes a snapshot, and fails unless it holds the state after entry `last_index`. May be
-    /// slow, so it runs without blocking readers of the machine.
-    fn restore(
-        &self,
-        last_index: Option<u64>,
-        chunks: &[Bytes],
-    ) -> Result<Self::State, MachineError>;
+    /// Returns a decoder for one snapshot. Decoding is slow, so it runs without access to the
+    /// machine, and should do all the work that [`replace`](Self::replace) would otherwise need.
+    fn decoder(&self) -> SnapshotDecoder<Self::State>;
 
     /// Installs a restored state and returns the previous one. Dropping a state may be slow, so the
     /// caller does that after releasing its lock on the machine.
@@ -67,6 +62,12 @@ pub trait SnapshotEncoder: Send + 'static {
     /// item of the state is larger.
     fn next_chunk(&mut self) -> Option<Vec<u8>>;
 }
+
+/// Decodes the chunks of a snapshot, which are read from disk on demand. Fails unless they hold the
+/// state after the entry whose index is the first argument.
+pub type SnapshotDecoder<S> = Box<
+    dyn FnOnce(Option<u64>, &mut dyn Iterator<Item = Vec<u8>>) -> Result<S, MachineError> + Send,
+>;
 
 /// An entry or snapshot that the state machine cannot process.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -91,11 +92,7 @@ pub(crate) trait DynMachine<R>: Send + Sync {
     fn apply_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> R;
     fn capture(&self) -> Capture;
     fn is_snapshot_point(&self) -> bool;
-    fn restore(
-        &self,
-        last_index: Option<u64>,
-        chunks: &[Bytes],
-    ) -> Result<Box<dyn Any + Send>, MachineError>;
+    fn decoder(&self) -> SnapshotDecoder<Box<dyn Any + Send>>;
     fn replace(&mut self, restored: Box<dyn Any + Send>) -> Box<dyn Any + Send>;
 }
 
@@ -120,13 +117,12 @@ impl<M: Machine> DynMachine<M::Reply> for M {
         Machine::is_snapshot_point(self)
     }
 
-    fn restore(
-        &self,
-        last_index: Option<u64>,
-        chunks: &[Bytes],
-    ) -> Result<Box<dyn Any + Send>, MachineError> {
-        let restored = Machine::restore(self, last_index, chunks)?;
-        Ok(Box::new(restored))
+    fn decoder(&self) -> SnapshotDecoder<Box<dyn Any + Send>> {
+        let decode = Machine::decoder(self);
+        Box::new(move |last_index, chunks| {
+            let restored: Box<dyn Any + Send> = Box::new(decode(last_index, chunks)?);
+            Ok(restored)
+        })
     }
 
     fn replace(&mut self, restored: Box<dyn Any + Send>) -> Box<dyn Any + Send> {

@@ -7,11 +7,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
-use bytes::Bytes;
 use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{ShardSnapshot, ShardState, read_messages};
 use quorate_model::state::command::{Batch, Command};
-use quorate_raft_store::{Capture, Machine, MachineError, SnapshotEncoder};
+use quorate_raft_store::{Capture, Machine, MachineError, SnapshotDecoder, SnapshotEncoder};
 use tokio::sync::watch;
 
 use crate::message_log::offset_index::OffsetIndex;
@@ -197,19 +196,17 @@ impl Machine for ShardMachine {
         newest.is_some_and(|newest| newest.state.revision() == self.state.revision())
     }
 
-    fn restore(
-        &self,
-        last_index: Option<u64>,
-        chunks: &[Bytes],
-    ) -> Result<ShardState, MachineError> {
-        let restored = ShardState::restore(chunks).map_err(MachineError::new)?;
-        let (actual, expected) = (restored.revision(), Revision::new(last_index.unwrap_or(0)));
-        if actual != expected {
-            return Err(MachineError::new(format!(
-                "snapshot revision mismatch: expected {expected}, found {actual}"
-            )));
-        }
-        Ok(restored)
+    fn decoder(&self) -> SnapshotDecoder<ShardState> {
+        Box::new(|last_index, chunks| {
+            let restored = ShardState::restore(chunks).map_err(MachineError::new)?;
+            let (actual, expected) = (restored.revision(), Revision::new(last_index.unwrap_or(0)));
+            if actual != expected {
+                return Err(MachineError::new(format!(
+                    "snapshot revision mismatch: expected {expected}, found {actual}"
+                )));
+            }
+            Ok(restored)
+        })
     }
 
     fn replace(&mut self, restored: ShardState) -> ShardState {

@@ -1,5 +1,5 @@
-//! Tests of the Raft RPC client against peers that respond with a higher vote, receive appends out
-//! of order or keep requesting the same snapshot chunk.
+//! Tests of the Raft RPC client against peers that respond with a higher vote or receive appends
+//! out of order.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -10,18 +10,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
-use openraft::network::RPCOption;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
+use openraft::{EmptyNode, RaftNetworkFactory};
 use quorate_model::ids::{Incarnation, NodeId};
+use quorate_raft_store::MemoryEngine;
 use quorate_raft_store::types::{Entry, EntryPayload};
-use quorate_raft_store::{MemoryEngine, SnapshotFile};
 use quorate_transport::{Link, LinkError};
 
 use super::{PeerNetwork, PeerNetworkFactory};
 use crate::raft::check_quorum::QuorumGate;
 use crate::raft::io_mode::IoMode;
-use crate::raft::types::{LogId, Snapshot, SnapshotMeta, Vote};
+use crate::raft::types::{LogId, Vote};
 use crate::raft::wire::message::{PeerRequest, PeerResponse};
 use crate::raft::wire::raft::WireVote;
 use crate::state::core::Core;
@@ -149,30 +148,6 @@ async fn leader_adopts_higher_vote_without_failing() {
     tokio::time::timeout(TIMEOUT, term_adopted).await.unwrap();
     assert_eq!(core.failed().now_or_never(), None);
     core.shutdown().await;
-}
-
-#[tokio::test]
-async fn snapshot_transfer_fails_if_peer_repeats_chunk_request() {
-    let chunks = vec![Bytes::from_static(b"one"), Bytes::from_static(b"two")];
-    let snapshot = || Snapshot {
-        meta: SnapshotMeta::default(),
-        snapshot: SnapshotFile::from_chunks(chunks.clone()),
-    };
-    // The peer keeps asking for the same index: 1 is the second chunk, and 2 is the message that
-    // ends the transfer.
-    for index in [1, 2] {
-        let link = Arc::new(FixedResponseLink(PeerResponse::SnapshotNext { index }));
-        let mut network = peer_network(link).await;
-        let vote = Vote::new_committed(1, LEADER.get());
-        let transfer = network.full_snapshot(
-            vote,
-            snapshot(),
-            std::future::pending(),
-            RPCOption::new(TIMEOUT),
-        );
-        let result = tokio::time::timeout(TIMEOUT, transfer).await.unwrap();
-        assert!(result.is_err(), "{index}");
-    }
 }
 
 /// A response proves leadership only as of the time at which its own append was sent.

@@ -38,10 +38,11 @@ use crate::raft::propose::relay;
 use crate::raft::read::reader;
 use crate::raft::read::rounds::ReadRounds;
 use crate::raft::server::PeerServer;
+use crate::raft::snapshot::installer::Installer;
 use crate::raft::snapshot::receiver::ValidatorFactory;
 use crate::raft::supervisor::{CoreFailure, Supervisor};
 use crate::raft::tie_break::TieBreak;
-use crate::raft::types::{LogId, Outcomes, Raft, leader_term};
+use crate::raft::types::{LogId, Outcomes, Raft, TypeConfig, leader_term};
 use crate::raft::wire::message::Refusal;
 
 #[derive(Debug, thiserror::Error)]
@@ -116,8 +117,10 @@ impl ReplicaBuilder {
         let raft_config = config.raft_config().validate();
         let raft_config = raft_config.map_err(|error| StartError::Config(error.to_string()))?;
         let store_config = io.store_config(&config);
-        let (log, state_store, worker) =
-            quorate_raft_store::open(engine, state.machine, store_config)?;
+        let (offload, machine) = (store_config.offload, state.machine);
+        let open = move || quorate_raft_store::open::<TypeConfig, M>(engine, machine, store_config);
+        let (log, state_store, worker) = offload.run(open).await?;
+        let snapshots = state_store.snapshots();
         let (health, meter, log_reader) = (log.health(), log.meter(), log.reader());
         let sync_latency = log.sync_latency();
         let io = io.start_worker(worker)?;
@@ -165,13 +168,16 @@ impl ReplicaBuilder {
         let confirm = move || reader::confirm_leadership(Arc::clone(&read_group));
         let rounds = round_runner.run(group.stop.clone(), confirm);
         supervisor.spawn("leader read rounds", rounds);
+        let (installer_handle, installer) =
+            Installer::new(Arc::clone(&group), snapshots, state.new_validator);
+        supervisor.spawn("snapshot installer", installer.run());
 
         let replica = Replica {
             server: PeerServer::new(
                 Arc::clone(&group),
                 Arc::clone(&leader_queue),
                 leader_reads.clone(),
-                state.new_validator,
+                installer_handle,
             ),
             group,
             leader_reads,

@@ -1,14 +1,12 @@
 //! Serves the RPCs that other members send to this Raft replica. Requests are validated before they
 //! reach openraft.
 //!
-//! Besides appends and votes, peers forward proposals and read-index requests to the leader. A
-//! snapshot arrives in several calls: a beginning, numbered chunks and a finish. Each
-//! `SnapshotNext` response names the chunk to send next.
+//! Besides appends and votes, peers forward proposals and read-index requests to the leader.
+//! Snapshot requests are passed on to `snapshot::installer`.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openraft::LogIdOptionExt as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::raft::{
@@ -16,15 +14,14 @@ use openraft::raft::{
 };
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
-use tokio::sync::{Mutex, RwLock};
 
 use crate::config::MAX_REQUEST_BYTES;
 use crate::raft::group::Group;
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::read::rounds::ReadRounds;
-use crate::raft::snapshot::receiver::{SnapshotReceiver, ValidatorFactory};
+use crate::raft::snapshot::installer::InstallerHandle;
 use crate::raft::tie_break::Candidate;
-use crate::raft::types::{LogId, Raft, Snapshot, TypeConfig, Vote};
+use crate::raft::types::{LogId, TypeConfig, Vote};
 use crate::raft::wire::check;
 use crate::raft::wire::message::{Append, PeerRequest, PeerResponse, Refusal, SnapshotBegin};
 use crate::raft::wire::raft::{WireEntry, WireLogId, WireVote};
@@ -33,9 +30,7 @@ pub(crate) struct PeerServer {
     group: Arc<Group>,
     leader_queue: Arc<LeaderQueue>,
     leader_reads: ReadRounds,
-    snapshot_receiver: Arc<Mutex<SnapshotReceiver>>,
-    /// Shared by appends, and held exclusively while a snapshot is installed.
-    log_access: Arc<RwLock<()>>,
+    installer: InstallerHandle,
 }
 
 impl PeerServer {
@@ -43,15 +38,13 @@ impl PeerServer {
         group: Arc<Group>,
         leader_queue: Arc<LeaderQueue>,
         leader_reads: ReadRounds,
-        new_validator: ValidatorFactory,
+        installer: InstallerHandle,
     ) -> Self {
-        let limit = group.config.limits.snapshot_bytes;
         Self {
             group,
             leader_queue,
             leader_reads,
-            snapshot_receiver: Arc::new(Mutex::new(SnapshotReceiver::new(limit, new_validator))),
-            log_access: Arc::default(),
+            installer,
         }
     }
 
@@ -74,13 +67,9 @@ impl PeerServer {
                 self.pre_vote(from, request.into()).await
             }
             PeerRequest::SnapshotBegin(begin) => self.begin_snapshot(from, begin).await,
-            PeerRequest::SnapshotChunk(chunk) => {
-                let mut snapshot_receiver = self.snapshot_receiver.lock().await;
-                let index = snapshot_receiver.receive_chunk(from, chunk)?;
-                Ok(PeerResponse::SnapshotNext { index })
-            }
+            PeerRequest::SnapshotChunk(chunk) => self.installer.chunk(from, chunk).await,
             PeerRequest::SnapshotFinish { transfer_id } => {
-                self.install_snapshot(from, transfer_id).await
+                self.installer.finish(from, transfer_id).await
             }
             PeerRequest::Propose { request } => self.propose(&request).await,
             PeerRequest::ReadIndex => {
@@ -138,7 +127,7 @@ impl PeerServer {
         };
         let (vote, prev_log_id) = (request.vote, request.prev_log_id);
         let is_heartbeat = request.entries.is_empty();
-        let _shared = self.log_access.read().await;
+        let _shared = self.installer.hold_off().await;
         let response = tokio::select! {
             biased;
             response = self.group.raft.append_entries(request) => response,
@@ -186,48 +175,7 @@ impl PeerServer {
             let vote = WireVote::from(&current_vote);
             return Ok(PeerResponse::SnapshotFinished { vote });
         }
-        // A retry of a transfer whose snapshot is already installed gets the same response.
-        let mut snapshot_receiver = self.snapshot_receiver.lock().await;
-        match snapshot_receiver.installed_vote(from, begin.transfer_id) {
-            Some(vote) => Ok(PeerResponse::SnapshotFinished { vote }),
-            None => {
-                let index = snapshot_receiver.begin(from, begin)?;
-                Ok(PeerResponse::SnapshotNext { index })
-            }
-        }
-    }
-
-    /// Installs a fully received snapshot. Holds the lock on `snapshot_receiver` throughout, so
-    /// that a retried RPC waits for the first one and then repeats its response.
-    async fn install_snapshot(
-        &self,
-        from: NodeId,
-        transfer_id: u64,
-    ) -> Result<PeerResponse, Refusal> {
-        let mut snapshot_receiver = Arc::clone(&self.snapshot_receiver).lock_owned().await;
-        if let Some(vote) = snapshot_receiver.installed_vote(from, transfer_id) {
-            return Ok(PeerResponse::SnapshotFinished { vote });
-        }
-        let received = snapshot_receiver.finish(from, transfer_id)?;
-        let snapshot = Snapshot {
-            meta: received.meta,
-            snapshot: received.file,
-        };
-        let (raft, log_access) = (self.group.raft.clone(), Arc::clone(&self.log_access));
-        // Installing may take longer than the leader waits for this RPC. A separate task finishes
-        // even if the RPC is cancelled, so that the leader's retry finds the result instead of
-        // sending the snapshot again.
-        let installation = crate::spawn(async move {
-            let _exclusive = log_access.write().await;
-            let vote = install(&raft, received.vote, snapshot).await?;
-            // A vote higher than the sender's means that openraft rejected the snapshot.
-            if vote <= received.vote {
-                snapshot_receiver.record_installed(from, transfer_id, WireVote::from(&vote));
-            }
-            let vote = WireVote::from(&vote);
-            Ok(PeerResponse::SnapshotFinished { vote })
-        });
-        installation.await.map_err(|_| Refusal::Stopped)?
+        self.installer.begin(from, begin).await
     }
 
     /// Queues a proposal and waits for its outcome. The node that made the proposal need not be the
@@ -245,32 +193,6 @@ impl PeerServer {
             outcome: wire::encode_outcome(&outcome),
         })
     }
-}
-
-/// Installs a snapshot from the leader with `vote`, and returns this node's vote afterwards. No
-/// append may run concurrently.
-async fn install(raft: &Raft, vote: Vote, snapshot: Snapshot) -> Result<Vote, Refusal> {
-    // openraft panics if it installs a snapshot while log writes are pending, or one that ends
-    // within the entries that this leader has sent. A heartbeat waits for the writes and commits
-    // those entries, after which openraft ignores such a snapshot.
-    let last_log_id = snapshot.meta.last_log_id;
-    let heartbeat = AppendEntriesRequest {
-        vote,
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: last_log_id,
-    };
-    raft.append_entries(heartbeat)
-        .await
-        .map_err(|_| Refusal::Stopped)?;
-    let committed = raft.with_raft_state(|state| state.local_committed().copied());
-    let committed = committed.await.map_err(|_| Refusal::Stopped)?;
-    if last_log_id > committed && last_log_id.index() <= committed.index() {
-        let detail = String::from("the snapshot contradicts a committed entry");
-        return Err(Refusal::Malformed { detail });
-    }
-    let response = raft.install_full_snapshot(vote, snapshot).await;
-    Ok(response.map_err(|_| Refusal::Stopped)?.vote)
 }
 
 fn vote_response(

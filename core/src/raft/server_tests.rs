@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_model::ids::Incarnation;
 use quorate_model::state::ClusterState;
-use quorate_raft_store::{MemoryEngine, SnapshotFile};
+use quorate_raft_store::{ChunkHasher, Engine as _, MemoryEngine, Tree};
 
 use super::*;
 use crate::raft::io_mode::IoMode;
+use crate::raft::snapshot::installer::IDLE_TIMEOUT;
 use crate::raft::wire::message::{RequestVote, SnapshotChunk};
 use crate::raft::wire::raft::{WireBody, WireLogId, WireMembership, WireSnapshotMeta};
 use crate::state::core::Core;
@@ -30,10 +30,14 @@ fn vote(term: u64) -> WireVote {
 
 /// Starts node 1 with an empty in-memory store and no reachable peers.
 async fn start_follower() -> Core {
+    start_follower_on(Arc::new(MemoryEngine::new())).await
+}
+
+async fn start_follower_on(engine: Arc<MemoryEngine>) -> Core {
     let node = NodeId::new(1);
-    let config = CoreConfig::new(node, Incarnation::new(1));
+    let mut config = CoreConfig::new(node, Incarnation::new(1));
+    config.store.snapshot_sync_bytes = 1;
     let link = MemoryNetwork::default().link(node);
-    let engine = Arc::new(MemoryEngine::new());
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
     // Disk I/O runs in a task instead of a thread, so that tests can pause the clock.
     let io = IoMode::Paced(Box::new(|| Box::pin(std::future::ready(()))));
@@ -56,12 +60,11 @@ async fn call(core: &Core, request: PeerRequest) -> PeerResponse {
 }
 
 /// Returns the chunks and the opening message for a snapshot of the initial, empty state.
-fn empty_snapshot() -> (Vec<Bytes>, SnapshotBegin) {
+fn empty_snapshot() -> (Vec<Vec<u8>>, SnapshotBegin) {
     let mut encoder = ClusterState::new(0).snapshot();
-    let chunks: Vec<Bytes> = std::iter::from_fn(|| encoder.next_chunk())
-        .map(Bytes::from)
-        .collect();
-    let file = SnapshotFile::from_chunks(chunks.clone());
+    let chunks: Vec<_> = std::iter::from_fn(|| encoder.next_chunk()).collect();
+    let mut hasher = ChunkHasher::default();
+    chunks.iter().for_each(|chunk| hasher.update(chunk));
     let first_log_id = WireLogId { term: 5, index: 0 };
     let begin = SnapshotBegin {
         transfer_id: 1,
@@ -75,8 +78,8 @@ fn empty_snapshot() -> (Vec<Bytes>, SnapshotBegin) {
             },
         },
         chunk_count: chunks.len() as u64,
-        total_bytes: file.total_bytes(),
-        digest: file.digest(),
+        total_bytes: chunks.iter().map(|chunk| chunk.len() as u64).sum(),
+        digest: hasher.digest(),
     };
     (chunks, begin)
 }
@@ -89,7 +92,7 @@ async fn send_snapshot_without_finish(core: &Core) {
         let chunk = SnapshotChunk {
             transfer_id: 1,
             index,
-            bytes: bytes.to_vec(),
+            bytes,
         };
         let response = call(core, PeerRequest::SnapshotChunk(chunk)).await;
         assert_eq!(response, PeerResponse::SnapshotNext { index: index + 1 });
@@ -106,6 +109,17 @@ async fn repeated_finish_reports_snapshot_installed() {
     let installed = PeerResponse::SnapshotFinished { vote: vote(5) };
     assert_eq!(call(&core, FINISH).await, installed);
     assert_eq!(call(&core, FINISH).await, installed);
+    core.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn chunks_of_an_idle_transfer_are_deleted() {
+    let engine = Arc::new(MemoryEngine::new());
+    let core = start_follower_on(Arc::clone(&engine)).await;
+    send_snapshot_without_finish(&core).await;
+    assert!(engine.last(Tree::Snapshot).unwrap().is_some());
+    tokio::time::sleep(IDLE_TIMEOUT + Duration::from_secs(1)).await;
+    assert_eq!(engine.last(Tree::Snapshot).unwrap(), None);
     core.shutdown().await;
 }
 

@@ -4,11 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::state::reply::Applied;
 use quorate_model::state::{ClusterState, StateSnapshot};
-use quorate_raft_store::{Capture, Machine, MachineError, SnapshotEncoder};
+use quorate_raft_store::{Capture, Machine, MachineError, SnapshotDecoder, SnapshotEncoder};
 use quorate_sync::{ReadGuard, ShardedLock};
 use tokio::sync::watch;
 
@@ -113,34 +112,35 @@ impl Machine for ClusterMachine {
         }
     }
 
-    fn restore(
-        &self,
-        last_index: Option<u64>,
-        chunks: &[Bytes],
-    ) -> Result<ClusterState, MachineError> {
-        let hash_seed = self.state.read().hash_seed();
-        let restored = ClusterState::restore(hash_seed, chunks);
-        let restored = restored.map_err(MachineError::new)?;
-        let (actual, announced) = (restored.revision(), Revision::new(last_index.unwrap_or(0)));
-        if actual != announced {
-            return Err(MachineError::new(format!(
-                "the snapshot contains revision {actual}, but its metadata says {announced}"
-            )));
-        }
-        Ok(restored)
+    fn decoder(&self) -> SnapshotDecoder<ClusterState> {
+        let state = self.state.read();
+        let (hash_seed, view) = (state.hash_seed(), state.view());
+        let (local_node, excludes_log_routes) = (view.local_node(), view.excludes_log_routes());
+        Box::new(move |last_index, chunks| {
+            let mut restored =
+                ClusterState::restore(hash_seed, chunks).map_err(MachineError::new)?;
+            let (actual, announced) = (restored.revision(), Revision::new(last_index.unwrap_or(0)));
+            if actual != announced {
+                return Err(MachineError::new(format!(
+                    "the snapshot contains revision {actual}, but its metadata says {announced}"
+                )));
+            }
+            // A snapshot holds only replicated data, so repeat the local settings made in `new`.
+            if let Some(local_node) = local_node {
+                restored.set_local_node(local_node);
+            }
+            if excludes_log_routes {
+                restored.exclude_log_routes();
+            }
+            restored.view().prepare_route_index();
+            Ok(restored)
+        })
     }
 
-    /// Installs a state decoded by `restore`. Returns the previous state, so that the caller can
-    /// drop it, which may be slow, outside the lock.
-    fn replace(&mut self, mut restored: ClusterState) -> ClusterState {
+    /// Installs a decoded state. Returns the previous state, so that the caller can drop it, which
+    /// may be slow, outside the lock.
+    fn replace(&mut self, restored: ClusterState) -> ClusterState {
         let mut state = self.state.write();
-        // A snapshot holds only replicated data, so carry over the local settings made in `new`.
-        if let Some(local_node) = state.view().local_node() {
-            restored.set_local_node(local_node);
-        }
-        if state.view().excludes_log_routes() {
-            restored.exclude_log_routes();
-        }
         let previous = std::mem::replace(&mut *state, restored);
         self.observer.restored(&state);
         self.applied.send_replace(state.revision().get() + 1);
@@ -179,16 +179,17 @@ mod tests {
         machine.apply_voters(0, &BTreeSet::from([1]));
         machine.skip(1);
         let mut encoder = machine.capture().encoder;
-        let chunks: Vec<Bytes> = std::iter::from_fn(|| encoder.next_chunk())
-            .map(Bytes::from)
-            .collect();
+        let chunks: Vec<_> = std::iter::from_fn(|| encoder.next_chunk()).collect();
+        let restore = |machine: &ClusterMachine, announced: Option<u64>| {
+            machine.decoder()(announced, &mut chunks.iter().cloned())
+        };
         machine.skip(2);
         for announced in [None, Some(0), Some(2)] {
-            let error = machine.restore(announced, &chunks).unwrap_err();
+            let error = restore(&machine, announced).unwrap_err();
             assert!(error.detail.contains("contains revision 1"), "{error}");
             assert_eq!(machine.state.read().revision(), Revision::new(2));
         }
-        let restored = machine.restore(Some(1), &chunks).unwrap();
+        let restored = restore(&machine, Some(1)).unwrap();
         machine.replace(restored);
         assert_eq!(machine.state.read().revision(), Revision::new(1));
     }

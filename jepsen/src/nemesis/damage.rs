@@ -30,11 +30,11 @@ pub(crate) enum Damage {
 pub(crate) enum FileKind {
     /// The node's name, membership and keys: the only data that a replicant stores.
     Identity,
-    /// sled's main file, with the Raft log and snapshots of the cluster state.
+    /// sled's main file, with the Raft log of the cluster state.
     Database,
     /// sled's record of its own settings.
     DatabaseConfig,
-    /// sled's snapshots of its page table, and its large values, such as parts of Raft snapshots.
+    /// Raft snapshots of the cluster state, sled's snapshots of its page table and its blobs.
     Snapshot,
     Watermark,
     /// A part of the message log.
@@ -63,7 +63,7 @@ impl FileKind {
         match path {
             "db" => Some(Self::Database),
             "conf" => Some(Self::DatabaseConfig),
-            _ if path.starts_with("snap.") || path.starts_with("blobs/") => Some(Self::Snapshot),
+            _ if path.starts_with("snap") || path.starts_with("blobs/") => Some(Self::Snapshot),
             _ if path.ends_with("watermark") => Some(Self::Watermark),
             _ if path.ends_with(".segment") => Some(Self::Segment),
             _ => None,

@@ -2,6 +2,7 @@
 //! stored, the crash guarantees that it must provide, and its implementations.
 
 pub(crate) mod batches;
+pub(crate) mod chunk_files;
 mod disk;
 pub(crate) mod memory;
 pub(crate) mod segments;
@@ -10,7 +11,7 @@ mod watermark;
 
 use std::fmt::{self, Debug};
 
-use crate::StoreError;
+use crate::{ChunkFiles, StoreError};
 
 /// An ordered key-value store with an explicit sync. Implemented on sled, on append-only segment
 /// files, in memory, and by the cluster simulator.
@@ -54,6 +55,11 @@ pub trait Engine: Send + Sync + Debug + 'static {
     ) -> Result<Vec<Vec<u8>>, StoreError> {
         let pairs = self.range(tree, from, to, limit)?;
         Ok(pairs.into_iter().map(|(key, _)| key).collect())
+    }
+
+    /// The files that hold snapshot chunks in place of [`Tree::Snapshot`], if this engine has any.
+    fn chunk_files(&self) -> Option<&ChunkFiles> {
+        None
     }
 }
 

@@ -50,38 +50,19 @@ impl<C: StoreTypes> SnapshotBuilder<C> {
         let (mut encoder, meta) = std::mem::replace(self.captured.get_mut(), Err(already_built))?;
         let mut writer = self.snapshots.begin();
         loop {
-            let (returned_encoder, chunk) = next_chunk(encoder, self.offload).await?;
+            let encode = move || Ok((encoder.next_chunk(), encoder));
+            let (chunk, returned_encoder) = self.offload.run(encode).await?;
             let Some(chunk) = chunk else { break };
             encoder = returned_encoder;
             writer.push(&chunk).await?;
-        }
-        let stored = writer.commit(&meta).await?;
-        self.meter
-            .record_snapshot(self.position, stored.record.total_bytes);
-        Ok(stored.into_raft_snapshot())
-    }
-}
-
-/// Encodes the next chunk of the snapshot, in this task or on the blocking thread pool. Returns the
-/// encoder and the chunk, which is `None` once the snapshot is complete.
-async fn next_chunk(
-    mut encoder: Box<dyn SnapshotEncoder>,
-    offload: Offload,
-) -> Result<(Box<dyn SnapshotEncoder>, Option<Vec<u8>>), StoreError> {
-    match offload {
-        Offload::Inline => {
-            let chunk = encoder.next_chunk();
+            // With `Offload::Inline`, nothing above may have yielded.
             tokio::task::yield_now().await;
-            Ok((encoder, chunk))
         }
-        Offload::Blocking => {
-            let encode = move || {
-                let chunk = encoder.next_chunk();
-                (encoder, chunk)
-            };
-            let encoded = tokio::task::spawn_blocking(encode).await;
-            encoded.map_err(|error| StoreError::machine("snapshot encoding", error))
-        }
+        let file = writer.finish().await?;
+        let current = self.snapshots.commit(&meta, file).await?;
+        self.meter
+            .record_snapshot(self.position, current.snapshot.total_bytes());
+        Ok(current)
     }
 }
 

@@ -1,10 +1,12 @@
-//! Stores Raft snapshots in the engine and deletes the ones that have been replaced.
+//! Stores Raft snapshots in the engine and deletes the ones that are no longer needed.
 //!
 //! A snapshot is stored as a series of *chunks*, which hold the encoded state machine, and one
 //! `SnapshotRecord`, which holds its Raft metadata, size and hash. A local *sequence number*
-//! prefixes the keys of its chunks, so several snapshots can be on disk at once. To *commit* a
-//! snapshot is to make it the current one by writing its record; this is unrelated to Raft commits.
-//! The record is written and synced last, so a crash never leaves an incomplete snapshot current.
+//! names the file or prefixes the keys of its chunks, so several snapshots can be on disk at once.
+//!
+//! To *commit* a snapshot is to make it the current one by writing its record; this is unrelated to
+//! Raft commits. The record is written and synced last, so a crash never leaves an incomplete
+//! snapshot current. Recovery deletes the chunks of all other snapshots.
 
 pub(crate) mod builder;
 pub(crate) mod file;
@@ -18,72 +20,106 @@ use quorate_model::protocol::frame;
 use crate::format::record::{self, SnapshotRecord};
 use crate::format::types::SnapshotMeta;
 use crate::format::{keys, parts};
-use crate::snapshot::file::{ChunkHasher, Snapshot, StoredSnapshot};
+use crate::snapshot::file::{ChunkHasher, ChunkLocation, Snapshot, SnapshotFile};
 use crate::write::job::{Job, JobQueue, RangeDelete};
-use crate::{Engine, StoreError, StoreTypes, Tree, Write};
+use crate::{ChunkFiles, Engine, Offload, StoreConfig, StoreError, StoreTypes, Tree, Write};
 
-/// Tracks the current snapshot, if any, and creates new ones.
-pub(crate) struct SnapshotStore<C: StoreTypes> {
+/// Tracks the current snapshot, if any, and creates new ones. Keeps the I/O worker running until it
+/// is dropped.
+pub struct SnapshotStore<C: StoreTypes> {
     engine: Arc<dyn Engine>,
     pub(crate) jobs: JobQueue<C>,
     /// A `SnapshotWriter` writes and syncs its chunks whenever they total this many bytes.
     sync_bytes: usize,
+    offload: Offload,
     state: Mutex<State>,
     /// Serialises commits, so that an older snapshot never replaces a newer one.
     commit_lock: tokio::sync::Mutex<()>,
 }
 
+#[derive(Default)]
 struct State {
-    current: Option<Arc<StoredSnapshot>>,
-    next_sequence: u64,
-    /// Replaced snapshots whose chunks have not been deleted, by sequence number. One that is still
-    /// in use, for example in a transfer to another node, is deleted by a later commit.
-    retired: Vec<(u64, Weak<StoredSnapshot>)>,
+    current: Option<(SnapshotMeta, SnapshotFile)>,
+    /// Snapshots whose commit has not succeeded. Their record may be on disk nevertheless, so their
+    /// chunks must be kept.
+    committing: Vec<SnapshotFile>,
+    /// Every snapshot whose chunks have not been deleted, by sequence number.
+    stored: Vec<(u64, Weak<ChunkLocation>)>,
+    last_sequence: u64,
 }
 
 impl<C: StoreTypes> SnapshotStore<C> {
     pub(crate) fn new(
         engine: Arc<dyn Engine>,
         jobs: JobQueue<C>,
-        sync_bytes: usize,
-        current: Option<Arc<StoredSnapshot>>,
+        config: &StoreConfig,
+        current: Option<&SnapshotRecord>,
     ) -> Self {
-        let last_sequence = current
-            .as_ref()
-            .map_or(0, |snapshot| snapshot.record.sequence);
-        let state = State {
-            current,
-            next_sequence: last_sequence + 1,
-            retired: Vec::new(),
-        };
-        Self {
+        let store = Self {
             engine,
             jobs,
-            sync_bytes,
-            state: Mutex::new(state),
+            sync_bytes: config.snapshot_sync_bytes,
+            offload: config.offload,
+            state: Mutex::default(),
             commit_lock: tokio::sync::Mutex::new(()),
+        };
+        if let Some(record) = current {
+            let mut state = store.state.lock();
+            let file = SnapshotFile {
+                location: store.register(&mut state, record.sequence),
+                chunk_count: record.chunk_count,
+                total_bytes: record.total_bytes,
+                digest: record.digest,
+            };
+            state.current = Some((record.meta(), file));
         }
+        store
+    }
+
+    fn register(&self, state: &mut State, sequence: u64) -> Arc<ChunkLocation> {
+        let location = Arc::new(ChunkLocation {
+            engine: Arc::clone(&self.engine),
+            sequence,
+            health: self.jobs.health.clone(),
+            offload: self.offload,
+        });
+        state.last_sequence = sequence;
+        state.stored.push((sequence, Arc::downgrade(&location)));
+        location
     }
 
     pub(crate) fn current(&self) -> Option<Snapshot> {
-        let current = self.state.lock().current.clone();
-        current.map(StoredSnapshot::into_raft_snapshot)
+        let (meta, snapshot) = self.state.lock().current.clone()?;
+        Some(Snapshot { meta, snapshot })
     }
 
-    /// Starts writing a snapshot. It has no effect until it is committed.
-    pub(crate) fn begin(&self) -> SnapshotWriter<'_, C> {
+    /// Starts writing a snapshot. It has no effect until it is installed.
+    pub fn begin(&self) -> SnapshotWriter<C> {
         let mut state = self.state.lock();
-        let sequence = state.next_sequence;
-        state.next_sequence += 1;
+        let sequence = state.last_sequence + 1;
         SnapshotWriter {
-            store: self,
-            sequence,
+            jobs: self.jobs.clone(),
+            sync_bytes: self.sync_bytes,
+            location: self.register(&mut state, sequence),
             chunk_count: 0,
             total_bytes: 0,
             hasher: ChunkHasher::default(),
             pending: Vec::new(),
             pending_bytes: 0,
         }
+    }
+
+    /// Returns `file` if its chunks are in this store, and otherwise a copy that is.
+    pub(crate) async fn import(&self, file: &SnapshotFile) -> Result<SnapshotFile, StoreError> {
+        if self.state.lock().holds(file) {
+            return Ok(file.clone());
+        }
+        let mut writer = self.begin();
+        for index in 0..file.chunk_count() {
+            let chunk = file.read_chunk(index).await?;
+            writer.push(&chunk).await?;
+        }
+        writer.finish().await
     }
 
     /// Reports that a snapshot received from the leader could not be installed. This is fatal to
@@ -95,42 +131,64 @@ impl<C: StoreTypes> SnapshotStore<C> {
         let _ = self.jobs.send(Job::Abort { error }).await;
     }
 
-    /// Makes `record` the current snapshot and deletes replaced ones that are no longer in use. If
-    /// a newer snapshot was committed first, discards `record` instead. Returns the current
-    /// snapshot.
-    async fn commit(&self, record: SnapshotRecord) -> Result<Arc<StoredSnapshot>, StoreError> {
+    /// Makes `file` the current snapshot, unless a newer one was committed first, and deletes the
+    /// unused snapshots. Returns the snapshot that is then current.
+    pub(crate) async fn commit(
+        &self,
+        meta: &SnapshotMeta,
+        file: SnapshotFile,
+    ) -> Result<Snapshot, StoreError> {
         let _commit_guard = self.commit_lock.lock().await;
-        let current = self.state.lock().current.clone();
-        if let Some(current) = current
-            && current.record.meta().last_log_id > record.meta().last_log_id
-        {
-            self.delete_chunks(record.sequence).await?;
-            return Ok(current);
+        let last_log_id = meta.last_log_id;
+        let newer = self
+            .current()
+            .filter(|current| current.meta.last_log_id > last_log_id);
+        if let Some(newer) = newer {
+            drop(file);
+            self.delete_unused().await?;
+            return Ok(newer);
         }
+        let record = SnapshotRecord::new(
+            meta,
+            file.location.sequence,
+            file.chunk_count,
+            file.total_bytes,
+            file.digest,
+        );
         let value = frame::encode(record::SNAPSHOT, &record);
         let writes = vec![Write::put(Tree::Meta, keys::SNAPSHOT, value)];
-        let last_log_id = record.meta().last_log_id;
         let job = move |done| Job::CommitSnapshot {
             writes,
             last_log_id,
             done,
         };
+        self.state.lock().committing.push(file.clone());
         self.jobs.send_and_wait(job).await?;
-        let engine = Arc::clone(&self.engine);
-        let snapshot = Arc::new(StoredSnapshot {
-            engine,
-            health: self.jobs.health.clone(),
-            record,
-        });
-        let unused = self.state.lock().set_current(Arc::clone(&snapshot));
-        for sequence in unused {
-            self.delete_chunks(sequence).await?;
-        }
-        Ok(snapshot)
+        self.state.lock().set_current(meta.clone(), file.clone());
+        self.delete_unused().await?;
+        Ok(Snapshot {
+            meta: meta.clone(),
+            snapshot: file,
+        })
     }
 
-    /// Asks the I/O worker to delete the chunks of one snapshot in the background.
+    /// Deletes the chunks that no `SnapshotFile` or `SnapshotWriter` refers to any longer. An error
+    /// is fatal to the store.
+    pub async fn delete_unused(&self) -> Result<(), StoreError> {
+        let unused = self.state.lock().take_unused();
+        for sequence in unused {
+            let result = self.delete_chunks(sequence).await;
+            result.inspect_err(|error| self.jobs.health.fail(error))?;
+        }
+        Ok(())
+    }
+
     async fn delete_chunks(&self, sequence: u64) -> Result<(), StoreError> {
+        if self.engine.chunk_files().is_some() {
+            let engine = Arc::clone(&self.engine);
+            let remove = move || with_files(engine.as_ref(), |files| files.remove(sequence));
+            return self.offload.run(remove).await;
+        }
         let range = RangeDelete {
             tree: Tree::Snapshot,
             from: keys::snapshot(sequence),
@@ -141,80 +199,102 @@ impl<C: StoreTypes> SnapshotStore<C> {
 }
 
 impl State {
-    /// Makes `snapshot` current. Returns the sequence numbers of replaced snapshots that are no
-    /// longer referenced, whose chunks the caller must delete.
-    fn set_current(&mut self, snapshot: Arc<StoredSnapshot>) -> Vec<u64> {
-        if let Some(old) = self.current.replace(snapshot) {
-            self.retired
-                .push((old.record.sequence, Arc::downgrade(&old)));
-        }
-        let (in_use, unused) = std::mem::take(&mut self.retired)
-            .into_iter()
-            .partition(|(_, snapshot)| snapshot.strong_count() > 0);
-        self.retired = in_use;
-        unused.into_iter().map(|(sequence, _)| sequence).collect()
+    fn holds(&self, file: &SnapshotFile) -> bool {
+        let location = Arc::downgrade(&file.location);
+        self.stored.iter().any(|(_, own)| own.ptr_eq(&location))
+    }
+
+    fn set_current(&mut self, meta: SnapshotMeta, file: SnapshotFile) {
+        self.current = Some((meta, file));
+        self.committing.clear();
+    }
+
+    /// Forgets the snapshots that are no longer referenced, and returns their sequence numbers.
+    fn take_unused(&mut self) -> Vec<u64> {
+        let unused = self
+            .stored
+            .extract_if(.., |(_, location)| location.strong_count() == 0);
+        unused.map(|(sequence, _)| sequence).collect()
     }
 }
 
-/// Writes the chunks of one snapshot, syncing after every `sync_bytes`. If it is dropped without a
-/// commit, the chunks already written remain until recovery deletes them at the next startup.
-pub(crate) struct SnapshotWriter<'store, C: StoreTypes> {
-    store: &'store SnapshotStore<C>,
-    sequence: u64,
+/// Writes the chunks of one snapshot, syncing after every `sync_bytes`. An error is fatal to the
+/// store. If a call is cancelled, the writer must be dropped.
+pub struct SnapshotWriter<C: StoreTypes> {
+    jobs: JobQueue<C>,
+    sync_bytes: usize,
+    location: Arc<ChunkLocation>,
     chunk_count: u32,
     /// Total size of the chunks pushed so far, without their headers.
     total_bytes: u64,
     hasher: ChunkHasher,
-    /// Chunk writes that have not been sent to the I/O worker yet.
-    pending: Vec<Write>,
-    /// Size of the values in `pending`.
+    /// The newest chunks, encoded, which have not been written yet.
+    pending: Vec<Vec<u8>>,
     pending_bytes: usize,
 }
 
-impl<C: StoreTypes> SnapshotWriter<'_, C> {
-    pub(crate) async fn push(&mut self, chunk: &[u8]) -> Result<(), StoreError> {
-        let encoded = frame::encode_raw(record::CHUNK, chunk);
-        let prefix = keys::chunk(self.sequence, self.chunk_count);
-        parts::put(&mut self.pending, Tree::Snapshot, &prefix, &encoded)?;
+impl<C: StoreTypes> SnapshotWriter<C> {
+    pub async fn push(&mut self, chunk: &[u8]) -> Result<(), StoreError> {
+        self.pending.push(frame::encode_raw(record::CHUNK, chunk));
+        self.pending_bytes += chunk.len();
         self.hasher.update(chunk);
         self.chunk_count += 1;
         self.total_bytes += chunk.len() as u64;
-        self.pending_bytes += encoded.len();
-        if self.pending_bytes >= self.store.sync_bytes {
-            self.write_pending().await?;
+        if self.pending_bytes >= self.sync_bytes {
+            self.flush().await?;
         }
         Ok(())
     }
 
-    /// Makes the pushed chunks the current snapshot, unless a newer one was committed first.
-    /// Returns whichever snapshot is then current.
-    pub(crate) async fn commit(
-        mut self,
-        meta: &SnapshotMeta,
-    ) -> Result<Arc<StoredSnapshot>, StoreError> {
-        // The chunks must be durable before the record that points to them is written.
-        self.write_pending().await?;
-        let digest = self.hasher.digest();
-        let record = SnapshotRecord::new(
-            meta,
-            self.sequence,
-            self.chunk_count,
-            self.total_bytes,
-            digest,
-        );
-        self.store.commit(record).await
+    /// Makes all chunks durable.
+    pub async fn finish(mut self) -> Result<SnapshotFile, StoreError> {
+        self.flush().await?;
+        Ok(SnapshotFile {
+            location: self.location,
+            chunk_count: self.chunk_count,
+            total_bytes: self.total_bytes,
+            digest: self.hasher.digest(),
+        })
     }
 
-    /// Sends the buffered writes to the I/O worker and waits until they are synced.
-    async fn write_pending(&mut self) -> Result<(), StoreError> {
+    async fn flush(&mut self) -> Result<(), StoreError> {
         if self.pending.is_empty() {
             return Ok(());
         }
         self.pending_bytes = 0;
-        let writes = std::mem::take(&mut self.pending);
-        let job = |done| Job::WriteSynced { writes, done };
-        self.store.jobs.send_and_wait(job).await
+        let chunks = std::mem::take(&mut self.pending);
+        let result = self.write_synced(chunks).await;
+        result.inspect_err(|error| self.jobs.health.fail(error))
     }
+
+    async fn write_synced(&self, chunks: Vec<Vec<u8>>) -> Result<(), StoreError> {
+        let sequence = self.location.sequence;
+        if self.location.engine.chunk_files().is_some() {
+            // The clone keeps the file from being deleted while it is written.
+            let location = Arc::clone(&self.location);
+            let append = move || {
+                let engine = location.engine.as_ref();
+                with_files(engine, |files| files.append(sequence, &chunks))
+            };
+            return self.location.offload.run(append).await;
+        }
+        let mut writes = Vec::new();
+        let first_index = self.chunk_count - chunks.len() as u32;
+        for (index, chunk) in (first_index..).zip(chunks) {
+            let prefix = keys::chunk(sequence, index);
+            parts::put(&mut writes, Tree::Snapshot, &prefix, &chunk)?;
+        }
+        let job = |done| Job::WriteSynced { writes, done };
+        self.jobs.send_and_wait(job).await
+    }
+}
+
+/// Runs `operation` if `engine` has chunk files.
+fn with_files(
+    engine: &dyn Engine,
+    operation: impl FnOnce(&ChunkFiles) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    engine.chunk_files().map_or(Ok(()), operation)
 }
 
 /// Identifies a snapshot in error messages, by the term and index of its last entry.

@@ -12,15 +12,14 @@ use tokio::sync::mpsc;
 
 use crate::log::cache::LogCache;
 use crate::log::{LogView, SharedLog};
-use crate::machine::DynMachine;
-use crate::snapshot::file::{Snapshot, StoredSnapshot};
+use crate::snapshot::file::Snapshot;
 use crate::snapshot::{SnapshotStore, snapshot_name};
 use crate::store::recovery::RecoveredState;
 use crate::store::state_machine::{SharedMachine, restore_machine};
 use crate::write::job::JobQueue;
 use crate::{
-    Engine, IoWorker, LogStore, Machine, SnapshotFile, StateMachineStore, StoreConfig, StoreError,
-    StoreHealth, StoreMeter, StoreTypes,
+    Engine, IoWorker, LogStore, Machine, StateMachineStore, StoreConfig, StoreError, StoreHealth,
+    StoreMeter, StoreTypes,
 };
 
 pub type OpenedStore<C> = (LogStore<C>, StateMachineStore<C>, IoWorker<C>);
@@ -29,7 +28,7 @@ pub type OpenedStore<C> = (LogStore<C>, StateMachineStore<C>, IoWorker<C>);
 /// `machine`, the application's state machine, from the newest snapshot. openraft then re-applies
 /// the later entries up to the stored commit index.
 ///
-/// No write is acknowledged until the returned worker runs.
+/// Blocks for as long as restoring takes. No write is acknowledged until the returned worker runs.
 pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     engine: Arc<dyn Engine>,
     machine: Arc<RwLock<M>>,
@@ -39,18 +38,6 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     let recovered = recovery::recover(engine.as_ref())?;
     let meter = StoreMeter::default();
     let health = StoreHealth::default();
-    let current_snapshot = recovered.snapshot.clone().map(|record| {
-        Arc::new(StoredSnapshot {
-            engine: Arc::clone(&engine),
-            health: health.clone(),
-            record,
-        })
-    });
-    if let Some(stored) = &current_snapshot {
-        restore_snapshot(&Arc::clone(stored).into_raft_snapshot(), &*machine)?;
-        // Nothing has been applied yet, so this only records the size of the snapshot.
-        meter.record_snapshot(meter.position(), stored.record.total_bytes);
-    }
     let shared = Arc::new(SharedLog {
         sync_latency: Arc::default(),
         engine: Arc::clone(&engine),
@@ -62,7 +49,14 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     let durable_snapshot = recovered.snapshot_last_log_id();
     let worker = IoWorker::new(receiver, Arc::clone(&shared), durable_snapshot);
     let log = LogStore::new(shared, jobs.clone(), meter.clone(), &config);
-    let snapshots = SnapshotStore::new(engine, jobs, config.snapshot_sync_bytes, current_snapshot);
+    let snapshots = SnapshotStore::new(engine, jobs, &config, recovered.snapshot.as_ref());
+    if let Some(Snapshot { meta, snapshot }) = snapshots.current() {
+        let location = format!("snapshot {}", snapshot_name(&meta));
+        restore_machine(&*machine, &meta, &snapshot)?
+            .map_err(|error| StoreError::machine(location, error))?;
+        // Nothing has been applied yet, so this only records the size of the snapshot.
+        meter.record_snapshot(meter.position(), snapshot.total_bytes());
+    }
     let machine = StateMachineStore::new(machine, snapshots, meter, config.offload);
     Ok((log, machine, worker))
 }
@@ -79,22 +73,4 @@ fn initial_log_view(recovered: &RecoveredState, config: &StoreConfig) -> LogView
         last,
         cache: LogCache::new(config.cache_entries, config.cache_bytes, end),
     }
-}
-
-/// Verifies the snapshot's digest and loads the snapshot into the machine.
-fn restore_snapshot<R>(
-    Snapshot { meta, snapshot }: &Snapshot,
-    machine: &RwLock<dyn DynMachine<R>>,
-) -> Result<(), StoreError> {
-    // Read the chunks into memory once, so that verifying and restoring need not both read them.
-    let loaded = SnapshotFile::with_digest(snapshot.chunks()?, snapshot.digest());
-    let location = || format!("snapshot {}", snapshot_name(meta));
-    if !loaded.verify()? {
-        let detail = "its chunks do not match its digest";
-        return Err(StoreError::corrupt(location(), detail));
-    }
-    let last_index = meta.last_log_id.map(|log_id| log_id.index);
-    let chunks = loaded.chunks()?;
-    let restored = restore_machine(machine, last_index, &chunks)?;
-    restored.map_err(|error| StoreError::machine(location(), error))
 }

@@ -276,6 +276,10 @@ fn remove_leftovers(engine: &dyn Engine, recovered: &RecoveredState) -> Result<(
     // Parts of an entry that was only partially written or removed.
     let end = recovered.last_log_id().map_or(0, |last| last.index + 1);
     remove_range(engine, Tree::Log, &keys::log(end), keys::UPPER_BOUND)?;
+    if let Some(files) = engine.chunk_files() {
+        let current = recovered.snapshot.as_ref();
+        return files.remove_all_except(current.map(|current| current.sequence));
+    }
     let Some(current) = &recovered.snapshot else {
         return remove_range(engine, Tree::Snapshot, &[], keys::UPPER_BOUND);
     };

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, RwLock, RwLockWriteGuard};
 
-use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftTypeConfig};
@@ -57,6 +56,11 @@ impl<C: StoreTypes> StateMachineStore<C> {
         }
     }
 
+    /// Where a snapshot from the leader is written before it is installed.
+    pub fn snapshots(&self) -> Arc<SnapshotStore<C>> {
+        Arc::clone(&self.snapshots)
+    }
+
     fn apply_entry(&mut self, entry: Entry) -> Result<C::R, StoreError> {
         let index = entry.log_id.index;
         let mut bytes = ENTRY_OVERHEAD_BYTES;
@@ -89,60 +93,30 @@ impl<C: StoreTypes> StateMachineStore<C> {
         Ok(reply)
     }
 
-    /// Verifies a snapshot received from the leader, stores it, and restores the machine from it.
+    /// Restores the machine from a snapshot received from the leader, and commits that snapshot.
     async fn install(
         &mut self,
         meta: &SnapshotMeta,
         file: &SnapshotFile,
     ) -> Result<(), StoreError> {
-        let rejected = |detail: String| StoreError::SnapshotRejected {
+        let stored = self.snapshots.import(file).await?;
+        // Restore the machine before committing: the next startup must not depend on a snapshot
+        // that the machine cannot decode.
+        let (machine, owned_meta, file) = (Arc::clone(&self.machine), meta.clone(), file.clone());
+        let restore = move || restore_machine(&*machine, &owned_meta, &file);
+        let restored = self.offload.run(restore).await?;
+        restored.map_err(|error| StoreError::SnapshotRejected {
             snapshot: snapshot_name(meta),
-            detail,
-        };
-        // A damaged snapshot is fatal too. The leader can send it again once this node restarts.
-        if !file.verify()? {
-            let detail = "its chunks do not match its digest; it must be sent again";
-            return Err(rejected(detail.to_owned()));
-        }
-        let chunks = file.chunks()?;
-        let mut writer = self.snapshots.begin();
-        for chunk in &chunks {
-            writer.push(chunk).await?;
-        }
-        // `writer.commit` makes this the current snapshot on disk. Restore the machine first: the
-        // next startup must not depend on a snapshot that the machine cannot decode.
-        let last_index = meta.last_log_id.map(|log_id| log_id.index);
-        self.restore(last_index, chunks)
-            .await?
-            .map_err(|error| rejected(error.to_string()))?;
+            detail: error.detail,
+        })?;
         // The snapshot covers everything applied so far.
         let position = self.meter.position();
-        let stored = writer.commit(meta).await?;
+        let current = self.snapshots.commit(meta, stored).await?;
         self.meter
-            .record_snapshot(position, stored.record.total_bytes);
+            .record_snapshot(position, current.snapshot.total_bytes());
         self.applied = meta.clone();
         self.snapshot_points = VecDeque::from([self.applied.clone()]);
         Ok(())
-    }
-
-    /// Replaces the machine's state with the snapshot. The inner error means that the machine
-    /// rejected it.
-    async fn restore(
-        &self,
-        last_index: Option<u64>,
-        chunks: Vec<Bytes>,
-    ) -> Result<Result<(), MachineError>, StoreError> {
-        match self.offload {
-            Offload::Inline => restore_machine(&*self.machine, last_index, &chunks),
-            Offload::Blocking => {
-                let machine = Arc::clone(&self.machine);
-                let task = tokio::task::spawn_blocking(move || {
-                    restore_machine(&*machine, last_index, &chunks)
-                });
-                let restored = task.await;
-                restored.map_err(|error| StoreError::machine("snapshot restore", error))?
-            }
-        }
     }
 
     fn capture(&mut self) -> Result<CapturedState, StoreError> {
@@ -170,19 +144,18 @@ impl<C: StoreTypes> StateMachineStore<C> {
     }
 }
 
-/// Decodes a snapshot under the read lock, then swaps it in under the write lock. The machine
-/// cannot change in between, because the same task restores snapshots and applies entries.
+/// Decodes a snapshot without holding the lock, then swaps it in. The machine cannot change in
+/// between, because the same task restores snapshots and applies entries.
 ///
 /// The inner error means that the machine rejected the snapshot.
 pub(crate) fn restore_machine<R>(
     machine: &RwLock<dyn DynMachine<R>>,
-    last_index: Option<u64>,
-    chunks: &[Bytes],
+    meta: &SnapshotMeta,
+    file: &SnapshotFile,
 ) -> Result<Result<(), MachineError>, StoreError> {
-    let restored = machine
-        .read()
-        .map_err(|_| poisoned_error())?
-        .restore(last_index, chunks);
+    let last_index = meta.last_log_id.map(|log_id| log_id.index);
+    let decode = machine.read().map_err(|_| poisoned_error())?.decoder();
+    let restored = file.stream(|chunks| decode(last_index, chunks))?;
     let state = match restored {
         Ok(state) => state,
         Err(error) => return Ok(Err(error)),

@@ -4,14 +4,13 @@
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{RaftLogReader as _, RaftSnapshotBuilder as _};
 use quorate_faults::scale;
 use quorate_raft_store::types::{Snapshot, SnapshotMeta, Vote};
 use quorate_raft_store::{
     Engine, MemoryEngine, Offload, SegmentEngine, SegmentOptions, SledEngine, SnapshotFile,
-    StoreConfig, StoreError, Tree, open,
+    StoreConfig, StoreError, Tree, Write, open,
 };
 
 use crate::common::{
@@ -263,21 +262,77 @@ async fn invalid_snapshot_is_rejected_and_state_unchanged() {
         last_log_id: Some(log_id(9, 900)),
         ..good.meta.clone()
     };
-    let chunks = good.snapshot.chunks().unwrap();
-    let wrong_digest = SnapshotFile::with_digest(chunks, good.snapshot.digest() ^ 1);
-    let unreadable = SnapshotFile::from_chunks(vec![Bytes::from_static(b"not a chain")]);
-    for snapshot in [wrong_digest, unreadable] {
-        let mut reopened = open_store(Arc::new(engine.after_crash())).unwrap();
-        let meta = meta.clone();
-        let result = reopened.install(Snapshot { meta, snapshot }).await;
-        let error = result.unwrap_err();
-        assert_contains(&error, "was rejected and the state is unchanged");
-        assert_eq!(reopened.state(), before);
-        let current = reopened.state_machine.get_current_snapshot().await;
-        assert_eq!(current.unwrap().unwrap().meta, good.meta);
-        reopened.close();
-    }
+    let mut writer = store.state_machine.snapshots().begin();
+    writer.push(b"not a chain").await.unwrap();
+    let snapshot = writer.finish().await.unwrap();
+    let result = store.install(Snapshot { meta, snapshot }).await;
+    let error = result.unwrap_err();
+    assert_contains(&error, "was rejected and the state is unchanged");
+    assert_eq!(store.state(), before);
+    let current = store.state_machine.get_current_snapshot().await;
+    assert_eq!(current.unwrap().unwrap().meta, good.meta);
     store.close();
+}
+
+/// The test machine reads only the first chunk, and every chunk has a valid checksum.
+#[tokio::test]
+async fn misplaced_chunk_is_detected_at_startup() {
+    let engine = Arc::new(MemoryEngine::new());
+    let mut store = TestStore::open(&engine);
+    store.machine.write().unwrap().snapshot_padding_bytes = 1;
+    store.append_and_apply(1, 0..5).await;
+    store.build_snapshot().await;
+    store.close();
+    let pairs = engine.range(Tree::Snapshot, &[], &[0xff; 20], 2).unwrap();
+    let write = Write::put(Tree::Snapshot, pairs[1].0.clone(), pairs[0].1.clone());
+    engine.write(vec![write]).unwrap();
+    let error = open_store(engine).err().unwrap();
+    assert_contains(&error, "do not match its digest");
+}
+
+async fn read_chunks(file: &SnapshotFile) -> Vec<Vec<u8>> {
+    let mut chunks = Vec::new();
+    for index in 0..file.chunk_count() {
+        chunks.push(file.read_chunk(index).await.unwrap());
+    }
+    chunks
+}
+
+#[tokio::test]
+async fn received_snapshot_is_installed_in_place_and_abandoned_ones_are_deleted() {
+    let mut leader = TestStore::in_memory();
+    leader.machine.write().unwrap().snapshot_padding_bytes = 3_000_000;
+    leader.append_and_apply(1, 0..5).await;
+    let Snapshot { meta, snapshot } = leader.build_snapshot().await;
+    let chunks = read_chunks(&snapshot).await;
+
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let has_files = || [1, 2, 3].map(|number| path.join(format!("snapshot-{number}")).exists());
+    let open = || TestStore::open(&Arc::new(common::open_sled(path).unwrap()));
+    let mut store = open();
+    vote_and_append(&mut store.log, 1, 0..1).await;
+    let snapshots = store.state_machine.snapshots();
+    let mut writers = [snapshots.begin(), snapshots.begin(), snapshots.begin()];
+    for writer in &mut writers {
+        for chunk in &chunks {
+            writer.push(chunk).await.unwrap();
+        }
+    }
+    assert_eq!(has_files(), [true, true, true]);
+    let [abandoned, complete, interrupted] = writers;
+    drop(abandoned);
+    let snapshot = complete.finish().await.unwrap();
+    store.install(Snapshot { meta, snapshot }).await.unwrap();
+    assert_eq!(has_files(), [false, true, true]);
+    drop((interrupted, snapshots));
+    store.close();
+
+    let store = open();
+    assert_eq!(has_files(), [false, true, false]);
+    assert_eq!(store.state().chain_hash, leader.state().chain_hash);
+    store.close();
+    leader.close();
 }
 
 #[tokio::test]
@@ -287,12 +342,11 @@ async fn replaced_snapshot_stays_readable_while_referenced() {
     store.machine.write().unwrap().snapshot_padding_bytes = 600_000;
     store.append_and_apply(1, 0..5).await;
     let first = store.build_snapshot().await;
-    let chunks = first.snapshot.chunks().unwrap();
+    let chunks = read_chunks(&first.snapshot).await;
     store.append_and_apply(1, 5..8).await;
     store.build_snapshot().await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert_eq!(first.snapshot.chunks().unwrap(), chunks);
-    assert!(first.snapshot.verify().unwrap());
+    assert_eq!(read_chunks(&first.snapshot).await, chunks);
     drop(first);
     store.append_and_apply(1, 8..9).await;
     let last = store.build_snapshot().await;

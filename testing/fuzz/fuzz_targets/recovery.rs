@@ -10,14 +10,13 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, RwLock};
 
 use arbitrary::Arbitrary;
-use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use openraft::EmptyNode;
 use quorate_model::frame::{self, Format};
 use quorate_raft_store::types::LeaderId;
 use quorate_raft_store::{
-    Capture, Engine, Machine, MachineError, MemoryEngine, Payload, SnapshotEncoder, StoreConfig,
-    Tree, Write, open,
+    Capture, Engine, Machine, MachineError, MemoryEngine, Payload, SnapshotDecoder,
+    SnapshotEncoder, StoreConfig, Tree, Write, open,
 };
 
 openraft::declare_raft_types!(
@@ -156,8 +155,8 @@ impl Machine for NoopMachine {
         }
     }
 
-    fn restore(&self, _: Option<u64>, _: &[Bytes]) -> Result<(), MachineError> {
-        Ok(())
+    fn decoder(&self) -> SnapshotDecoder<()> {
+        Box::new(|_, _| Ok(()))
     }
 
     fn replace(&mut self, _: ()) {}

@@ -1,28 +1,27 @@
-//! Sends a Raft snapshot to one peer, chunk by chunk.
-//!
-//! ```text
-//! Begin (sizes, digest) -> Next 0 -> Chunk 0 -> Next 1 -> ... -> Finish -> Finished
-//! ```
-//!
-//! Each response names the chunk that the receiver expects next, so retries are idempotent and an
-//! interrupted transfer resumes where it stopped.
+//! Sends a Raft snapshot to one peer. Chunks are read from disk just before they are sent.
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::{StreamExt, stream};
 use openraft::errors::{StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
+use quorate_raft_store::SnapshotFile;
+use tokio::sync::Semaphore;
 
+use super::WINDOW_CHUNKS;
 use crate::raft::peer::{Peer, PeerError};
 use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use crate::raft::wire::message::{PeerRequest, PeerResponse, SnapshotBegin, SnapshotChunk};
 use crate::raft::wire::raft::{WireSnapshotMeta, WireVote};
 
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Installing includes writing the whole snapshot to the receiver's disk. If that takes longer than
-/// this timeout, the retried request waits for the installation already in progress.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes in flight. A larger chunk is sent alone, so that chunks do not compete for a slow link and
+/// all time out.
+const WINDOW_BYTES: usize = 512 * 1024;
+/// Multiplied by the number of the attempt, in case the link is merely slow.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Consecutive network failures after which the transfer is abandoned. openraft restarts the
-/// transfer after a backoff.
+/// transfer after a backoff, and it resumes where it stopped.
 const MAX_ATTEMPTS: u32 = 3;
 
 pub(crate) async fn send(
@@ -40,44 +39,62 @@ pub(crate) async fn send(
         total_bytes: file.total_bytes(),
         digest: file.digest(),
     });
-    let mut response = call_with_retries(peer, &begin, CHUNK_TIMEOUT).await?;
-    let mut min_index = 0;
+    let first_index = match call_with_retries(peer, begin.encode()).await? {
+        PeerResponse::SnapshotNext { index } => usize::try_from(index).unwrap_or(usize::MAX),
+        PeerResponse::SnapshotFinished { vote } => return Ok(SnapshotResponse::new(vote.into())),
+        _ => return Err(peer.unexpected_response().into()),
+    };
+    let window = Semaphore::new(WINDOW_BYTES);
+    let window = &window;
+    // `buffered` completes in order, so no chunk is `WINDOW_CHUNKS` ahead of an unacknowledged one.
+    let mut results = stream::iter(first_index..file.chunk_count())
+        .map(move |index| send_chunk(peer, file, index, window))
+        .buffered(WINDOW_CHUNKS)
+        .boxed();
+    while let Some(result) = results.next().await {
+        result?;
+    }
+    let finish = PeerRequest::SnapshotFinish { transfer_id }.encode();
     loop {
-        let next_index = match response {
-            // The index must advance, or a faulty peer could request the same chunk forever.
-            PeerResponse::SnapshotNext { index } if index >= min_index => index,
+        match call_with_retries(peer, finish.clone()).await? {
+            PeerResponse::SnapshotInstalling => {}
             PeerResponse::SnapshotFinished { vote } => {
                 return Ok(SnapshotResponse::new(vote.into()));
             }
             _ => return Err(peer.unexpected_response().into()),
-        };
-        min_index = next_index.saturating_add(1);
-        response = if next_index == file.chunk_count() as u64 {
-            let finish = PeerRequest::SnapshotFinish { transfer_id };
-            call_with_retries(peer, &finish, INSTALL_TIMEOUT).await?
-        } else {
-            // The snapshot may just have been replaced, in which case the next attempt sends the
-            // new one. The store reports real disk failures itself.
-            let bytes = file.chunk(usize::try_from(next_index).unwrap_or(usize::MAX));
-            let chunk = PeerRequest::SnapshotChunk(SnapshotChunk {
-                transfer_id,
-                index: next_index,
-                bytes: bytes.map_err(|error| chunk_read_error(&error))?.to_vec(),
-            });
-            call_with_retries(peer, &chunk, CHUNK_TIMEOUT).await?
-        };
+        }
     }
 }
 
-async fn call_with_retries(
+async fn send_chunk(
     peer: &Peer,
-    request: &PeerRequest,
-    timeout: Duration,
-) -> Result<PeerResponse, PeerError> {
-    let encoded = request.encode();
+    file: &SnapshotFile,
+    index: usize,
+    window: &Semaphore,
+) -> Result<(), StreamingError<TypeConfig>> {
+    // The store reports disk failures itself.
+    let bytes = file.read_chunk(index).await;
+    let request = PeerRequest::SnapshotChunk(SnapshotChunk {
+        transfer_id: transfer_id_from_digest(file.digest()),
+        index: index as u64,
+        bytes: bytes.map_err(|error| chunk_read_error(&error))?,
+    })
+    .encode();
+    let permit_count = request.len().min(WINDOW_BYTES) as u32;
+    let _permits = window.acquire_many(permit_count).await;
+    match call_with_retries(peer, request).await? {
+        PeerResponse::SnapshotNext { .. } => Ok(()),
+        _ => Err(peer.unexpected_response().into()),
+    }
+}
+
+async fn call_with_retries(peer: &Peer, request: Bytes) -> Result<PeerResponse, PeerError> {
     let mut attempt = 1;
     loop {
-        match peer.call_encoded(encoded.clone(), timeout).await {
+        match peer
+            .call_encoded(request.clone(), CALL_TIMEOUT * attempt)
+            .await
+        {
             Err(PeerError::Link(_)) if attempt < MAX_ATTEMPTS => attempt += 1,
             result => return result,
         }

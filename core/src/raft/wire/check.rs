@@ -74,21 +74,13 @@ pub(crate) fn check_candidate(from: NodeId, vote: WireVote) -> Result<(), Refusa
     Ok(())
 }
 
-pub(crate) fn check_snapshot(
-    from: NodeId,
-    begin: &SnapshotBegin,
-    max_bytes: u64,
-) -> Result<(), Refusal> {
+pub(crate) fn check_snapshot(from: NodeId, begin: &SnapshotBegin) -> Result<(), Refusal> {
     check_leader(from, begin.vote)?;
     check_membership(&begin.meta.membership)?;
     if begin.meta.last_log_id.is_none() {
         return malformed("the snapshot has no last log ID");
     }
-    if begin.total_bytes > max_bytes {
-        let (bytes, limit) = (begin.total_bytes, max_bytes);
-        return Err(Refusal::TooLarge { bytes, limit });
-    }
-    // Each chunk costs memory beyond its payload. Only the last chunk of each state table may be
+    // Each chunk costs space beyond its payload. Only the last chunk of each state table may be
     // short; all others are far larger than `MIN_CHUNK_BYTES`.
     if begin.chunk_count > MAX_SHORT_CHUNKS + begin.total_bytes / MIN_CHUNK_BYTES {
         return malformed("too many chunks for the snapshot's size");
@@ -127,6 +119,7 @@ pub(crate) fn check_response(response: &PeerResponse) -> Result<(), Refusal> {
         | PeerResponse::Proposed { .. }
         | PeerResponse::TransferNoted
         | PeerResponse::Pong
+        | PeerResponse::SnapshotInstalling
         | PeerResponse::Refused(_) => Ok(()),
     }
 }
@@ -377,14 +370,13 @@ mod tests {
 
     #[test]
     fn invalid_snapshot_begin_is_rejected() {
-        check_snapshot(LEADER, &valid_snapshot_begin(), 1 << 20).unwrap();
-        let corruptions: [fn(&mut SnapshotBegin); 11] = [
+        check_snapshot(LEADER, &valid_snapshot_begin()).unwrap();
+        let corruptions: [fn(&mut SnapshotBegin); 10] = [
             |begin| begin.vote.term = MAX_TERM_OR_INDEX + 1,
             |begin| begin.meta.last_log_id = log_id(5, MAX_TERM_OR_INDEX + 1),
             |begin| begin.meta.membership_log_id = log_id(MAX_TERM_OR_INDEX + 1, 1),
             |begin| begin.chunk_count = 65,
             |begin| begin.chunk_count = u64::MAX,
-            |begin| begin.total_bytes = (1 << 20) + 1,
             |begin| begin.meta.last_log_id = None,
             |begin| begin.meta.last_log_id = log_id(6, 9),
             |begin| begin.meta.membership_log_id = log_id(5, 10),
@@ -394,8 +386,8 @@ mod tests {
         for (case, corrupt) in corruptions.into_iter().enumerate() {
             let mut begin = valid_snapshot_begin();
             corrupt(&mut begin);
-            assert!(check_snapshot(LEADER, &begin, 1 << 20).is_err(), "{case}");
+            assert!(check_snapshot(LEADER, &begin).is_err(), "{case}");
         }
-        check_snapshot(NodeId::new(4), &valid_snapshot_begin(), 1 << 20).unwrap_err();
+        check_snapshot(NodeId::new(4), &valid_snapshot_begin()).unwrap_err();
     }
 }

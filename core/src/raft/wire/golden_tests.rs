@@ -131,6 +131,7 @@ fn responses() -> Vec<(&'static str, PeerResponse)> {
         ("read_index_is", PeerResponse::ReadIndex { read_index: 45 }),
         ("transfer_noted", PeerResponse::TransferNoted),
         ("pong", PeerResponse::Pong),
+        ("snapshot_installing", PeerResponse::SnapshotInstalling),
         (
             "malformed",
             refused(Refusal::Malformed {

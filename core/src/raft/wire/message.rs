@@ -99,7 +99,7 @@ pub enum PeerResponse {
         granted: bool,
         last_log_id: Option<WireLogId>,
     },
-    /// The index of the snapshot chunk to send next.
+    /// The index of the first snapshot chunk that the receiver lacks.
     SnapshotNext {
         index: u64,
     },
@@ -121,6 +121,8 @@ pub enum PeerResponse {
     TransferNoted,
     /// The response to `Ping`.
     Pong,
+    /// The response to `SnapshotFinish` while the installation lasts. The sender asks again.
+    SnapshotInstalling,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]

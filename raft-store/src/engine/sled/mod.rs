@@ -1,4 +1,5 @@
-//! The key-value storage [`Engine`] for the Raft log and snapshots, backed by sled.
+//! The key-value storage [`Engine`] for the Raft log, backed by sled. Snapshot chunks go to plain
+//! files in the same directory.
 //!
 //! sled alone does not guarantee durability, so this engine adds its own syncs, limits how much
 //! sled buffers, and detects lost writes at startup. A *flush* only passes sled's buffers to the
@@ -31,7 +32,7 @@ use crate::engine::sled::digest::SledDigest;
 use crate::engine::sled::files::{SledDisk, open_error, sled_error};
 use crate::engine::sled::watchdog::SledWatchdog;
 use crate::engine::watermark::Watermark;
-use crate::{Engine, KeyValue, StoreError, Tree, Write};
+use crate::{ChunkFiles, Engine, KeyValue, StoreError, Tree, Write};
 
 /// sled's segment size, which is also the size of its I/O buffers. Pages larger than a quarter of
 /// it go to blob files, which sled never syncs.
@@ -57,6 +58,7 @@ pub struct SledEngine {
     db: ManuallyDrop<sled::Db>,
     trees: [sled::Tree; 3],
     disk: SledDisk,
+    chunk_files: ChunkFiles,
     /// Locked for the whole of each write and sync.
     integrity: Mutex<Integrity>,
     /// The value of `log_position` at the last sync. Anything that sled has written beyond it may
@@ -119,6 +121,7 @@ impl SledEngine {
             db: ManuallyDrop::new(db),
             trees,
             disk,
+            chunk_files: ChunkFiles::new(path),
             integrity: Mutex::new(Integrity { digest, watermark }),
             synced_position: AtomicI64::new(position),
             unflushed_bytes: AtomicUsize::new(0),
@@ -310,6 +313,10 @@ impl Engine for SledEngine {
         pairs
             .map(|pair| Ok(self.map_read_error(pair)?.0.to_vec()))
             .collect()
+    }
+
+    fn chunk_files(&self) -> Option<&ChunkFiles> {
+        Some(&self.chunk_files)
     }
 }
 

@@ -19,15 +19,14 @@ use std::ops::{Range, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, RwLock};
 
-use bytes::Bytes;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{EmptyNode, RaftLogReader, RaftSnapshotBuilder as _};
 use quorate_faults::files::wait_until_unlocked;
 use quorate_raft_store::types::{Entry, EntryPayload, LeaderId, LogId, Snapshot, Vote};
 use quorate_raft_store::{
     Capture, Engine, KeyValue, LogStore, Machine, MachineError, MemoryEngine, Payload,
-    SegmentEngine, SledEngine, SnapshotEncoder, StateMachineStore, StoreConfig, StoreError, Tree,
-    open,
+    SegmentEngine, SledEngine, SnapshotDecoder, SnapshotEncoder, StateMachineStore, StoreConfig,
+    StoreError, Tree, open,
 };
 
 openraft::declare_raft_types!(
@@ -144,22 +143,24 @@ impl Machine for HashChainMachine {
         }
     }
 
-    /// Decodes a snapshot, which must end at entry `last_index`. Keeps this machine's padding and
-    /// interval settings.
-    fn restore(&self, last_index: Option<u64>, chunks: &[Bytes]) -> Result<Self, MachineError> {
-        let header = chunks.first().filter(|header| header.len() == 16);
-        let header =
-            header.ok_or_else(|| MachineError::new("the first chunk is not a valid header"))?;
-        let applied = u64::from_le_bytes(header[..8].try_into().unwrap());
-        if applied != last_index.map_or(0, |last_index| last_index + 1) {
-            return Err(MachineError::new("the snapshot ends at a different index"));
-        }
-        let chain_hash = u64::from_le_bytes(header[8..].try_into().unwrap());
-        Ok(Self {
-            applied,
-            chain_hash,
-            snapshot_point: None,
-            ..*self
+    /// Keeps this machine's padding and interval settings.
+    fn decoder(&self) -> SnapshotDecoder<Self> {
+        let settings = self.clone();
+        Box::new(move |last_index, chunks| {
+            let header = chunks.next().filter(|header| header.len() == 16);
+            let header =
+                header.ok_or_else(|| MachineError::new("the first chunk is not a valid header"))?;
+            let applied = u64::from_le_bytes(header[..8].try_into().unwrap());
+            if applied != last_index.map_or(0, |last_index| last_index + 1) {
+                return Err(MachineError::new("the snapshot ends at a different index"));
+            }
+            let chain_hash = u64::from_le_bytes(header[8..].try_into().unwrap());
+            Ok(Self {
+                applied,
+                chain_hash,
+                snapshot_point: None,
+                ..settings
+            })
         })
     }
 

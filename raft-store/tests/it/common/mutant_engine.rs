@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_raft_store::{Engine, KeyValue, StoreError, Tree, Write};
+use quorate_raft_store::{ChunkFiles, Engine, KeyValue, StoreError, Tree, Write};
 
 pub const VOTE_KEY: &[u8] = b"vote";
 
@@ -67,5 +67,9 @@ impl Engine for MutantEngine {
 
     fn last(&self, tree: Tree) -> Result<Option<KeyValue>, StoreError> {
         self.inner.last(tree)
+    }
+
+    fn chunk_files(&self) -> Option<&ChunkFiles> {
+        self.inner.chunk_files()
     }
 }
