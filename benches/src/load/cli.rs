@@ -11,11 +11,14 @@ use super::report::Report;
 use super::scenario::abuse::Abuse;
 use super::scenario::backlog::Backlog;
 use super::scenario::connect::Connect;
+use super::scenario::devices::Devices;
+use super::scenario::fleet::Fleet;
 use super::scenario::idle::Idle;
 use super::scenario::latency::Latency;
 use super::scenario::login::Login;
 use super::scenario::million_filters::MillionFilters;
 use super::scenario::offline_sessions::OfflineSessions;
+use super::scenario::open_suite::OpenSuite;
 use super::scenario::reconnect::Reconnect;
 use super::scenario::soak::Soak;
 use super::scenario::subscribe::Subscribe;
@@ -44,6 +47,9 @@ enum Scenario {
     Pairs(Pairs),
     Shared(Shared),
     Latency(Latency),
+    Devices(Devices),
+    OpenSuite(OpenSuite),
+    Fleet(Fleet),
     Idle(Idle),
     Connect(Connect),
     Login(Login),
@@ -85,6 +91,9 @@ impl Cli {
             Scenario::Pairs(scenario) => scenario.run(target),
             Scenario::Shared(scenario) => scenario.run(target),
             Scenario::Latency(scenario) => scenario.run(target),
+            Scenario::Devices(scenario) => scenario.run(target),
+            Scenario::OpenSuite(scenario) => scenario.run(target),
+            Scenario::Fleet(scenario) => scenario.run(target),
             Scenario::Reconnect(scenario) => scenario.run(target),
             Scenario::Million(scenario) => scenario.run(target),
             Scenario::Soak(scenario) => scenario.run(target),
@@ -97,6 +106,23 @@ impl Cli {
             Scenario::Takeover(scenario) => scenario.run(target),
             Scenario::OfflineSessions(scenario) => scenario.run(target),
             Scenario::Backlog(scenario) => scenario.run(target),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scenario_options_parse_beside_global_ones() {
+        for line in [
+            "devices --persistent --publish-port 1884 --rate 0.5",
+            "open-suite fan-in --size large --seconds 3",
+            "fleet --ports 1883,1884 --kill 7@10 --kill 8@20.5 --no-create --worker 1",
+        ] {
+            let arguments = ["quorate-bench"].into_iter().chain(line.split(' '));
+            Cli::try_parse_from(arguments).unwrap();
         }
     }
 }

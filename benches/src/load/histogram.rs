@@ -27,6 +27,23 @@ impl Histogram {
         self.maximum = self.maximum.max(value);
     }
 
+    /// Returns each recorded value with its count, for `merge` in another process.
+    pub fn to_buckets(&self) -> Vec<(u64, u64)> {
+        let mut buckets = Vec::new();
+        for bucket in self.buckets.iter_recorded() {
+            let value = bucket.value_iterated_to().min(self.maximum);
+            buckets.push((value, bucket.count_at_value()));
+        }
+        buckets
+    }
+
+    pub fn merge(&mut self, buckets: &[(u64, u64)]) {
+        for &(value, count) in buckets {
+            self.buckets.saturating_record_n(value, count);
+            self.maximum = self.maximum.max(value);
+        }
+    }
+
     pub fn count(&self) -> u64 {
         self.buckets.len()
     }

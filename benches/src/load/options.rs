@@ -74,7 +74,7 @@ pub enum Protocol {
 /// Options that control how messages are published and for how long.
 #[derive(Args, Clone, Debug)]
 pub struct PublishOptions {
-    /// QoS of publishers and subscribers [default: 1 for latency, otherwise 0]
+    /// QoS of publishers and subscribers [default: 1 for latency and devices, otherwise 0]
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=2))]
     pub qos: Option<u8>,
 
@@ -94,8 +94,8 @@ pub struct PublishOptions {
     #[arg(long, default_value_t = 1.0, value_name = "SECONDS")]
     pub warm_up: f64,
 
-    /// Maximum unacknowledged messages per publisher at QoS 1 and 2 [default: 10 for pairs and
-    /// latency, otherwise 5]
+    /// Maximum unacknowledged messages per publisher at QoS 1 and 2 [default: 10 for pairs,
+    /// latency and devices, otherwise 5]
     #[arg(long, value_name = "COUNT")]
     pub inflight: Option<u16>,
 

@@ -85,6 +85,20 @@ impl ConnectionPool {
 
     /// Like [`open`](Self::open), from the address `source`. With `None`, the kernel chooses.
     pub fn open_from(&mut self, client: usize, source: Option<IpAddr>) -> Result<()> {
+        let alternate = self
+            .alternate_target
+            .filter(|(first_client, _)| client >= *first_client);
+        let target = alternate.map_or(self.target, |(_, address)| address);
+        self.open_to(client, target, source)
+    }
+
+    /// Like [`open_from`](Self::open_from), to `target` instead of the pool's own target.
+    pub fn open_to(
+        &mut self,
+        client: usize,
+        target: SocketAddr,
+        source: Option<IpAddr>,
+    ) -> Result<()> {
         let slots = &mut self.connections.by_client;
         if slots.len() <= client {
             slots.resize_with(client + 1, || None);
@@ -93,10 +107,6 @@ impl ConnectionPool {
             slots[client].is_none(),
             "client {client} is already connected"
         );
-        let alternate = self
-            .alternate_target
-            .filter(|(first_client, _)| client >= *first_client);
-        let target = alternate.map_or(self.target, |(_, address)| address);
         let mut connection = Connection::open(target, source)
             .with_context(|| format!("cannot connect to {target}"))?;
         let interest = Interest::READABLE | Interest::WRITABLE;

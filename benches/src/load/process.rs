@@ -1,9 +1,10 @@
-//! Reads the CPU time, memory usage and disk writes of processes from `/proc`.
+//! Finds and kills processes, and reads their CPU time, memory usage and disk writes from `/proc`.
 
 use std::fs;
 use std::time::Instant;
 
 use anyhow::{Context, Result};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Processes whose resource usage is summed: the load generator itself, or all nodes of the broker.
 #[derive(Clone, Debug)]
@@ -48,12 +49,31 @@ impl ProcessSet {
     }
 }
 
+/// Returns the IDs of the direct children of process `parent`.
+pub fn child_pids(parent: u32) -> Vec<u32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    pids.filter(|pid| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        parse_field(&status, "PPid:") == Some(u64::from(parent))
+    })
+    .collect()
+}
+
+/// Sends SIGKILL.
+pub fn kill(pid: u32) -> Result<()> {
+    let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
+    let process = process.with_context(|| format!("{pid} is not a process ID"))?;
+    kill_process(process, Signal::KILL).with_context(|| format!("cannot kill process {pid}"))
+}
+
 /// Measures what this process and the broker use between `start` and `stop`.
 #[derive(Debug)]
 pub struct Meter {
     generator_cpu_s: f64,
     broker_cpu_s: Option<f64>,
     broker_memory: Option<u64>,
+    broker_written_bytes: Option<u64>,
     broker: Option<ProcessSet>,
     start: Instant,
 }
@@ -67,6 +87,8 @@ pub struct Usage {
     /// Resident bytes before and after. Also `None` if the broker has crashed, which the scenario
     /// reports through its closed connections.
     pub broker_memory: Option<(u64, u64)>,
+    /// Also `None` if the broker belongs to another user.
+    pub broker_written_bytes: Option<u64>,
 }
 
 impl Meter {
@@ -75,6 +97,7 @@ impl Meter {
             generator_cpu_s: ProcessSet::current().cpu_s()?,
             broker_cpu_s: broker.as_ref().map(ProcessSet::cpu_s).transpose()?,
             broker_memory: broker.as_ref().and_then(|set| set.resident_bytes().ok()),
+            broker_written_bytes: broker.as_ref().and_then(|set| set.written_bytes().ok()),
             broker,
             start: Instant::now(),
         })
@@ -84,11 +107,13 @@ impl Meter {
         let seconds = self.start.elapsed().as_secs_f64();
         let end = Self::start(self.broker)?;
         let broker_cpu_s = self.broker_cpu_s.zip(end.broker_cpu_s);
+        let written_bytes = self.broker_written_bytes.zip(end.broker_written_bytes);
         Ok(Usage {
             seconds,
             generator_cpu_s: end.generator_cpu_s - self.generator_cpu_s,
             broker_cpu_s: broker_cpu_s.map(|(before, after)| after - before),
             broker_memory: self.broker_memory.zip(end.broker_memory),
+            broker_written_bytes: written_bytes.map(|(before, after)| after.saturating_sub(before)),
         })
     }
 }
@@ -142,6 +167,19 @@ mod tests {
         );
         let io = "wchar: 9\nread_bytes: 0\nwrite_bytes: 4096\ncancelled_write_bytes: 1\n";
         assert_eq!(parse_written_bytes(io), Some(4_096));
+    }
+
+    #[test]
+    fn finds_and_kills_child() {
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .unwrap();
+        let is_found = child_pids(std::process::id()).contains(&child.id());
+        let killed = kill(child.id());
+        let status = child.wait().unwrap();
+        assert!(is_found && killed.is_ok() && !status.success());
+        assert!(kill(0).is_err());
     }
 
     #[test]

@@ -17,6 +17,7 @@ use crate::load::histogram::Histogram;
 use crate::load::options::{LONG_KEEP_ALIVE_S, Target};
 use crate::load::pool::ConnectionPool;
 use crate::load::progress::{Goal, Progress};
+use crate::load::schedule::Schedule;
 use crate::load::subscribe_queue::SubscribeQueue;
 use crate::load::traffic::Counters;
 
@@ -37,6 +38,8 @@ pub(super) struct ClientGroup {
     clients: Vec<Client>,
     /// Clients that have sent DISCONNECT, with the send time in nanoseconds; oldest first.
     disconnecting: VecDeque<(usize, u64)>,
+    /// New connections per second in `connect_all`. Without it, there is no limit.
+    pub(super) connect_rate: Option<u32>,
     pub(super) counters: Counters,
     /// Time from opening the socket to receiving CONNACK.
     pub(super) connect_latency: Histogram,
@@ -114,6 +117,7 @@ impl ClientGroup {
             options,
             clients: clients.collect(),
             disconnecting: VecDeque::new(),
+            connect_rate: None,
             counters: Counters::default(),
             connect_latency: Histogram::default(),
             connected: 0,
@@ -152,15 +156,27 @@ impl ClientGroup {
         let mut next_client = 0;
         (self.connected, self.disconnected, self.resumed) = (0, 0, 0);
         let mut watchdog = Watchdog::start();
+        let mut schedule = self
+            .connect_rate
+            .map(|rate| Schedule::new(pool.now_ns(), rate));
+        let poll_timeout = match schedule {
+            Some(_) => Duration::from_millis(1),
+            None => POLL_TIMEOUT,
+        };
         while self.completed() < count {
             while next_client < count && next_client - self.completed() < concurrent.max(1) {
+                if let Some(schedule) = &mut schedule
+                    && schedule.pop_due(pool.now_ns()).is_none()
+                {
+                    break;
+                }
                 let client = &mut self.clients[next_client];
                 client.state = ClientState::Connecting;
                 client.connect_start_ns = pool.now_ns();
                 pool.open(next_client)?;
                 next_client += 1;
             }
-            pool.turn(self, Some(POLL_TIMEOUT))?;
+            pool.turn(self, Some(poll_timeout))?;
             self.close_overdue(pool);
             watchdog.check(self.connected + self.disconnected, &self.counters)?;
             progress.update(self.completed() as u64, || {

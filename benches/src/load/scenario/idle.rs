@@ -22,6 +22,9 @@ pub struct Idle {
     /// Number of connections
     #[arg(long, default_value_t = 15_000, value_name = "COUNT")]
     pub connections: usize,
+    /// New connections per second [default: as fast as possible]
+    #[arg(long, value_name = "PER_SECOND")]
+    pub rate: Option<u32>,
     /// Give each client one subscription
     #[arg(long)]
     pub subscribe: bool,
@@ -47,6 +50,7 @@ impl Idle {
             ..ClientOptions::DEFAULT
         };
         let mut group = ClientGroup::new(target, "idle", self.connections, options);
+        group.connect_rate = self.rate;
 
         let meter = target.start_meter()?;
         group.connect_all(&mut pool, target.concurrent)?;

@@ -1,10 +1,11 @@
 //! The load scenarios of `quorate-bench`. Each subcommand is an options struct whose `run` method
 //! returns a report.
 //!
-//! - Messages: `throughput`, `latency`, `million_filters`, `soak`.
+//! - Messages: `throughput`, `latency`, `devices`, `million_filters`, `soak`.
 //! - Connections and subscriptions: `connect`, `login`, `idle`, `subscribe`.
-//! - Persistent sessions: `reconnect`, `offline_sessions`, `backlog`.
+//! - Persistent sessions: `reconnect`, `offline_sessions`, `backlog`, `fleet`.
 //! - Across cluster nodes: `takeover`, `visibility`.
+//! - The Open MQTT Benchmark Suite: `open_suite`.
 //! - Isolation: `abuse`, with its well-behaved client in `victim`.
 //!
 //! The private modules are helpers: `plan` sets up publishers and subscribers, `client_group`
@@ -14,12 +15,15 @@ pub mod abuse;
 pub mod backlog;
 mod client_group;
 pub mod connect;
+pub mod devices;
 mod faulty_subscribers;
+pub mod fleet;
 pub mod idle;
 pub mod latency;
 pub mod login;
 pub mod million_filters;
 pub mod offline_sessions;
+pub mod open_suite;
 mod plan;
 pub mod reconnect;
 mod slope;

@@ -8,6 +8,7 @@ use crate::load::options::{PublishOptions, Target};
 use crate::load::pool::ConnectionPool;
 use crate::load::report::Report;
 use crate::load::schedule::Schedule;
+use crate::load::sequence_set::SequenceSet;
 use crate::load::subscribe_queue::SubscribeQueue;
 use crate::load::template::PublishTemplate;
 use crate::load::traffic::{
@@ -31,6 +32,10 @@ pub(super) struct TrafficPlan<'a> {
     pub(super) qos: QoS,
     /// Total messages per second. Without it, `run` publishes as fast as flow control allows.
     pub(super) fixed_rate: Option<u32>,
+    /// At a fixed rate, poll without sleeping. Otherwise, a message is sent up to 1 ms late.
+    pub(super) busy_poll: bool,
+    /// See `Traffic::shares_connections`.
+    pub(super) shares_connections: bool,
     /// Maximum unacknowledged QoS 1 or 2 messages per publisher.
     inflight: u16,
     /// Prefix of topics and client IDs. It contains the process ID, so that runs do not interfere.
@@ -52,6 +57,8 @@ impl<'a> TrafficPlan<'a> {
             name,
             target,
             fixed_rate: None,
+            busy_poll: true,
+            shares_connections: false,
             options,
             qos: options.qos_or(QoS::AtMostOnce),
             inflight: options.inflight.unwrap_or(default_inflight),
@@ -99,6 +106,17 @@ impl<'a> TrafficPlan<'a> {
         }
     }
 
+    /// Adds publishers on a topic each, and one shared subscription to all of those topics.
+    pub(super) fn add_shared(&mut self, subscribers: usize, publishers: usize) {
+        let delivery = DeliveryMode::SharedSubscription {
+            first_publisher: self.publishers.len() as u32,
+            seen: vec![SequenceSet::default(); publishers],
+        };
+        let filter = format!("$share/group/{}/#", self.prefix);
+        self.add_flow(delivery, subscribers, publishers, |_| vec![filter.clone()]);
+        (0..publishers).for_each(|index| self.add_publisher(&format!("device/{index}")));
+    }
+
     /// Adds a publisher for `topic`, which is relative to `prefix`, to the latest flow.
     pub(super) fn add_publisher(&mut self, topic: &str) {
         let topic = format!("{}/{topic}", self.prefix);
@@ -126,7 +144,7 @@ impl<'a> TrafficPlan<'a> {
 
     pub(super) fn run(self) -> Result<Report> {
         let (target, options) = (self.target, self.options);
-        let (qos, fixed_rate) = (self.qos, self.fixed_rate);
+        let (qos, fixed_rate, busy_poll) = (self.qos, self.fixed_rate, self.busy_poll);
         let mut report = Report::for_target(self.name, target);
         report.add_count("qos", "QoS", qos as u64);
         report.add_count("payload_bytes", "payload, bytes", options.payload as u64);
@@ -137,22 +155,28 @@ impl<'a> TrafficPlan<'a> {
             // The schedule must not start during setup.
             traffic.pacing = Pacing::FixedRate {
                 schedule: Schedule::new(pool.now_ns(), rate),
-                busy_poll: true,
+                busy_poll,
             };
         }
         let measurement = measure(&mut pool, &mut traffic, options)?;
         traffic.tear_down(&mut pool)?;
         add_traffic_metrics(&mut report, target, &traffic, &measurement);
+        let payload_bytes = measurement.published as f64 * options.payload as f64;
+        let written = measurement.usage.broker_written_bytes;
+        let ratio = written.map(|bytes| bytes as f64 / payload_bytes);
+        let label = "broker disk writes per payload byte, bytes";
+        report.add_optional("broker_written_per_payload_byte", label, ratio, 2);
         Ok(report)
     }
 
     /// Connects and subscribes all clients. The traffic starts with windowed pacing.
     pub(super) fn connect(self) -> Result<(ConnectionPool, Traffic)> {
-        raise_fd_limit(self.publishers.len() + self.subscribers.len())?;
         let mut pool = ConnectionPool::new(self.target.address()?, self.target.version())?;
-        // Publishers are indexed after the subscribers, and connect to `--publish-port`.
-        pool.set_alternate_target(self.subscribers.len(), self.target.publish_address()?);
         let mut traffic = Traffic::new(self.target, self.subscribers, self.publishers, self.flows);
+        traffic.shares_connections = self.shares_connections;
+        raise_fd_limit(traffic.client_count())?;
+        // The connections from the first publisher's onwards go to `--publish-port`.
+        pool.set_alternate_target(traffic.publisher_client(0), self.target.publish_address()?);
         let burst = self.options.burst;
         traffic.pacing = Pacing::Windowed { burst };
         traffic.set_up(&mut pool)?;
@@ -176,6 +200,7 @@ pub(super) fn add_traffic_metrics(
     report.add_number("published_per_s", "published per second", rate, 0);
     let rate = per_second(measurement.delivered);
     report.add_number("delivered_per_s", "delivered per second", rate, 0);
+    report.add_number("us_per_delivery", "time per delivery, µs", 1e6 / rate, 2);
     traffic.report_checks(report);
     if measurement.delivered == 0 {
         report.add_problem("nothing was delivered");

@@ -7,7 +7,6 @@ use clap::Args;
 use super::plan::{DEFAULT_INFLIGHT, PAIRS_INFLIGHT, TrafficPlan};
 use crate::load::options::{PublishOptions, Target};
 use crate::load::report::Report;
-use crate::load::sequence_set::SequenceSet;
 use crate::load::traffic::DeliveryMode;
 
 /// Many publishers, each on its own topic; every subscriber receives all messages through a
@@ -97,14 +96,7 @@ impl Shared {
         ensure!(self.publishers > 0, "--publishers must be at least 1");
         ensure!(self.subscribers > 0, "--subscribers must be at least 1");
         let mut plan = TrafficPlan::new("shared", target, &self.publish_options, DEFAULT_INFLIGHT)?;
-        let delivery = DeliveryMode::SharedSubscription {
-            first_publisher: 0,
-            seen: vec![SequenceSet::default(); self.publishers],
-        };
-        let filter = format!("$share/group/{}/#", plan.prefix);
-        let filters = |_| vec![filter.clone()];
-        plan.add_flow(delivery, self.subscribers, self.publishers, filters);
-        (0..self.publishers).for_each(|index| plan.add_publisher(&format!("device/{index}")));
+        plan.add_shared(self.subscribers, self.publishers);
         plan.run()
     }
 }

@@ -48,7 +48,7 @@ use super::subscribe_queue::SubscribeQueue;
 const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// All publishers and subscribers of a scenario. In the connection pool, the subscribers are
-/// indexed from 0 and the publishers follow them.
+/// indexed from 0 and the publishers follow them, unless `shares_connections` is set.
 #[derive(Debug)]
 pub struct Traffic {
     target: Target,
@@ -56,7 +56,12 @@ pub struct Traffic {
     subscribers: Vec<Subscriber>,
     publishers: Vec<Publisher>,
     flows: Vec<Flow>,
+    /// Each publisher uses the connection of the subscriber that is half of all subscribers after
+    /// its own. Requires as many publishers as subscribers.
+    pub shares_connections: bool,
     pub pacing: Pacing,
+    /// Publishers with queued fixed-rate messages, so that a turn need not visit all of them.
+    waiting_publishers: Vec<usize>,
     pub counters: Counters,
     /// Time from publish to delivery, in nanoseconds.
     latency: Histogram,
@@ -95,7 +100,9 @@ impl Traffic {
             subscribers,
             publishers,
             flows,
+            shares_connections: false,
             pacing: Pacing::Windowed { burst: 1 },
+            waiting_publishers: Vec::new(),
             counters: Counters::default(),
             latency: Histogram::default(),
             ready_clients: 0,
@@ -105,7 +112,19 @@ impl Traffic {
     }
 
     pub fn client_count(&self) -> usize {
-        self.subscribers.len() + self.publishers.len()
+        match self.shares_connections {
+            true => self.subscribers.len(),
+            false => self.subscribers.len() + self.publishers.len(),
+        }
+    }
+
+    /// Returns the pool index of the connection that publisher `index` uses.
+    pub fn publisher_client(&self, index: usize) -> usize {
+        let count = self.subscribers.len();
+        match self.shares_connections {
+            true => (index + count / 2) % count,
+            false => count + index,
+        }
     }
 
     /// Adds the latency and the results of the delivery checks.
@@ -197,16 +216,17 @@ impl Traffic {
                 // Queue each due message on a publisher, as its intended send time. Latency is
                 // measured from that time, even if the message has to wait. The flow's window does
                 // not apply.
-                let queued = self
-                    .publishers
-                    .iter()
-                    .map(|publisher| publisher.queued.len() as u64);
+                let waiting = self.waiting_publishers.iter();
+                let queued = waiting.map(|&index| self.publishers[index].queued.len() as u64);
                 let remaining = max_messages.saturating_sub(queued.sum());
                 for _ in 0..remaining {
                     let Some((message_index, intended_ns)) = schedule.pop_due(now_ns) else {
                         break;
                     };
                     let index = message_index as usize % self.publishers.len();
+                    if self.publishers[index].queued.is_empty() {
+                        self.waiting_publishers.push(index);
+                    }
                     self.publishers[index].queued.push_back(intended_ns);
                 }
                 return self.send_queued(pool);
@@ -219,6 +239,7 @@ impl Traffic {
         let mut remaining = max_messages;
         for offset in 0..publisher_count {
             let index = (self.first_publisher + offset) % publisher_count;
+            let client = self.publisher_client(index);
             let publisher = &mut self.publishers[index];
             let flow = &mut self.flows[publisher.flow_index];
             let batch_size = publisher.send_budget(burst, flow).min(remaining);
@@ -226,7 +247,7 @@ impl Traffic {
                 continue;
             }
             // There is no buffer while the connection is closed or an earlier write is blocked.
-            if let Some(out) = pool.output_buffer(self.subscribers.len() + index) {
+            if let Some(out) = pool.output_buffer(client) {
                 (0..batch_size).for_each(|_| publisher.send(now_ns, flow, out));
                 remaining -= batch_size;
                 self.counters.published += batch_size;
@@ -237,21 +258,20 @@ impl Traffic {
 
     /// Sends queued fixed-rate messages, as far as packet IDs and socket buffers allow.
     fn send_queued(&mut self, pool: &mut ConnectionPool) {
-        let first_client = self.subscribers.len();
-        for (index, publisher) in self.publishers.iter_mut().enumerate() {
-            if publisher.queued.is_empty() || !publisher.can_send() {
-                continue;
-            }
-            let Some(out) = pool.output_buffer(first_client + index) else {
-                continue;
-            };
+        let mut waiting = std::mem::take(&mut self.waiting_publishers);
+        waiting.retain(|&index| {
+            let client = self.publisher_client(index);
+            let publisher = &mut self.publishers[index];
             while publisher.can_send()
+                && let Some(out) = pool.output_buffer(client)
                 && let Some(intended_ns) = publisher.queued.pop_front()
             {
                 publisher.send(intended_ns, &mut self.flows[publisher.flow_index], out);
                 self.counters.published += 1;
             }
-        }
+            !publisher.queued.is_empty()
+        });
+        self.waiting_publishers = waiting;
     }
 
     /// Whether every published message has been acknowledged and delivered.
@@ -308,6 +328,14 @@ impl Traffic {
             Packet::PubRel(pubrel) => {
                 write_ack(self.version, Packet::PubComp, pubrel.packet_id, out);
                 self.flows[subscriber.flow_index].on_completed(subscriber.index_in_flow);
+            }
+            Packet::PubAck(_) | Packet::PubRec(_) | Packet::PubComp(_)
+                if self.shares_connections =>
+            {
+                // The inverse of `publisher_client`.
+                let count = self.publishers.len();
+                let index = (client + count - count / 2) % count;
+                return self.publishers[index].on_packet(self.version, packet, out);
             }
             Packet::ConnAck(_) => {
                 subscriber.subscriptions.write_next(self.version, out);
