@@ -3,9 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
+use super::scenario::Scenario;
+
 /// A broker to benchmark, and the path of its executable.
 #[derive(Clone, Debug)]
 pub(super) struct Broker {
+    pub(super) name: &'static str,
     pub(super) kind: Kind,
     pub(super) program: PathBuf,
 }
@@ -14,45 +17,70 @@ pub(super) struct Broker {
 pub(super) enum Kind {
     Mosquitto,
     Rumqttd,
+    Nats,
+    /// Three servers that replicate their JetStream streams.
+    NatsCluster,
     Quorate {
-        /// Configuration template. `{port}` is replaced with `Ports::mqtt_3`, `{port5}` with
-        /// `Ports::mqtt_5`, and `{folder}` with the run's temporary directory.
+        /// Configuration template. `{port}` is replaced with the first port, `{port5}` with the
+        /// next one, and `{folder}` with the run's temporary directory.
         configuration: String,
         /// Argument templates. `{config}` is replaced with the path of the configuration file, and
         /// `{folder}` as above.
         arguments: Vec<String>,
     },
+    /// `quorate dev`: three cores and two replicants.
+    QuorateCluster,
 }
 
-/// The ports a broker should listen on. rumqttd needs a separate port for each MQTT version; the
-/// other brokers serve both versions on `mqtt_3`.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Ports {
-    pub(super) mqtt_3: u16,
-    pub(super) mqtt_5: u16,
-}
+/// Number of consecutive ports that a broker may use, from the `first_port` that it is given.
+pub(super) const PORT_COUNT: u16 = 2 * NATS_CLUSTER_SIZE;
+const NATS_CLUSTER_SIZE: u16 = 3;
 
-/// rumqttd infers the format from the extension; mosquitto ignores it.
-const CONFIG_FILE: &str = "broker.toml";
+/// The configuration template of a single Quorate node, unless the user gives one.
+pub(super) const QUORATE_CONFIGURATION: &str = r#"[node]
+name = "n@127.0.0.1"
+data_dir = "{folder}/data"
+[broker]
+threads = 1
+[listeners.tcp.default]
+bind = "127.0.0.1:{port}"
+"#;
 
 impl Broker {
-    pub(super) const fn name(&self) -> &'static str {
+    pub(super) const fn is_cluster(&self) -> bool {
+        matches!(self.kind, Kind::NatsCluster | Kind::QuorateCluster)
+    }
+
+    /// Returns how many times to start `program`. The processes are numbered from 0.
+    pub(super) const fn process_count(&self) -> u16 {
         match self.kind {
-            Kind::Mosquitto => "mosquitto",
-            Kind::Rumqttd => "rumqttd",
-            Kind::Quorate { .. } => "quorate",
+            Kind::NatsCluster => NATS_CLUSTER_SIZE,
+            _ => 1,
         }
     }
 
-    pub(super) fn config_file(dir: &Path) -> PathBuf {
-        dir.join(CONFIG_FILE)
+    pub(super) fn supports(&self, scenario: &Scenario) -> bool {
+        match self.kind {
+            // NATS has QoS 2 since version 2.10, but Debian 12 ships 2.9.
+            Kind::Nats | Kind::NatsCluster => {
+                !(scenario.is_version_5()
+                    || scenario.is_shared()
+                    || scenario.has_option("--qos", "2"))
+            }
+            _ => true,
+        }
     }
 
-    pub(super) fn arguments(&self, dir: &Path) -> Vec<String> {
-        let config = Self::config_file(dir).display().to_string();
+    /// rumqttd infers the format from the extension; the others ignore it.
+    pub(super) fn config_file(dir: &Path, process: u16) -> PathBuf {
+        dir.join(format!("broker{process}.toml"))
+    }
+
+    pub(super) fn arguments(&self, first_port: u16, dir: &Path, process: u16) -> Vec<String> {
+        let config = Self::config_file(dir, process).display().to_string();
         let dir = dir.display().to_string();
         match &self.kind {
-            Kind::Mosquitto => vec!["-c".to_owned(), config],
+            Kind::Mosquitto | Kind::Nats | Kind::NatsCluster => vec!["-c".to_owned(), config],
             Kind::Rumqttd => vec!["--config".to_owned(), config],
             Kind::Quorate { arguments, .. } => arguments
                 .iter()
@@ -62,26 +90,32 @@ impl Broker {
                         .replace("{folder}", &dir)
                 })
                 .collect(),
+            Kind::QuorateCluster => vec![
+                "dev".to_owned(),
+                format!("--dir={dir}/data"),
+                format!("--port={first_port}"),
+            ],
         }
     }
 
-    /// Returns the port on which this broker accepts the given MQTT version.
-    pub(super) const fn port(&self, ports: Ports, is_version_5: bool) -> u16 {
+    /// Returns the ports for subscribers and for publishers, which a cluster serves on different
+    /// nodes. rumqttd needs a separate port for each MQTT version.
+    pub(super) const fn client_ports(&self, first_port: u16, is_version_5: bool) -> [u16; 2] {
         match self.kind {
-            Kind::Rumqttd if is_version_5 => ports.mqtt_5,
-            _ => ports.mqtt_3,
+            Kind::Rumqttd if is_version_5 => [first_port + 1; 2],
+            Kind::NatsCluster | Kind::QuorateCluster => [first_port, first_port + 1],
+            _ => [first_port; 2],
         }
     }
 
     /// Returns the contents of the configuration file. All other settings keep the broker's
     /// defaults.
-    pub(super) fn configuration(&self, ports: Ports, dir: &Path) -> String {
-        let Ports { mqtt_3, mqtt_5 } = ports;
+    pub(super) fn configuration(&self, first_port: u16, dir: &Path, process: u16) -> String {
         match &self.kind {
             // `user root`: when started as root, mosquitto would otherwise switch to a user that
             // may not exist.
             Kind::Mosquitto => format!(
-                "listener {mqtt_3} 127.0.0.1\n\
+                "listener {first_port} 127.0.0.1\n\
                  allow_anonymous true\n\
                  persistence false\n\
                  max_queued_messages 0\n\
@@ -89,13 +123,43 @@ impl Broker {
                  log_type error\n\
                  user root\n"
             ),
-            Kind::Rumqttd => rumqttd_configuration(mqtt_3, mqtt_5),
+            Kind::Rumqttd => rumqttd_configuration(first_port, first_port + 1),
+            Kind::Nats => nats_configuration(first_port, dir, process),
+            Kind::NatsCluster => {
+                let routes = nats_cluster_configuration(first_port + NATS_CLUSTER_SIZE, process);
+                nats_configuration(first_port, dir, process) + &routes
+            }
             Kind::Quorate { configuration, .. } => configuration
-                .replace("{port5}", &mqtt_5.to_string())
-                .replace("{port}", &mqtt_3.to_string())
+                .replace("{port5}", &(first_port + 1).to_string())
+                .replace("{port}", &first_port.to_string())
                 .replace("{folder}", &dir.display().to_string()),
+            Kind::QuorateCluster => String::new(),
         }
     }
+}
+
+/// The MQTT listener needs JetStream. Port -1 puts the unused NATS listener on any free port.
+fn nats_configuration(first_port: u16, dir: &Path, process: u16) -> String {
+    format!(
+        "server_name: n{process}\n\
+         listen: \"127.0.0.1:-1\"\n\
+         jetstream {{ store_dir: \"{}/data{process}\" }}\n\
+         mqtt {{ listen: \"127.0.0.1:{}\" }}\n",
+        dir.display(),
+        first_port + process
+    )
+}
+
+fn nats_cluster_configuration(first_route_port: u16, process: u16) -> String {
+    let ports = first_route_port..first_route_port + NATS_CLUSTER_SIZE;
+    let routes: Vec<_> = ports
+        .map(|port| format!("\"nats://127.0.0.1:{port}\""))
+        .collect();
+    format!(
+        "cluster {{ name: bench, listen: \"127.0.0.1:{}\", routes: [{}] }}\n",
+        first_route_port + process,
+        routes.join(", ")
+    )
 }
 
 /// Based on rumqttd's sample configuration, with different ports, connection limit and payload
@@ -132,14 +196,13 @@ fn rumqttd_configuration(mqtt_3: u16, mqtt_5: u16) -> String {
 mod tests {
     use super::*;
 
-    const PORTS: Ports = Ports {
-        mqtt_3: 1001,
-        mqtt_5: 1002,
-    };
-
     fn broker(kind: Kind) -> Broker {
         let program = "broker".into();
-        Broker { kind, program }
+        Broker {
+            name: "broker",
+            kind,
+            program,
+        }
     }
 
     #[test]
@@ -149,18 +212,35 @@ mod tests {
             arguments: vec!["--config".to_owned(), "{config}".to_owned()],
         });
         let dir = Path::new("somewhere");
-        let config = broker.configuration(PORTS, dir);
+        let config = broker.configuration(1001, dir, 0);
         assert_eq!(config, "listen 1001 and 1002 in somewhere");
-        assert_eq!(broker.arguments(dir), ["--config", "somewhere/broker.toml"]);
+        assert_eq!(
+            broker.arguments(1001, dir, 0),
+            ["--config", "somewhere/broker0.toml"]
+        );
     }
 
     #[test]
     fn only_rumqttd_uses_separate_mqtt_5_port() {
         let (mosquitto, rumqttd) = (broker(Kind::Mosquitto), broker(Kind::Rumqttd));
-        let ports = [&mosquitto, &rumqttd].map(|broker| broker.port(PORTS, true));
+        let ports = [&mosquitto, &rumqttd].map(|broker| broker.client_ports(1001, true)[0]);
         assert_eq!(ports, [1001, 1002]);
         for port in ["127.0.0.1:1001", "127.0.0.1:1002"] {
-            assert!(rumqttd.configuration(PORTS, Path::new("")).contains(port));
+            assert!(rumqttd.configuration(1001, Path::new(""), 0).contains(port));
+        }
+    }
+
+    #[test]
+    fn nats_skips_features_that_it_lacks() {
+        let supports = |line| broker(Kind::Nats).supports(&Scenario::parse(line).unwrap());
+        assert!(supports("fan-in --qos 1") && supports("open-suite pairs"));
+        for line in [
+            "shared",
+            "open-suite fan-in",
+            "pairs --mqtt 5",
+            "pairs --qos 2",
+        ] {
+            assert!(!supports(line), "{line}");
         }
     }
 }

@@ -3,16 +3,17 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::broker::{Broker, Kind, Ports};
+use super::broker::{Broker, Kind, QUORATE_CONFIGURATION};
 use super::comparison::{Comparison, Row};
-use super::sample::{Sample, run_once};
+use super::sample::{Runner, Sample};
 use super::scenario::{DEFAULT_SCENARIOS, Scenario};
-use super::{plot, table};
+use super::{page, plot, table};
 use crate::load::fd_limit::raise_fd_limit;
 
 /// The open file limit is raised to allow this many connections, enough for all default scenarios.
@@ -22,11 +23,11 @@ const GENERATOR_BINARY: &str = "quorate-bench";
 
 /// Run the same load scenarios against several MQTT brokers and compare their resource usage
 ///
-/// Each run starts a fresh broker pinned to one CPU, with the load generator on another. Results
-/// are relative to the first broker, which is mosquitto unless it is excluded. Writes
-/// comparison.md, comparison.svg and comparison.json.
+/// Each run starts a fresh broker. A single node is pinned to one CPU, with the load generator on
+/// another; a cluster shares all CPUs with the generator. Writes comparison.md, comparison.svg and
+/// comparison.json for single nodes, and the same files named comparison-cluster for clusters.
 #[derive(Debug, Parser)]
-#[command(name = "quorate-compare", version)]
+#[command(name = "quorate-compare", version, args_override_self = true)]
 pub struct Cli {
     /// Path to mosquitto, if it is not in PATH (Debian: apt-get install mosquitto)
     #[arg(long, value_name = "PROGRAM")]
@@ -41,15 +42,28 @@ pub struct Cli {
     #[arg(long, value_name = "PROGRAM")]
     rumqttd: Option<PathBuf>,
 
+    /// Path to nats-server (Debian: apt-get install nats-server)
+    #[arg(long, value_name = "PROGRAM")]
+    nats: Option<PathBuf>,
+
     /// Path to the quorate binary
-    #[arg(long, value_name = "PROGRAM", requires = "quorate_config")]
+    #[arg(long, value_name = "PROGRAM")]
     quorate: Option<PathBuf>,
 
-    /// Quorate configuration template; {port} and {folder} are substituted
+    /// Path to a second quorate binary, such as the previous build
+    #[arg(long, value_name = "PROGRAM")]
+    quorate_baseline: Option<PathBuf>,
+
+    /// Compare only single nodes or only clusters [default: both]
+    #[arg(long, value_enum)]
+    only: Option<Topology>,
+
+    /// Configuration template of a single Quorate node; {port} and {folder} are substituted
+    /// [default: see --list]
     #[arg(long, value_name = "FILE")]
     quorate_config: Option<PathBuf>,
 
-    /// Arguments for quorate; {config} and {folder} are substituted
+    /// Arguments for a single Quorate node; {config} and {folder} are substituted
     #[arg(
         long,
         value_name = "LINE",
@@ -62,8 +76,16 @@ pub struct Cli {
     scenarios: Vec<String>,
 
     /// Number of runs per scenario and broker
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 1)]
     rounds: usize,
+
+    /// Duration of the scenarios that do not set their own
+    #[arg(long, default_value_t = 2.0)]
+    seconds: f64,
+
+    /// Time after which a run counts as failed
+    #[arg(long, default_value_t = 40, value_name = "SECONDS")]
+    timeout: u64,
 
     /// Maximum retries of a run in which the hypervisor stole more than 5% of the CPU time; the run
     /// with the least steal is used
@@ -91,9 +113,19 @@ pub struct Cli {
     #[arg(long, default_value = "comparison", value_name = "DIR")]
     out: PathBuf,
 
+    /// Also update the generated tables in this Markdown file, and the charts in images/ next to it
+    #[arg(long, value_name = "FILE")]
+    page: Option<PathBuf>,
+
     /// Print the default scenarios and each broker's configuration, then exit
     #[arg(long)]
     list: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Topology {
+    Nodes,
+    Clusters,
 }
 
 impl Cli {
@@ -112,13 +144,27 @@ impl Cli {
         let scenarios: Vec<_> = scenarios.collect::<Result<_>>()?;
         // Most scenarios work with a lower limit, and one that does not reports the error itself.
         let _ = raise_fd_limit(MAX_CONNECTIONS);
-        let comparison = self.compare(&brokers, scenarios)?;
-        self.write_results(&comparison)
+        let (clusters, nodes): (Vec<_>, Vec<_>) = brokers.into_iter().partition(Broker::is_cluster);
+        let mut tables = Vec::new();
+        for (name, brokers) in [("comparison", nodes), ("comparison-cluster", clusters)] {
+            if !brokers.is_empty() {
+                let comparison = self.compare(&brokers, &scenarios)?;
+                tables.push(self.write_results(name, &comparison)?);
+            }
+        }
+        Ok(tables.join("\n"))
     }
 
     fn brokers(&self) -> Result<Vec<Broker>> {
         let mut brokers = Vec::new();
-        let mut add = |kind, program| brokers.push(Broker { kind, program });
+        let mut add = |name: &'static str, kind: Kind, program: &Path| {
+            let program = program.to_owned();
+            brokers.push(Broker {
+                name,
+                kind,
+                program,
+            });
+        };
         if !self.no_mosquitto {
             let program = match &self.mosquitto {
                 Some(program) => program.clone(),
@@ -127,24 +173,40 @@ impl Cli {
                      give its path with --mosquitto, or exclude it with --no-mosquitto",
                 )?,
             };
-            add(Kind::Mosquitto, program);
+            add("mosquitto", Kind::Mosquitto, &program);
         }
-        if let Some(program) = self.rumqttd.clone() {
-            add(Kind::Rumqttd, program);
+        if let Some(program) = &self.rumqttd {
+            add("rumqttd", Kind::Rumqttd, program);
         }
-        if let (Some(program), Some(file)) = (self.quorate.clone(), &self.quorate_config) {
-            let configuration = fs::read_to_string(file)
-                .with_context(|| format!("cannot read {}", file.display()))?;
-            let arguments = self.quorate_arguments.split_whitespace();
-            let kind = Kind::Quorate {
-                configuration,
-                arguments: arguments.map(str::to_owned).collect(),
-            };
-            add(kind, program);
+        if let Some(program) = &self.nats {
+            add("NATS", Kind::Nats, program);
+            add("NATS", Kind::NatsCluster, program);
+        }
+        let configuration = match &self.quorate_config {
+            Some(file) => fs::read_to_string(file)
+                .with_context(|| format!("cannot read {}", file.display()))?,
+            None => QUORATE_CONFIGURATION.to_owned(),
+        };
+        let arguments = self.quorate_arguments.split_whitespace();
+        let node = Kind::Quorate {
+            configuration,
+            arguments: arguments.map(str::to_owned).collect(),
+        };
+        for (name, program) in [
+            ("Quorate baseline", &self.quorate_baseline),
+            ("Quorate", &self.quorate),
+        ] {
+            if let Some(program) = program {
+                add(name, node.clone(), program);
+                add(name, Kind::QuorateCluster, program);
+            }
+        }
+        if let Some(only) = self.only {
+            brokers.retain(|broker| broker.is_cluster() == (only == Topology::Clusters));
         }
         ensure!(
             !brokers.is_empty(),
-            "no broker selected: pass --rumqttd or --quorate"
+            "no broker selected: pass --rumqttd, --nats or --quorate"
         );
         Ok(brokers)
     }
@@ -164,9 +226,13 @@ impl Cli {
         Ok(program)
     }
 
-    fn compare(&self, brokers: &[Broker], scenarios: Vec<Scenario>) -> Result<Comparison> {
-        let generator = self.generator_path()?;
-        let cpus = [self.broker_cpu, self.generator_cpu];
+    fn compare(&self, brokers: &[Broker], scenarios: &[Scenario]) -> Result<Comparison> {
+        let runner = Runner {
+            generator: self.generator_path()?,
+            cpus: [self.broker_cpu, self.generator_cpu],
+            seconds: self.seconds,
+            timeout: Duration::from_secs(self.timeout),
+        };
         let runs = scenarios.len() * self.rounds * brokers.len();
         let bar = ProgressBar::new(runs as u64);
         if let Ok(style) = ProgressStyle::with_template("[{bar:30}] {pos}/{len} {msg}") {
@@ -178,49 +244,51 @@ impl Cli {
             // Alternate between the brokers, so that background load affects all of them.
             for _ in 0..self.rounds {
                 for (broker_index, broker) in brokers.iter().enumerate() {
-                    bar.set_message(format!("{}: {}", broker.name(), scenario.name()));
-                    let run = || run_once(&generator, broker, &scenario, cpus);
-                    samples[broker_index].push(Sample::best_of_retries(self.repeats, run)?);
+                    bar.set_message(format!("{}: {}", broker.name, scenario.name()));
+                    if broker.supports(scenario) {
+                        let run = || runner.run(broker, scenario);
+                        samples[broker_index].push(Sample::best_of_retries(self.repeats, run));
+                    }
                     bar.inc(1);
                 }
             }
-            rows.push(Row { scenario, samples });
+            rows.extend(scenario.metrics.iter().map(|metric| Row {
+                scenario: scenario.clone(),
+                metric: *metric,
+                samples: samples.clone(),
+            }));
         }
         bar.finish_and_clear();
         Ok(Comparison {
-            brokers: brokers.iter().map(Broker::name).collect(),
+            brokers: brokers.iter().map(|broker| broker.name).collect(),
             rows,
         })
     }
 
     /// Writes the three result files and returns the Markdown table.
-    fn write_results(&self, comparison: &Comparison) -> Result<String> {
+    fn write_results(&self, name: &str, comparison: &Comparison) -> Result<String> {
         let dir = &self.out;
         fs::create_dir_all(dir)
             .with_context(|| format!("cannot create directory {}", dir.display()))?;
         let markdown = table::to_markdown(comparison);
-        let files = [
-            ("comparison.md", markdown.clone()),
-            ("comparison.svg", plot::to_svg(comparison)),
-            ("comparison.json", format!("{:#}\n", comparison.to_json())),
-        ];
-        for (name, text) in files {
-            let file = dir.join(name);
+        let svg = plot::to_svg(comparison);
+        let json = format!("{:#}\n", comparison.to_json());
+        for (extension, text) in [("md", &markdown), ("svg", &svg), ("json", &json)] {
+            let file = dir.join(format!("{name}.{extension}"));
             fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
+        }
+        if let Some(file) = &self.page {
+            page::update(file, name, &markdown, &svg)?;
         }
         Ok(markdown)
     }
 }
 
 fn list_settings(brokers: &[Broker]) -> String {
-    let ports = Ports {
-        mqtt_3: 1883,
-        mqtt_5: 1884,
-    };
     let mut text = format!("Default scenarios:\n  {}\n", DEFAULT_SCENARIOS.join("\n  "));
-    for broker in brokers {
-        let configuration = broker.configuration(ports, Path::new("{folder}"));
-        text += &format!("\n{} configuration:\n", broker.name());
+    for broker in brokers.iter().filter(|broker| !broker.is_cluster()) {
+        let configuration = broker.configuration(1883, Path::new("{folder}"), 0);
+        text += &format!("\n{} configuration:\n", broker.name);
         for line in configuration.lines() {
             text += &format!("  {line}\n");
         }

@@ -1,9 +1,9 @@
-//! The results of all runs, by scenario and broker, summarised relative to the first broker.
+//! The results of all runs, by scenario, metric and broker.
 
 use serde_json::{Value, json};
 
 use super::sample::Sample;
-use super::scenario::Scenario;
+use super::scenario::{Metric, Scenario};
 use super::summary::Summary;
 
 #[derive(Clone, Debug)]
@@ -16,24 +16,38 @@ pub(super) struct Comparison {
 #[derive(Clone, Debug)]
 pub(super) struct Row {
     pub(super) scenario: Scenario,
-    /// The samples of each broker, in the order of `Comparison::brokers`.
+    pub(super) metric: Metric,
+    /// The samples of each broker, in the order of `Comparison::brokers`. A broker that does not
+    /// support the scenario has none.
     pub(super) samples: Vec<Vec<Sample>>,
 }
 
 impl Row {
     /// `broker` is an index into `samples`. Returns `None` if no run reported the metric.
     pub(super) fn summary(&self, broker: usize) -> Option<Summary> {
-        let key = self.scenario.metric.key;
+        let key = self.metric.key;
         let samples = self.samples[broker].iter();
         let values: Vec<f64> = samples.filter_map(|sample| sample.metric(key)).collect();
         Summary::from_values(&values)
     }
 
-    /// Summarises a broker's runs as fractions of the first broker's median.
+    /// Summarises a broker's runs as fractions of a baseline: the median of the first broker that
+    /// has a positive one and did not fail.
     pub(super) fn relative_summary(&self, broker: usize) -> Option<Summary> {
-        let baseline = self.summary(0)?.median;
-        let summary = self.summary(broker)?;
-        (baseline > 0.0).then(|| summary.relative_to(baseline))
+        let passed = (0..self.samples.len()).filter(|index| self.problems(*index).is_empty());
+        let mut summaries = passed.filter_map(|index| self.summary(index));
+        let baseline = summaries.find(|summary| summary.median > 0.0)?;
+        Some(self.summary(broker)?.relative_to(baseline.median))
+    }
+
+    /// Returns what to show for a broker: `figure`, marked if a run failed, or why there is none.
+    pub(super) fn label(&self, broker: usize, figure: Option<String>) -> String {
+        match (figure, self.problems(broker).is_empty()) {
+            (Some(figure), true) => figure,
+            (Some(figure), false) => format!("failed: {figure}"),
+            (None, true) => "n/a".to_owned(),
+            (None, false) => "failed".to_owned(),
+        }
     }
 
     /// Returns the distinct problems, such as lost messages, that a broker's runs reported.
@@ -49,9 +63,15 @@ impl Row {
 }
 
 impl Comparison {
-    pub(super) fn samples(&self) -> impl Iterator<Item = &Sample> {
+    /// Returns one row per scenario. The rows of its other metrics hold the same samples.
+    pub(super) fn scenario_rows(&self) -> impl Iterator<Item = &Row> {
         self.rows
             .iter()
+            .filter(|row| row.scenario.metrics.first() == Some(&row.metric))
+    }
+
+    pub(super) fn samples(&self) -> impl Iterator<Item = &Sample> {
+        self.scenario_rows()
             .flat_map(|row| row.samples.iter().flatten())
     }
 
@@ -64,7 +84,7 @@ impl Comparison {
             });
             json!({
                 "scenario": row.scenario.name(),
-                "figure": row.scenario.metric.key,
+                "figure": row.metric.key,
                 "runs": runs.collect::<serde_json::Map<_, _>>(),
             })
         });
@@ -85,10 +105,12 @@ pub(super) mod tests {
             };
             values.map(sample).to_vec()
         };
+        let scenario = Scenario::parse("fan-in --qos 0").unwrap();
         Comparison {
             brokers: vec!["mosquitto", "quorate"],
             rows: vec![Row {
-                scenario: Scenario::parse("fan-in --qos 0").unwrap(),
+                metric: scenario.metrics[0],
+                scenario,
                 samples: vec![
                     samples([4.0, 2.0, 8.0], &[]),
                     samples([1.0, 2.0, 3.0], &["lost: 2"]),
@@ -104,6 +126,15 @@ pub(super) mod tests {
         let expected = Summary::from_values(&[0.25, 0.5, 0.75]);
         assert_eq!(row.relative_summary(1), expected);
         assert_eq!(row.problems(1), ["lost: 2"]);
+    }
+
+    #[test]
+    fn missing_figure_is_not_applicable_or_failed() {
+        let row = &example().rows[0];
+        assert_eq!(
+            [0, 1].map(|broker| row.label(broker, None)),
+            ["n/a", "failed"]
+        );
     }
 
     #[test]

@@ -1,12 +1,23 @@
 //! CPU pinning for child processes, so that the broker and the load generator do not compete for a
 //! CPU.
 
+use std::process::{Child, Command};
+
 use anyhow::{Context, Result};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
+/// Spawns `command`, pinned to `cpu` if one is given.
+pub(super) fn spawn_pinned(command: &mut Command, cpu: Option<usize>) -> Result<Child> {
+    let child = match cpu {
+        Some(cpu) => with_cpu_affinity(cpu, || command.spawn())?,
+        None => command.spawn(),
+    };
+    child.with_context(|| format!("cannot start {}", command.get_program().display()))
+}
+
 /// Pins this thread to `cpu`, calls `spawn`, and restores the thread's affinity. A process spawned
 /// meanwhile inherits the affinity, so it is pinned from its first instruction.
-pub(super) fn with_cpu_affinity<T>(cpu: usize, spawn: impl FnOnce() -> T) -> Result<T> {
+fn with_cpu_affinity<T>(cpu: usize, spawn: impl FnOnce() -> T) -> Result<T> {
     let original = sched_getaffinity(None).context("cannot read the CPU affinity")?;
     let mut single_cpu = CpuSet::new();
     // `set` panics on a CPU number out of range. An empty set makes the next call fail instead.

@@ -15,11 +15,11 @@ const BAR_HEIGHT: f64 = 12.0;
 const GROUP_GAP: f64 = 14.0;
 const TOP_MARGIN: f64 = 34.0;
 const BOTTOM_MARGIN: f64 = 22.0;
-const COLORS: [&str; 4] = ["#9a9a9a", "#d9822b", "#2b7fd9", "#3f9b57"];
+const COLORS: [&str; 5] = ["#9a9a9a", "#d9822b", "#2b7fd9", "#3f9b57", "#9b59b6"];
 
-/// Draws one bar per scenario and broker. Each result is divided by the first broker's median for
-/// that scenario. A bar ends at the median of these ratios, and a thin line spans the minimum to
-/// the maximum. The axis is logarithmic because the ratios can range from 0.01 to 100.
+/// Draws one bar per row and broker. Each result is divided by the row's baseline, usually the
+/// first broker's median. A bar ends at the median of these ratios, and a thin line spans the
+/// minimum to the maximum. The axis is logarithmic because the ratios can range from 0.01 to 100.
 pub(super) fn to_svg(comparison: &Comparison) -> String {
     let broker_count = comparison.brokers.len();
     let group_height = broker_count as f64 * BAR_HEIGHT + GROUP_GAP;
@@ -46,12 +46,15 @@ pub(super) fn to_svg(comparison: &Comparison) -> String {
     }
     for (row_index, row) in comparison.rows.iter().enumerate() {
         let y = TOP_MARGIN + group_height * row_index as f64;
-        let label_y = y + broker_count as f64 * BAR_HEIGHT / 2.0 + 4.0;
+        let label_y = y + broker_count as f64 * BAR_HEIGHT / 2.0 - 2.0;
         let name = row.scenario.name();
         let _ = writeln!(
             svg,
-            "<text x=\"{}\" y=\"{label_y}\" text-anchor=\"end\">{name}</text>",
-            left - 8.0
+            "<text x=\"{x}\" y=\"{label_y}\" text-anchor=\"end\">{name}</text>\
+             <text x=\"{x}\" y=\"{}\" text-anchor=\"end\" fill=\"#666\">{}</text>",
+            label_y + 12.0,
+            row.metric.unit,
+            x = left - 8.0
         );
         for broker_index in 0..broker_count {
             let bar_y = y + BAR_HEIGHT * broker_index as f64;
@@ -67,7 +70,8 @@ fn render_bar(row: &Row, broker_index: usize, y: f64, axis: Axis) -> String {
     let left = axis.left;
     let Some(Summary { median, min, max }) = row.relative_summary(broker_index) else {
         let x = left + 4.0;
-        return format!("<text x=\"{x}\" y=\"{}\">none</text>\n", y + 10.0);
+        let label = row.label(broker_index, None);
+        return format!("<text x=\"{x}\" y=\"{}\">{label}</text>\n", y + 10.0);
     };
     let line_end = axis.x(max.max(median));
     format!(
@@ -81,7 +85,7 @@ fn render_bar(row: &Row, broker_index: usize, y: f64, axis: Axis) -> String {
         axis.x(max),
         line_end + 4.0,
         y + 9.0,
-        format_compact(median),
+        row.label(broker_index, Some(format_compact(median))),
         mid = y + BAR_HEIGHT / 2.0 - 1.0,
     )
 }
@@ -92,7 +96,8 @@ fn color(broker_index: usize) -> &'static str {
 
 /// Returns a left margin that fits the longest scenario label.
 fn left_margin(comparison: &Comparison) -> f64 {
-    let label_lengths = comparison.rows.iter().map(|row| row.scenario.name().len());
+    let label_length = |row: &Row| row.scenario.name().len().max(row.metric.unit.len());
+    let label_lengths = comparison.rows.iter().map(label_length);
     CHAR_WIDTH * label_lengths.max().unwrap_or_default() as f64 + 16.0
 }
 
@@ -162,8 +167,8 @@ mod tests {
         // 10, so the first bar ends in the middle.
         assert!(svg.contains("width=\"230.0\""), "{svg}");
         assert!(svg.contains("width=\"160.8\""), "{svg}");
-        // The margin for a 14-character label, plus the position of the minimum ratio, 0.25.
-        assert!(svg.contains("x1=\"191.5\""), "{svg}");
+        // The margin for a 27-character label, plus the position of the minimum ratio, 0.25.
+        assert!(svg.contains("x1=\"269.5\""), "{svg}");
         for tick in [">0.1<", ">1<", ">10<"] {
             assert!(svg.contains(tick), "{svg}");
         }

@@ -2,15 +2,16 @@
 //! retried if the hypervisor stole too much CPU time, but a run that reported a problem is never
 //! discarded.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Result, bail};
 use serde_json::{Value, json};
 
 use super::broker::Broker;
 use super::broker_process::BrokerProcess;
-use super::pinning::with_cpu_affinity;
+use super::pinning::spawn_pinned;
 use super::scenario::Scenario;
 use super::steal_time::CpuTime;
 
@@ -60,49 +61,86 @@ impl Sample {
 
     /// Calls `run` until the CPU steal is acceptable or the retries are used up, and returns the
     /// sample with the least steal. A sample that reports a problem is returned at once.
-    pub(super) fn best_of_retries(
-        max_retries: usize,
-        mut run: impl FnMut() -> Result<Self>,
-    ) -> Result<Self> {
-        let mut best = run()?;
+    pub(super) fn best_of_retries(max_retries: usize, mut run: impl FnMut() -> Self) -> Self {
+        let mut best = run();
         for retries in 1..=max_retries {
             if best.steal_fraction <= MAX_STEAL_FRACTION || !best.problems().is_empty() {
                 break;
             }
-            let next = run()?;
+            let next = run();
             if next.steal_fraction < best.steal_fraction || !next.problems().is_empty() {
                 best = next;
             }
             best.retries = retries;
         }
-        Ok(best)
+        best
     }
 }
 
-/// Runs `scenario` against a new broker process. `cpus` holds the broker's CPU and the generator's.
-/// A failed scenario yields a sample with a problem rather than an error.
-pub(super) fn run_once(
-    generator: &Path,
-    broker: &Broker,
-    scenario: &Scenario,
-    cpus: [usize; 2],
-) -> Result<Sample> {
-    let [broker_cpu, generator_cpu] = cpus;
-    let process = BrokerProcess::start(broker, broker_cpu)?;
-    let port = broker.port(process.ports, scenario.is_version_5());
-    let mut command = Command::new(generator);
-    command
-        .args(&scenario.arguments)
-        .args(["--json", "--host", "127.0.0.1", "--port", &port.to_string()])
-        .args(["--broker-pid", &process.pid().to_string()])
-        .stdin(Stdio::null());
-    let cpu_before = CpuTime::for_cpus(cpus)?;
-    let output = with_cpu_affinity(generator_cpu, || command.output())?
-        .with_context(|| format!("cannot start {}", generator.display()))?;
-    let steal_fraction = CpuTime::for_cpus(cpus)?.steal_fraction_since(cpu_before);
-    let report = serde_json::from_slice(&output.stdout);
-    let report = report.unwrap_or_else(|_| failure_report(&output.stderr));
-    Ok(Sample::new(report, steal_fraction))
+/// How to run the load generator.
+#[derive(Clone, Debug)]
+pub(super) struct Runner {
+    pub(super) generator: PathBuf,
+    /// The CPUs of a single-node broker and of the generator. Runs on a cluster are not pinned.
+    pub(super) cpus: [usize; 2],
+    /// For the scenarios that do not set their own duration.
+    pub(super) seconds: f64,
+    pub(super) timeout: Duration,
+}
+
+impl Runner {
+    /// Runs `scenario` against a newly started broker. A failure yields a sample with a problem.
+    pub(super) fn run(&self, broker: &Broker, scenario: &Scenario) -> Sample {
+        let sample = self.try_run(broker, scenario);
+        sample.unwrap_or_else(|error| {
+            Sample::new(failure_report(format!("{error:#}").as_bytes()), 0.0)
+        })
+    }
+
+    fn try_run(&self, broker: &Broker, scenario: &Scenario) -> Result<Sample> {
+        let [broker_cpu, generator_cpu] =
+            self.cpus.map(|cpu| (!broker.is_cluster()).then_some(cpu));
+        let process = BrokerProcess::start(broker, broker_cpu)?;
+        let [port, publish_port] = broker.client_ports(process.first_port, scenario.is_version_5());
+        let mut command = Command::new(&self.generator);
+        command
+            .args(&scenario.arguments)
+            .args(
+                scenario
+                    .needs_duration()
+                    .then(|| format!("--seconds={}", self.seconds)),
+            )
+            .args(["--json", "--host", "127.0.0.1"])
+            .args([
+                format!("--port={port}"),
+                format!("--publish-port={publish_port}"),
+            ])
+            .args(
+                process
+                    .pids(broker)
+                    .iter()
+                    .map(|pid| format!("--broker-pid={pid}")),
+            )
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let (start, cpu_before) = (Instant::now(), CpuTime::for_cpus(self.cpus)?);
+        let mut child = spawn_pinned(&mut command, generator_cpu)?;
+        // The output fits into the pipes, so it can be read afterwards.
+        while child.try_wait()?.is_none() {
+            if start.elapsed() > self.timeout {
+                child.kill()?;
+                child.wait()?;
+                bail!("not finished after {} s", self.timeout.as_secs());
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        let output = child.wait_with_output()?;
+        let steal_fraction = CpuTime::for_cpus(self.cpus)?.steal_fraction_since(cpu_before);
+        let report = serde_json::from_slice(&output.stdout);
+        let report = report.unwrap_or_else(|_| failure_report(&output.stderr));
+        Ok(Sample::new(report, steal_fraction))
+    }
 }
 
 /// Builds the report for a run that printed none, from the first non-empty line of its stderr.
@@ -137,10 +175,9 @@ mod tests {
     fn select_sample(max_retries: usize, steal_fractions: &[f64]) -> (f64, usize) {
         let mut remaining = steal_fractions.iter();
         let sample = Sample::best_of_retries(max_retries, || {
-            let steal_fraction = remaining.next().context("more runs than expected")?;
-            Ok(Sample::new(json!({}), *steal_fraction))
+            let steal_fraction = remaining.next().expect("more runs than expected");
+            Sample::new(json!({}), *steal_fraction)
         });
-        let sample = sample.unwrap();
         assert_eq!(remaining.next(), None, "fewer runs than expected");
         (sample.steal_fraction, sample.retries)
     }
@@ -160,8 +197,7 @@ mod tests {
         for (runs, retries) in [(vec![&faulty], 0), (vec![&good, &faulty], 1)] {
             let mut runs = runs.into_iter().cloned();
             let sample =
-                Sample::best_of_retries(2, || runs.next().context("more runs than expected"));
-            let sample = sample.unwrap();
+                Sample::best_of_retries(2, || runs.next().expect("more runs than expected"));
             assert_eq!((sample.problems().len(), sample.retries), (1, retries));
         }
     }

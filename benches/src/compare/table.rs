@@ -6,39 +6,27 @@ use std::fmt::Write as _;
 use super::comparison::Comparison;
 use super::summary::Summary;
 
-/// Shows the first broker's results as absolute values and the others as ratios to the first. Each
-/// cell holds the median and, in brackets, the range over all runs.
+/// Each cell holds the median and, in brackets, the range over all runs if they differ.
 pub(super) fn to_markdown(comparison: &Comparison) -> String {
-    let mut text = String::from("| scenario | metric |");
+    let brokers = &comparison.brokers;
+    let mut text = format!(
+        "| Scenario | Metric | {} |\n| --- | --- |{}\n",
+        brokers.join(" | "),
+        " ---: |".repeat(brokers.len())
+    );
     // Writing to a `String` cannot fail.
-    for (broker_index, broker) in comparison.brokers.iter().enumerate() {
-        let _ = match broker_index {
-            0 => write!(text, " {broker} |"),
-            _ => write!(text, " {broker}, ratio |"),
-        };
-    }
-    let _ = writeln!(text, "\n|{}", " --- |".repeat(2 + comparison.brokers.len()));
     for row in &comparison.rows {
-        let (name, unit) = (row.scenario.name(), row.scenario.metric.unit);
-        let _ = write!(text, "| {name} | {unit} |");
-        for broker_index in 0..comparison.brokers.len() {
-            let summary = match broker_index {
-                0 => row.summary(0),
-                _ => row.relative_summary(broker_index),
-            };
-            let problem_marker = if row.problems(broker_index).is_empty() {
-                ""
-            } else {
-                " (!)"
-            };
-            let _ = write!(text, " {}{problem_marker} |", format_cell(summary));
+        let _ = write!(text, "| `{}` | {} |", row.scenario.name(), row.metric.unit);
+        for broker in 0..brokers.len() {
+            let figure = row.summary(broker).map(format_summary);
+            let _ = write!(text, " {} |", row.label(broker, figure));
         }
         text.push('\n');
     }
     text += &steal_note(comparison);
     let problems = problem_list(comparison);
     if !problems.is_empty() {
-        let _ = write!(text, "\n(!) Problems:\n\n{problems}");
+        let _ = write!(text, "\nFailures:\n\n{problems}");
     }
     text
 }
@@ -61,22 +49,22 @@ fn steal_note(comparison: &Comparison) -> String {
 
 fn problem_list(comparison: &Comparison) -> String {
     let mut text = String::new();
-    for row in &comparison.rows {
+    for row in comparison.scenario_rows() {
         for (broker_index, broker) in comparison.brokers.iter().enumerate() {
             for problem in row.problems(broker_index) {
-                let _ = writeln!(text, "- {broker}, {}: {problem}", row.scenario.name());
+                let _ = writeln!(text, "- {broker}, `{}`: {problem}", row.scenario.name());
             }
         }
     }
     text
 }
 
-fn format_cell(summary: Option<Summary>) -> String {
-    let Some(Summary { median, min, max }) = summary else {
-        return "none".to_owned();
-    };
-    let [median, min, max] = [median, min, max].map(format_compact);
-    format!("{median} ({min}..{max})")
+fn format_summary(summary: Summary) -> String {
+    let [median, min, max] = [summary.median, summary.min, summary.max].map(format_compact);
+    match min == max {
+        true => median,
+        false => format!("{median} ({min}..{max})"),
+    }
 }
 
 /// Formats `number` with about three significant digits.
@@ -96,20 +84,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shows_first_broker_absolute_and_others_as_ratios() {
-        let expected = "| scenario | metric | mosquitto | quorate, ratio |\n\
-             | --- | --- | --- | --- |\n\
-             | fan-in --qos 0 | CPU s per million delivered | 4.00 (2.00..8.00) \
-             | 0.500 (0.250..0.750) (!) |\n\
+    fn shows_figures_and_failures() {
+        let expected = "| Scenario | Metric | mosquitto | quorate |\n\
+             | --- | --- | ---: | ---: |\n\
+             | `fan-in --qos 0` | CPU s per million delivered | 4.00 (2.00..8.00) \
+             | failed: 2.00 (1.00..3.00) |\n\
              \nCPU steal per run: median 0.5 %, max 1.6 %; 0 runs were retried.\n\
-             \n(!) Problems:\n\n\
-             - quorate, fan-in --qos 0: lost: 2\n";
+             \nFailures:\n\n\
+             - quorate, `fan-in --qos 0`: lost: 2\n";
         assert_eq!(to_markdown(&example()), expected);
     }
 
     #[test]
-    fn formats_missing_and_large_values() {
-        assert_eq!(format_cell(None), "none");
-        assert_eq!(format_compact(1234.5), "1234");
+    fn single_run_has_no_range() {
+        let summary = Summary::from_values(&[1234.5]).unwrap();
+        assert_eq!(format_summary(summary), "1234");
     }
 }
