@@ -1,5 +1,5 @@
 //! Measures the memory that offline persistent sessions take in the replicated cluster state, each
-//! with five unique subscriptions, and the time to scan them all for the oldest cursor.
+//! with five unique subscriptions, and the time to find the sessions that read a topic.
 //!
 //! `cargo bench -p quorate-benches --bench persistent_sessions`
 
@@ -39,8 +39,13 @@ fn main() {
     println!("bytes per session       {}", bytes / SESSIONS);
     let sessions = fixture.state().sessions_snapshot();
     let start = Instant::now();
-    assert!(sessions.slowest(0).is_some());
-    println!("find the oldest cursor  {:?}", start.elapsed());
+    for index in 0..SESSIONS {
+        std::hint::black_box(sessions.matching_filters(&format!("dev/dev-{index:08}/0")));
+    }
+    println!(
+        "find a topic's readers  {:?}",
+        start.elapsed() / SESSIONS as u32
+    );
 }
 
 /// Applies the commands of a client that connects, subscribes and disconnects.

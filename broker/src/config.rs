@@ -64,6 +64,7 @@ impl BrokerConfig {
         Limits {
             max_packet_bytes: u32::try_from(mqtt.max_packet_size.bytes()).unwrap_or(u32::MAX),
             max_inflight: mqtt.max_inflight,
+            max_held_pubrels: mqtt.max_held_pubrels,
             max_inflight_bytes: mqtt.max_inflight_bytes.bytes() as usize,
             receive_maximum: mqtt.receive_maximum,
             max_queue_bytes: mqtt.max_queue_bytes.bytes() as usize,

@@ -85,7 +85,7 @@ impl Shared {
         let mailboxes = Arc::new(Mailboxes::new(mailboxes, config.hash_seed));
         let proposals = Arc::new(Proposals::default());
         let proposer = Proposer::new(&proposals, &control, &mailboxes, &peers);
-        let log = Arc::new(LogClient::new(&control, &mailboxes));
+        let log = Arc::new(LogClient::new(&control, &mailboxes, clock));
         let lease = Arc::new(Lease::new(clock, &mailboxes));
         let policy = Arc::new(LivePolicy::new());
         let inbox = Inbox::new(&control, &mailboxes, &lease, &policy, &log, &metrics, clock);

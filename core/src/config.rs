@@ -92,6 +92,8 @@ pub struct CompactionConfig {
     /// can catch up without a snapshot.
     pub tail_entries: u64,
     pub tail_bytes: u64,
+    /// A shard of the message log is purged in steps of this size.
+    pub shard_purge_bytes: u64,
 }
 
 impl CoreConfig {
@@ -213,6 +215,7 @@ impl Default for CompactionConfig {
             min_log_entries: 512,
             tail_entries: 256,
             tail_bytes: 4 * 1024 * 1024,
+            shard_purge_bytes: 4 * 1024 * 1024,
         }
     }
 }

@@ -77,7 +77,7 @@ pub use membership::join_error::JoinError;
 pub use membership::operation::{
     LeaveError, MembershipOperation, OperationError, OperationProgress, OperationStep,
 };
-pub use metrics::{CoreMetrics, ProposalMetrics, RaftLatencies, Role};
+pub use metrics::{CoreMetrics, ProposalMetrics, RaftLatencies, Role, ShardMetrics};
 pub use node::core_node::{CoreNode, Phase};
 pub use quorate_model::protocol::control::{DiskState, NodeReport};
 pub use quorate_transport::{Link, LinkError, MemoryNetwork};

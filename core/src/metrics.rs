@@ -5,8 +5,9 @@ use std::sync::atomic::AtomicU64;
 
 use openraft::ServerState;
 use quorate_model::histogram::{Distribution, Histogram};
-use quorate_model::ids::{NodeId, Revision};
+use quorate_model::ids::{NodeId, Offset, Revision};
 pub use quorate_model::protocol::control::Role;
+use std::ops::Range;
 
 /// The status of one Raft replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +44,18 @@ impl CoreMetrics {
         let since_quorum_ms = self.millis_since_quorum.unwrap_or_default();
         self.role == Role::Leader && self.voters.len() > 1 && since_quorum_ms > QUORUM_TIMEOUT_MS
     }
+}
+
+/// One core's replica of a shard of the message log.
+#[derive(Debug, Clone)]
+pub struct ShardMetrics {
+    pub shard: u8,
+    pub raft: CoreMetrics,
+    /// The offsets that have not been trimmed. Compaction leaves gaps in them.
+    pub offsets: Range<Offset>,
+    /// Approximately how many messages the replica stores, and their size on disk.
+    pub messages: u64,
+    pub bytes: u64,
 }
 
 /// The queue length and counters of the proposal path.

@@ -173,6 +173,13 @@ spec:
           ports:
             - { name: transport, containerPort: 4370, protocol: UDP }
             - { name: admin, containerPort: 18083, protocol: TCP }
+          # A core responds only after loading its state, which takes about a minute per million
+          # sessions. The probe allows 30 minutes.
+          startupProbe:
+            httpGet: { path: /livez, port: admin, scheme: HTTP }
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 900
           livenessProbe:
             httpGet: { path: /livez, port: admin, scheme: HTTP }
             periodSeconds: 10

@@ -179,7 +179,7 @@ groups:
         annotations:
           summary: Message log shard {{ $labels.shard }} of {{ $labels.job }} is nearly full.
           description: >-
-            `quorate session list --by-backlog` shows which sessions would lose messages first. Drop
+            `quorate session list --by-backlog` shows the sessions with the largest backlogs. Drop
             them, or raise `sessions.max_log_bytes`.
 
       # By default, a single principal is refused from 75%.

@@ -15,8 +15,9 @@
 //! - `retained`, `access`: retained messages; users, principals and ACL rules.
 //! - `admin`: API keys, operator accounts and the audit log.
 //! - `session`: client ownership, persistent sessions, wills and client events.
+//! - `stored_message`: the encoding of the messages in the message log.
 //! - `stable_hash`, `routing`: the hash that nodes must agree on, and the route table.
-//! - `cluster`: members, join tokens, CAs, bans and the membership rules.
+//! - `cluster`: members, join tokens, CAs, bans, shard placement and the membership rules.
 //! - `state`: the state machine of the metadata Raft group, its commands and its snapshots.
 //! - `protocol`: messages between nodes.
 //! - `message_log`: the state machine of a shard of the message log for persistent sessions.
@@ -27,6 +28,7 @@ mod rfc3339;
 pub mod routing;
 #[cfg(test)]
 mod samples;
+mod stored_message;
 mod table;
 pub mod topic;
 mod validated_text;

@@ -54,6 +54,8 @@ pub const MAX_AUDIT_TEXT_BYTES: usize = 1024;
 pub const MAX_MEMBERS: usize = 10_000;
 /// Maximum number of members with the core role. Raft works best with few voters.
 pub const MAX_CORES: usize = 15;
+/// Maximum number of shards in the message log. They divide half of the packet IDs among them.
+pub const MAX_SHARDS: u8 = 64;
 /// Maximum number of addresses that one member advertises.
 pub const MAX_ADDRESSES: usize = 8;
 /// The longest host name plus a port.

@@ -7,6 +7,7 @@
 use std::ops::{Bound, RangeBounds};
 
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 
 use crate::digest::RowHasher;
 use crate::ids::Digest;
@@ -68,6 +69,19 @@ impl<S: Schema> Table<S> {
         range: impl RangeBounds<S::Key>,
     ) -> impl Iterator<Item = (&S::Key, &S::Value)> {
         self.rows.range(range)
+    }
+
+    /// The rows that `later`, a modified clone, has replaced or removed, each with its new value.
+    /// Skips the parts that the two tables still share.
+    pub(crate) fn changed_in<'a>(
+        &'a self,
+        later: &'a Self,
+    ) -> impl Iterator<Item = (&'a S::Key, &'a S::Value, Option<&'a S::Value>)> {
+        self.rows.diff(&later.rows).filter_map(|item| match item {
+            DiffItem::Add(..) => None,
+            DiffItem::Update { old, new } => Some((old.0, old.1, Some(new.1))),
+            DiffItem::Remove(key, value) => Some((key, value, None)),
+        })
     }
 
     /// Inserts a row and returns the value it replaced.

@@ -28,7 +28,7 @@ pub struct Timing {
     pub join_abort_timeout: Duration,
     /// Timeout of Raft reads and writes made for the admin API.
     pub query_timeout: Duration,
-    /// How long a shard must be idle before its leadership is rebalanced.
+    /// How long a shard's preferred leader must have been up to date before it takes over.
     pub rebalance_quiet: Duration,
     /// Interval at which a core checks whether its certificate needs renewal.
     pub certificate_check: Duration,

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
@@ -11,7 +12,7 @@ use quorate_core::FaultPoint;
 use quorate_core::{DiskError, NodeIdentity, Platform};
 use quorate_core::{IoMode, SystemClock, WallClock};
 use quorate_model::ids::{NodeId, Timestamp};
-use quorate_raft_store::{Engine, SegmentEngine, SledEngine, StoreError, Tree};
+use quorate_raft_store::{Engine, SegmentEngine, SledEngine, StoreError};
 use quorate_replicant::{self as replicant, ReplicantIdentity};
 use ring::rand::{SecureRandom, SystemRandom};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -33,6 +34,10 @@ impl OsPlatform {
         Self { dir, bind_address }
     }
 
+    fn shard_path(&self, node: NodeId, shard: u8) -> PathBuf {
+        self.dir.message_log_path(node).join(shard.to_string())
+    }
+
     pub(crate) const fn dir(&self) -> &DataDir {
         &self.dir
     }
@@ -48,22 +53,21 @@ impl Platform for OsPlatform {
     }
 
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
-        let engine = SledEngine::open(&self.dir.store_path(node))?;
-        // A store without metadata is brand new. Only then does `reserve_shards` permit
-        // `open_shards` to create the message log. If it could always do so, a lost message log
-        // would be replaced by an empty one without anyone noticing.
-        if engine.last(Tree::Meta)?.is_none() {
-            SegmentEngine::reserve_shards(&self.dir.message_log_path(node))?;
-        }
-        Ok(Arc::new(engine))
+        Ok(Arc::new(SledEngine::open(&self.dir.store_path(node))?))
     }
 
-    fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
-        let engines = SegmentEngine::open_shards(&self.dir.message_log_path(node), shards)?;
-        let engines = engines
-            .into_iter()
-            .map(|engine| Arc::new(engine) as Arc<dyn Engine>);
-        Ok(engines.collect())
+    fn open_shard(
+        &self,
+        node: NodeId,
+        shard: u8,
+        may_create: bool,
+    ) -> Result<Option<Arc<dyn Engine>>, StoreError> {
+        let engine = SegmentEngine::open_existing(&self.shard_path(node, shard), may_create)?;
+        Ok(engine.map(|engine| Arc::new(engine) as _))
+    }
+
+    fn delete_shard(&self, node: NodeId, shard: u8) -> Result<(), StoreError> {
+        SegmentEngine::delete(&self.shard_path(node, shard))
     }
 
     fn has_store(&self, node: NodeId) -> bool {

@@ -1,5 +1,7 @@
 //! Process-wide concerns: the async runtime, signals, the open file limit and glibc's allocator.
 
+use std::time::{Duration, Instant};
+
 use quorate_admin::api::{Code, Problem};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
@@ -66,21 +68,35 @@ pub(crate) fn raise_open_file_limit() -> Option<u64> {
     }
 }
 
-/// Pins glibc's mmap and trim thresholds at their initial values, so that freed memory returns to
-/// the system. By default glibc raises them, up to 32 MiB, whenever a large buffer is freed, and
-/// then holds on to the memory of a past burst.
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-pub(crate) fn pin_malloc_thresholds() {
-    const THRESHOLD_BYTES: libc::c_int = 128 * 1024;
-    for parameter in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
+/// Makes glibc reuse freed buffers, and starts the thread that periodically returns them to the
+/// system. Mapping each large message afresh would cost a page fault per 4 KiB, whereas glibc's own
+/// policy holds on to the memory of a past burst.
+pub(crate) fn tune_allocator() {
+    const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    for (parameter, bytes) in [
+        // Below the 3 MB receive buffer of a QUIC endpoint, most of which is never touched if it is
+        // mapped. Discovery opens an endpoint for each address that it probes.
+        (libc::M_MMAP_THRESHOLD, 2 << 20),
+        (libc::M_TRIM_THRESHOLD, 32 << 20),
+    ] {
         // SAFETY: `mallopt` takes only integers and may be called at any time. If it rejects them,
         // the defaults remain, which is harmless.
-        unsafe { libc::mallopt(parameter, THRESHOLD_BYTES) };
+        unsafe { libc::mallopt(parameter, bytes) };
+    }
+    let release = || loop {
+        let started = Instant::now();
+        release_free_memory();
+        // A large heap takes longer, during which other threads cannot allocate from it.
+        std::thread::sleep(RELEASE_INTERVAL.max(500 * started.elapsed()));
+    };
+    if let Err(error) = std::thread::Builder::new()
+        .name(String::from("allocator"))
+        .spawn(release)
+    {
+        tracing::warn!(%error, "freed memory will not be returned to the system");
     }
 }
-
-#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
-pub(crate) fn pin_malloc_thresholds() {}
 
 /// Returns the free pages inside glibc's heaps to the system. On its own, glibc returns only the
 /// free space at the end of a heap.
@@ -142,24 +158,5 @@ mod tests {
         assert_eq!(setrlimit(Resource::Nofile, lower), Ok(()));
         assert_eq!(raise_open_file_limit(), before.maximum);
         assert_eq!(getrlimit(Resource::Nofile).current, before.maximum);
-    }
-
-    /// An mmapped buffer, which returns to the system when freed, is recognisable by its usable
-    /// size being rounded up to whole pages.
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    #[test]
-    fn large_buffer_is_mmapped_after_larger_one_is_freed() {
-        const LENGTH: usize = 300_000;
-        pin_malloc_thresholds();
-        drop(vec![1_u8; 16 << 20]);
-        // glibc first reuses any free memory that other tests have left in the heap, so keep enough
-        // buffers alive to use that up.
-        let mut buffers: Vec<Vec<u8>> = (0..100).map(|_| Vec::with_capacity(LENGTH)).collect();
-        let is_mmapped = |buffer: &mut Vec<u8>| {
-            // SAFETY: the buffer is alive, and Rust's allocator is malloc.
-            let usable = unsafe { libc::malloc_usable_size(buffer.as_mut_ptr().cast()) };
-            usable > LENGTH + 1_000
-        };
-        assert!(buffers.iter_mut().any(is_mmapped));
     }
 }

@@ -64,7 +64,7 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
     mqtt::check_files(config)?;
     access_file::check(config)?;
     set_private_umask();
-    process::pin_malloc_thresholds();
+    process::tune_allocator();
     let open_files = process::raise_open_file_limit();
     tracing::debug!(?open_files, "open file limit set");
     let runtime = process::build_runtime(tokio::runtime::Builder::new_multi_thread())?;
@@ -280,10 +280,6 @@ fn transport_config(config: &Config) -> TransportConfig {
     }
 }
 
-/// Number of shards (Raft groups) in the message log of persistent sessions: few enough for large
-/// batches, and enough to spread their leaders over the cores.
-const MESSAGE_LOG_SHARDS: u8 = 4;
-
 fn problems_source(metrics: BrokerMetricsHandle) -> Arc<dyn Fn() -> Vec<String> + Send + Sync> {
     Arc::new(move || metrics.problems())
 }
@@ -306,7 +302,8 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
             // Without discovery, a core that is not in a cluster forms one of its own.
             None => BootstrapMode::SingleNode,
         },
-        shards: MESSAGE_LOG_SHARDS,
+        shards: config.sessions.log_shards,
+        shard_replicas: config.sessions.log_replicas,
         timing: config.cluster.timing.values(),
         transport: transport_config(config),
         environment: Environment::system(random_seed()),

@@ -39,8 +39,8 @@ pub trait Machine: Send + Sync + 'static {
         false
     }
 
-    /// Returns a decoder for one snapshot. Decoding is slow, so it runs without access to the
-    /// machine, and should do all the work that [`replace`](Self::replace) would otherwise need.
+    /// Returns a decoder for one snapshot. It runs without the lock on the machine, so it should do
+    /// all the slow work and leave none to [`replace`](Self::replace).
     fn decoder(&self) -> SnapshotDecoder<Self::State>;
 
     /// Installs a restored state and returns the previous one. Dropping a state may be slow, so the
@@ -63,8 +63,8 @@ pub trait SnapshotEncoder: Send + 'static {
     fn next_chunk(&mut self) -> Option<Vec<u8>>;
 }
 
-/// Decodes the chunks of a snapshot, which are read from disk on demand. Fails unless they hold the
-/// state after the entry whose index is the first argument.
+/// Decodes a snapshot. The arguments are the index of the last entry that the snapshot must reflect,
+/// and its chunks, which are read from disk on demand.
 pub type SnapshotDecoder<S> = Box<
     dyn FnOnce(Option<u64>, &mut dyn Iterator<Item = Vec<u8>>) -> Result<S, MachineError> + Send,
 >;

@@ -1,88 +1,68 @@
-//! Appends to and reads from the message log. All requests go through the upstream core.
+//! Appends to and reads from the message log, through the cores that store each shard.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use futures::future::BoxFuture;
+use quorate_model::ids::NodeId;
 use quorate_model::message_log::{
-    Assignment, GroupFetch, GroupFetchRequest, LogRead, LogRequest, LogResponse, MessageBatch,
+    Assignment, GroupFetch, GroupFetchRequest, LogRead, LogReply, LogRequest, MessageBatch,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
-use quorate_transport::Service;
+use quorate_transport::{LogClient, LogCores, Service, replicas_in};
 
 use crate::identity_store::IdentityStore;
-use crate::proposer::Sequencer;
 use crate::readiness::Stage;
 use crate::status::Status;
 use crate::upstream::{ProposeError, Upstream};
-
-/// Must exceed the time for which a core holds a long poll.
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of a fetch for a shared subscription. Shorter than `READ_TIMEOUT`, because after a core
-/// fails, the shard's next leader waits for this node's next fetch before it dispatches messages to
-/// shared subscriptions.
-const GROUP_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
-const UNEXPECTED_RESPONSE: &str = "unexpected response from the core";
+use crate::view::View;
 
 pub(crate) struct MessageLog {
     identity: Arc<IdentityStore>,
+    view: Arc<View>,
     upstream: Arc<Upstream>,
     status: Arc<Status>,
-    /// One for each shard, locked while a request to that shard is in flight.
-    sequencers: Mutex<BTreeMap<u8, Arc<tokio::sync::Mutex<Sequencer>>>>,
+    client: LogClient,
 }
 
 impl MessageLog {
     pub(crate) fn new(
         identity: Arc<IdentityStore>,
+        view: Arc<View>,
         upstream: Arc<Upstream>,
         status: Arc<Status>,
     ) -> Self {
         Self {
             identity,
+            view,
             upstream,
             status,
-            sequencers: Mutex::default(),
+            client: LogClient::default(),
         }
     }
 
     pub(crate) async fn read(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
-        match self.call(&LogRequest::Read(read), READ_TIMEOUT).await? {
-            LogResponse::Messages(batch) => Ok(batch),
-            _ => Err(FeedRefusal::unavailable(UNEXPECTED_RESPONSE)),
-        }
+        self.check_synced()?;
+        self.client.read(self, read).await
     }
 
     pub(crate) async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
+        self.check_synced()?;
         let origin = self.identity.origin();
-        let request = LogRequest::FetchGroup(GroupFetchRequest { origin, fetch });
-        match self.call(&request, GROUP_FETCH_TIMEOUT).await? {
-            LogResponse::Assigned(assignment) => Ok(assignment),
-            _ => Err(FeedRefusal::unavailable(UNEXPECTED_RESPONSE)),
-        }
+        self.client
+            .fetch_group(self, GroupFetchRequest { origin, fetch })
+            .await
     }
 
-    async fn call(
-        &self,
-        request: &LogRequest,
-        timeout: Duration,
-    ) -> Result<LogResponse, FeedRefusal> {
-        // A read before this node has registered its routes would skip the messages that it needs.
-        if self.status.stage() != Stage::Synced {
-            return Err(FeedRefusal::unavailable(
+    /// A read before this node has registered its routes would skip the messages that it needs.
+    fn check_synced(&self) -> Result<(), FeedRefusal> {
+        match self.status.stage() {
+            Stage::Synced => Ok(()),
+            _ => Err(FeedRefusal::unavailable(
                 "this node has not registered its clients and routes yet",
-            ));
-        }
-        let call = self
-            .upstream
-            .call(Service::Log, request.encode().into(), timeout);
-        let response = call.await?;
-        match LogResponse::decode(&response).map_err(FeedRefusal::unavailable)? {
-            LogResponse::Refused(refusal) => Err(refusal),
-            response => Ok(response),
+            )),
         }
     }
 
@@ -91,19 +71,38 @@ impl MessageLog {
         shard: u8,
         commands: Vec<Command>,
     ) -> Result<Replies, ProposeError> {
-        let sequencer = Arc::clone(self.sequencers.lock().entry(shard).or_default());
-        let mut sequencer = sequencer.lock().await;
-        let request = sequencer.encode_next(self.identity.origin(), commands);
-        let message = LogRequest::Propose { shard, request }.encode();
-        // The outer error is an invalid response; the inner one is a refusal by the core.
-        let decode = |response: &[u8]| match LogResponse::decode(response) {
-            Ok(LogResponse::Proposed { outcome }) => Ok(Ok(outcome)),
-            Ok(LogResponse::Refused(refusal)) => Ok(Err(refusal)),
-            Ok(_) => Err(String::from(UNEXPECTED_RESPONSE)),
-            Err(error) => Err(error.to_string()),
-        };
-        self.upstream
-            .submit(Service::Log, message.into(), decode)
-            .await
+        let write = self
+            .client
+            .write(self, || self.identity.origin(), shard, commands);
+        let outcome = write.await.map_err(ProposeError::Refused)?;
+        outcome.map_err(ProposeError::Rejected)
+    }
+}
+
+impl LogCores for MessageLog {
+    fn replicas(&self, shard: u8) -> Vec<NodeId> {
+        self.view
+            .read(|view| replicas_in(view, shard))
+            .unwrap_or_default()
+    }
+
+    fn local_node(&self) -> Option<NodeId> {
+        None
+    }
+
+    fn call<'a>(
+        &'a self,
+        to: NodeId,
+        request: &'a LogRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<LogReply, FeedRefusal>> {
+        Box::pin(async move {
+            let upstream = self.upstream.current();
+            let (_, transport) = upstream
+                .ok_or_else(|| FeedRefusal::unavailable("this node is not in a cluster"))?;
+            let call = transport.call(to, Service::Log, request.encode().into(), timeout);
+            let reply = call.await.map_err(FeedRefusal::unavailable)?;
+            LogReply::decode(&reply).map_err(FeedRefusal::unavailable)
+        })
     }
 }

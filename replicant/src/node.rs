@@ -89,6 +89,7 @@ impl Replicant {
         let node = Self {
             log: Arc::new(MessageLog::new(
                 identity.clone(),
+                view.clone(),
                 upstream.clone(),
                 status.clone(),
             )),

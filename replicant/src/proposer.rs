@@ -4,37 +4,15 @@
 
 use std::sync::Arc;
 
-use quorate_model::ids::{Origin, Sequence};
 use quorate_model::protocol::feed::{FeedRequest, FeedResponse};
-use quorate_model::protocol::wire;
-use quorate_model::state::command::{Command, Request};
+use quorate_model::protocol::wire::Sequencer;
+use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_transport::Service;
 
 use crate::identity_store::IdentityStore;
 use crate::upstream::{ProposeError, Upstream};
 use crate::view::View;
-
-/// Numbers this node's requests to one Raft group, starting over for each incarnation.
-#[derive(Debug, Default)]
-pub(crate) struct Sequencer {
-    origin: Option<Origin>,
-    last_sequence: Sequence,
-}
-
-impl Sequencer {
-    pub(crate) fn encode_next(&mut self, origin: Origin, commands: Vec<Command>) -> Vec<u8> {
-        if self.origin.replace(origin) != Some(origin) {
-            self.last_sequence = Sequence::default();
-        }
-        self.last_sequence = self.last_sequence.next();
-        wire::encode_request(&Request {
-            origin,
-            sequence: self.last_sequence,
-            commands,
-        })
-    }
-}
 
 pub(crate) struct Proposer {
     identity: Arc<IdentityStore>,

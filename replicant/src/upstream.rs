@@ -66,27 +66,6 @@ impl Upstream {
         ControlResponse::decode(&response).map_err(|error| error.to_string())
     }
 
-    /// Sends one request to the upstream core. Fails early if the upstream changes in the meantime.
-    pub(crate) async fn call(
-        &self,
-        service: Service,
-        request: Bytes,
-        timeout: Duration,
-    ) -> Result<Bytes, FeedRefusal> {
-        let mut upstream = self.current.subscribe();
-        let current = upstream.borrow_and_update().clone();
-        let (core, transport) =
-            current.ok_or_else(|| FeedRefusal::unavailable("this node has no upstream core"))?;
-        let response = transport.call(core, service, request, timeout);
-        let switched =
-            upstream.wait_for(|upstream| upstream.as_ref().is_some_and(|(next, _)| *next != core));
-        tokio::select! {
-            biased;
-            response = response => response.map_err(FeedRefusal::unavailable),
-            _ = switched => Err(FeedRefusal::unavailable("the replicant switched to another core")),
-        }
-    }
-
     /// Sends `message` to the current upstream until it gets an outcome or a permanent refusal.
     /// Duplicates are harmless, as the sequence number is unchanged. `decode` extracts the encoded
     /// outcome or the refusal from a response.

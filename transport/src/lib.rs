@@ -20,6 +20,7 @@
 //!   find each other to form one.
 //! - `endpoint`: the `Transport` handle, which dials and accepts connections.
 //! - `forward`: the interface through which the broker receives forwarded messages.
+//! - `log_client`: chooses the core for each request to the message log, and retries it.
 
 pub mod admission;
 mod config;
@@ -27,6 +28,7 @@ mod connection;
 mod endpoint;
 mod environment;
 mod forward;
+mod log_client;
 mod pki;
 mod protocol;
 mod refusal_log;
@@ -45,6 +47,7 @@ pub use endpoint::Transport;
 pub use endpoint::connector::{TransportError, TransportParts};
 pub use environment::{Environment, Resolve, SystemResolver};
 pub use forward::{ForwardHandler, NoForwarding, StreamRoute, dispatch_forwarded};
+pub use log_client::{LogClient, LogCores, replicas_in};
 pub use pki::authority::{
     CLOCK_SKEW, CaError, CertificateAuthority, NODE_LIFETIME, NodeKey, NodePublicKey,
 };

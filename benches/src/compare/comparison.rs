@@ -8,7 +8,7 @@ use super::summary::Summary;
 
 #[derive(Clone, Debug)]
 pub(super) struct Comparison {
-    /// Broker names. The first broker is the baseline for the others.
+    /// Broker names, in the order in which a row looks for its baseline.
     pub(super) brokers: Vec<&'static str>,
     pub(super) rows: Vec<Row>,
 }
@@ -40,11 +40,11 @@ impl Row {
         Some(self.summary(broker)?.relative_to(baseline.median))
     }
 
-    /// Returns what to show for a broker: `figure`, marked if a run failed, or why there is none.
-    pub(super) fn label(&self, broker: usize, figure: Option<String>) -> String {
-        match (figure, self.problems(broker).is_empty()) {
-            (Some(figure), true) => figure,
-            (Some(figure), false) => format!("failed: {figure}"),
+    /// Returns what to show for a broker: `value`, marked if a run failed, or why there is none.
+    pub(super) fn label(&self, broker: usize, value: Option<String>) -> String {
+        match (value, self.problems(broker).is_empty()) {
+            (Some(value), true) => value,
+            (Some(value), false) => format!("failed: {value}"),
             (None, true) => "n/a".to_owned(),
             (None, false) => "failed".to_owned(),
         }
@@ -84,7 +84,7 @@ impl Comparison {
             });
             json!({
                 "scenario": row.scenario.name(),
-                "figure": row.metric.key,
+                "metric": row.metric.key,
                 "runs": runs.collect::<serde_json::Map<_, _>>(),
             })
         });
@@ -120,7 +120,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn summaries_are_relative_to_first_broker() {
+    fn summaries_are_relative_to_the_first_broker_that_passed() {
         let row = &example().rows[0];
         assert_eq!(row.relative_summary(0).unwrap().median, 1.0);
         let expected = Summary::from_values(&[0.25, 0.5, 0.75]);
@@ -129,7 +129,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn missing_figure_is_not_applicable_or_failed() {
+    fn missing_value_is_not_applicable_or_failed() {
         let row = &example().rows[0];
         assert_eq!(
             [0, 1].map(|broker| row.label(broker, None)),

@@ -18,8 +18,8 @@ pub(super) fn to_markdown(comparison: &Comparison) -> String {
     for row in &comparison.rows {
         let _ = write!(text, "| `{}` | {} |", row.scenario.name(), row.metric.unit);
         for broker in 0..brokers.len() {
-            let figure = row.summary(broker).map(format_summary);
-            let _ = write!(text, " {} |", row.label(broker, figure));
+            let value = row.summary(broker).map(format_summary);
+            let _ = write!(text, " {} |", row.label(broker, value));
         }
         text.push('\n');
     }
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shows_figures_and_failures() {
+    fn shows_values_and_failures() {
         let expected = "| Scenario | Metric | mosquitto | quorate |\n\
              | --- | --- | ---: | ---: |\n\
              | `fan-in --qos 0` | CPU s per million delivered | 4.00 (2.00..8.00) \

@@ -1,13 +1,15 @@
 //! Pre-encoded PUBLISH packets, so that sending a message costs the load generator only a copy.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::PublishHead;
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::version::Version;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 use super::payload_header::PayloadHeader;
-
-const PADDING: u8 = b'.';
 
 /// A PUBLISH that is encoded once. Each copy gets its own packet ID and `PayloadHeader`: the first
 /// 16 bytes of the payload, which hold the publisher, sequence number and send time.
@@ -43,7 +45,10 @@ impl PublishTemplate {
         let mut frame = Vec::with_capacity(head.packet_bytes());
         head.write(&mut frame);
         let header_offset = frame.len();
-        frame.resize(header_offset + payload_bytes, PADDING);
+        frame.resize(header_offset + payload_bytes, 0);
+        // Random padding, so that a broker which compresses gains nothing across topics.
+        let seed = BuildHasherDefault::<DefaultHasher>::new().hash_one(topic);
+        SplitMix64::seed_from_u64(seed).fill_bytes(&mut frame[header_offset..]);
         // In MQTT 5, a one-byte property length of 0 lies between the packet ID and the payload.
         let packet_id_offset = header_offset - usize::from(version.is_v5()) - 2;
         Self {
@@ -113,6 +118,6 @@ mod tests {
         assert_eq!(publish.packet_id, id);
         assert_eq!(publish.payload.len(), payload_bytes);
         assert_eq!(PayloadHeader::from_payload(publish.payload), Some(HEADER));
-        assert!(publish.payload[16..].iter().all(|byte| *byte == PADDING));
+        assert!(template.frame.ends_with(&publish.payload[16..]));
     }
 }

@@ -77,6 +77,11 @@ pub struct SubscriptionReport {
 }
 
 impl BrokerAdmin {
+    /// Whether the broker refuses clients because it has no valid lease.
+    pub fn is_fenced(&self) -> bool {
+        !self.0.lease.is_valid_at(self.0.clock.now())
+    }
+
     pub fn metrics(&self) -> &Metrics {
         &self.0.metrics
     }

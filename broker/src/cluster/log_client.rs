@@ -11,10 +11,13 @@ use quorate_model::message_log::{Assignment, GroupFetch, LogLayout, LogRead, Mes
 use quorate_model::session::Cursor;
 use quorate_model::state::reply::Reply;
 
+use quorate_mqtt::time::MonotonicTime;
+
 use crate::control_plane::{Committed, ControlPlane, Unavailable};
 use crate::ids::ReactorNumber;
 use crate::mailbox::{GroupResponse, Mailboxes, ReactorEvent};
 use crate::message_log::{FetchOutcome, FetchRequest, LogWaiter, LogWaiters, LogWriter, Tail};
+use crate::util::Clock;
 
 pub(crate) struct LogClient {
     shards: OnceLock<Box<[LogShard]>>,
@@ -25,6 +28,7 @@ pub(crate) struct LogClient {
     leased_bytes: Arc<AtomicU64>,
     control: Arc<dyn ControlPlane>,
     mailboxes: Arc<Mailboxes>,
+    clock: Clock,
 }
 
 #[derive(Debug, Default)]
@@ -45,13 +49,18 @@ impl LogShard {
 }
 
 impl LogClient {
-    pub(crate) fn new(control: &Arc<dyn ControlPlane>, mailboxes: &Arc<Mailboxes>) -> Self {
+    pub(crate) fn new(
+        control: &Arc<dyn ControlPlane>,
+        mailboxes: &Arc<Mailboxes>,
+        clock: Clock,
+    ) -> Self {
         Self {
             shards: OnceLock::new(),
             is_used: AtomicBool::new(false),
             leased_bytes: Arc::default(),
             control: Arc::clone(control),
             mailboxes: Arc::clone(mailboxes),
+            clock,
         }
     }
 
@@ -63,7 +72,7 @@ impl LogClient {
         }
         let mut shard_count = 0;
         self.control.view(&mut |view| {
-            shard_count = LogLayout::from_view(view).map_or(0, |layout| layout.shards);
+            shard_count = view.log_layout().map_or(0, LogLayout::shard_count);
         });
         let create_shards = || (0..shard_count).map(|_| LogShard::default()).collect();
         (shard_count > 0).then(|| &**self.shards.get_or_init(create_shards))
@@ -104,10 +113,12 @@ impl LogClient {
         self.shards().iter().all(|shard| shard.writer.is_empty())
     }
 
-    /// Sends the next queued batch of each shard that has no write in flight.
-    pub(crate) fn write(self: &Arc<Self>) {
+    /// Sends the next queued batch of each shard that has no write in flight. Returns the time at
+    /// which to call this again for the batches that linger.
+    pub(crate) fn write(self: &Arc<Self>, now: MonotonicTime) -> MonotonicTime {
+        let mut retry_at = MonotonicTime::NEVER;
         for (shard_index, shard) in (0..).zip(self.shards()) {
-            if let Some(mut batch) = shard.writer.start_write() {
+            if let Some(mut batch) = shard.writer.start_write(now, &mut retry_at) {
                 let (bytes, waiters) = (batch.bytes, std::mem::take(&mut batch.waiters));
                 let client = Arc::clone(self);
                 let done = move |outcome| client.on_written(shard_index, bytes, waiters, outcome);
@@ -116,6 +127,7 @@ impl LogClient {
                     .write_log(shard_index, commands, Box::new(done));
             }
         }
+        retry_at
     }
 
     /// Handles a finished write: tells the reactors the outcome, resumes paused publishers and
@@ -164,7 +176,8 @@ impl LogClient {
             self.mailboxes
                 .broadcast(|| ReactorEvent::BackpressureChanged);
         }
-        self.write();
+        // The reactors that appended lingering messages come back for them.
+        self.write(self.clock.now());
     }
 
     /// Starts following the end of each shard, unless that has already been started.

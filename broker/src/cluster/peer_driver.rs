@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{Fuse, FutureExt};
 use quorate_model::cluster::hints::HintStatus;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_model::protocol::control::ControlRequest;
@@ -20,7 +21,7 @@ use super::peers::PeersInner;
 use crate::mailbox::ReactorEvent;
 use crate::metrics::RelayGuard;
 use crate::peers::{
-    BatchKey, BatchStatus, Frame, PeerReceiver, PeerSender, ReceivedBatch, TICK_INTERVAL,
+    BatchKey, BatchStatus, Frame, LINGER, PeerReceiver, PeerSender, ReceivedBatch, TICK_INTERVAL,
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -202,11 +203,18 @@ async fn send_frames(inner: &PeersInner, sender: &PeerSender, mut stream: OneWay
     }
     let mut lost = std::pin::pin!(stream.closed());
     let mut frames = vec![Frame::encode_open(sender.link_id, sender.peer.incarnation)];
+    let mut linger = std::pin::pin!(Fuse::terminated());
     while !sender.is_closed() {
-        sender.take_frames(&mut frames);
+        if sender.take_frames(&mut frames) {
+            linger.set(tokio::time::sleep(LINGER).fuse());
+        }
         if frames.is_empty() {
             tokio::select! {
                 () = sender.changed.notified() => continue,
+                () = &mut linger => {
+                    sender.stop_lingering();
+                    continue;
+                }
                 () = &mut lost => return tracing::debug!("stream to peer closed"),
             }
         }

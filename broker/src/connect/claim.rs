@@ -721,7 +721,7 @@ impl ClaimHandler<'_> {
     /// Makes a session persistent and loads its checkpoint and subscriptions from `grant`. Does
     /// nothing if the session is already persistent on this node.
     fn restore_session(&mut self, session: SessionKey, grant: SessionGrant) {
-        self.log_reader.open(self.shared, self.turn);
+        self.log_reader.open(self.shared);
         let shard_count = self.shared.log.shards().len();
         let entry = &mut self.sessions[session];
         if entry.persistent.is_some() {

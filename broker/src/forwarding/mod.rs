@@ -286,7 +286,9 @@ impl ForwardHandler<'_> {
     /// Passes all collected batches to the peers' senders.
     pub(crate) fn send_batches(&mut self) {
         while let Some(peer_batch) = self.forwarder.batches.pop() {
-            let (node, writer, ack_ids) = (peer_batch.node, peer_batch.writer, peer_batch.ack_ids);
+            let (node, mut writer, ack_ids) =
+                (peer_batch.node, peer_batch.writer, peer_batch.ack_ids);
+            writer.may_linger = self.turn.may_linger();
             let sent = match self.shared.peers.sender(node) {
                 Some(sender) => sender.send(self.turn.reactor(), writer, ack_ids),
                 None => Err(UnackedBatch::new(writer, ack_ids)),

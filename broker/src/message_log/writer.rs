@@ -13,6 +13,8 @@ use quorate_model::message_log::{MessageWriter, PublishId, StoredMessage};
 use quorate_model::state::command::Command;
 use quorate_mqtt::session::AckToken;
 
+use quorate_mqtt::time::MonotonicTime;
+
 use crate::backlog::Backlog;
 use crate::ids::{PendingAckId, ReactorNumber, SessionHandle};
 
@@ -23,6 +25,10 @@ const QUEUE_FULL_BYTES: usize = 16 * 1024 * 1024;
 
 /// How much one release counts towards `MAX_BATCH_BYTES` and `QUEUE_FULL_BYTES`.
 const RELEASE_BYTES: usize = 64;
+
+/// After a write, messages linger until the next multiple of this. The writes to all shards thus
+/// coincide, and share packets and wake-ups.
+const LINGER_MS: u64 = 10;
 
 /// What a reactor has to complete once a write has finished.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +63,8 @@ struct Queue {
     bytes: usize,
     /// A batch is being written. It has left `batches`, but still counts towards `bytes`.
     is_in_flight: bool,
+    /// The first multiple of `LINGER_MS` after the start of the previous write.
+    linger_until: MonotonicTime,
     /// The reactors that have yet to learn that some of their messages have failed, each with the
     /// publishes that have been refused since. The event that reports the failure ends this.
     refused: BTreeMap<ReactorNumber, Vec<LogWaiter>>,
@@ -75,6 +83,8 @@ pub(crate) struct LogBatch {
     /// Nothing more may be added, because the next message could conflict with a release in this
     /// batch.
     is_closed: bool,
+    /// Holds something that may not linger.
+    is_urgent: bool,
     /// The sessions with a release in this batch, each with the epoch of its latest one.
     release_epochs: BTreeMap<SessionId, Epoch>,
     pub(crate) waiters: LogWaiters,
@@ -91,6 +101,7 @@ impl LogWriter {
         message: &StoredMessage<'_>,
         view_revision: Revision,
         waiter: Option<(ReactorNumber, LogWaiter)>,
+        may_linger: bool,
     ) -> bool {
         let mut queue = self.queue.lock();
         if let Some((reactor, waiter)) = waiter
@@ -108,6 +119,7 @@ impl LogWriter {
         let bytes = message.topic.len() + message.body.len();
         let batch = queue.batch_with_capacity(bytes);
         batch.messages.add(message);
+        batch.is_urgent |= !may_linger;
         batch.bytes += bytes;
         batch.view_revision = batch.view_revision.max(view_revision);
         if let Some((reactor, _)) = &waiter {
@@ -130,6 +142,7 @@ impl LogWriter {
         let mut queue = self.queue.lock();
         let batch = queue.batch_with_capacity(RELEASE_BYTES);
         batch.released_ids.push(id);
+        batch.is_urgent = true;
         batch.release_epochs.insert(id.unreleased.session, id.epoch);
         batch.bytes += RELEASE_BYTES;
         // Without a waiter, the client may reuse the ID before this batch is written. Such a
@@ -141,14 +154,30 @@ impl LogWriter {
         queue.is_full()
     }
 
-    /// Returns the next batch to write, unless one is in flight.
-    pub(crate) fn start_write(&self) -> Option<LogBatch> {
+    /// Returns the next batch to write, unless one is in flight or it lingers. In the latter case,
+    /// `retry_at` is lowered to the time at which to call this again.
+    pub(crate) fn start_write(
+        &self,
+        now: MonotonicTime,
+        retry_at: &mut MonotonicTime,
+    ) -> Option<LogBatch> {
         let mut queue = self.queue.lock();
+        let may_linger = !queue.batches.front()?.is_urgent && queue.batches.len() == 1;
+        if may_linger && now < queue.linger_until {
+            *retry_at = queue.linger_until.min(*retry_at);
+            return None;
+        }
         if queue.is_in_flight {
             return None;
         }
         let mut batch = queue.batches.pop_front()?;
-        queue.is_in_flight = true;
+        // A batch that is already waiting has no reactor that would come back for it.
+        let linger_ms = if queue.batches.is_empty() {
+            LINGER_MS - now.millis() % LINGER_MS
+        } else {
+            0
+        };
+        (queue.is_in_flight, queue.linger_until) = (true, now.plus_millis(linger_ms));
         self.remove_from_backlog(&mut batch);
         Some(batch)
     }
@@ -273,7 +302,7 @@ mod tests {
             topic: "t",
             body: b"",
         };
-        writer.append(&message, Revision::default(), None);
+        writer.append(&message, Revision::default(), None, false);
     }
 
     fn waiter() -> Option<(ReactorNumber, LogWaiter)> {
@@ -286,11 +315,42 @@ mod tests {
 
     fn count_batches(writer: &LogWriter) -> usize {
         std::iter::from_fn(|| {
-            let batch = writer.start_write()?;
+            let batch = start_write(writer, 0)?;
             writer.finish_write(batch.bytes);
             Some(batch)
         })
         .count()
+    }
+
+    fn start_write(writer: &LogWriter, now_ms: u64) -> Option<LogBatch> {
+        writer.start_write(MonotonicTime::from_millis(now_ms), &mut {
+            MonotonicTime::NEVER
+        })
+    }
+
+    #[test]
+    fn messages_linger_only_behind_a_recent_write_and_only_if_they_may() {
+        let writer = LogWriter::default();
+        let message = StoredMessage {
+            id: None,
+            topic: "t",
+            body: b"",
+        };
+        let write = |(now_ms, may_linger)| {
+            writer.append(&message, Revision::default(), None, may_linger);
+            let bytes = start_write(&writer, now_ms).map_or(0, |batch| batch.bytes);
+            writer.finish_write(bytes);
+            bytes
+        };
+        let appends = [
+            (0, true),
+            (1, true),
+            (9, true),
+            (10, true),
+            (11, true),
+            (12, false),
+        ];
+        assert_eq!(appends.map(write), [1, 0, 0, 3, 0, 2]);
     }
 
     #[test]
@@ -318,14 +378,14 @@ mod tests {
             topic: "t",
             body: b"",
         };
-        writer.append(&message, Revision::default(), waiter());
-        let mut failed = writer.start_write().unwrap();
+        writer.append(&message, Revision::default(), waiter(), false);
+        let mut failed = start_write(&writer, 0).unwrap();
         let bytes = writer.discard_messages(&mut failed.waiters);
         writer.finish_write(failed.bytes + bytes);
-        writer.append(&message, Revision::default(), waiter());
+        writer.append(&message, Revision::default(), waiter(), false);
         assert!(writer.is_empty());
         assert_eq!(writer.resume(ReactorNumber::new(0)).len(), 1);
-        writer.append(&message, Revision::default(), waiter());
+        writer.append(&message, Revision::default(), waiter(), false);
         assert_eq!(count_batches(&writer), 1);
     }
 
@@ -339,17 +399,17 @@ mod tests {
             body: &body,
         };
         for _ in 0..3 {
-            writer.append(&message, Revision::default(), waiter());
+            writer.append(&message, Revision::default(), waiter(), false);
         }
         writer.release(publish_id(1, 5), None);
-        let failed = writer.start_write().unwrap();
+        let failed = start_write(&writer, 0).unwrap();
         assert!(writer.is_congested(reactor));
         let mut waiters = Vec::new();
         let bytes = writer.discard_messages(&mut waiters);
         writer.finish_write(failed.bytes + bytes);
         assert!(waiters.len() == 2 && !writer.is_congested(reactor));
         assert_eq!(writer.queue.lock().bytes, RELEASE_BYTES);
-        let commands = writer.start_write().unwrap().into_commands();
+        let commands = start_write(&writer, 0).unwrap().into_commands();
         assert!(matches!(commands[..], [Command::ReleaseIds { .. }]));
     }
 }

@@ -18,7 +18,7 @@ use crate::connection::Connections;
 use crate::ids::{ConnectionKey, SessionKey};
 use crate::persistent::LogReader;
 use crate::proposals::{Continuation, release_cost};
-use crate::session::Sessions;
+use crate::session::{SessionEntry, Sessions};
 use crate::shared::Shared;
 use crate::turn::{Effect, FILTER_WORK, Turn};
 use crate::{delivery, presence, subscribe};
@@ -200,21 +200,28 @@ impl LifecycleHandler<'_> {
         }
     }
 
-    /// Removes an ended session and its subscriptions, and releases its claim. `will` is the
-    /// session's will message, if one is due.
-    fn remove(&mut self, session: SessionKey, will: Option<Arc<Message>>) {
+    /// Removes a session and its subscriptions from this node, but not from the cluster state.
+    pub(super) fn forget(&mut self, session: SessionKey) -> SessionEntry {
         let entry = &mut self.sessions[session];
-        let cost = match entry.persistent {
-            Some(_) => release_cost(entry.filters.len(), entry.filters.bytes()),
-            None => 0,
-        };
         self.turn.add_work(entry.filters.len() * FILTER_WORK);
         for filter in entry.filters.take() {
             subscribe::remove_from_router(session, filter, self.shared, self.turn);
         }
         self.log_reader.forget(session);
-        let mut entry = self.sessions.remove(session);
+        let entry = self.sessions.remove(session);
         self.shared.metrics.sessions.fetch_sub(1, Ordering::Relaxed);
+        entry
+    }
+
+    /// Removes an ended session and its subscriptions, and releases its claim. `will` is the
+    /// session's will message, if one is due.
+    fn remove(&mut self, session: SessionKey, will: Option<Arc<Message>>) {
+        let entry = &self.sessions[session];
+        let cost = match entry.persistent {
+            Some(_) => release_cost(entry.filters.len(), entry.filters.bytes()),
+            None => 0,
+        };
+        let mut entry = self.forget(session);
         let will = will.filter(|_| entry.has_stored_will);
         if will.is_none() || !self.turn.is_draining() {
             self.releases.release(&entry, will, Some(cost), self.turn);

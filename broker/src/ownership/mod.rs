@@ -8,14 +8,17 @@
 //! reply arrives. A *grant* is the reply to a successful claim of a persistent session.
 //!
 //! `lifecycle` ends connections and sessions, and `releases` gives up their claims and wills.
+//! `offline` chooses the offline sessions that are *unloaded*, that is, left to the cores.
 
 mod lifecycle;
+mod offline;
 mod releases;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 pub(crate) use lifecycle::LifecycleHandler;
+use offline::OfflineSessions;
 use quorate_model::access::UserName;
 use quorate_model::ids::{Epoch, Revision};
 use quorate_model::session::client_id::ClientId;
@@ -45,6 +48,7 @@ pub(crate) struct Ownership {
     claims: BTreeMap<ClientId, ClaimsInFlight>,
     /// Commands to propose again when the retry timer fires.
     retries: Vec<Retry>,
+    offline: OfflineSessions,
 }
 
 /// Notices and replies take different paths, so a notice can overtake the reply to the claim that
@@ -382,6 +386,40 @@ impl OwnershipHandler<'_> {
             expiry_s: None,
         };
         self.turn.propose(leave, Continuation::Nothing);
+    }
+
+    /// Records that the client of a session has disconnected.
+    pub(crate) fn on_offline(&mut self, session: SessionHandle) {
+        let entry = &self.sessions[session.key];
+        if entry.persistent.is_some() {
+            let (offline, limit) = (&mut self.ownership.offline, offline::limit(self.shared));
+            offline.push((session, entry.connect_seq), limit, self.turn);
+        }
+    }
+
+    /// Gives up some of the sessions that have been offline longest. The cores keep them, and the
+    /// next node to serve one loads it from there.
+    pub(crate) fn unload_offline_sessions(&mut self) {
+        let limit = offline::limit(self.shared);
+        for (session, connect_seq) in self.ownership.offline.take_excess(limit, self.turn) {
+            let entry = self.sessions.resolve(session);
+            let Some(entry) = entry.filter(|entry| entry.connect_seq == connect_seq) else {
+                continue;
+            };
+            let (client, epoch) = (entry.session.client_id().clone(), entry.epoch);
+            let is_ready = offline::is_fully_stored(entry)
+                && !self.ownership.claims.contains_key(&client)
+                && !self.turn.is_fenced()
+                && !self.turn.is_over_budget();
+            if is_ready {
+                self.lifecycle_handler().forget(session.key);
+                self.abandon_claim(client, epoch);
+            } else {
+                self.ownership
+                    .offline
+                    .push((session, connect_seq), limit, self.turn);
+            }
+        }
     }
 
     /// Handles the result of adding a route for which no SUBSCRIBE waits.

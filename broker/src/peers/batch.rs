@@ -112,7 +112,11 @@ pub(crate) enum BatchError {
 /// Encodes messages for one node into a batch. The buffer starts with space for the frame header,
 /// which `into_frame` fills in.
 #[derive(Default)]
-pub(crate) struct BatchWriter(Vec<u8>);
+pub(crate) struct BatchWriter {
+    bytes: Vec<u8>,
+    /// See `Turn::may_linger`.
+    pub(crate) may_linger: bool,
+}
 
 /// One transmission of a persistent session's QoS 2 message by its publisher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,14 +167,14 @@ impl BatchWriter {
     pub(crate) fn after_revision(revision: Revision) -> Self {
         let mut writer = Self::default();
         writer.reserve_header();
-        writer.0.push(TAG_REVISION);
-        writer.0.extend(revision.get().to_le_bytes());
+        writer.bytes.push(TAG_REVISION);
+        writer.bytes.extend(revision.get().to_le_bytes());
         writer
     }
 
     /// The size of the frame so far in bytes, or 0 if no message has been added.
     pub(crate) const fn len(&self) -> usize {
-        self.0.len()
+        self.bytes.len()
     }
 
     /// Appends a message. Its expiry is encoded relative to `now`, because nodes do not share a
@@ -184,7 +188,7 @@ impl BatchWriter {
         now: MonotonicTime,
     ) {
         self.reserve_header();
-        let bytes = &mut self.0;
+        let bytes = &mut self.bytes;
         let meta = &message.meta;
         let expires = meta.expires != MonotonicTime::NEVER;
         let mut flags = meta.qos as u8;
@@ -216,7 +220,7 @@ impl BatchWriter {
     /// Makes the message that is added next a tracked one.
     pub(crate) fn track_next(&mut self, transmission: Transmission) {
         self.add_publish_id(TAG_TRACKED, transmission.id);
-        self.0
+        self.bytes
             .extend(transmission.earliest_epoch.revision().get().to_le_bytes());
     }
 
@@ -226,29 +230,29 @@ impl BatchWriter {
 
     fn add_publish_id(&mut self, tag: u8, id: PublishId) {
         self.reserve_header();
-        self.0.push(tag);
-        self.0.extend(id.unreleased.session.get().to_le_bytes());
-        self.0.extend(id.unreleased.packet_id.to_le_bytes());
-        self.0.extend(id.epoch.revision().get().to_le_bytes());
+        self.bytes.push(tag);
+        self.bytes.extend(id.unreleased.session.get().to_le_bytes());
+        self.bytes.extend(id.unreleased.packet_id.to_le_bytes());
+        self.bytes.extend(id.epoch.revision().get().to_le_bytes());
     }
 
     fn reserve_header(&mut self) {
-        if self.0.is_empty() {
-            self.0.resize(HEADER_BYTES, 0);
+        if self.bytes.is_empty() {
+            self.bytes.resize(HEADER_BYTES, 0);
         }
     }
 
     /// Returns the encoded messages without the frame header, for [`read_entries`].
     pub(super) fn into_messages(mut self) -> Bytes {
         self.reserve_header();
-        Bytes::from(self.0).slice(HEADER_BYTES..)
+        Bytes::from(self.bytes).slice(HEADER_BYTES..)
     }
 
     /// Finishes the batch as frame `seq` of `lane`. An empty batch acts as a barrier: it is
     /// acknowledged once all earlier ones are.
     pub(crate) fn into_frame(mut self, lane: u8, seq: u64) -> Bytes {
         self.reserve_header();
-        let mut bytes = self.0;
+        let mut bytes = self.bytes;
         bytes[0] = KIND_BATCH;
         bytes[1] = lane;
         bytes[SEQ_OFFSET..HEADER_BYTES].copy_from_slice(&seq.to_le_bytes());
@@ -492,7 +496,7 @@ impl<'a> Reader<'a> {
 
 impl fmt::Debug for BatchWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BatchWriter({} bytes)", self.0.len())
+        write!(f, "BatchWriter({} bytes)", self.bytes.len())
     }
 }
 

@@ -28,4 +28,6 @@ pub(crate) use batch::{
 pub(crate) use member_counts::MemberCounts;
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};
 pub use sender::LinkFault;
-pub(crate) use sender::{Load, PeerEvents, PeerSender, Queued, TICK_INTERVAL, UnackedBatch};
+pub(crate) use sender::{
+    LINGER, Load, PeerEvents, PeerSender, Queued, TICK_INTERVAL, UnackedBatch,
+};

@@ -39,6 +39,8 @@ pub(crate) const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// A lane is stalled after this many ticks without an ack. Counting ticks instead of reading the
 /// clock keeps a node that was itself suspended from blaming its peers.
 const STALL_TICKS: u8 = 5;
+/// The minimum interval between two writes of batches that may linger.
+pub(crate) const LINGER: Duration = Duration::from_millis(3);
 /// No further batch is added to a write once it has reached this size.
 const MAX_SEND_BYTES: usize = 256 * 1024;
 
@@ -143,6 +145,10 @@ struct State {
     incarnation: Incarnation,
     /// The last lane that `take_frames` served.
     last_served: Option<ReactorNumber>,
+    /// Batches have been sent within the last `LINGER`, so further ones wait if they may.
+    is_lingering: bool,
+    /// An unsent batch may not linger.
+    is_urgent: bool,
     is_closed: bool,
 }
 
@@ -210,6 +216,7 @@ impl PeerSender {
             lane.last_hint = lane.last_seq;
             confirmed = mem::take(&mut waiters);
         }
+        let may_linger = batch.may_linger;
         let bytes = batch.into_frame(reactor.0, lane.last_seq);
         let size = bytes.len();
         lane.batches.push_back(Batch {
@@ -218,9 +225,12 @@ impl PeerSender {
             waiters,
         });
         state.bytes += size;
-        let load = state.load();
+        state.is_urgent |= !may_linger;
+        let (load, is_due) = (state.load(), state.are_batches_due());
         drop(state);
-        self.changed.notify_one();
+        if is_due {
+            self.changed.notify_one();
+        }
         if was_empty {
             self.unsettled.notify_one();
         }
@@ -274,7 +284,9 @@ impl PeerSender {
 
     /// Marks all unacknowledged batches as unsent, to resend them on a new connection.
     pub(crate) fn rewind(&self) {
-        for lane in self.state.lock().lanes.values_mut() {
+        let mut state = self.state.lock();
+        state.is_lingering = false;
+        for lane in state.lanes.values_mut() {
             lane.sent = 0;
         }
     }
@@ -305,8 +317,13 @@ impl PeerSender {
             || lanes.any(|lane| lane.sent < lane.batches.len())
     }
 
-    /// Appends the next frames to send, if any, to `frames`.
-    pub(crate) fn take_frames(&self, frames: &mut Vec<Bytes>) {
+    pub(crate) fn stop_lingering(&self) {
+        self.state.lock().is_lingering = false;
+    }
+
+    /// Appends the next frames to send, if any, to `frames`. Returns whether the link has begun to
+    /// linger, in which case the caller must call `stop_lingering` after `LINGER`.
+    pub(crate) fn take_frames(&self, frames: &mut Vec<Bytes>) -> bool {
         let mut state = self.state.lock();
         let acks = mem::take(&mut state.outgoing_acks);
         if !acks.lanes.is_empty() {
@@ -318,6 +335,9 @@ impl PeerSender {
                 MAX_SEND_BYTES,
             ));
         }
+        if !state.are_batches_due() {
+            return false;
+        }
         let mut taken_bytes = 0;
         while taken_bytes < MAX_SEND_BYTES
             && let Some(bytes) = state.take_batch()
@@ -325,6 +345,10 @@ impl PeerSender {
             taken_bytes += bytes.len();
             frames.push(bytes);
         }
+        let has_more = taken_bytes >= MAX_SEND_BYTES;
+        let was_urgent = mem::replace(&mut state.is_urgent, has_more);
+        state.is_lingering = taken_bytes > 0 && !was_urgent;
+        state.is_lingering
     }
 
     /// Handles the peer's cumulative acks: frees the batches and returns their waiters.
@@ -450,6 +474,10 @@ impl PeerSender {
 }
 
 impl State {
+    const fn are_batches_due(&self) -> bool {
+        self.is_urgent || !self.is_lingering
+    }
+
     fn load(&self) -> Load {
         match self.bytes {
             ..CONGESTION_BYTES => Load::Normal,
@@ -528,6 +556,23 @@ mod tests {
 
     const REACTOR_0: ReactorNumber = ReactorNumber(0);
     const REACTOR_1: ReactorNumber = ReactorNumber(1);
+
+    #[test]
+    fn batches_linger_only_behind_others_and_only_if_they_may() {
+        let sender = new_sender();
+        let send = |may_linger| {
+            let mut batch = batch(1);
+            batch.may_linger = may_linger;
+            sender.send(REACTOR_0, batch, Vec::new()).unwrap();
+            let mut frames = Vec::new();
+            sender.take_frames(&mut frames);
+            frames.len()
+        };
+        assert_eq!([true, true, true, false].map(send), [1, 0, 0, 3]);
+        assert_eq!([true, true].map(send), [1, 0]);
+        sender.stop_lingering();
+        assert_eq!(send(true), 2);
+    }
 
     #[test]
     fn load_depends_on_buffered_bytes_and_reachability() {

@@ -302,7 +302,9 @@ impl AppendHandler<'_> {
         };
         let waiter = ack_id.map(|ack_id| (self.turn.reactor(), LogWaiter::Message(ack_id)));
         let shard = &self.shared.log.shards()[usize::from(source.shard)];
-        shard.writer.append(&stored, view_revision, waiter)
+        shard
+            .writer
+            .append(&stored, view_revision, waiter, self.turn.may_linger())
     }
 
     /// Records that the log may hold the packet ID, which must then be released later.

@@ -4,12 +4,17 @@
 //! In each shard, a session's *read offset* is how far messages have been passed to it, and its
 //! *cursor* is how far the client has acknowledged them. `dispatched` is the read offset, per
 //! shard, of the sessions that have caught up.
+//!
+//! A session that keeps up *follows* the reactor's cursor, which one command commits for all such
+//! sessions. It needs a checkpoint of its own only when it falls behind or disconnects, or when its
+//! QoS 2 state changes. The reactor's cursor never passes that of a session which the cluster may
+//! regard as a follower.
 
 use std::collections::BTreeMap;
 use std::mem;
 
 use quorate_model::ids::{Epoch, Offset};
-use quorate_model::session::{Cursor, SessionCheckpoint};
+use quorate_model::session::SessionCheckpoint;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_mqtt::packet_id::PacketId;
@@ -25,12 +30,6 @@ use crate::turn::{Timer, Turn};
 /// How often sessions with new progress are checkpointed. Messages delivered since the last
 /// checkpoint are delivered again if this node fails.
 const CHECKPOINT_INTERVAL_MS: u64 = 500;
-/// How often all sessions are checked against `MAX_IDLE_CURSOR_LAG`.
-pub(super) const IDLE_CHECKPOINT_INTERVAL_MS: u64 = 10_000;
-/// A session that receives nothing is checkpointed once its committed cursor lags this many
-/// messages behind its read offset, which also advances past messages for other sessions. The log
-/// cannot be trimmed past the committed cursor.
-const MAX_IDLE_CURSOR_LAG: u64 = 65_536;
 /// Limits a session's waiting PUBCOMPs to one per packet ID. Only a client that repeats its PUBRELs
 /// can exceed this, and it is disconnected.
 const MAX_PENDING_PUBCOMPS: usize = u16::MAX as usize;
@@ -45,6 +44,11 @@ pub(crate) struct Checkpoints {
     /// Sessions whose PUBRELs in this turn need a checkpoint. Each gets one for all of them.
     releasing: BTreeMap<SessionKey, SessionHandle>,
     is_timer_armed: bool,
+    /// `dispatched` at the previous periodic checkpoint. A session that has not consumed the
+    /// messages before it would delay the reactor's cursor, and so stops following.
+    previously_dispatched: Vec<Offset>,
+    /// A follower has made progress that the reactor's cursor may not show yet.
+    is_reactor_cursor_due: bool,
 }
 
 impl Checkpoints {
@@ -60,6 +64,23 @@ impl Checkpoints {
         {
             self.scheduled.push(sessions.handle(session));
         }
+        self.arm_timer(turn);
+    }
+
+    /// A session that has stopped reading holds the reactor's cursor back until it has left it.
+    pub(crate) fn schedule_if_following(
+        &mut self,
+        session: SessionKey,
+        sessions: &mut Sessions,
+        turn: &mut Turn,
+    ) {
+        let persistent = sessions[session].persistent.as_ref();
+        if persistent.is_some_and(|persistent| persistent.followed_until.is_some()) {
+            self.schedule(session, sessions, turn);
+        }
+    }
+
+    fn arm_timer(&mut self, turn: &mut Turn) {
         if !mem::replace(&mut self.is_timer_armed, true) {
             turn.set_timer_in(CHECKPOINT_INTERVAL_MS, Timer::Checkpoint);
         }
@@ -129,40 +150,55 @@ impl CheckpointHandler<'_> {
 
     pub(crate) fn on_timer(&mut self) {
         self.checkpoints.is_timer_armed = false;
+        let dispatched = self.dispatched;
+        let previous = mem::replace(
+            &mut self.checkpoints.previously_dispatched,
+            dispatched.to_vec(),
+        );
+        // A follower that is not scheduled has consumed everything that was dispatched.
+        let mut offsets = dispatched.to_vec();
         for session in mem::take(&mut self.checkpoints.scheduled) {
-            let entry = self.sessions.resolve_mut(session);
-            let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
+            let Some(entry) = self.sessions.resolve_mut(session) else {
+                continue;
+            };
+            let Some(persistent) = &mut entry.persistent else {
                 continue;
             };
             persistent.is_checkpoint_scheduled = false;
-            // While messages remain unacknowledged, checkpoint the session again in the next
-            // period.
-            if self.checkpoint(session.key) {
+            let cursors = entry
+                .session
+                .cursor_offsets(persistent.next_offsets(dispatched));
+            persistent.follows = persistent.is_tailing()
+                && cursors
+                    .iter()
+                    .zip(&previous)
+                    .all(|(next, previous)| next >= previous);
+            let follows = persistent.follows;
+            let has_unacked = self.checkpoint(session.key);
+            let persistent = self.sessions[session.key].persistent.as_ref();
+            let may_follow = persistent.is_some_and(|state| state.followed_until.is_some());
+            if may_follow {
+                self.checkpoints.is_reactor_cursor_due = true;
+                for (offset, next) in offsets.iter_mut().zip(cursors) {
+                    *offset = next.min(*offset);
+                }
+            }
+            if has_unacked || may_follow && !follows {
                 self.checkpoints
                     .schedule(session.key, self.sessions, self.turn);
             }
         }
+        if mem::take(&mut self.checkpoints.is_reactor_cursor_due) {
+            let reactor = self.turn.reactor().0;
+            let command = Command::CommitReactorCursor { reactor, offsets };
+            self.turn.propose(command, Continuation::ReactorCursor);
+        }
     }
 
-    /// Checkpoints sessions whose committed cursors are far behind, or unknown because a checkpoint
-    /// failed or the epoch changed. Also sets the timer for the next run.
-    pub(crate) fn on_idle_timer(&mut self) {
-        self.turn
-            .set_timer_in(IDLE_CHECKPOINT_INTERVAL_MS, Timer::IdleCheckpoint);
-        for SessionHandle { key: session, .. } in self.sessions.handles() {
-            let Some(persistent) = &self.sessions[session].persistent else {
-                continue;
-            };
-            let read_offsets = persistent.next_offsets(self.dispatched);
-            let is_far_behind = |cursor: &Cursor| {
-                let read_offset = read_offsets[usize::from(cursor.shard)];
-                read_offset.get().saturating_sub(cursor.next.get()) > MAX_IDLE_CURSOR_LAG
-            };
-            let committed = &persistent.last_checkpoint.cursors;
-            if committed.is_empty() || committed.iter().any(is_far_behind) {
-                self.checkpoint(session);
-            }
-        }
+    /// Commits the reactor's cursor again in the next period, because that has failed.
+    pub(crate) fn retry_reactor_cursor(&mut self) {
+        self.checkpoints.is_reactor_cursor_due = true;
+        self.checkpoints.arm_timer(self.turn);
     }
 
     /// Sends the PUBRELs that waited for this checkpoint and returns the PUBCOMPs that did, or
@@ -187,6 +223,12 @@ impl CheckpointHandler<'_> {
             return Vec::new();
         }
         persistent.forwarded.on_checkpoint_committed(dedup_since);
+        persistent
+            .followed_until
+            .take_if(|seq| *seq < checkpoint_seq);
+        if checkpoint_seq == persistent.last_checkpoint_seq {
+            persistent.is_checkpoint_committed = true;
+        }
         if let Some(window) = &mut persistent.replay {
             window.on_checkpoint_committed(checkpoint_seq);
         }
@@ -318,10 +360,19 @@ fn propose(
         awaiting_rel: awaiting_rel.into_iter().map(PacketId::get).collect(),
         dedup_since,
         replay,
+        follows: (persistent.follows && persistent.is_tailing()).then_some(turn.reactor().0),
     };
     let window = persistent.replay.as_mut();
     let is_awaited = window.is_some_and(|window| window.on_checkpoint_built(checkpoint_seq));
-    if is_awaited || checkpoint != persistent.last_checkpoint {
+    let has_changed = match checkpoint.follows {
+        Some(_) => !checkpoint.differs_only_in_offsets(&persistent.last_checkpoint),
+        None => checkpoint != persistent.last_checkpoint,
+    };
+    if is_awaited || has_changed {
+        if checkpoint.follows.is_some() {
+            persistent.followed_until = Some(checkpoint_seq);
+        }
+        persistent.is_checkpoint_committed = false;
         persistent.last_checkpoint.clone_from(&checkpoint);
         persistent.last_checkpoint_seq = checkpoint_seq;
         let command = Command::CommitCursors {
@@ -371,6 +422,7 @@ pub(super) fn mark_offline_if_settled(
 mod tests {
     use super::*;
     use crate::fixture::Fixture;
+    use crate::session::ReadState;
 
     #[test]
     fn unchanged_checkpoint_is_proposed_again_only_after_a_failure() {
@@ -392,5 +444,52 @@ mod tests {
             handler.on_timer();
             assert_eq!(fixture.proposed().len(), proposals);
         }
+    }
+
+    #[test]
+    fn a_session_that_keeps_up_needs_only_the_reactors_cursor() {
+        let (mut fixture, mut checkpoints) = (Fixture::new(), Checkpoints::default());
+        let key = fixture.persistent_session("a");
+        // Returns the `follows` of the session's checkpoint, if any, and the reactor's cursor.
+        let mut period = |read_state, dispatched, is_committed| {
+            let persistent = fixture.sessions[key].persistent.as_mut().unwrap();
+            persistent.read_states[0] = read_state;
+            let (seq, session) = (persistent.last_checkpoint_seq, fixture.sessions.handle(key));
+            checkpoints.schedule(key, &mut fixture.sessions, &mut fixture.turn);
+            let mut handler = CheckpointHandler {
+                turn: &mut fixture.turn,
+                connections: &mut fixture.connections,
+                sessions: &mut fixture.sessions,
+                dispatched: &[Offset::new(dispatched)],
+                checkpoints: &mut checkpoints,
+            };
+            if is_committed {
+                handler.on_result(session, seq, Epoch::default(), Some(&Reply::Done));
+            }
+            handler.on_timer();
+            let mut result = (None, None);
+            for command in fixture.proposed() {
+                match command {
+                    Command::CommitCursors { checkpoint, .. } => {
+                        result.0 = Some(checkpoint.follows);
+                    }
+                    Command::CommitReactorCursor { offsets, .. } => {
+                        result.1 = Some(offsets[0].get());
+                    }
+                    other => panic!("{other:?}"),
+                }
+            }
+            result
+        };
+        assert_eq!(
+            period(ReadState::Tailing, 5, false),
+            (Some(Some(0)), Some(5))
+        );
+        assert_eq!(period(ReadState::Tailing, 9, true), (None, Some(9)));
+        // The session holds the cursor back until the cluster knows that it has stopped following.
+        let behind = ReadState::catching_up(Offset::new(12));
+        assert_eq!(period(behind, 20, false), (Some(None), Some(12)));
+        assert_eq!(period(behind, 30, false), (None, Some(12)));
+        assert_eq!(period(behind, 40, true), (None, None));
     }
 }

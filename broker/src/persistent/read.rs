@@ -29,7 +29,7 @@ use quorate_model::message_log::{FetchedMessage, MessageBatch};
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::{DeliveryOutcome, LogPosition};
 
-use super::checkpoint::{self, Checkpoints, IDLE_CHECKPOINT_INTERVAL_MS};
+use super::checkpoint::{self, Checkpoints};
 use super::record::{self, LoggedMessage};
 use crate::connection::Connections;
 use crate::delivery::{DeliveryHandler, LocalDelivery};
@@ -38,7 +38,7 @@ use crate::message_log::{CatchUpCursor, CatchUpQueue, Echoes, TailBatch};
 use crate::routing::Recipients;
 use crate::session::{LogStamp, ReadState, ResumeMerge, Sessions, Target};
 use crate::shared::Shared;
-use crate::turn::{Timer, Turn};
+use crate::turn::{Effect, Timer, Turn};
 use crate::util::handler;
 
 /// The number of deliveries after which the rest of a catch-up response is discarded and read
@@ -69,11 +69,10 @@ pub(crate) struct LogReader {
 
 impl LogReader {
     /// Initialises the state for each shard, once the message log exists.
-    pub(crate) fn open(&mut self, shared: &Shared, turn: &mut Turn) {
+    pub(crate) fn open(&mut self, shared: &Shared) {
         let shard_count = shared.log.open().map_or(0, <[_]>::len);
         if self.dispatched.len() < shard_count {
             self.init_shards(shard_count);
-            turn.set_timer_in(IDLE_CHECKPOINT_INTERVAL_MS, Timer::IdleCheckpoint);
         }
     }
 
@@ -154,6 +153,8 @@ impl LogReader {
             window.rewind(deferred);
         }
         checkpoint::checkpoint(session, sessions, &self.dispatched, turn);
+        // Until that checkpoint has committed, the session holds the reactor's cursor back.
+        turn.emit(Effect::WentOffline(sessions.handle(session)));
         self.go_offline(session, sessions, turn);
     }
 
@@ -200,6 +201,7 @@ impl LogReader {
             persistent.read_states[shard] = ReadState::catching_up(next);
         }
         persistent.resume_merge = None;
+        persistent.follows = false;
         self.cancel_catch_up(session);
     }
 
@@ -338,7 +340,7 @@ impl ReadHandler<'_> {
     /// Starts a tail batch. Call `deliver_tail_message` for each of its messages, then
     /// `finish_tail_batch`. That may take several turns, but no other batch may start meanwhile.
     pub(crate) fn start_tail_batch(&mut self, batch: &TailBatch) {
-        self.log_reader.open(self.shared, self.turn);
+        self.log_reader.open(self.shared);
         self.log_reader.delivering_shard = Some(batch.shard);
     }
 
@@ -512,9 +514,8 @@ impl ReadHandler<'_> {
                 ReadState::Tailing | ReadState::CatchingUp { .. } => {}
             }
         }
-        if !is_deferred {
-            self.checkpoints.schedule(session, self.sessions, self.turn);
-        }
+        // A session that has deferred a message must stop following the reactor's cursor.
+        self.checkpoints.schedule(session, self.sessions, self.turn);
         !is_deferred
     }
 

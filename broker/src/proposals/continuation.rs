@@ -62,6 +62,8 @@ pub(crate) enum Continuation {
         /// The `SessionCheckpoint::dedup_since` being committed, which PUBCOMPs may wait for.
         dedup_since: Epoch,
     },
+    /// The progress of the sessions that follow the reactor's cursor.
+    ReactorCursor,
     /// A retained message is set or cleared.
     Retain {
         /// Present if the message also goes to the message log. Identifies that append, which is

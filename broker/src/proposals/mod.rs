@@ -36,12 +36,12 @@ const MAX_IN_FLIGHT: usize = 2;
 /// The limits of one proposal, unless a single command is larger. They are below the request limits
 /// of the cores. A command counts towards `MAX_BYTES` with its size plus a *surcharge* if it is
 /// expensive to apply.
-const MAX_COMMANDS: usize = 8_192;
+const MAX_COMMANDS: usize = 1_024;
 const MAX_BYTES: usize = 4 * 1024 * 1024;
 /// The cost at which the queue is congested: about a thousand routes, which commit in milliseconds.
 const CONGESTION_COST: usize = 256 * 1024;
 /// Once this much is queued, the broker stops reading packets that could add commands.
-const QUEUE_FULL_COMMANDS: usize = 2 * MAX_COMMANDS;
+const QUEUE_FULL_COMMANDS: usize = 16_384;
 const QUEUE_FULL_BYTES: usize = 2 * MAX_BYTES;
 /// Once this much is queued, retained publishes are refused.
 const QUEUE_HARD_LIMIT_BYTES: usize = 256 * 1024 * 1024;

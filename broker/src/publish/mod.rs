@@ -171,6 +171,8 @@ impl PublishHandler<'_> {
         authorization::trace(self.shared, entry, ("publish", topic), |rules, client| {
             rules.publish(client, topic, publish.qos, publish.retain)
         });
+        self.turn
+            .record_publish(mem::replace(&mut entry.published_at, self.turn.now()));
         let client = entry.session.client_id();
         let is_authorized = entry
             .access

@@ -23,7 +23,7 @@ use std::{io, mem};
 
 use mio::{Events, Poll, Token};
 use quorate_model::ids::{Epoch, Revision};
-use quorate_model::message_log::FullDisk;
+use quorate_model::message_log::LogAlarm;
 use quorate_model::quota::Exceeded;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::notice::Notice;
@@ -89,6 +89,8 @@ pub(crate) struct Reactor {
     forwarder: Forwarder,
     replays: Replays,
     appender: Appender,
+    /// When the messages that linger in the log's writers are due. Too soon for a timer.
+    log_write_due: MonotonicTime,
     checkpoints: Checkpoints,
     log_reader: LogReader,
     groups: GroupConsumers,
@@ -162,6 +164,7 @@ impl Reactor {
             forwarder: Forwarder::new(),
             replays: Replays::default(),
             appender: Appender::default(),
+            log_write_due: MonotonicTime::NEVER,
             checkpoints: Checkpoints::default(),
             log_reader: LogReader::default(),
             groups: GroupConsumers::default(),
@@ -230,7 +233,7 @@ impl Reactor {
         self.poll(events, timeout)?;
         self.replays.start_turn();
         self.sweep.start_turn();
-        self.turn.reset_work();
+        self.turn.start();
         let yielded = self.connections.take_paused(PauseReason::Yielded);
         self.handle_events(events, yielded);
         self.serve_waiters();
@@ -306,7 +309,8 @@ impl Reactor {
             return Some(Duration::ZERO);
         }
         let now = self.shared.clock.now();
-        let next_timer = self.turn.next_deadline();
+        let log_write = Some(self.log_write_due).filter(|due| *due != MonotonicTime::NEVER);
+        let next_timer = self.turn.next_deadline().into_iter().chain(log_write).min();
         let next_timer =
             next_timer.map(|deadline| Duration::from_millis(now.millis_until(deadline)));
         // No event signals that the other reactors have drained, that a replay is unblocked, or
@@ -667,7 +671,7 @@ impl Reactor {
     /// Sends what the turn has queued for the cluster state, the log, other reactors and peers.
     fn send_queued(&mut self) {
         self.shared.proposer.submit();
-        self.shared.log.write();
+        self.log_write_due = self.shared.log.write(self.turn.now());
         self.delivery.dispatches().flush(&self.shared.mailboxes);
         self.forward_handler().send_batches();
         self.run_effects();
@@ -733,6 +737,16 @@ impl Reactor {
                 }
             }
             Effect::Checkpoint(session) => self.checkpoints.schedule_urgent(session),
+            Effect::WentOffline(session) => {
+                if self.sessions.contains(session) {
+                    self.checkpoints.schedule_if_following(
+                        session.key,
+                        &mut self.sessions,
+                        &mut self.turn,
+                    );
+                    self.ownership_handler().on_offline(session);
+                }
+            }
             Effect::ResumePublishers => {
                 self.forwarder.forget_congestion();
                 self.unpause(PauseReason::DestinationCongested);
@@ -822,7 +836,7 @@ impl Reactor {
             Timer::UnsubscribeRetry => self.subscribe_handler().on_retry_timer(),
             Timer::ResumeMerge(session, _) => self.read_handler().on_merge_timer(session, timer),
             Timer::Checkpoint => self.checkpoint_handler().on_timer(),
-            Timer::IdleCheckpoint => self.checkpoint_handler().on_idle_timer(),
+            Timer::Unload => self.ownership_handler().unload_offline_sessions(),
             Timer::GroupFetch => self.group_handler().on_timer(),
         }
         self.run_effects();
@@ -1073,6 +1087,10 @@ impl Reactor {
             Continuation::Unsubscription(removal) => self
                 .subscribe_handler()
                 .on_unsubscribe_result(*removal, is_granted),
+            Continuation::ReactorCursor if reply.is_none() => {
+                self.checkpoint_handler().retry_reactor_cursor();
+            }
+            Continuation::ReactorCursor => {}
             Continuation::Checkpoint {
                 session,
                 checkpoint_seq,
@@ -1314,7 +1332,7 @@ impl Reactor {
             shared.control.view(&mut |view| {
                 health
                     .is_log_full
-                    .store(FullDisk::is_log_full(view), Ordering::Relaxed);
+                    .store(LogAlarm::is_log_full(view), Ordering::Relaxed);
             });
         }
         for session in self
@@ -1543,7 +1561,7 @@ mod tests {
         assert_eq!(reactor.turn.work(), 64 * 2 * 1024);
         assert!(!reactor.turn.is_draining());
         assert_eq!(reactor.poll_timeout(), Some(Duration::ZERO));
-        reactor.turn.reset_work();
+        reactor.turn.start();
         reactor.drain_mailbox();
         assert_eq!(reactor.turn.work(), 64 * 1024);
         assert!(reactor.turn.is_draining() && !reactor.has_unhandled_mail());

@@ -83,6 +83,8 @@ pub(crate) struct SessionEntry {
     pub(crate) connect_seq: u64,
     /// When the client connected or, if it is offline, disconnected.
     pub(crate) since: Timestamp,
+    /// When the client last published. `NEVER` before its first publish.
+    pub(crate) published_at: MonotonicTime,
     /// Why the latest connection ended. `None` while it lasts.
     pub(crate) disconnect_cause: Option<DisconnectCause>,
     pub(crate) access: SessionAccess,
@@ -275,6 +277,7 @@ impl Sessions {
             connection: None,
             connect_seq: 0,
             since: Timestamp::default(),
+            published_at: MonotonicTime::NEVER,
             disconnect_cause: None,
             access: SessionAccess::new(identity),
             reauthentication: None,

@@ -59,6 +59,11 @@ pub(crate) struct PersistentSession {
     pub(crate) last_checkpoint: SessionCheckpoint,
     /// The sequence number of `last_checkpoint`, by which a `PendingPubcomp` refers to it.
     pub(crate) last_checkpoint_seq: u32,
+    pub(crate) is_checkpoint_committed: bool,
+    /// The session kept up in the last checkpoint period, so it may follow its reactor's cursor.
+    pub(crate) follows: bool,
+    /// The last checkpoint that made the session a follower, until a later one has committed.
+    pub(crate) followed_until: Option<u32>,
     /// Commands to the cluster state, each with what to do with its reply. They are held back while
     /// this node claims ownership of the client ID again, for example after rejoining the cluster,
     /// because they must carry the new claim's epoch.
@@ -137,9 +142,18 @@ impl PersistentSession {
             is_checkpoint_scheduled: false,
             last_checkpoint: checkpoint,
             last_checkpoint_seq: 0,
+            is_checkpoint_committed: true,
+            follows: false,
+            followed_until: None,
             deferred_commands: Vec::new(),
             pending_pubcomps: Vec::new(),
         }
+    }
+
+    pub(crate) fn is_tailing(&self) -> bool {
+        self.read_states
+            .iter()
+            .all(|state| *state == ReadState::Tailing)
     }
 
     /// Returns whether another node may already have sent this message to the client, in which case

@@ -32,6 +32,9 @@ pub(crate) enum Effect {
     ResumeLogReads(SessionHandle),
     /// Checkpoint the persistent session at the end of the turn.
     Checkpoint(SessionHandle),
+    /// Includes a session that has just gone offline in the next periodic checkpoint, and queues it
+    /// for unloading.
+    WentOffline(SessionHandle),
     /// An append queue is no longer full.
     ResumePublishers,
     /// Pass the messages that a departing group member had not acknowledged to other members.

@@ -20,6 +20,8 @@ use crate::proposals::{Continuation, Proposals};
 use crate::util::PreciseTime;
 
 const RETRY_DELAY_MS: u64 = 200;
+/// A client is an occasional publisher if its previous publish was at least this long ago.
+const OCCASIONAL_INTERVAL_MS: u64 = 200;
 /// The *work* after which a turn should end, about 20 ms. One unit is the delivery of a message to
 /// one session. A smaller budget would cost throughput, because each turn writes to every socket.
 const WORK_BUDGET: usize = 128 * 1024;
@@ -43,6 +45,9 @@ pub(crate) struct Turn {
     proposals: Arc<Proposals>,
     proposed_cost: usize,
     work: usize,
+    /// Whether all publishes of this turn have come from occasional publishers. `None` before the
+    /// first.
+    are_publishes_occasional: Option<bool>,
     counters: LocalCounters,
 }
 
@@ -64,6 +69,7 @@ impl Turn {
             proposals,
             proposed_cost: 0,
             work: 0,
+            are_publishes_occasional: None,
             counters: LocalCounters::default(),
         }
     }
@@ -194,8 +200,22 @@ impl Turn {
         mem::take(&mut self.proposed_cost)
     }
 
-    pub(crate) const fn reset_work(&mut self) {
+    pub(crate) const fn start(&mut self) {
         self.work = 0;
+        self.are_publishes_occasional = None;
+    }
+
+    /// Records a publish from a client whose previous one was at `previous`.
+    pub(crate) fn record_publish(&mut self, previous: MonotonicTime) {
+        let is_occasional = previous.millis_until(self.now) >= OCCASIONAL_INTERVAL_MS;
+        *self.are_publishes_occasional.get_or_insert(true) &= is_occasional;
+    }
+
+    /// Whether the messages of this turn may *linger*: wait a few milliseconds for others, with
+    /// which they share a packet to a peer or a write to the log. A client that waits for each
+    /// acknowledgement publishes too often for that, so its throughput does not suffer.
+    pub(crate) fn may_linger(&self) -> bool {
+        self.are_publishes_occasional == Some(true)
     }
 
     pub(crate) const fn add_work(&mut self, work: usize) {

@@ -47,9 +47,8 @@ pub(crate) enum Timer {
     UnsubscribeRetry,
     /// Commits the message log cursors of persistent sessions that have received messages.
     Checkpoint,
-    /// Commits the cursors of persistent sessions that have received nothing. Fires less often than
-    /// `Checkpoint`.
-    IdleCheckpoint,
+    /// Drops the sessions that have been offline longest from memory.
+    Unload,
     /// Reviews the shared subscriptions that are, or may become, served from the message log.
     GroupFetch,
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_broker::{Condition, Health, MemoryUsage, Monitor};
 use quorate_model::ids::NodeId;
-use quorate_model::message_log::FullDisk;
+use quorate_model::message_log::LogAlarm;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
@@ -357,7 +357,7 @@ fn stalled_delivery_and_a_full_log_are_reported() {
     // Unlike a core, the test's log never ends a long poll without messages.
     let connect = persistent_connect(Version::V5, "subscriber");
     let _subscriber = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
-    let disk = FullDisk::for_node(NodeId::new(1));
+    let disk = LogAlarm::full_disk(NodeId::new(1));
     broker.control_plane.commit(disk.raise_command());
     wait_until(|| {
         monitor.tick(SECOND, None);

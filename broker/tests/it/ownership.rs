@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_broker::MemoryUsage;
 use quorate_model::ids::{Epoch, Incarnation, NodeId, Timestamp};
-use quorate_model::message_log::FullDisk;
+use quorate_model::message_log::LogAlarm;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::owner::Owner;
@@ -175,7 +175,7 @@ fn disconnect_behind_a_refused_publish_cancels_the_will() {
     let mut watcher = broker.watcher("will");
     let connect = persistent_connect(Version::V5, "subscriber");
     let _subscriber = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
-    let disk = FullDisk::for_node(NodeId::new(1));
+    let disk = LogAlarm::full_disk(NodeId::new(1));
     broker.control_plane.commit(disk.raise_command());
     for reason in [ReasonCode::Success, ReasonCode::DisconnectWithWill] {
         let mut client = broker.connect(&with_will(Connect::new(Version::V5, ID)));

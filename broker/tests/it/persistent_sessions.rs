@@ -2,7 +2,7 @@
 //! they resume.
 
 use quorate_model::ids::NodeId;
-use quorate_model::message_log::FullDisk;
+use quorate_model::message_log::LogAlarm;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Acknowledgement, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
@@ -139,7 +139,7 @@ fn publishers_are_refused_while_a_disk_is_nearly_full() {
     let broker = broker_with_log();
     let mut subscriber = subscribe(&broker, "logged");
     // An alarm in the cluster state, which reports that node 1 is short of disk space.
-    let disk = FullDisk::for_node(NodeId::new(1));
+    let disk = LogAlarm::full_disk(NodeId::new(1));
     broker.control_plane.commit(disk.raise_command());
     let connect = persistent_connect(Version::V5, "publisher");
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {

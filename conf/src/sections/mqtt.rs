@@ -47,16 +47,28 @@ section! {
         #[key(size(1..=MAX_MEMORY_BYTES), default = "1GB")]
         pub max_partial_packet_bytes: ByteSize,
 
-        /// Maximum number of sessions on this node, including those of offline clients. At the
+        /// Maximum number of sessions on this node, including the offline ones in its memory. At the
         /// limit, a client that has no session here is accepted only if its session ends with its
         /// connection.
         #[key(integer(1..=u32::MAX), default = 1000000)]
         pub max_sessions: u32,
 
+        /// Number of offline persistent sessions that this node keeps in memory, so that they
+        /// resume faster. Older ones are stored only on the cores, and lose nothing.
+        #[key(integer(0..=u32::MAX), default = 10000)]
+        pub max_offline_sessions: u32,
+
         /// Maximum number of unacknowledged QoS 1 and 2 messages sent to one client (1 to 32767).
         /// An MQTT 5 client can lower it with its Receive Maximum.
         #[key(integer(1..=MAX_INFLIGHT), default = 32)]
         pub max_inflight: NonZeroU16,
+
+        /// Number of QoS 2 messages that a persistent session may have in flight beyond
+        /// `max_inflight`, because the client has sent PUBREC and the broker holds the PUBREL until
+        /// the cluster has recorded that. Set it to 0 for MQTT 3.1.1 clients that can track only
+        /// `max_inflight` packet IDs. An MQTT 5 client's Receive Maximum is never exceeded.
+        #[key(integer(0..=1024), default = 256)]
+        pub max_held_pubrels: u16,
 
         /// Maximum total size of the unacknowledged messages that are kept for retransmission to
         /// one client. Further messages wait in its queue. One message may exceed it.

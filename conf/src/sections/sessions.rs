@@ -1,26 +1,39 @@
 //! The `[sessions]` section.
 
+use quorate_model::limits::MAX_SHARDS;
+
 use super::declare::section;
 use crate::value::byte_size::ByteSize;
 use crate::value::human_duration::HumanDuration;
 use crate::value::syntax::{duration, integer, size};
 
-/// Leaves room for a few maximum-size entries in each shard of the message log.
+/// With the default number of shards, leaves room for a few maximum-size entries in each.
 const MIN_LOG_BYTES: u64 = 64_000_000;
 
 section! {
     /// Limits of the message log, in which cores store messages for persistent sessions.
     pub struct SessionsConfig {
+        /// Number of shards in the message log, each a Raft group. More shards let more core nodes
+        /// share the load: use at least as many as you expect to have core nodes. Takes effect only
+        /// on the node that forms the cluster, and cannot be changed afterwards.
+        #[key(integer(1..=MAX_SHARDS as u32), default = 4)]
+        pub log_shards: u8,
+
+        /// Replication factor of each shard, capped at the number of core nodes. A shard accepts
+        /// writes while a majority of its replicas is up. Takes effect only on the node that forms
+        /// the cluster.
+        #[key(integer(1..=7), default = 3)]
+        pub log_replicas: u8,
+
         /// Approximate maximum size of the message log on each core's disk, at least 64000000
-        /// bytes. Above it, the oldest messages are dropped even if sessions have not received
-        /// them; `quorate session list --by-backlog` shows which sessions would be affected first.
-        /// Use the same value on all cores.
+        /// bytes, divided equally among the core's shards. A session that fills half of a shard
+        /// loses its oldest messages there. While a shard is full, messages for persistent sessions
+        /// are refused. Use the same value on all cores.
         #[key(size(MIN_LOG_BYTES..=u64::MAX), default = "4GB")]
         pub max_log_bytes: ByteSize,
 
         /// Age after which messages are dropped from the message log even if sessions have not
-        /// received them, or "off" for no limit. Messages may stay longer when little is published.
-        /// Use the same value on all cores.
+        /// received them, or "off" for no limit. Use the same value on all cores.
         #[key(duration().or_off(), default = "off")]
         pub max_message_age: Option<HumanDuration>,
 
@@ -37,8 +50,8 @@ section! {
         pub max_backlog_bytes: Option<ByteSize>,
 
         /// Free disk space below which a core stops storing messages for persistent sessions and
-        /// hands over any leadership. Such messages are accepted only while a majority of the cores
-        /// has this much. Use the same value on all cores.
+        /// hands over any leadership. A shard accepts messages only while a majority of its
+        /// replicas has this much. Use the same value on all cores.
         #[key(size(1..=u64::MAX), default = "500MB")]
         pub min_free_disk: ByteSize,
     }

@@ -18,6 +18,7 @@ fn unset_keys_have_expected_defaults() {
         max_partial_packet_bytes: size("1GB"),
         max_sessions: 1_000_000,
         max_inflight: NonZeroU16::new(32).unwrap(),
+        max_held_pubrels: 256,
         max_inflight_bytes: size("4MB"),
         receive_maximum: NonZeroU16::new(1024).unwrap(),
         max_queue_bytes: size("1MB"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::LogLayout;
+
 use quorate_model::protocol::control::{
     ClientSelector, ControlRefusal, ControlRequest, ControlResponse, NodeReport,
 };
@@ -18,7 +18,7 @@ use crate::lease::service::LeaseService;
 use crate::local::context::NodeContext;
 use crate::membership::certificates::Certificates;
 use crate::membership::removal::RemovalService;
-use crate::message_log::shards::Shards;
+use crate::message_log::server::LogServer;
 use crate::metrics::Role;
 use crate::peers::client::{Peers, not_allowed, unavailable};
 use crate::sessions::list::{self, MAX_CLIENTS_PER_RESPONSE, SessionOrder};
@@ -29,7 +29,7 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct ControlService {
     pub(crate) context: Arc<NodeContext>,
     pub(crate) peers: Peers,
-    pub(crate) shards: Arc<Shards>,
+    pub(crate) log: Arc<LogServer>,
     pub(crate) leases: Arc<LeaseService>,
     pub(crate) removals: Arc<RemovalService>,
     pub(crate) certificates: Arc<Certificates>,
@@ -139,7 +139,7 @@ impl ControlService {
                 self.list_sessions(SessionOrder::ByBacklog, limit).await
             }
             ControlRequest::LedShards => Ok(ControlResponse::LedShards(
-                self.shards.leader_reports().await,
+                self.log.shards.leader_reports().await,
             )),
             ControlRequest::Time => Ok(ControlResponse::Time(self.context.clock.now())),
         }
@@ -150,7 +150,7 @@ impl ControlService {
         order: SessionOrder,
         limit: u32,
     ) -> Result<ControlResponse, ControlRefusal> {
-        let listing = list::list(self.peers.core(), &self.shards, order, limit);
+        let listing = list::list(&self.log, order, limit);
         Ok(ControlResponse::Sessions(listing.await?))
     }
 
@@ -175,10 +175,10 @@ impl ControlService {
     pub(crate) fn report(&self) -> NodeReport {
         let core = self.peers.core();
         let metrics = core.metrics();
-        let has_message_log = core.read_local(|state| LogLayout::from_view(state.view()).is_some());
-        // A core adds to the cluster's fault tolerance only once it votes in every Raft group.
+
+        // A core adds to the cluster's fault tolerance only once it votes in its shards too.
         let role = match metrics.role {
-            Role::Follower if has_message_log && !self.shards.is_voter_in_all() => Role::Learner,
+            Role::Follower if !self.log.shards.is_voter_where_needed(core) => Role::Learner,
             role => role,
         };
         NodeReport {

@@ -1,16 +1,14 @@
 //! Wires the parts of one incarnation: its Raft groups, transport, RPC services and background
 //! tasks. An `ActiveMember` lasts until the node shuts down, is removed, or loses its lease.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{BoxFuture, join_all, select_all};
+use futures::future::{BoxFuture, join_all};
 use quinn::AsyncUdpSocket;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
-use quorate_model::message_log::LogLayout;
 use quorate_model::state::command::Command;
 use quorate_transport::{
     Backoff, Caller, ForwardHandler, KnownPeer, OneWayReceiver, PeerDirectory, Serve, Service,
@@ -28,6 +26,7 @@ use crate::lease::agent::LeaseAgent;
 use crate::lease::service::LeaseService;
 use crate::lifecycle::leader_logging;
 use crate::lifecycle::registration::{IncarnationStatus, register_and_monitor};
+use crate::lifecycle::shard_host::{Damage, ShardHost};
 use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
 use crate::local::identity::{MemberStage, Membership};
@@ -39,16 +38,12 @@ use crate::membership::operation::OperationStatus;
 use crate::membership::reconciler::{ReconciledGroup, Reconciler};
 use crate::membership::removal::RemovalService;
 use crate::membership::{autoclean, founding, promotion};
-use crate::message_log::leader_balance;
-use crate::message_log::retention::{backlog_quota, disk_space, trim};
+use crate::message_log::retention::disk_space;
 use crate::message_log::server::LogServer;
 use crate::message_log::shards::Shards;
-use crate::message_log::shared::fetch;
 use crate::peers::client::{DeferredTransport, Peers};
 use crate::peers::cluster_time::ClusterTime;
 use crate::peers::sync::PeerSync;
-use crate::raft::membership::{FormError, form};
-use crate::raft::supervisor::CoreFailure;
 use crate::runtime::new_task_group;
 use crate::sessions::{quotas, wills};
 use crate::state::core::Core;
@@ -72,25 +67,6 @@ pub(crate) struct ActiveMember {
     status: watch::Receiver<IncarnationStatus>,
     shard_damage: Arc<SetOnce<Damage>>,
     tasks: TaskGroup,
-}
-
-/// The discovery that a store has lost data.
-#[derive(Debug, Clone)]
-pub(crate) struct Damage {
-    pub(crate) reason: String,
-    /// Whether opening the store might not reveal the damage again, so that it must be recorded.
-    /// Other damage may be temporary, like a missing mount, so it is recorded only once the cluster
-    /// can do without this core.
-    pub(crate) is_latent: bool,
-}
-
-impl Damage {
-    pub(crate) const fn latent(reason: String) -> Self {
-        Self {
-            reason,
-            is_latent: true,
-        }
-    }
 }
 
 /// Identifies the period for which a broker's registration of its clients with the cluster is
@@ -171,10 +147,12 @@ impl ActiveMember {
             peers.clone(),
             &membership.credentials,
         ));
+        let log_server = LogServer::new(peers.clone(), Arc::clone(&shards), Arc::clone(&health));
+        let log_server = Arc::new(log_server);
         let control = Arc::new(ControlService {
+            log: Arc::clone(&log_server),
             context: Arc::clone(context),
             peers: peers.clone(),
-            shards: Arc::clone(&shards),
             leases: Arc::clone(&leases),
             removals: Arc::clone(&removals),
             certificates: Arc::clone(&certificates),
@@ -205,10 +183,6 @@ impl ActiveMember {
             removals: Arc::clone(&removals),
             cluster: membership.cluster,
         };
-        let log_server = Arc::new(LogServer {
-            peers: peers.clone(),
-            shards: Arc::clone(&shards),
-        });
         let services = Arc::new(Services {
             peers: peers.clone(),
             shards: Arc::clone(&shards),
@@ -261,7 +235,7 @@ impl ActiveMember {
         ));
         let metadata_group = Arc::clone(core.replica().group());
         tasks.spawn(Arc::clone(&health).watch(peers.clone(), metadata_group));
-        tasks.spawn(backlog_quota::run(core.clone(), Arc::clone(&shards)));
+
         tasks.spawn(autoclean::run(
             peers.clone(),
             removals,
@@ -292,19 +266,19 @@ impl ActiveMember {
             )),
             MemberStage::Member => {}
         }
-        let running_shards = run_shards(
-            Arc::clone(context),
+        let shard_host = ShardHost {
+            context: Arc::clone(context),
+            log: Arc::clone(&log_server),
             health,
-            Arc::clone(&shards),
-            time,
+            clock: time,
             reconciler,
-            Arc::clone(&peer_sync),
-            tasks.clone(),
-        );
+            changed: peer_sync.subscribe(),
+            tasks: tasks.clone(),
+        };
         let shard_damage = Arc::new(SetOnce::new());
         let damage_slot = Arc::clone(&shard_damage);
         tasks.spawn(async move {
-            if let Some(damage) = running_shards.await {
+            if let Some(damage) = shard_host.run().await {
                 let _ = damage_slot.set(damage);
             }
         });
@@ -423,79 +397,6 @@ impl ActiveMember {
         self.shards.shutdown().await;
         self.core().shutdown().await;
         self.transport.shutdown(SHUTDOWN_TIMEOUT).await;
-    }
-}
-
-/// Opens the shards and starts their background tasks. Returns the damage if a shard has lost data;
-/// any other failure of a shard is fatal to the whole node.
-async fn run_shards(
-    context: Arc<NodeContext>,
-    health: Arc<Health>,
-    shards: Arc<Shards>,
-    time: Arc<ClusterTime>,
-    reconciler: Arc<Reconciler>,
-    peer_sync: Arc<PeerSync>,
-    tasks: TaskGroup,
-) -> Option<Damage> {
-    let peers = reconciler.peers.clone();
-    let core = peers.core();
-    let fail = |reason: String| -> Option<Damage> {
-        context.fail(reason);
-        None
-    };
-    // The layout never changes, so a stale read is safe.
-    let mut applied = core.watch_applied();
-    let layout = loop {
-        applied.borrow_and_update();
-        let layout = core.read_local(|state| LogLayout::from_view(state.view()));
-        if let Some(layout) = layout {
-            break layout;
-        }
-        applied.changed().await.ok()?;
-    };
-    // Spawned so that it cannot be cancelled halfway.
-    let platform = Arc::clone(&context.platform);
-    let open = Arc::clone(&shards).open(layout.shards, peers.clone(), platform, time);
-    match crate::spawn(open).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) if error.is_damage() => {
-            return Some(Damage {
-                reason: error.to_string(),
-                is_latent: false,
-            });
-        }
-        Ok(Err(error)) => return fail(error.to_string()),
-        Err(error) => return fail(format!("failed to open the message log: {error}")),
-    }
-    let open_shards = shards.all();
-    for shard in &open_shards {
-        // The node that founded the cluster initialises each Raft group, as its only voter.
-        if layout.founder == core.node() {
-            let voters = BTreeSet::from([core.node()]);
-            match form(shard.replica.group(), &voters).await {
-                Ok(()) | Err(FormError::AlreadyFormed) => {}
-                Err(FormError::Stopped) => break,
-                Err(error @ FormError::NotAMember { .. }) => return fail(error.to_string()),
-            }
-        }
-        let group = ReconciledGroup::Shard(shard.clone());
-        tasks.spawn(Arc::clone(&reconciler).run(group, peer_sync.subscribe()));
-        tasks.spawn(trim::run(core.clone(), Arc::clone(&shards), shard.clone()));
-        tasks.spawn(fetch::run(core.clone(), shard.clone()));
-        tasks.spawn(leader_balance::run(peers.clone(), shard.clone()));
-        let group = Arc::clone(shard.replica.group());
-        tasks.spawn(Arc::clone(&health).watch(peers.clone(), group));
-    }
-    if open_shards.is_empty() {
-        return None;
-    }
-    let failures = open_shards
-        .iter()
-        .map(|shard| Box::pin(shard.replica.failed()));
-    let (failure, ..) = select_all(failures).await;
-    match failure {
-        CoreFailure::Damaged(reason) => Some(Damage::latent(reason)),
-        failure => fail(failure.to_string()),
     }
 }
 

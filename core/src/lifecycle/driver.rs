@@ -17,8 +17,9 @@ use quorate_transport::{Serve, TaskGroup, Transport};
 use tokio::sync::{Mutex, MutexGuard, Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::lifecycle::active_member::{ActiveMember, Damage, SHUTDOWN_TIMEOUT};
+use crate::lifecycle::active_member::{ActiveMember, SHUTDOWN_TIMEOUT};
 use crate::lifecycle::registration::IncarnationStatus;
+use crate::lifecycle::shard_host::Damage;
 use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
 use crate::local::identity::{Membership, MembershipState};

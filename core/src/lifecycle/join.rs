@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::ids::NodeId;
-use quorate_model::message_log::LogLayout;
+
 use quorate_model::state::ClusterState;
 use quorate_transport::admission::{AdmissionError, AdmissionGrant, Applicant};
 use quorate_transport::{JoinToken, NodeKey};
@@ -420,7 +420,7 @@ fn parse_token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionErro
 fn describe_user_data(state: &ClusterState) -> Option<String> {
     let view = state.view();
     // The message log's shard layout is stored as a setting, but is not user data.
-    let internal_settings = usize::from(LogLayout::from_view(view).is_some());
+    let internal_settings = usize::from(view.log_layout().is_some());
     // The access file is applied again after the join.
     let (users, rules) = view.policy().api_counts();
     let counts = [

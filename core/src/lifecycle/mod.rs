@@ -21,3 +21,4 @@ mod leader_logging;
 pub(crate) mod leave;
 pub(crate) mod registration;
 pub(crate) mod repair;
+pub(crate) mod shard_host;

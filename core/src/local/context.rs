@@ -41,6 +41,8 @@ pub struct NodeSettings {
     pub bootstrap_mode: BootstrapMode,
     /// Number of message log shards; used only if this node forms the cluster.
     pub shards: u8,
+    /// The number of cores that store each shard. Used only when forming a cluster.
+    pub shard_replicas: u8,
     pub timing: Timing,
     pub transport: TransportConfig,
     pub environment: Environment,

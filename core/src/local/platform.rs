@@ -25,9 +25,17 @@ pub trait Platform: Send + Sync + 'static {
     /// Opens the store of `node` for the cluster state, creating it if it does not exist.
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError>;
 
-    /// Opens the stores of `node` for the message log, one per shard. Creates all of them if none
-    /// exists; never creates only some.
-    fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError>;
+    /// Opens the store of `node` for a shard of the message log. If there is none, creates it
+    /// atomically and durably if `may_create` is set, and otherwise returns `None`.
+    fn open_shard(
+        &self,
+        node: NodeId,
+        shard: u8,
+        may_create: bool,
+    ) -> Result<Option<Arc<dyn Engine>>, StoreError>;
+
+    /// Deletes that store, if it exists, atomically and durably.
+    fn delete_shard(&self, node: NodeId, shard: u8) -> Result<(), StoreError>;
 
     fn has_store(&self, node: NodeId) -> bool;
 

@@ -153,11 +153,8 @@ fn initial_commands(
         name: membership.cluster_name.clone(),
         founders: vec![founder],
     }];
-    let layout = LogLayout {
-        shards: settings.shards,
-        founder: membership.node,
-    };
-    commands.push(layout.to_command());
+    let layout = LogLayout::new(settings.shards, settings.shard_replicas, membership.node);
+    commands.push(Command::set_log_layout(&layout));
     for (serial, certificate) in &membership.credentials.authorities {
         commands.push(Command::AddAuthority {
             serial: *serial,

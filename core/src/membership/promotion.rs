@@ -1,11 +1,11 @@
-//! The last stage of a join: an admitted core waits to become a voter in every Raft group. The
+//! The last stage of a join: an admitted core waits to become a voter in its Raft groups. The
 //! leaders do the promotion; this task only reports progress and records completion.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::Origin;
-use quorate_model::message_log::LogLayout;
+
 use tokio::time::Instant;
 
 use crate::local::context::NodeContext;
@@ -22,7 +22,7 @@ use crate::state::members::is_live;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits until the cluster has marked this node up and it is a voter in every Raft group, then
+/// Waits until the cluster has marked this node up and it is a voter in its Raft groups, then
 /// persists that the join is complete. Runs again after each restart until then.
 pub(crate) async fn run(
     context: Arc<NodeContext>,
@@ -46,9 +46,7 @@ pub(crate) async fn run(
             was_registered = true;
             context.fault_point(FaultPoint::JoinAnnounced);
         }
-        let has_message_log = core.read_local(|state| LogLayout::from_view(state.view()).is_some());
-        let has_joined_shards = !has_message_log || shards.is_voter_in_all();
-        if is_up && metrics.voters.contains(&node) && has_joined_shards {
+        if is_up && metrics.voters.contains(&node) && shards.is_voter_where_needed(core) {
             break;
         }
         // The timeout for fetching the leader's status report doubles as the refresh interval.

@@ -2,6 +2,8 @@
 //! replicated member table, one step at a time. A member that has asked to leave is marked
 //! *retiring* in that table.
 //!
+//! A shard is reconciled with its active replicas in the layout instead of with all cores.
+//!
 //! A core joins the metadata group first and leaves it last. The reconciler keeps no state, so any
 //! leader can finish a change that another one started.
 
@@ -12,6 +14,7 @@ use std::time::Duration;
 use quorate_model::cluster::member::Member;
 use quorate_model::cluster::rules::{RaftMembership, ReconcileStep, next_step};
 use quorate_model::ids::{NodeId, Revision};
+use quorate_model::message_log::{PlacementEvent, ReplicaState, ShardPlacement};
 use quorate_model::state::command::Command;
 use tokio::sync::watch;
 
@@ -46,20 +49,25 @@ impl ReconciledGroup {
         }
     }
 
-    /// The members to reconcile the group with. For a shard, retiring members are left out, so that
-    /// the shard removes them while they are still in the member table. A shard's leader may lag
-    /// behind that table, so it reads linearizably and gets an empty list if that fails.
-    async fn members(&self, core: &Core) -> Vec<Member> {
-        match self {
-            Self::Metadata => core.read_local(|state| state.view().members().cloned().collect()),
-            Self::Shard(_) => {
-                let members = core.read_with_timeout(COMMIT_TIMEOUT, |state| {
-                    let members = state.view().members().filter(|member| !member.retiring);
-                    members.cloned().collect()
-                });
-                members.await.map_or_else(|_| Vec::new(), |read| read.value)
-            }
-        }
+    /// The members to reconcile the group with, and a shard's placement. A shard's leader may lag
+    /// behind the cluster state, so it reads linearizably, and gets no members if that fails.
+    async fn members(&self, core: &Core) -> (Vec<Member>, Option<ShardPlacement>) {
+        let Self::Shard(shard) = self else {
+            return (
+                core.read_local(|state| state.view().members().cloned().collect()),
+                None,
+            );
+        };
+        let read = core.read_with_timeout(COMMIT_TIMEOUT, |state| {
+            let placement = state.view().log_layout()?.shard(shard.number)?;
+            let active = placement.nodes(|state| state == ReplicaState::Active);
+            let members = active.filter_map(|node| state.view().member(node).cloned());
+            Some((members.collect(), Some(placement.clone())))
+        });
+        read.await
+            .ok()
+            .and_then(|read| read.value)
+            .unwrap_or_default()
     }
 }
 
@@ -103,7 +111,7 @@ impl Reconciler {
         if metrics.role != Role::Leader {
             return RoundOutcome::Idle;
         }
-        let members = target.members(core).await;
+        let (members, placement) = target.members(core).await;
         // The member table could not be read, or has not been written yet.
         if members.is_empty() {
             return RoundOutcome::Blocked;
@@ -128,6 +136,11 @@ impl Reconciler {
                         .execute_step(target, ReconcileStep::Promote { voters })
                         .await;
                 }
+                if let (ReconciledGroup::Shard(shard), Some(placement)) = (target, &placement)
+                    && placement.has(ReplicaState::Leaving)
+                {
+                    return release_replicas(core, shard, placement).await;
+                }
                 let has_deferred_step =
                     !raft.deferred_demotions.is_empty() || !raft.deferred_removals.is_empty();
                 return if raft.voters.len() < target_voter_count(&members) || has_deferred_step {
@@ -147,14 +160,17 @@ impl Reconciler {
             if let ReconcileStep::Demote { voters } = &step
                 && let Some(leaving_voter) = raft.voters.difference(voters).next().copied()
             {
-                let is_shard = matches!(target, ReconciledGroup::Shard(_));
+                let awaits_successor = match &placement {
+                    Some(placement) => {
+                        awaits_successor(peers, placement, &raft, leaving_voter).await
+                    }
+                    None => false,
+                };
                 // Defer the demotion if the remaining voters have no reachable majority: they could
                 // commit nothing, not even undo the change. For a shard, also defer it until a
                 // joining core has been promoted, so that the number of replicas does not drop in
                 // between.
-                if !is_majority_reachable(peers, voters).await
-                    || is_shard && has_successor(peers, &members, &raft, leaving_voter).await
-                {
+                if awaits_successor || !is_majority_reachable(peers, voters).await {
                     raft.deferred_demotions.insert(leaving_voter);
                     continue;
                 }
@@ -217,25 +233,63 @@ impl Reconciler {
     }
 }
 
-/// Whether `leaving_voter` is reachable, and so is another core that is about to become a voter.
-async fn has_successor(
+/// Whether `leaving_voter` must keep its vote until another core has been promoted. A core that is
+/// leaving the cluster waits only while both are reachable.
+async fn awaits_successor(
     peers: &Peers,
-    members: &[Member],
+    placement: &ShardPlacement,
     raft: &RaftMembership,
     leaving_voter: NodeId,
 ) -> bool {
+    let assigned = placement.nodes(ReplicaState::is_assigned);
+    let successors: Vec<NodeId> = assigned
+        .filter(|node| !raft.voters.contains(node))
+        .collect();
+    let stays_in_cluster = peers.core().read_local(|state| {
+        state
+            .view()
+            .member(leaving_voter)
+            .is_some_and(Member::is_staying_core)
+    });
+    if successors.is_empty() || stays_in_cluster {
+        return !successors.is_empty();
+    }
     if !peers.is_reachable(leaving_voter).await {
         return false;
     }
-    let awaits_promotion = |member: &&Member| {
-        member.is_staying_core() && member.is_up() && !raft.voters.contains(&member.id)
-    };
-    for new_voter in members.iter().filter(awaits_promotion) {
-        if peers.is_reachable(new_voter.id).await {
+    for successor in successors {
+        if peers.is_reachable(successor).await {
             return true;
         }
     }
     false
+}
+
+/// Lets the cores that have left the shard's Raft group delete their stores, once no remaining
+/// voter could still count on their votes.
+async fn release_replicas(core: &Core, shard: &Shard, placement: &ShardPlacement) -> RoundOutcome {
+    let metrics = shard.replica.metrics();
+    let is_reconciled = placement
+        .nodes(ReplicaState::is_assigned)
+        .eq(metrics.voters)
+        && metrics.learners.is_empty()
+        && !metrics.is_joint
+        && shard.replica.group().is_membership_replicated();
+    // A deposed leader would not know of a later membership.
+    let confirmation = tokio::time::timeout(COMMIT_TIMEOUT, shard.replica.confirm_leadership());
+    if is_reconciled && matches!(confirmation.await, Ok(Ok(()))) {
+        let event = PlacementEvent::Reconciled {
+            version: placement.version,
+        };
+        let command = Command::UpdatePlacement {
+            shard: shard.number,
+            event,
+        };
+        if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
+            tracing::debug!(shard = shard.number, %error, "failed to release replicas; retrying");
+        }
+    }
+    RoundOutcome::Blocked
 }
 
 pub(crate) async fn is_majority_reachable(peers: &Peers, voters: &BTreeSet<NodeId>) -> bool {

@@ -1,12 +1,10 @@
 //! Matches messages in the log against a set of topic filters.
-//!
-//! Each filter applies from a given offset or revision. A message's `view_revision` tells whether
-//! its publisher's node knew of the subscription.
+//! Each filter applies from a given offset.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
-use quorate_model::ids::{Offset, Revision};
+use quorate_model::ids::Offset;
 use quorate_model::message_log::FetchedMessage;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::{FilterIndex, MatchCache};
@@ -17,54 +15,34 @@ use crate::message_log::topic_index::FilterTerms;
 const CACHED_TOPICS: usize = 64;
 
 /// Secret, so that clients cannot choose filters that collide. It never affects results.
-static HASH_SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0_u8));
+pub(super) static HASH_SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0_u8));
 
 pub(crate) struct FilterSet {
     /// Search terms for the topic index, one set per distinct filter.
     pub(super) terms: Vec<FilterTerms>,
     /// The filters themselves, which decide whether a topic really matches.
-    index: FilterIndex<Start>,
-    cache: MatchCache<Start>,
-}
-
-/// The point from which a filter applies.
-#[derive(Clone, Copy, Debug, Default)]
-struct Start {
-    revision: Revision,
-    offset: Offset,
+    index: FilterIndex<Offset>,
+    cache: MatchCache<Offset>,
 }
 
 impl FilterSet {
     /// Builds a set whose filters apply to the whole log.
     pub(crate) fn new<'a>(filters: impl IntoIterator<Item = &'a TopicFilter>) -> Self {
-        Self::with_starts(filters.into_iter().map(|filter| (filter, Start::default())))
-    }
-
-    /// Builds a set in which each filter applies from the revision at which it was subscribed.
-    pub(crate) fn from_revisions(filters: &[(TopicFilter, Revision)]) -> Self {
-        let start = |revision| Start {
-            revision,
-            ..Start::default()
-        };
         Self::with_starts(
             filters
-                .iter()
-                .map(|(filter, since)| (filter, start(*since))),
+                .into_iter()
+                .map(|filter| (filter, Offset::default())),
         )
     }
 
     /// Builds a set in which each filter applies from its offset. `filters` must be in ascending
     /// order of offset, so that a repeated filter gets its lowest one.
     pub(crate) fn from_offsets(filters: &[(TopicFilter, Offset)]) -> Self {
-        let start = |offset| Start {
-            offset,
-            ..Start::default()
-        };
-        Self::with_starts(filters.iter().map(|(filter, from)| (filter, start(*from))))
+        Self::with_starts(filters.iter().map(|(filter, from)| (filter, *from)))
     }
 
     /// If a filter is repeated, its first start applies.
-    fn with_starts<'a>(filters: impl Iterator<Item = (&'a TopicFilter, Start)>) -> Self {
+    fn with_starts<'a>(filters: impl Iterator<Item = (&'a TopicFilter, Offset)>) -> Self {
         let mut index = FilterIndex::new(*HASH_SEED);
         let mut terms = Vec::new();
         for (filter, start) in filters {
@@ -83,7 +61,6 @@ impl FilterSet {
     /// Whether any filter matches the message's topic and starts no later than the message.
     pub(super) fn matches(&mut self, message: &FetchedMessage<'_>) -> bool {
         let mut starts = self.cache.matches(&self.index, message.topic).iter();
-        starts
-            .any(|start| start.revision <= message.view_revision && start.offset <= message.offset)
+        starts.any(|start| *start <= message.offset)
     }
 }

@@ -4,32 +4,40 @@
 //! still needed. The machine keeps copies of its state at intervals (*snapshot points*) and
 //! snapshots the oldest of them. A `Revision` here is an index in the shard's own log.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
-use quorate_model::ids::{Offset, Revision, Timestamp};
-use quorate_model::message_log::{ShardSnapshot, ShardState, read_messages};
+use quorate_model::ids::{Offset, Revision};
+use quorate_model::message_log::{RunSource, ShardSnapshot, ShardState, read_messages};
 use quorate_model::state::command::{Batch, Command};
 use quorate_raft_store::{Capture, Machine, MachineError, SnapshotDecoder, SnapshotEncoder};
 use tokio::sync::watch;
 
 use crate::message_log::offset_index::OffsetIndex;
-use crate::message_log::topic_index::TopicIndex;
+use crate::message_log::topic_index::{Block, FilterTerms, TopicIndex, max_skipped_blocks};
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 
-/// A snapshot point is recorded after this many entries or bytes, whichever comes first.
-const SNAPSHOT_POINT_ENTRIES: u64 = 1_024;
-const SNAPSHOT_POINT_BYTES: u64 = 4 << 20;
+/// An entry takes a whole number of blocks of this size on disk.
+const DISK_BLOCK_BYTES: usize = 4_096;
 
 pub(crate) struct ShardMachine {
     state: ShardState,
     offsets: OffsetIndex,
     topics: TopicIndex,
-    /// Earlier states, oldest first. All messages before the first point have been trimmed.
+    /// The topics of each run of compacted messages.
+    run_topics: BTreeMap<RunSource, Block>,
+    /// The oldest entry that holds a run.
+    oldest_run_entry: Option<Revision>,
+    /// The revision and the end of the snapshot that this replica was restored from.
+    restored_at: (Revision, Offset),
+    /// Earlier states, oldest first. No entry up to the first point is needed.
     snapshot_points: VecDeque<SnapshotPoint>,
     /// Cumulative size of the applied entries.
     total_bytes: u64,
+    /// A snapshot point is recorded after this many bytes.
+    point_interval_bytes: u64,
     batch_cache: Arc<BatchCache>,
     /// The number of applied entries.
     applied: watch::Sender<u64>,
@@ -46,13 +54,17 @@ struct SnapshotPoint {
 struct ShardSnapshotEncoder(ShardSnapshot);
 
 impl ShardMachine {
-    pub(super) fn new(batch_cache: Arc<BatchCache>) -> Self {
+    pub(super) fn new(batch_cache: Arc<BatchCache>, point_interval_bytes: u64) -> Self {
         Self {
             state: ShardState::default(),
             offsets: OffsetIndex::default(),
             topics: TopicIndex::default(),
+            run_topics: BTreeMap::new(),
+            oldest_run_entry: None,
+            restored_at: Default::default(),
             snapshot_points: VecDeque::from([SnapshotPoint::initial(ShardState::default())]),
             total_bytes: 0,
+            point_interval_bytes,
             batch_cache,
             applied: watch::Sender::new(0),
         }
@@ -66,8 +78,62 @@ impl ShardMachine {
         &self.offsets
     }
 
-    pub(super) fn topics(&self) -> &TopicIndex {
-        &self.topics
+    /// Whether this replica can read the shard from `offset` on. After it has installed a
+    /// snapshot, the older messages reappear only with the entries that compacted them.
+    pub(super) fn is_readable(&self, offset: Offset) -> bool {
+        let (revision, end) = self.restored_at;
+        offset >= end
+            || self.state.compacted_to() >= end
+                && self.oldest_run_entry.is_none_or(|entry| entry > revision)
+    }
+
+    /// The next offsets that may match `filters`, which were read at `revision`. If none may, the
+    /// range starts at the end of the shard.
+    pub(super) fn next_candidates(
+        &self,
+        from: Offset,
+        revision: Revision,
+        filters: &[FilterTerms],
+    ) -> Range<Offset> {
+        if !self.is_readable(from) {
+            return from..Offset::MAX;
+        }
+        let max_skipped = max_skipped_blocks(filters);
+        for (skipped, run) in self.state.runs_after(from).enumerate() {
+            let topics = self.run_topics.get(&run.source);
+            if skipped >= max_skipped || topics.is_none_or(|t| t.may_match(revision, filters)) {
+                return run.start.max(from)..run.end;
+            }
+        }
+        let range = self
+            .topics
+            .find(from.max(self.state.compacted_to()), revision, filters);
+        range.unwrap_or_else(|| self.state.next_offset().max(from)..Offset::MAX)
+    }
+
+    /// Returns a lower bound for the offsets of the messages routed at `revision` or later.
+    pub(super) fn first_routed_since(&self, revision: Revision) -> Offset {
+        let run = self.state.runs_after(Offset::default()).find(|run| {
+            let topics = self.run_topics.get(&run.source);
+            topics.is_none_or(|topics| topics.has_routed_since(revision))
+        });
+        let first = run
+            .map(|run| run.start)
+            .or_else(|| self.topics.first_routed_since(revision));
+        first.unwrap_or_else(|| self.state.next_offset())
+    }
+
+    /// The oldest entry that keeps the Raft log from being purged, and its first needed offset.
+    pub(super) fn oldest_entry(&self) -> Option<(Revision, Offset)> {
+        let from = self.state.compacted_to();
+        let appended = self
+            .offsets
+            .find(from)
+            .filter(|_| from < self.state.next_offset());
+        let runs = self.state.runs_after(Offset::default());
+        let runs = runs.map(|run| (run.source.entry, run.start));
+        runs.chain(appended.map(|entry| (entry.revision, from)))
+            .min()
     }
 
     pub(super) fn watch_applied(&self) -> watch::Receiver<u64> {
@@ -87,59 +153,77 @@ impl ShardMachine {
         self.total_bytes - oldest.map_or(self.total_bytes, |point| point.total_bytes)
     }
 
-    /// The offset to trim to so that about `max_bytes` of the log remain.
-    pub(super) fn size_cutoff(&self, max_bytes: u64) -> Offset {
-        let is_within = |point: &&SnapshotPoint| self.total_bytes - point.total_bytes <= max_bytes;
-        let first = self.snapshot_points.iter().find(is_within);
-        first.map_or(self.state.next_offset(), |point| point.state.next_offset())
+    pub(super) const fn total_bytes(&self) -> u64 {
+        self.total_bytes
     }
 
-    fn index_topics(&mut self, mut offset: Offset, batch: &Batch) {
+    /// Indexes an applied entry whose first message has the given offset.
+    fn index_topics(&mut self, entry: Revision, mut offset: Offset, batch: &Batch) {
         let commands = batch.requests.iter().flat_map(|request| &request.commands);
-        for command in commands {
-            // `view_revision` is a revision of the cluster state, not of this shard.
-            if let Command::Append {
-                view_revision,
-                messages,
-            } = command
-            {
-                for message in read_messages(messages).flatten() {
-                    self.topics.add(offset, *view_revision, message.topic);
-                    offset = offset.next();
+        let mut may_have_changed_runs = false;
+        for (position, command) in (0..).zip(commands) {
+            match command {
+                // `view_revision` is a revision of the cluster state, not of this shard.
+                Command::Append {
+                    view_revision,
+                    messages,
+                } => {
+                    for message in read_messages(messages).flatten() {
+                        self.topics.add(offset, *view_revision, message.topic);
+                        offset = offset.next();
+                    }
                 }
+                Command::Compact(compaction) => {
+                    let mut topics = Block::new(compaction.from);
+                    for message in compaction.kept.messages() {
+                        topics.add_message(message.view_revision, message.topic);
+                    }
+                    self.run_topics.insert(
+                        RunSource {
+                            entry,
+                            command: position,
+                        },
+                        topics,
+                    );
+                    may_have_changed_runs = true;
+                }
+                Command::Trim { .. } => may_have_changed_runs = true,
+                _ => {}
             }
+        }
+        if may_have_changed_runs {
+            let sources = self.run_sources();
+            self.run_topics.retain(|source, _| sources.contains(source));
+            self.oldest_run_entry = sources.first().map(|source| source.entry);
         }
     }
 
-    /// Returns an offset before which all messages are older than `time`. The offset is rounded
-    /// down to a snapshot point.
-    pub(super) fn age_cutoff(&self, time: Timestamp) -> Offset {
-        let older = self
-            .snapshot_points
-            .iter()
-            .take_while(|point| point.state.time() < time);
-        let last = older.last();
-        last.map_or_else(Offset::default, |point| point.state.next_offset())
+    fn run_sources(&self) -> BTreeSet<RunSource> {
+        self.state
+            .runs_after(Offset::default())
+            .map(|run| run.source)
+            .collect()
     }
 
     /// Completes an entry of size `bytes`: records a snapshot point if one is due, drops the points
     /// that trimming has made obsolete, and publishes the number of applied entries.
     fn finish_entry(&mut self, revision: Revision, bytes: usize) {
-        self.total_bytes += bytes as u64;
-        let is_point_due = self.snapshot_points.back().is_none_or(|last| {
-            let entries = revision.get() - last.state.revision().get();
-            self.total_bytes - last.total_bytes >= SNAPSHOT_POINT_BYTES
-                || entries >= SNAPSHOT_POINT_ENTRIES
-        });
+        self.total_bytes += bytes.next_multiple_of(DISK_BLOCK_BYTES) as u64;
+        let is_point_due = self
+            .snapshot_points
+            .back()
+            .is_none_or(|last| self.total_bytes - last.total_bytes >= self.point_interval_bytes);
         if is_point_due {
             self.snapshot_points.push_back(SnapshotPoint {
                 state: self.state.clone(),
                 total_bytes: self.total_bytes,
             });
         }
-        let trim_offset = self.state.trim_offset();
         while let Some(second) = self.snapshot_points.get(1)
-            && second.state.next_offset() <= trim_offset
+            && second.state.next_offset() <= self.state.compacted_to()
+            && self
+                .oldest_run_entry
+                .is_none_or(|entry| second.state.revision() < entry)
         {
             self.snapshot_points.pop_front();
         }
@@ -156,11 +240,11 @@ impl Machine for ShardMachine {
         let revision = Revision::new(index);
         let mut applied = self.state.apply(revision, &batch, payload);
         let outcomes = std::mem::take(&mut applied.outcomes);
-        self.index_topics(applied.first_offset, &batch);
+        self.index_topics(revision, applied.first_offset, &batch);
         self.offsets
             .add(revision, applied, self.state.next_offset());
-        self.offsets.trim_before(self.state.trim_offset());
-        self.topics.trim_before(self.state.trim_offset());
+        self.offsets.trim_before(self.state.compacted_to());
+        self.topics.trim_before(self.state.compacted_to());
         self.finish_entry(revision, payload.len());
         Ok(Outcomes(outcomes))
     }
@@ -214,7 +298,10 @@ impl Machine for ShardMachine {
         self.topics = TopicIndex::default();
         self.snapshot_points = VecDeque::from([SnapshotPoint::initial(restored.clone())]);
         self.total_bytes = 0;
+        self.run_topics.clear();
+        self.restored_at = (restored.revision(), restored.next_offset());
         let previous = std::mem::replace(&mut self.state, restored);
+        self.oldest_run_entry = self.run_sources().first().map(|source| source.entry);
         self.applied.send_replace(self.state.revision().get() + 1);
         previous
     }

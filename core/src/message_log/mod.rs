@@ -12,17 +12,21 @@
 //! - `shards`, `shard`, `machine`: the Raft groups and their state machine.
 //! - `link`: carries the Raft traffic of all shards over one RPC service.
 //! - `server`: serves appends and reads.
+//! - `routed`: matches the newest messages once, for the reads of all nodes.
+//! - `backlog`: measures the backlogs of sessions.
 //! - `offset_index`, `topic_index`, `filter_set`: find messages by offset and topic.
 //! - `shared`: assigns the messages of shared subscriptions to nodes.
 //! - `retention`: frees space and enforces limits.
 //! - `leader_balance`: spreads shard leadership across the cores.
 
+pub(crate) mod backlog;
 mod filter_set;
 pub(crate) mod leader_balance;
 mod link;
 mod machine;
 mod offset_index;
 pub(crate) mod retention;
+mod routed;
 pub(crate) mod server;
 mod shard;
 pub(crate) mod shards;
@@ -31,5 +35,5 @@ mod topic_index;
 
 pub(crate) use filter_set::FilterSet;
 pub(crate) use link::{ShardLink, split_shard_number};
-pub(crate) use shard::{BacklogMessage, EntryRange, Shard, ShardStats};
+pub(crate) use shard::Shard;
 pub(crate) use shared::fetch::SharedDispatcher;

@@ -1,5 +1,5 @@
-//! Serves appends, reads and group fetches. Other nodes reach it by RPC, and a core's own broker
-//! calls the `_local` methods.
+//! Serves appends, reads and group fetches for the shards on this core, and sends the core's own
+//! requests to whichever core stores their shard.
 //!
 //! A *tail read* long-polls for new messages on behalf of a whole node. A *catch-up read* scans the
 //! older messages of specific sessions. Both select messages by the subscriptions in this core's
@@ -9,24 +9,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_model::Target;
+use futures::future::BoxFuture;
 use quorate_model::ids::{NodeId, Offset, Revision};
 use quorate_model::message_log::{
-    Assignment, GroupFetch, GroupFetchRequest, LogRead, LogRequest, LogResponse, MessageBatch,
+    Assignment, BacklogQuery, GroupFetch, GroupFetchRequest, LogRead, LogReply, LogRequest,
+    LogResponse, MessageBatch, MessageBatchWriter, ShardBacklogs,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
-use quorate_model::topic::index::MatchCache;
 use quorate_raft_store::StoreError;
-use quorate_transport::KnownPeer;
+use quorate_transport::{KnownPeer, LogClient, LogCores, Service, replicas_in};
 use tokio::time::Instant;
 
+use crate::health::Health;
 use crate::message_log::shards::Shards;
 use crate::message_log::shared::fetch;
-use crate::message_log::{EntryRange, FilterSet, Shard};
+use crate::message_log::{FilterSet, Shard, backlog};
 use crate::peers::client::Peers;
 use crate::raft::propose::proposer::ProposeError;
 use crate::state::core::Core;
@@ -43,32 +44,71 @@ const CATCH_UP_BYTES: usize = 1 << 18;
 /// A catch-up read skips its remaining sessions once it has this many filters or bytes of filters.
 const MAX_CATCH_UP_FILTERS: usize = 16_384;
 const MAX_CATCH_UP_FILTER_BYTES: usize = 1 << 20;
-/// Size of the route match cache. Topics tend to repeat within a read.
-const CACHED_TOPICS: usize = 64;
+/// How many bytes of entries a tail read routes at a time.
+const ROUTED_READ_BYTES: usize = 1 << 18;
 
 pub(crate) struct LogServer {
     pub(crate) peers: Peers,
     pub(crate) shards: Arc<Shards>,
+    health: Arc<Health>,
+    /// Sends this core's own requests, which may be for shards that it does not store.
+    client: LogClient,
 }
 
 impl LogServer {
-    pub(crate) async fn handle(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
-        let response = match LogRequest::decode(request) {
-            Ok(LogRequest::Propose { shard, request }) => self.propose(from, shard, &request).await,
-            Ok(LogRequest::Read(read)) => self.read(from, read).await,
-            Ok(LogRequest::FetchGroup(request)) => self.fetch_group(from, request).await,
-            Err(error) => Err(FeedRefusal::malformed(error)),
-        };
-        response
-            .unwrap_or_else(LogResponse::Refused)
-            .encode()
-            .into()
+    pub(crate) fn new(peers: Peers, shards: Arc<Shards>, health: Arc<Health>) -> Self {
+        Self {
+            peers,
+            shards,
+            health,
+            client: LogClient::default(),
+        }
     }
 
+    pub(crate) async fn handle(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
+        let reply = match LogRequest::decode(request) {
+            Ok(request) => self.reply(Some(from), &request).await,
+            Err(error) => LogReply {
+                leader: None,
+                response: LogResponse::Refused(FeedRefusal::malformed(error)),
+            },
+        };
+        reply.encode().into()
+    }
+
+    /// `from` is `None` for this core's own requests.
+    async fn reply(&self, from: Option<&KnownPeer>, request: &LogRequest) -> LogReply {
+        let response = match request {
+            LogRequest::Propose { shard, request } => self.propose(from, *shard, request).await,
+            LogRequest::Read(read) => self.serve_read(from, read).await,
+            LogRequest::FetchGroup(request) => self.serve_fetch(from, request).await,
+            LogRequest::Backlogs(query) => self.serve_backlogs(from, query).await,
+        };
+        LogReply {
+            leader: self.leader_hint(request.shard()),
+            response: response.unwrap_or_else(LogResponse::Refused),
+        }
+    }
+
+    /// `None` sends the caller to another core, in case this one is behind or cut off.
+    fn leader_hint(&self, shard: u8) -> Option<NodeId> {
+        let shard = self.shards.get(shard)?;
+        let group = shard.replica.group();
+        let silence = group.since_quorum_ack();
+        let is_out_of_touch = self.health.is_lagging()
+            || self.health.may_be_cut_off()
+            || silence.is_some_and(|silence| silence > group.config.leader_lease());
+        group.leader().filter(|_| !is_out_of_touch)
+    }
+
+    /// A learner may be far behind, and a removed replica receives no more entries.
     fn shard(&self, number: u8) -> Result<Shard, FeedRefusal> {
-        let shard = self.shards.get(number);
+        let shard = self
+            .shards
+            .get(number)
+            .filter(|shard| shard.replica.group().is_voter());
         shard.ok_or_else(|| FeedRefusal::Unavailable {
-            detail: format!("message log shard {number} is not open on this core yet"),
+            detail: format!("this core does not serve message log shard {number}"),
         })
     }
 
@@ -76,12 +116,16 @@ impl LogServer {
     /// outcome.
     async fn propose(
         &self,
-        from: &KnownPeer,
+        from: Option<&KnownPeer>,
         shard: u8,
         bytes: &[u8],
     ) -> Result<LogResponse, FeedRefusal> {
         let request = wire::decode_request(bytes).map_err(FeedRefusal::malformed)?;
-        if request.origin != from.origin() || !request.commands.iter().all(may_node_propose) {
+        let is_allowed = |from: &KnownPeer| {
+            request.origin == from.origin()
+                && (from.roles.is_core() || request.commands.iter().all(may_replicant_propose))
+        };
+        if !from.is_none_or(is_allowed) {
             let detail = String::from(
                 "a node may only append messages and release packet IDs, under its own ID",
             );
@@ -95,9 +139,9 @@ impl LogServer {
     /// Checks that the caller's incarnation is up. Being connected does not prove that, because a
     /// certificate can outlive its membership. A node that is down has no routes, so its reads
     /// would silently skip messages.
-    fn check_live(&self, from: &KnownPeer) -> Result<(), FeedRefusal> {
+    fn check_live(&self, from: Option<&KnownPeer>) -> Result<(), FeedRefusal> {
         let core = self.peers.core();
-        match core.read_local(|state| is_live(state, from.origin())) {
+        match from.is_none_or(|from| core.read_local(|state| is_live(state, from.origin()))) {
             true => Ok(()),
             false => Err(FeedRefusal::unavailable(
                 "this incarnation of the node is not up in this core's view",
@@ -105,10 +149,15 @@ impl LogServer {
         }
     }
 
-    async fn read(&self, from: &KnownPeer, read: LogRead) -> Result<LogResponse, FeedRefusal> {
+    async fn serve_read(
+        &self,
+        from: Option<&KnownPeer>,
+        read: &LogRead,
+    ) -> Result<LogResponse, FeedRefusal> {
         self.check_live(from)?;
-        let shard = self.shard(read.shard)?;
-        let batch = serve_read(&shard, self.peers.core(), from.node, &read).await?;
+        let (shard, core) = (self.shard(read.shard)?, self.peers.core());
+        let node = from.map_or(core.node(), |from| from.node);
+        let batch = serve_read(&shard, core, node, read).await?;
         // If the node was marked down during the read, its routes were gone and messages may have
         // been skipped.
         self.check_live(from)?;
@@ -116,73 +165,140 @@ impl LogServer {
     }
 
     /// Serves a shared-subscription fetch. Only cores may forward one on behalf of another node.
-    async fn fetch_group(
+    async fn serve_fetch(
         &self,
-        from: &KnownPeer,
-        request: GroupFetchRequest,
+        from: Option<&KnownPeer>,
+        request: &GroupFetchRequest,
     ) -> Result<LogResponse, FeedRefusal> {
-        let is_forwarded = request.origin != from.origin();
-        let is_allowed = self.peers.core().read_local(|state| {
-            let sender = state.view().member(from.node);
-            let is_core = sender.is_some_and(|member| member.roles.is_core());
-            is_live(state, request.origin) && (is_core || !is_forwarded)
-        });
-        if !is_allowed {
+        let is_forwarded = from.is_some_and(|from| request.origin != from.origin());
+        let is_allowed = |from: &KnownPeer| {
+            self.peers.core().read_local(|state| {
+                let sender = state.view().member(from.node);
+                let is_core = sender.is_some_and(|member| member.roles.is_core());
+                is_live(state, request.origin) && (is_core || !is_forwarded)
+            })
+        };
+        if !from.is_none_or(is_allowed) {
             let detail = String::from("the requesting incarnation is not up in this core's view");
             return Err(FeedRefusal::Unavailable { detail });
         }
         let shard = self.shard(request.fetch.shard)?;
-        fetch::serve(&self.peers, &shard, request, is_forwarded).await
+        fetch::serve(&self.peers, &shard, request.clone(), is_forwarded).await
     }
 
-    async fn wait_for_shard(&self, number: u8) -> Result<Shard, FeedRefusal> {
-        self.shards.wait_for(number).await.ok_or_else(no_shard)
+    async fn serve_backlogs(
+        &self,
+        from: Option<&KnownPeer>,
+        query: &BacklogQuery,
+    ) -> Result<LogResponse, FeedRefusal> {
+        if from.is_some_and(|from| !from.roles.is_core()) {
+            let detail = String::from("only cores may measure backlogs");
+            return Err(FeedRefusal::NotAllowed { detail });
+        }
+        let (shard, core) = (self.shard(query.shard)?, self.peers.core());
+        let caught_up = core
+            .replica()
+            .wait_applied(query.min_revision.get().saturating_add(1));
+        if tokio::time::timeout(LONG_POLL_TIMEOUT, caught_up).await != Ok(true) {
+            return Err(FeedRefusal::unavailable("this core lags behind the caller"));
+        }
+        let sessions = core.read_stale(|state| state.sessions_snapshot());
+        let (sessions, max_spans) = (
+            (&sessions.value, sessions.revision),
+            query.max_spans as usize,
+        );
+        let time_limit = Some(Duration::from_millis(query.time_limit_ms));
+        let scan = backlog::measure(&shard, sessions, &query.clients, max_spans, time_limit);
+        let mut backlogs = scan.await.map_err(FeedRefusal::unavailable)?;
+        if query.clients.is_empty() {
+            backlogs.largest.clone_from(&shard.largest_backlogs.lock());
+        }
+        Ok(LogResponse::Backlogs(backlogs))
     }
+}
 
-    pub(crate) async fn write_local(
+/// This core's own requests.
+impl LogServer {
+    /// Commits the commands exactly once. Retries until the node stops.
+    pub(crate) async fn write(
         &self,
         shard: u8,
         commands: Vec<Command>,
     ) -> Result<Replies, ProposeError> {
-        let shard = self.shards.wait_for(shard).await;
-        let shard = shard.ok_or(ProposeError::Stopped)?;
-        shard.replica.propose(commands).await
-    }
-
-    pub(crate) async fn read_local(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
-        let shard = self.wait_for_shard(read.shard).await?;
-        let core = self.peers.core();
-        serve_read(&shard, core, core.node(), &read).await
-    }
-
-    pub(crate) async fn fetch_group_local(
-        &self,
-        fetch: GroupFetch,
-    ) -> Result<Assignment, FeedRefusal> {
-        let shard = self.wait_for_shard(fetch.shard).await?;
-        let origin = shard.replica.group().origin();
-        let request = GroupFetchRequest { origin, fetch };
-        match fetch::serve(&self.peers, &shard, request, false).await? {
-            LogResponse::Assigned(assignment) => Ok(assignment),
-            LogResponse::Refused(refusal) => Err(refusal),
-            LogResponse::Proposed { .. } | LogResponse::Messages(_) => Err(
-                FeedRefusal::unavailable("unexpected response from the shard leader"),
-            ),
+        let group = self.peers.core().replica().group();
+        let write = self.client.write(self, || group.origin(), shard, commands);
+        match group.stop.run_until_cancelled(write).await {
+            Some(Ok(outcome)) => outcome.map_err(ProposeError::Rejected),
+            Some(Err(FeedRefusal::TooLarge { bytes, limit })) => Err(ProposeError::TooLarge {
+                bytes: bytes as usize,
+                limit: limit as usize,
+            }),
+            // Otherwise a core is refused only once this incarnation has been replaced.
+            Some(Err(_)) | None => Err(ProposeError::Stopped),
         }
     }
 
-    pub(crate) async fn read_unfiltered_local(
+    pub(crate) async fn read(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
+        self.client.read(self, read).await
+    }
+
+    pub(crate) async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
+        let origin = self.peers.core().replica().group().origin();
+        self.client
+            .fetch_group(self, GroupFetchRequest { origin, fetch })
+            .await
+    }
+
+    pub(crate) async fn backlogs(&self, query: BacklogQuery) -> Result<ShardBacklogs, FeedRefusal> {
+        self.client.backlogs(self, query).await
+    }
+
+    /// Reads this core's replica, regardless of topic.
+    pub(crate) async fn read_unfiltered(
         &self,
         shard: u8,
         from: Offset,
     ) -> Result<MessageBatch, FeedRefusal> {
-        let shard = self.wait_for_shard(shard).await?;
-        // No routes are consulted, so there is no need to stop at messages from later revisions.
-        let max_revision = Revision::new(u64::MAX);
-        let mut select =
-            |entries: &EntryRange| entries.select(max_revision, MAX_READ_BYTES, |_| true);
         let deadline = Instant::now() + LONG_POLL_TIMEOUT;
-        tail(&shard, self.peers.core(), from, deadline, &mut select).await
+        tail(
+            &self.shard(shard)?,
+            self.peers.core(),
+            Reader::All,
+            from,
+            deadline,
+        )
+        .await
+    }
+}
+
+impl LogCores for LogServer {
+    fn replicas(&self, shard: u8) -> Vec<NodeId> {
+        self.peers
+            .core()
+            .read_local(|state| replicas_in(state.view(), shard))
+    }
+
+    fn local_node(&self) -> Option<NodeId> {
+        Some(self.peers.core().node())
+    }
+
+    fn call<'a>(
+        &'a self,
+        to: NodeId,
+        request: &'a LogRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<LogReply, FeedRefusal>> {
+        Box::pin(async move {
+            if to == self.peers.core().node() {
+                return Ok(self.reply(None, request).await);
+            }
+            let call =
+                self.peers
+                    .transport()
+                    .call(to, Service::Log, request.encode().into(), timeout);
+            let reply = call.await.map_err(FeedRefusal::unavailable)?;
+            LogReply::decode(&reply).map_err(FeedRefusal::unavailable)
+        })
     }
 }
 
@@ -206,28 +322,18 @@ async fn serve_read(
     if !read.sessions.is_empty() {
         return catch_up(shard, core, node, &read.sessions, deadline).await;
     }
-    let mut cache = MatchCache::new(CACHED_TOPICS);
     // Route lookups omit this node's own routes, so its own broker gets every message and does the
     // filtering itself.
-    let is_local = node == core.node();
-    let mut select = |entries: &EntryRange| {
-        core.read_local(|state| {
-            let view = state.view();
-            entries.select(state.revision(), MAX_READ_BYTES, |topic| {
-                let is_reader = |target: Target<'_>| target == Target::LogReader(node);
-                is_local
-                    || view
-                        .cached_targets(topic, &mut cache, is_reader)
-                        .contains(&true)
-            })
-        })
+    let reader = match node == core.node() {
+        true => Reader::Local,
+        false => Reader::Node(node, read.min_revision),
     };
     let deadline = if read.no_wait {
         Instant::now()
     } else {
         deadline
     };
-    tail(shard, core, read.from, deadline, &mut select).await
+    tail(shard, core, reader, read.from, deadline).await
 }
 
 /// Serves a catch-up read by scanning the shard once for all of `sessions`. If the scan cannot
@@ -297,50 +403,109 @@ async fn catch_up(
     Ok(batch)
 }
 
-/// Selects the messages that a reader needs from a range of entries.
-type Selector<'a> = &'a mut (dyn FnMut(&EntryRange) -> Result<MessageBatch, StoreError> + Send);
+/// Which messages a tail read returns.
+#[derive(Clone, Copy)]
+enum Reader {
+    All,
+    /// All whose publishers' revisions this core has applied.
+    Local,
+    /// Those for the sessions of a node, by its routes as of a revision or later.
+    Node(NodeId, Revision),
+}
 
-/// Reads from offset `from` until `select` yields messages or the deadline passes. A change to the
-/// cluster state also triggers a retry, because `select` may be waiting for a later revision.
+impl Reader {
+    /// Reads a bounded part of the shard. The batch ends at `from` if there is nothing to read yet.
+    async fn read(
+        self,
+        shard: &Shard,
+        core: &Core,
+        from: Offset,
+    ) -> Result<MessageBatch, StoreError> {
+        let revision = match self {
+            Self::All => Revision::new(u64::MAX),
+            Self::Local => core.read_local(|state| state.revision()),
+            Self::Node(node, min_revision) => {
+                return read_routed(shard, core, node, min_revision, from).await;
+            }
+        };
+        match shard.read(from, MAX_READ_BYTES)? {
+            Some(entries) => entries.select(revision, MAX_READ_BYTES, |_| true),
+            None => Ok(MessageBatch::empty(from)),
+        }
+    }
+}
+
+async fn read_routed(
+    shard: &Shard,
+    core: &Core,
+    node: NodeId,
+    min_revision: Revision,
+    mut from: Offset,
+) -> Result<MessageBatch, StoreError> {
+    let (mut selected, end) = (MessageBatchWriter::default(), shard.end_offset());
+    let deadline = Instant::now() + SCAN_TIME_LIMIT;
+    while from < end && Instant::now() < deadline {
+        let read = || shard.read(from, ROUTED_READ_BYTES);
+        let Some(routed) = shard.routed.get(core, from, min_revision, read).await? else {
+            break;
+        };
+        for message in routed
+            .read_by(node)
+            .filter(|message| message.offset >= from)
+        {
+            if selected.len() >= MAX_READ_BYTES {
+                return Ok(selected.finish(message.offset));
+            }
+            selected.add(&message);
+        }
+        from = routed.end();
+    }
+    Ok(selected.finish(from))
+}
+
+/// Reads from offset `from` until there are messages for `reader` or the deadline passes.
 async fn tail(
     shard: &Shard,
     core: &Core,
+    reader: Reader,
     mut from: Offset,
     deadline: Instant,
-    select: Selector<'_>,
 ) -> Result<MessageBatch, FeedRefusal> {
     let (mut shard_applied, mut state_applied) =
         (shard.replica.watch_applied(), core.watch_applied());
     loop {
         shard_applied.borrow_and_update();
         state_applied.borrow_and_update();
-        let entries = shard
-            .read(from, MAX_READ_BYTES)
+        let batch = reader
+            .read(shard, core, from)
+            .await
             .map_err(FeedRefusal::unavailable)?;
-        let selected = entries.map(|entries| select(&entries)).transpose();
-        if let Some(batch) = selected.map_err(FeedRefusal::unavailable)? {
-            if !batch.is_empty() || Instant::now() >= deadline {
-                return Ok(batch);
-            }
-            if batch.next > from {
-                from = batch.next;
-                // A long run of unwanted messages must not starve other tasks.
-                tokio::task::yield_now().await;
-                continue;
-            }
+        let next = batch.next.max(from);
+        if !batch.is_empty() {
+            return Ok(batch);
+        }
+        if Instant::now() >= deadline {
+            return Ok(MessageBatch::empty(next));
+        }
+        let has_advanced = next > std::mem::replace(&mut from, next);
+        let has_more = from < shard.end_offset();
+        if has_advanced && has_more {
+            // A long run of unwanted messages must not starve other tasks.
+            tokio::task::yield_now().await;
+            continue;
         }
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(deadline) => return Ok(MessageBatch::empty(from)),
             Ok(()) = shard_applied.changed() => {}
-            Ok(()) = state_applied.changed() => {}
-            else => return Ok(MessageBatch::empty(from)),
+            // The next message may have been routed at a revision that this core lacks.
+            Ok(()) = state_applied.changed(), if has_more => {}
         }
     }
 }
 
-/// Whether nodes may propose the command to a shard. Other commands are reserved for its leader.
-const fn may_node_propose(command: &Command) -> bool {
+/// The other commands are reserved for the shard's leader.
+const fn may_replicant_propose(command: &Command) -> bool {
     matches!(command, Command::Append { .. } | Command::ReleaseIds { .. })
 }
 

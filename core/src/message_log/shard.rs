@@ -5,7 +5,6 @@
 //! routed the message. A scan is given topic filters and the `revision` at which they were read. It
 //! stops at the first message routed later, which may match a subscription that the filters lack.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, RwLock};
 
@@ -13,11 +12,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 #[cfg(test)]
 use quorate_model::ids::Digest;
-use quorate_model::ids::{NodeId, Offset, Revision, SessionId, Timestamp};
+use quorate_model::ids::{NodeId, Offset, Revision};
 use quorate_model::message_log::{
-    FetchedMessage, MessageBatch, MessageBatchWriter, ShardChunkValidator, read_messages,
+    FetchedMessage, MessageBatch, MessageBatchWriter, Run, ShardChunkValidator, ShardState,
+    read_messages,
 };
 use quorate_model::protocol::wire;
+use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use quorate_raft_store::{Engine, LogReader, StoreError};
 use quorate_transport::Link;
@@ -28,6 +29,7 @@ use crate::config::CoreConfig;
 use crate::message_log::filter_set::FilterSet;
 use crate::message_log::machine::{self, ShardMachine};
 use crate::message_log::retention::purge;
+use crate::message_log::routed::RoutedCache;
 use crate::message_log::{ShardLink, SharedDispatcher};
 use crate::raft::io_mode::IoMode;
 use crate::raft::propose::batch_cache::BatchCache;
@@ -46,40 +48,37 @@ pub(crate) struct Shard {
     pub(crate) replica: Arc<Replica>,
     /// Assigns messages to shared subscriptions while this core leads the shard.
     pub(crate) dispatcher: Arc<SharedDispatcher>,
+    pub(super) routed: Arc<RoutedCache>,
+    /// The sessions that had the largest backlogs when this core last surveyed the shard.
+    pub(super) largest_backlogs: Arc<Mutex<Vec<ClientId>>>,
     machine: Arc<RwLock<ShardMachine>>,
     /// Reads the shard's Raft log, which holds the messages themselves. `None` after shutdown.
     log: Arc<Mutex<Option<LogReader>>>,
 }
 
-/// The inputs for deciding how far to trim a shard.
-#[derive(Debug)]
-pub(crate) struct ShardStats {
-    pub(crate) trim_offset: Offset,
-    /// The offset that the next message will get.
-    pub(crate) end: Offset,
-    /// Trimming to this offset satisfies the size limit.
-    pub(crate) size_cutoff: Offset,
-    /// Messages before this offset exceed the age limit.
-    pub(crate) age_cutoff: Offset,
-    /// Nodes whose requests the shard remembers, so that it does not apply a retry twice.
-    pub(crate) nodes: Vec<NodeId>,
-    /// Sessions for which the shard holds QoS 2 deduplication state.
-    pub(crate) publishers: BTreeSet<SessionId>,
+/// Where a message came from, and what it costs to keep.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Provenance {
+    /// The node that appended the message. `NodeId::LOG` once it has been compacted.
+    pub(crate) node: NodeId,
+    /// The message's share of its entry, which may be compressed.
+    pub(crate) stored_bytes: u64,
 }
 
-/// The metadata of a message that a session has yet to consume. Ordered by time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct BacklogMessage {
-    /// When the message was appended.
-    pub(crate) time: Timestamp,
-    pub(crate) offset: Offset,
-    pub(crate) bytes: u64,
+/// What [`Shard::walk`] does after visiting a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Flow {
+    Continue,
+    /// Lets other tasks run, and visits the message again.
+    Retry,
+    /// Ends the walk before the message.
+    Stop,
 }
 
 /// Consecutive entries read from the shard's Raft log.
 #[derive(Debug)]
 pub(crate) struct EntryRange {
-    /// Offset of the first message in `entries`.
+    /// Offset of the first message in `entries`. Without entries, the end of a gap.
     first_offset: Offset,
     /// Messages before this offset are skipped.
     from: Offset,
@@ -87,6 +86,8 @@ pub(crate) struct EntryRange {
     discarded: Vec<Offset>,
     /// The Raft index and encoded payload of each entry.
     entries: Vec<(u64, Bytes)>,
+    /// Set if `entries` is the one entry that holds this run.
+    run: Option<Run>,
 }
 
 impl Shard {
@@ -101,7 +102,10 @@ impl Shard {
     ) -> Result<Self, StartError> {
         config.store.cache_bytes = CACHE_BYTES;
         let batch_cache = Arc::new(BatchCache::new(config.limits.entries_in_flight));
-        let machine = ShardMachine::new(Arc::clone(&batch_cache));
+        let machine = ShardMachine::new(
+            Arc::clone(&batch_cache),
+            config.compaction.shard_purge_bytes,
+        );
         let applied = machine.watch_applied();
         let machine = Arc::new(RwLock::new(machine));
         let clock_machine = Arc::clone(&machine);
@@ -121,6 +125,8 @@ impl Shard {
         Ok(Self {
             number,
             dispatcher: Arc::default(),
+            routed: Arc::default(),
+            largest_backlogs: Arc::default(),
             machine,
             log: Arc::new(Mutex::new(Some(builder.log.clone()))),
             replica: builder.run(),
@@ -160,19 +166,19 @@ impl Shard {
         machine::read(&self.machine).retained_bytes()
     }
 
-    /// `max_bytes` is the shard's size limit, and messages appended before `oldest_allowed` exceed
-    /// its age limit.
-    pub(crate) fn stats(&self, max_bytes: u64, oldest_allowed: Timestamp) -> ShardStats {
-        let machine = machine::read(&self.machine);
-        let state = machine.state();
-        ShardStats {
-            trim_offset: state.trim_offset(),
-            end: state.next_offset(),
-            size_cutoff: machine.size_cutoff(max_bytes),
-            age_cutoff: machine.age_cutoff(oldest_allowed),
-            nodes: state.nodes().collect(),
-            publishers: state.publishers().collect(),
-        }
+    /// The size of all entries that this replica has applied. Only differences are meaningful.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        machine::read(&self.machine).total_bytes()
+    }
+
+    /// A point-in-time copy of the shard's state.
+    pub(crate) fn state(&self) -> ShardState {
+        machine::read(&self.machine).state().clone()
+    }
+
+    /// The oldest entry that keeps the Raft log from being purged, and its first needed offset.
+    pub(crate) fn oldest_entry(&self) -> Option<(Revision, Offset)> {
+        machine::read(&self.machine).oldest_entry()
     }
 
     /// Reads up to `max_bytes` of Raft entries, but at least one, starting with the entry that
@@ -191,47 +197,50 @@ impl Shard {
         range: Range<Offset>,
         max_bytes: usize,
     ) -> Result<Option<EntryRange>, StoreError> {
-        let (from, first_entry, end, discarded) = {
+        // Unlike elsewhere in this file, the revisions here are indexes in the shard's Raft log.
+        let (mut found, indexes) = {
             let machine = machine::read(&self.machine);
             let (state, offsets) = (machine.state(), machine.offsets());
-            // Skip trimmed messages even if their entries still exist: the offset index no longer
-            // records which of them were duplicates or rejected.
             let from = range.start.max(state.trim_offset());
-            let first_entry = offsets.find(from).filter(|_| from < state.next_offset());
-            let Some(first_entry) = first_entry else {
+            if from >= state.next_offset() || !machine.is_readable(from) {
                 return Ok(None);
+            }
+            let mut found = EntryRange {
+                first_offset: from,
+                from,
+                discarded: Vec::new(),
+                entries: Vec::new(),
+                run: None,
             };
-            // `end` is the Raft index at which to stop. Unlike elsewhere in this file, the
-            // revisions here are indices into the shard's own Raft log, not the cluster state's.
-            let end = offsets.first_entry_from(range.end);
-            let end = end.unwrap_or_else(|| state.revision().next());
-            let discarded = offsets.discarded_from(first_entry.first_offset);
-            (from, first_entry, end, discarded)
+            if from < state.compacted_to() {
+                let run = state.runs_after(from).next();
+                let Some(run) = run.filter(|run| run.start <= from) else {
+                    let gap_end = run.map_or(state.compacted_to(), |run| run.start);
+                    found.first_offset = gap_end.min(range.end);
+                    return Ok(Some(found));
+                };
+                found.run = Some(run);
+                (found, run.source.entry..run.source.entry.next())
+            } else {
+                let Some(first) = offsets.find(from) else {
+                    return Ok(None);
+                };
+                found.first_offset = first.first_offset;
+                found.discarded = offsets.discarded_from(first.first_offset);
+                let end = offsets.first_entry_from(range.end);
+                (
+                    found,
+                    first.revision..end.unwrap_or_else(|| state.revision().next()),
+                )
+            }
         };
         let log = self.log.lock().clone().ok_or(StoreError::Stopped)?;
-        let entries = log.payloads(first_entry.revision.get(), end.get(), max_bytes)?;
-        let first_offset = first_entry.first_offset;
-        Ok((!entries.is_empty()).then_some(EntryRange {
-            first_offset,
-            from,
-            discarded,
-            entries,
-        }))
+        found.entries = log.payloads(indexes.start.get(), indexes.end.get(), max_bytes)?;
+        Ok((!found.entries.is_empty()).then_some(found))
     }
 
-    /// Scans from `from` until it finds messages that match `filters`. If it finds none by
-    /// `deadline`, the empty batch tells where to resume.
-    pub(crate) async fn search(
-        &self,
-        from: Offset,
-        revision: Revision,
-        filters: &mut FilterSet,
-        deadline: Instant,
-    ) -> Result<MessageBatch, StoreError> {
-        self.collect(from, revision, filters, 1, deadline).await
-    }
-
-    /// Like [`Self::search`], but continues until it has found `min_bytes` of messages.
+    /// Scans from `from` until it has found `min_bytes` of messages that match `filters`, or until
+    /// `deadline`.
     pub(crate) async fn collect(
         &self,
         from: Offset,
@@ -264,43 +273,41 @@ impl Shard {
         }
     }
 
-    /// Lists up to `max_messages` matching messages without copying their content, and returns the
-    /// offset at which to resume.
-    pub(crate) async fn scan_backlog(
+    /// Passes the messages of `range` to `visitor`, yielding to other tasks between reads. With
+    /// `filters`, skips the parts of the shard that cannot match them. Returns the first offset
+    /// that it has not passed, which is in `range` if a message was unreadable or too new.
+    pub(crate) async fn walk(
         &self,
-        from: Offset,
+        range: Range<Offset>,
         revision: Revision,
-        filters: &mut FilterSet,
-        (max_messages, deadline): (usize, Instant),
-    ) -> Result<(Vec<BacklogMessage>, Offset), StoreError> {
-        let (mut backlog, mut next) = (Vec::new(), from);
-        loop {
-            let range = self.next_candidates(next, revision, filters);
-            next = range.start;
-            let Some(entries) = self.read_within(range, SCAN_READ_BYTES)? else {
-                return Ok((backlog, next));
+        filters: Option<&FilterSet>,
+        mut visitor: impl FnMut(Provenance, FetchedMessage<'_>) -> Flow,
+    ) -> Result<Offset, StoreError> {
+        let mut next = range.start;
+        while next < range.end {
+            let candidates = filters.map(|filters| self.next_candidates(next, revision, filters));
+            let candidates = candidates.unwrap_or(next..range.end);
+            next = candidates.start;
+            let within = next..candidates.end.min(range.end);
+            let Some(entries) = self.read_within(within, SCAN_READ_BYTES)? else {
+                break;
             };
-            let end = entries.visit(revision, |message| {
-                if backlog.len() >= max_messages {
-                    return false;
-                }
-                if filters.matches(&message) {
-                    backlog.push(BacklogMessage {
-                        time: message.time,
-                        offset: message.offset,
-                        bytes: (message.topic.len() + message.body.len()) as u64,
-                    });
-                }
-                true
+            let mut flow = Flow::Continue;
+            let end = entries.visit_with_provenance(revision, |provenance, message| {
+                flow = match message.offset < range.end {
+                    true => visitor(provenance, message),
+                    false => Flow::Stop,
+                };
+                flow == Flow::Continue
             })?;
-            let is_finished =
-                end <= next || backlog.len() >= max_messages || Instant::now() >= deadline;
+            let is_stuck = end <= next && flow == Flow::Continue;
             next = next.max(end);
-            if is_finished {
-                return Ok((backlog, next));
+            if is_stuck || flow == Flow::Stop {
+                break;
             }
             tokio::task::yield_now().await;
         }
+        Ok(next.min(range.end))
     }
 
     /// Reads a bounded part of `range` and passes each message to `visitor`, with the node that
@@ -310,7 +317,7 @@ impl Shard {
         &self,
         range: Range<Offset>,
         revision: Revision,
-        visitor: impl FnMut(NodeId, FetchedMessage<'_>) -> bool,
+        mut visitor: impl FnMut(NodeId, FetchedMessage<'_>) -> bool,
     ) -> Result<(Offset, usize), StoreError> {
         let from = range.start.max(self.trim_offset());
         let entries = match from < range.end {
@@ -321,15 +328,15 @@ impl Shard {
             return Ok((from, 0));
         };
         let bytes = entries.entries.iter().map(|(_, entry)| entry.len()).sum();
-        let end = entries.visit_with_origin(revision, visitor)?;
+        let end = entries.visit_with_provenance(revision, |provenance, message| {
+            visitor(provenance.node, message)
+        })?;
         Ok((end.max(from), bytes))
     }
 
-    /// An offset before which all messages were routed before `revision`.
+    /// Returns a lower bound for the offsets of the messages routed at `revision` or later.
     pub(crate) fn first_routed_since(&self, revision: Revision) -> Offset {
-        let machine = machine::read(&self.machine);
-        let first = machine.topics().first_routed_since(revision);
-        first.unwrap_or_else(|| machine.state().next_offset())
+        machine::read(&self.machine).first_routed_since(revision)
     }
 
     /// The next offsets that may match `filters`, according to the topic index. If none may, the
@@ -340,9 +347,7 @@ impl Shard {
         revision: Revision,
         filters: &FilterSet,
     ) -> Range<Offset> {
-        let machine = machine::read(&self.machine);
-        let range = machine.topics().find(from, revision, &filters.terms);
-        range.unwrap_or_else(|| machine.state().next_offset().max(from)..Offset::MAX)
+        machine::read(&self.machine).next_candidates(from, revision, &filters.terms)
     }
 }
 
@@ -370,29 +375,58 @@ impl EntryRange {
 
     /// Passes each deliverable message to `visitor`, until it returns `false` or a message was
     /// routed after `revision`. Returns the offset of the first message not consumed.
-    fn visit(
+    pub(super) fn visit(
         &self,
         revision: Revision,
         mut visitor: impl FnMut(FetchedMessage<'_>) -> bool,
     ) -> Result<Offset, StoreError> {
-        self.visit_with_origin(revision, |_, message| visitor(message))
+        self.visit_with_provenance(revision, |_, message| visitor(message))
     }
 
-    /// Like `visit`, but also passes the node that appended the message.
-    fn visit_with_origin(
+    fn visit_with_provenance(
         &self,
         revision: Revision,
-        mut visitor: impl FnMut(NodeId, FetchedMessage<'_>) -> bool,
+        mut visitor: impl FnMut(Provenance, FetchedMessage<'_>) -> bool,
     ) -> Result<Offset, StoreError> {
         let mut offset = self.first_offset;
         for (index, payload) in &self.entries {
             let batch = wire::decode_batch(payload)
                 .map_err(|error| StoreError::corrupt(format!("log entry {index}"), error))?;
-            let commands = batch.requests.iter().flat_map(|request| {
-                let commands = request.commands.iter();
-                commands.map(move |command| (request.origin.node, command))
-            });
-            for (node, command) in commands {
+            let commands = || {
+                batch.requests.iter().flat_map(|request| {
+                    let commands = request.commands.iter();
+                    commands.map(move |command| (request.origin.node, command))
+                })
+            };
+            let entry_bytes = commands()
+                .map(|(_, command)| message_bytes(command))
+                .sum::<usize>();
+            let mut accept = |node, message: FetchedMessage<'_>| {
+                let bytes = message.encoded_len() as u64;
+                let stored_bytes =
+                    (bytes * payload.len() as u64).div_ceil(entry_bytes.max(1) as u64);
+                message.offset < self.from
+                    || self.discarded.binary_search(&message.offset).is_ok()
+                    || message.view_revision <= revision
+                        && visitor(Provenance { node, stored_bytes }, message)
+            };
+            if let Some(run) = self.run {
+                let command = commands().nth(run.source.command as usize);
+                let Some((_, Command::Compact(compaction))) = command else {
+                    let entry = format!("log entry {index}");
+                    return Err(StoreError::corrupt(
+                        entry,
+                        "it lacks the compacted messages",
+                    ));
+                };
+                let mut kept = compaction
+                    .kept
+                    .messages()
+                    .take_while(|m| m.offset < run.end);
+                let refused = kept.find(|message| !accept(NodeId::LOG, *message));
+                return Ok(refused.map_or(run.end, |message| message.offset));
+            }
+            for (node, command) in commands() {
                 let Command::Append {
                     view_revision,
                     messages,
@@ -410,9 +444,7 @@ impl EntryRange {
                         topic: message.topic,
                         body: message.body,
                     };
-                    let is_deliverable =
-                        offset >= self.from && self.discarded.binary_search(&offset).is_err();
-                    if is_deliverable && (*view_revision > revision || !visitor(node, fetched)) {
+                    if !accept(node, fetched) {
                         return Ok(offset);
                     }
                     offset = offset.next();
@@ -420,5 +452,14 @@ impl EntryRange {
             }
         }
         Ok(offset)
+    }
+}
+
+/// The uncompressed size of the messages in a command.
+fn message_bytes(command: &Command) -> usize {
+    match command {
+        Command::Append { messages, .. } => messages.len(),
+        Command::Compact(compaction) => compaction.kept.encoded_len(),
+        _ => 0,
     }
 }

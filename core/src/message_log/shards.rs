@@ -1,5 +1,6 @@
 //! The message log's shards on this core, and the reports of their leaders.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -7,14 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use parking_lot::RwLock;
 use quorate_model::ids::NodeId;
-use quorate_model::message_log::LogLayout;
+use quorate_model::message_log::{LogLayout, ReplicaState, ShardPlacement};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, ShardLeaderReport};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Command;
 use quorate_raft_store::types::EntryPayload;
 use quorate_transport::Service;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::WallClock;
@@ -23,6 +25,7 @@ use crate::local::platform::{Platform, run_blocking};
 use crate::message_log::{Shard, split_shard_number};
 use crate::peers::client::{Peers, REPORT_TIMEOUT};
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
+use crate::state::core::Core;
 
 /// How long an append is held before it is refused for lack of space. The leader retries at once,
 /// and each attempt reads and sends megabytes.
@@ -30,14 +33,16 @@ const REFUSAL_DELAY: Duration = Duration::from_secs(2);
 /// How long a leader may take to confirm its quorum for a report. Must be below `REPORT_TIMEOUT`.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The shards on this core, indexed by shard number. Empty until all are open.
+/// The shards that are open on this core.
 #[derive(Default)]
 pub(crate) struct Shards {
-    open: watch::Sender<Vec<Shard>>,
+    open: RwLock<BTreeMap<u8, Shard>>,
     /// Cancelled on shutdown, after which no shards are opened.
     closed: CancellationToken,
-    /// Held while shards are being opened, so that shutdown waits for that to finish.
+    /// Held while a shard is being opened or closed, so that shutdown waits for that to finish.
     open_lock: Mutex<()>,
+    /// Held while the leader of a shard enforces the backlog quotas.
+    pub(super) quota_lock: Mutex<()>,
     /// Messages that this core has dropped from session backlogs because of a limit or expiry.
     dropped: AtomicU64,
     /// Set while the disk has no room for messages.
@@ -46,36 +51,32 @@ pub(crate) struct Shards {
 
 impl Shards {
     pub(crate) fn all(&self) -> Vec<Shard> {
-        self.open.borrow().clone()
+        self.open.read().values().cloned().collect()
     }
 
     pub(crate) fn get(&self, number: u8) -> Option<Shard> {
-        self.open.borrow().get(usize::from(number)).cloned()
+        self.open.read().get(&number).cloned()
     }
 
-    /// Waits until the shards are open. Returns `None` if there is no such shard, or after
-    /// shutdown.
-    pub(crate) async fn wait_for(&self, number: u8) -> Option<Shard> {
-        let mut open = self.open.subscribe();
-        tokio::select! {
-            biased;
-            () = self.closed.cancelled() => return None,
-            _ = open.wait_for(|open| !open.is_empty()) => {}
-        }
-        self.get(number)
-    }
-
-    pub(crate) fn are_open(&self) -> bool {
-        !self.open.borrow().is_empty()
-    }
-
-    pub(crate) fn is_voter_in_all(&self) -> bool {
-        let open = self.open.borrow();
-        let is_voter = |shard: &Shard| {
-            let metrics = shard.replica.metrics();
-            metrics.voters.contains(&metrics.node)
+    /// Whether every shard that `core` is to store is open, and the cluster has recorded that its
+    /// store exists.
+    pub(crate) fn are_open(&self, core: &Core) -> bool {
+        let is_new = |shard: &ShardPlacement| {
+            let state = shard.state(core.node());
+            !state.is_some_and(ReplicaState::has_data)
         };
-        !open.is_empty() && open.iter().all(is_voter)
+        let is_open = |number: &u8| self.get(*number).is_some();
+        assigned(core, is_new).is_empty() && assigned(core, |_| true).iter().all(is_open)
+    }
+
+    /// Whether `core` votes in every shard that is short of a replica without it. A shard that is
+    /// moving to it from another core is not.
+    pub(crate) fn is_voter_where_needed(&self, core: &Core) -> bool {
+        let needed = assigned(core, |shard| !shard.has(ReplicaState::Leaving));
+        let is_voter = |shard: Shard| shard.replica.group().is_voter();
+        needed
+            .iter()
+            .all(|number| self.get(*number).is_some_and(is_voter))
     }
 
     /// Reports the membership of each shard that this core leads. A quorum must confirm that now:
@@ -141,12 +142,15 @@ impl Shards {
     /// a shard has no report if no leader was found, and several if more than one core believes
     /// that it leads.
     async fn collect_leader_reports(&self, peers: &Peers) -> Vec<Vec<ShardLeaderReport>> {
-        let (layout, others) = peers.core().read_local(|state| {
+        let (shards, others) = peers.core().read_local(|state| {
             let members = state.view().members();
             let cores = members.filter(|member| member.roles.is_core());
             let others = cores.filter(|core| core.is_up() && core.id != peers.core().node());
             let others: Vec<NodeId> = others.map(|core| core.id).collect();
-            (LogLayout::from_view(state.view()), others)
+            (
+                state.view().log_layout().map_or(0, LogLayout::shard_count),
+                others,
+            )
         });
         let calls = others.iter().map(|other| async {
             let request = ControlRequest::LedShards;
@@ -157,8 +161,8 @@ impl Shards {
         });
         let (local_reports, responses) = tokio::join!(self.leader_reports(), join_all(calls));
         let remote_reports = responses.into_iter().flatten().flatten();
-        let shards = layout.map_or(0, |layout| usize::from(layout.shards));
-        let mut reports = vec![Vec::new(); shards];
+
+        let mut reports = vec![Vec::new(); usize::from(shards)];
         for report in local_reports.into_iter().chain(remote_reports) {
             if let Some(reports) = reports.get_mut(usize::from(report.shard)) {
                 reports.push(report);
@@ -175,56 +179,86 @@ impl Shards {
         self.dropped.fetch_add(messages, Relaxed);
     }
 
-    /// Opens each shard's store and starts its Raft replica. If one fails to start, the others are
-    /// shut down again. Must not be cancelled, which would leave files open.
+    /// Opens a shard's store and starts its Raft replica. Returns `None` if there is no store and
+    /// `may_create` is false, or after shutdown. Must not be cancelled, which would leave files open.
     pub(crate) async fn open(
         self: Arc<Self>,
-        count: u8,
+        number: u8,
+        may_create: bool,
         peers: Peers,
         platform: Arc<dyn Platform>,
         clock: Arc<dyn WallClock>,
+    ) -> Result<Option<Shard>, NodeError> {
+        let _guard = self.open_lock.lock().await;
+        if self.closed.is_cancelled() {
+            return Ok(None);
+        }
+        let node = peers.core().node();
+        let open_store = move |platform: &dyn Platform| {
+            platform
+                .open_shard(node, number, may_create)
+                .map_err(NodeError::from)
+        };
+        let Some(engine) = run_blocking(&platform, open_store).await? else {
+            return Ok(None);
+        };
+        let (config, link) = (
+            peers.core().config().clone(),
+            peers.transport().link(Service::Shard),
+        );
+        let shard = Shard::start(number, config, engine, platform.io_mode(), link, clock).await?;
+        self.open.write().insert(number, shard.clone());
+        Ok(Some(shard))
+    }
+
+    /// Stops a shard's replica, if it is open, and deletes its store. Must not be cancelled.
+    pub(crate) async fn delete(
+        self: Arc<Self>,
+        number: u8,
+        node: NodeId,
+        platform: Arc<dyn Platform>,
     ) -> Result<(), NodeError> {
         let _guard = self.open_lock.lock().await;
+        let shard = self.open.write().remove(&number);
+        if let Some(shard) = shard {
+            shard.shutdown().await;
+        }
         if self.closed.is_cancelled() {
             return Ok(());
         }
-        let node = peers.core().node();
-        let open_stores = move |platform: &dyn Platform| {
-            platform.open_shards(node, count).map_err(NodeError::from)
+        let delete_store = move |platform: &dyn Platform| {
+            platform.delete_shard(node, number).map_err(NodeError::from)
         };
-        let engines = run_blocking(&platform, open_stores).await?;
-        let mut shards = Vec::new();
-        for (number, engine) in (0..count).zip(engines) {
-            let started = Shard::start(
-                number,
-                peers.core().config().clone(),
-                engine,
-                platform.io_mode(),
-                peers.transport().link(Service::Shard),
-                Arc::clone(&clock),
-            );
-            match started.await {
-                Ok(shard) => shards.push(shard),
-                Err(error) => {
-                    for shard in shards {
-                        shard.shutdown().await;
-                    }
-                    return Err(error.into());
-                }
-            }
-        }
-        self.open.send_replace(shards);
-        Ok(())
+        run_blocking(&platform, delete_store).await
     }
 
     /// Returns once all shards have closed their files.
     pub(crate) async fn shutdown(&self) {
         self.closed.cancel();
         let _guard = self.open_lock.lock().await;
-        for shard in self.open.send_replace(Vec::new()) {
+        let open = std::mem::take(&mut *self.open.write());
+        for shard in open.into_values() {
             shard.shutdown().await;
         }
     }
+}
+
+/// The shards that `core` is to store and that satisfy `predicate`.
+fn assigned(core: &Core, predicate: impl Fn(&ShardPlacement) -> bool) -> Vec<u8> {
+    core.read_local(|state| {
+        let shards = state
+            .view()
+            .log_layout()
+            .into_iter()
+            .flat_map(LogLayout::shards);
+        let assigned = shards.filter(|(_, shard)| {
+            shard
+                .state(core.node())
+                .is_some_and(ReplicaState::is_assigned)
+                && predicate(shard)
+        });
+        assigned.map(|(number, _)| number).collect()
+    })
 }
 
 /// Whether the encoded Raft RPC would add messages to the shard's log.

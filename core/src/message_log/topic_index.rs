@@ -11,10 +11,10 @@ use quorate_model::ids::{Offset, Revision};
 use quorate_model::topic::filter::TopicFilter;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-const BLOOM_BITS: u64 = 1 << 15;
+const BLOOM_BITS: u64 = 1 << 16;
 /// With more distinct terms, the Bloom filter would saturate.
 const MAX_BLOCK_TERMS: u32 = 4_096;
-const MAX_BLOCK_MESSAGES: u32 = 2_048;
+pub(super) const MAX_BLOCK_MESSAGES: u32 = 2_048;
 /// Limits the size of the range that one lookup returns, and so the work of that lookup.
 const MAX_BLOCKS_PER_RANGE: usize = 2;
 /// Limits the comparisons of a filter with a block by which one lookup skips blocks.
@@ -31,7 +31,7 @@ pub(super) struct TopicIndex {
 }
 
 #[derive(Debug)]
-struct Block {
+pub(super) struct Block {
     first_offset: Offset,
     bits: Box<[u64]>,
     /// The highest `view_revision` of the block's messages. A session's topic filters that were
@@ -56,12 +56,7 @@ impl TopicIndex {
             self.blocks.push_back(Block::new(offset));
         }
         if let Some(block) = self.blocks.back_mut() {
-            block.messages += 1;
-            block.max_view_revision = block.max_view_revision.max(view_revision);
-            block.add(hash_term(FULL_TOPIC_SEED, topic));
-            for (level, text) in (0..).zip(topic.split('/').take(MAX_INDEXED_LEVELS)) {
-                block.add(hash_term(level, text));
-            }
+            block.add_message(view_revision, topic);
         }
     }
 
@@ -78,7 +73,7 @@ impl TopicIndex {
     /// every message was.
     pub(super) fn first_routed_since(&self, revision: Revision) -> Option<Offset> {
         let mut blocks = self.blocks.iter();
-        let block = blocks.find(|block| block.max_view_revision >= revision);
+        let block = blocks.find(|block| block.has_routed_since(revision));
         block.map(|block| block.first_offset)
     }
 
@@ -95,12 +90,9 @@ impl TopicIndex {
             .blocks
             .partition_point(|block| block.first_offset <= from);
         let mut blocks = self.blocks.range(index.saturating_sub(1)..);
-        let may_match = |block: &Block| {
-            block.max_view_revision > revision
-                || filters.iter().any(|terms| block.may_contain(terms))
-        };
+        let may_match = |block: &Block| block.may_match(revision, filters);
         // Once the probes are used up, the next block counts as a false positive.
-        let max_skipped = MAX_PROBES / filters.len().max(1);
+        let max_skipped = max_skipped_blocks(filters);
         let (_, first) = (blocks.by_ref().enumerate())
             .find(|(skipped, block)| *skipped >= max_skipped || may_match(block))?;
         let start = first.first_offset.max(from);
@@ -113,8 +105,13 @@ impl TopicIndex {
     }
 }
 
+/// How many blocks one lookup may skip.
+pub(super) fn max_skipped_blocks(filters: &[FilterTerms]) -> usize {
+    MAX_PROBES / filters.len().max(1)
+}
+
 impl Block {
-    fn new(first_offset: Offset) -> Self {
+    pub(super) fn new(first_offset: Offset) -> Self {
         Self {
             first_offset,
             bits: vec![0; (BLOOM_BITS / 64) as usize].into(),
@@ -122,6 +119,24 @@ impl Block {
             messages: 0,
             terms: 0,
         }
+    }
+
+    pub(super) fn add_message(&mut self, view_revision: Revision, topic: &str) {
+        self.messages += 1;
+        self.max_view_revision = self.max_view_revision.max(view_revision);
+        self.add(hash_term(FULL_TOPIC_SEED, topic));
+        for (level, text) in (0..).zip(topic.split('/').take(MAX_INDEXED_LEVELS)) {
+            self.add(hash_term(level, text));
+        }
+    }
+
+    pub(super) fn has_routed_since(&self, revision: Revision) -> bool {
+        self.max_view_revision >= revision
+    }
+
+    /// Whether a message may match one of `filters`, which were read at `revision`.
+    pub(super) fn may_match(&self, revision: Revision, filters: &[FilterTerms]) -> bool {
+        self.max_view_revision > revision || filters.iter().any(|terms| self.may_contain(terms))
     }
 
     fn add(&mut self, term: u64) {
@@ -155,12 +170,14 @@ fn hash_term(level: u64, text: &str) -> u64 {
     xxh3_64_with_seed(text.as_bytes(), level)
 }
 
-/// The three Bloom filter bits of a term, each as a word index and a mask.
+/// The four Bloom filter bits of a term, each as a word index and a mask.
 fn bit_positions(term: u64) -> impl Iterator<Item = (usize, u64)> {
-    [term, term >> 16, term >> 32].into_iter().map(|hash| {
-        let bit = hash % BLOOM_BITS;
-        ((bit / 64) as usize, 1 << (bit % 64))
-    })
+    [term, term >> 16, term >> 32, term >> 48]
+        .into_iter()
+        .map(|hash| {
+            let bit = hash % BLOOM_BITS;
+            ((bit / 64) as usize, 1 << (bit % 64))
+        })
 }
 
 #[cfg(test)]

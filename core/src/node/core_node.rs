@@ -2,7 +2,7 @@
 //! persisted identity, and passes each call to the component that serves it.
 
 use std::fmt;
-use std::ops::Range;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use quorate_model::cluster::event::Event;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp, TokenId};
-use quorate_model::message_log::{Assignment, GroupFetch, LogLayout, LogRead, MessageBatch};
+use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::Command;
@@ -43,7 +43,7 @@ use crate::membership::operation::{
 };
 use crate::message_log::Shard;
 use crate::message_log::server::no_shard;
-use crate::metrics::{CoreMetrics, RaftLatencies};
+use crate::metrics::{RaftLatencies, ShardMetrics};
 use crate::raft::propose::proposer::ProposeError;
 use crate::state::core::Core;
 use crate::state::members;
@@ -414,13 +414,8 @@ impl CoreNode {
     /// Whether this core has opened its message log shards, which can take a while after a restart.
     /// Until then it cannot vote in them.
     pub fn is_message_log_open(&self) -> bool {
-        self.active().is_some_and(|active| {
-            let layout = active
-                .core()
-                .read_local(|state| LogLayout::from_view(state.view()));
-            // Without a layout, there is no log to open.
-            layout.is_none() || active.shards.are_open()
-        })
+        self.active()
+            .is_some_and(|active| active.shards.are_open(active.core()))
     }
 
     /// Commits the commands to a shard, in order and exactly once. Retries without a time limit.
@@ -430,19 +425,19 @@ impl CoreNode {
         commands: Vec<Command>,
     ) -> Result<Replies, ProposeError> {
         let active = self.active().ok_or(ProposeError::Stopped)?;
-        active.log_server.write_local(shard, commands).await
+        active.log_server.write(shard, commands).await
     }
 
     /// Reads the messages of a shard for this node's clients.
     pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
         let active = self.active().ok_or_else(no_shard)?;
-        active.log_server.read_local(read).await
+        active.log_server.read(read).await
     }
 
     /// Fetches messages for this node's members of a shared subscription.
     pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
         let active = self.active().ok_or_else(no_shard)?;
-        active.log_server.fetch_group_local(fetch).await
+        active.log_server.fetch_group(fetch).await
     }
 
     /// Reads a shard from offset `from`, regardless of topic.
@@ -452,13 +447,7 @@ impl CoreNode {
         from: Offset,
     ) -> Result<MessageBatch, FeedRefusal> {
         let active = self.active().ok_or_else(no_shard)?;
-        active.log_server.read_unfiltered_local(shard, from).await
-    }
-
-    /// For each shard of the message log, the offsets stored on this core and their size in bytes.
-    pub fn message_log_usage(&self) -> Vec<(Range<Offset>, u64)> {
-        let usage = |shard: Shard| (shard.retained(), shard.retained_bytes());
-        self.open_shards().into_iter().map(usage).collect()
+        active.log_server.read_unfiltered(shard, from).await
     }
 
     /// Number of messages that this node has dropped from sessions that had more unconsumed
@@ -468,10 +457,15 @@ impl CoreNode {
             .map_or(0, |active| active.shards.dropped_messages())
     }
 
-    /// Raft metrics of this core's replica of each message log shard. Empty until the shards are
-    /// open.
-    pub fn shards(&self) -> Vec<CoreMetrics> {
-        let metrics = |shard: Shard| shard.replica.metrics();
+    /// This core's replicas of the message log's shards, in order. Empty until they are open.
+    pub fn shards(&self) -> Vec<ShardMetrics> {
+        let metrics = |shard: Shard| ShardMetrics {
+            shard: shard.number,
+            raft: shard.replica.metrics(),
+            offsets: shard.retained(),
+            messages: shard.state().message_count(),
+            bytes: shard.retained_bytes(),
+        };
         self.open_shards().into_iter().map(metrics).collect()
     }
 

@@ -25,7 +25,7 @@ pub(crate) struct PeerSync {
     directory: Arc<PeerDirectory>,
     /// Has no connections to close until it is set.
     transport: DeferredTransport,
-    /// Incremented on each membership change and snapshot restore, to wake subscribers.
+    /// Incremented when the members or their shards change, and when a snapshot is restored.
     change_counter: watch::Sender<u64>,
     snapshot_count: AtomicU64,
     next: Arc<dyn ApplyObserver>,
@@ -85,11 +85,9 @@ impl ApplyObserver for PeerSync {
             match change {
                 Change::MemberSet(member) => self.update_peer(member),
                 Change::MemberRemoved { node } => self.remove_peer(*node),
-                // The cluster was created: no peer to update, but subscribers are notified.
-                Change::Formed(_) => {}
-                _ => continue,
+                _ => {}
             }
-            should_notify = true;
+            should_notify |= change.affects_members();
         }
         if should_notify {
             self.notify_subscribers();

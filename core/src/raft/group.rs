@@ -97,6 +97,26 @@ impl Group {
         current_leader(&self.raft.server_metrics().borrow_watched()).map(NodeId::new)
     }
 
+    /// Whether this replica is a voter in the latest membership that it has.
+    pub(crate) fn is_voter(&self) -> bool {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics
+            .membership_config
+            .voter_ids()
+            .any(|voter| voter == self.node().get())
+    }
+
+    /// Whether this node leads, and every voter has stored the latest membership.
+    pub(crate) fn is_membership_replicated(&self) -> bool {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let (membership, matched) = (&metrics.membership_config, &metrics.replication);
+        membership.voter_ids().all(|voter| {
+            let matched = matched.as_ref().and_then(|matched| matched.get(&voter));
+            matched.is_some_and(|matched| matched >= membership.log_id())
+        })
+    }
+
     /// Timeout for one call to the leader, after which the caller retries.
     pub(crate) fn call_timeout(&self) -> Duration {
         self.config.heartbeat_interval * 10

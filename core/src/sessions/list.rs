@@ -1,38 +1,34 @@
-//! Lists persistent sessions for the admin API, counting each session's backlog as far as time
-//! allows.
+//! Lists persistent sessions for the admin API, counting their backlogs as far as time allows.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::join_all;
 use quorate_model::ids::Revision;
-use quorate_model::protocol::control::{
-    ControlRefusal, SessionBacklog, SessionReport, SessionReports,
-};
+use quorate_model::message_log::{BacklogQuery, BacklogSpan, LogLayout, ShardBacklogs};
+use quorate_model::protocol::control::{ControlRefusal, SessionBacklog, SessionReports};
 use quorate_model::session::client_id::ClientId;
-use quorate_model::state::SessionsSnapshot;
-use tokio::time::Instant;
 
-use crate::message_log::shards::Shards;
-use crate::message_log::{FilterSet, Shard};
+use crate::message_log::server::LogServer;
 use crate::peers::client::unavailable;
-use crate::state::core::Core;
 
 /// Maximum number of clients in one response: the admin API's largest page, plus one to tell
 /// whether another page follows.
 pub(crate) const MAX_CLIENTS_PER_RESPONSE: u32 = 1_001;
 const MAX_FILTERS: usize = 1_000;
 /// Time allowed for counting the backlogs of all listed sessions together.
-const COUNT_TIME_LIMIT: Duration = Duration::from_millis(200);
-/// Limit on the messages counted per session and shard.
-const MAX_COUNTED_MESSAGES: usize = 10_000;
-/// When ordering by backlog, this many sessions with the highest lag are examined. Lag counts all
-/// messages after a session's cursors, whether they match or not.
+const COUNT_TIME_LIMIT_MS: u64 = 200;
+/// The number of sessions, chosen by highest lag, whose backlogs are counted to sort by backlog.
+/// The shards' leaders add further candidates. Lag counts all messages after a session's cursors,
+/// including those that match none of its subscriptions.
 const BACKLOG_CANDIDATES: usize = 1_000;
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) enum SessionOrder {
     /// The sessions that contain `search`, in client ID order, starting at `from`.
     ByClientId { search: String, from: String },
-    /// Highest lag first, and sessions with an empty backlog last.
+    /// Largest backlog first.
     ByBacklog,
 }
 
@@ -42,29 +38,33 @@ pub(crate) fn start_of_page(from: String) -> ClientId {
 }
 
 pub(crate) async fn list(
-    core: &Core,
-    shards: &Shards,
+    log: &LogServer,
     order: SessionOrder,
     limit: u32,
 ) -> Result<SessionReports, ControlRefusal> {
-    let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
-    let shards = shards.all();
-    let untrimmed_offsets: Vec<_> = shards.iter().map(Shard::retained).collect();
+    let (core, limit) = (
+        log.peers.core(),
+        limit.min(MAX_CLIENTS_PER_RESPONSE) as usize,
+    );
     // Try to catch up, but list the sessions even without a quorum.
     let _ = core.read_with_timeout(READ_TIMEOUT, |_| ()).await;
     let snapshot = core.read_stale(|state| state.sessions_snapshot());
     let (sessions, revision) = (snapshot.value, snapshot.revision);
+    let shards = measure(log, revision, &[]).await;
     let is_by_backlog = matches!(order, SessionOrder::ByBacklog);
-    // Select the sessions on a blocking thread, as there may be a million of them.
+    // Select the sessions on a blocking thread, as there may be millions of them.
     let task = tokio::task::spawn_blocking(move || {
+        let stored: Vec<_> = shards.iter().map(|shard| shard.start..shard.end).collect();
         let (clients, total) = match order {
             SessionOrder::ByClientId { search, from } => {
                 sessions.search(&search, start_of_page(from), limit)
             }
             SessionOrder::ByBacklog => {
-                let lagging =
-                    sessions.most_lagging(&untrimmed_offsets, limit.max(BACKLOG_CANDIDATES));
-                (lagging, sessions.count())
+                let mut clients = sessions.most_lagging(&stored, limit.max(BACKLOG_CANDIDATES));
+                let mut known: BTreeSet<ClientId> = clients.iter().cloned().collect();
+                let largest = shards.into_iter().flat_map(|shard| shard.largest);
+                clients.extend(largest.filter(|client| known.insert(client.clone())));
+                (clients, sessions.count())
             }
         };
         // Topic filters are reported only when a single session is looked up by its ID.
@@ -74,30 +74,26 @@ pub(crate) async fn list(
             0
         };
         let reports = clients.iter();
-        let reports =
-            reports.filter_map(|client| sessions.report(client, &untrimmed_offsets, max_filters));
-        let reports = SessionReports {
+        let reports = reports.filter_map(|client| sessions.report(client, &stored, max_filters));
+        SessionReports {
             sessions: reports.collect(),
             total: total as u64,
-        };
-        (reports, sessions)
-    });
-    let (mut listing, sessions) = task.await.map_err(unavailable)?;
-    let deadline = Instant::now() + COUNT_TIME_LIMIT;
-    for session in &mut listing.sessions {
-        if Instant::now() >= deadline {
-            break;
         }
-        session.backlog =
-            count_backlog(&shards, &sessions, &session.client, (revision, deadline)).await;
+    });
+    let mut listing = task.await.map_err(unavailable)?;
+    let clients: Vec<ClientId> = listing.sessions.iter().map(|s| s.client.clone()).collect();
+    let shards = measure(log, revision, &clients).await;
+    for (index, session) in listing.sessions.iter_mut().enumerate() {
+        let spans = shards.iter().filter_map(|shard| shard.sessions.get(index));
+        let total = BacklogSpan::total(spans.flatten());
+        session.backlog = Some(SessionBacklog {
+            messages: total.messages,
+            bytes: total.bytes,
+            complete: shards.iter().all(|shard| shard.is_complete),
+        });
     }
     if is_by_backlog {
-        // A session can lag far behind without any matching messages. Move those to the end.
-        let has_empty_backlog = |session: &SessionReport| {
-            let backlog = session.backlog.as_ref();
-            backlog.is_some_and(|backlog| backlog.complete && backlog.messages == 0)
-        };
-        listing.sessions.sort_by_key(has_empty_backlog);
+        (listing.sessions).sort_by_key(|s| Reverse(s.backlog.as_ref().map(|b| b.messages)));
         listing.sessions.truncate(limit);
     }
     // A session without an expiry time is connected: look up its node.
@@ -113,37 +109,19 @@ pub(crate) async fn list(
     Ok(listing)
 }
 
-/// Counts the messages that the log holds for a session. Returns `None` if that cannot be
-/// determined. `revision` is the Raft index at which `sessions` was copied.
-async fn count_backlog(
-    shards: &[Shard],
-    sessions: &SessionsSnapshot,
-    client: &ClientId,
-    (revision, deadline): (Revision, Instant),
-) -> Option<SessionBacklog> {
-    let mut total = SessionBacklog {
-        messages: 0,
-        bytes: 0,
-        complete: true,
-    };
-    let Some(retention_need) = sessions.retention_need(client, shards.len()) else {
-        // Without subscriptions served from the log, a client has no backlog. That of a group,
-        // which is stored as a session too, is unknown.
-        return client.to_group().is_none().then_some(total);
-    };
-    let mut filters = FilterSet::from_revisions(&retention_need.filters);
-    for (shard, cursor) in shards.iter().zip(retention_need.cursors) {
-        let (untrimmed_offsets, limits) = (shard.retained(), (MAX_COUNTED_MESSAGES, deadline));
-        let counted = shard.scan_backlog(
-            cursor.max(untrimmed_offsets.start),
-            revision,
-            &mut filters,
-            limits,
-        );
-        let (backlog, scanned_to) = counted.await.ok()?;
-        total.messages += backlog.len() as u64;
-        total.bytes += backlog.iter().map(|message| message.bytes).sum::<u64>();
-        total.complete &= scanned_to >= untrimmed_offsets.end;
-    }
-    Some(total)
+/// Measures the backlogs in every shard. One that cannot be reached is empty and incomplete.
+async fn measure(log: &LogServer, revision: Revision, clients: &[ClientId]) -> Vec<ShardBacklogs> {
+    let core = log.peers.core();
+    let count = core.read_local(|state| state.view().log_layout().map(LogLayout::shard_count));
+    let queries = (0..count.unwrap_or(0)).map(|shard| async move {
+        let query = BacklogQuery {
+            shard,
+            min_revision: revision,
+            clients: clients.to_vec(),
+            max_spans: 2,
+            time_limit_ms: COUNT_TIME_LIMIT_MS,
+        };
+        log.backlogs(query).await.unwrap_or_default()
+    });
+    join_all(queries).await
 }

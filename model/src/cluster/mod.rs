@@ -5,6 +5,7 @@
 //! - `probe`: what the Raft nodes exchange to agree on which of them creates a new cluster.
 //! - `event`: the membership history shown to operators.
 //! - `hints`: which nodes hold acknowledged messages for an unresponsive node.
+//! - `log_layout`: which cores store each shard of the message log.
 //! - `ban`: MQTT clients, users and addresses that may not connect.
 //! - `rules`: pure decision functions over these types.
 
@@ -13,6 +14,7 @@ pub mod ban;
 pub mod candidate;
 pub mod event;
 pub mod hints;
+pub mod log_layout;
 pub mod member;
 pub mod node_name;
 pub mod probe;

@@ -9,20 +9,21 @@
 //! Batch -> apply: deduplicate request -> Append:     assign offsets, mark duplicates
 //!                                     -> ReleaseIds: allow QoS 2 packet IDs to be reused
 //!                                     -> Trim:       allow the Raft log to be purged
+//!                                     -> Compact:    move old messages out of its way
 //! ```
 //!
 //! A `Batch` is one Raft entry, and holds requests from the nodes. `apply` accepts any batch, and
 //! is synchronous and deterministic, like that of [`ClusterState`](crate::state::ClusterState).
 //!
-//! - `state`, `snapshot`: the state machine of a shard and its snapshots.
-//! - `message`, `record`: the binary encoding of stored messages.
-//! - `protocol`, `group_fetch`: the RPCs with which brokers write and read the log.
-//! - `layout`, `full_disk`: cluster settings for the shard count and for disk-full alarms.
+//! - `state`, `compaction`, `snapshot`: the state machine of a shard and its snapshots.
+//! - `record`: the binary encoding of the body of a stored message.
+//! - `protocol`, `group_fetch`, `backlog`: the RPCs with which nodes write and read the log.
+//! - `alarm`: the cluster settings that mark the log as full.
 
-mod full_disk;
+mod alarm;
+mod backlog;
+mod compaction;
 mod group_fetch;
-mod layout;
-mod message;
 mod protocol;
 mod record;
 mod snapshot;
@@ -30,18 +31,21 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use full_disk::FullDisk;
+pub use alarm::LogAlarm;
+pub use backlog::{BacklogQuery, BacklogSpan, ShardBacklogs};
+pub use compaction::{Run, RunSource};
 pub use group_fetch::{
     Assignment, ConsumerReport, GroupDelivery, GroupFetch, GroupFetchRequest, GroupReport,
     Placement, delivery_cost,
 };
-pub use layout::LogLayout;
-pub use message::{MalformedMessages, MessageWriter, StoredMessage, read_messages};
-pub use protocol::{
-    FetchedMessage, LogRead, LogRequest, LogResponse, MessageBatch, MessageBatchWriter,
-};
+pub use protocol::{LogRead, LogReply, LogRequest, LogResponse};
 pub use record::Record;
 pub use snapshot::{ShardChunkValidator, ShardSnapshot};
 pub use state::{ShardApplied, ShardState};
 
+pub use crate::cluster::log_layout::{LogLayout, PlacementEvent, ReplicaState, ShardPlacement};
 pub use crate::session::publish_id::{PublishId, UnreleasedId};
+pub use crate::stored_message::{
+    Compaction, FetchedMessage, MalformedMessages, MessageBatch, MessageBatchWriter, MessageWriter,
+    StoredMessage, read_messages,
+};

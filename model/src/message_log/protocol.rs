@@ -4,13 +4,12 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::{self, Format, FrameError};
-use crate::ids::{Offset, Revision, Timestamp};
+use crate::ids::{NodeId, Offset, Revision};
 use crate::limits::MAX_ENTRY_BYTES;
-use crate::message_log::{
-    Assignment, GroupFetchRequest, MessageWriter, StoredMessage, read_messages,
-};
+use crate::message_log::{Assignment, BacklogQuery, GroupFetchRequest, ShardBacklogs};
 use crate::protocol::feed::FeedRefusal;
 use crate::session::client_id::ClientId;
+use crate::stored_message::MessageBatch;
 
 const REQUEST_FORMAT: Format = Format::new(*b"QLRQ", 1);
 const RESPONSE_FORMAT: Format = Format::new(*b"QLAN", 1);
@@ -23,6 +22,8 @@ pub enum LogRequest {
     Read(LogRead),
     /// Fetches messages for the node's members of a shared subscription.
     FetchGroup(GroupFetchRequest),
+    /// Only cores may send this.
+    Backlogs(BacklogQuery),
 }
 
 /// A request to read one shard on behalf of a node's persistent sessions.
@@ -53,103 +54,36 @@ impl LogRead {
 pub enum LogResponse {
     /// The response to `Propose`: an encoded
     /// [`RequestOutcome`](crate::state::reply::RequestOutcome).
-    Proposed { outcome: Vec<u8> },
+    Proposed {
+        outcome: Vec<u8>,
+    },
     /// The response to `Read`.
     Messages(MessageBatch),
     /// The reasons are shared with the feed.
     Refused(FeedRefusal),
     /// The response to `FetchGroup`: the messages that the node is to deliver.
     Assigned(Assignment),
+    Backlogs(ShardBacklogs),
 }
 
-/// Messages read from one shard, in offset order.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct MessageBatch {
-    /// The offset at which the next read should start.
-    pub next: Offset,
-    /// Ascending indexes into [`LogRead::sessions`] of the sessions that this response does not
-    /// cover, because the node does not own them or the read reached its limit on topic filters.
-    /// Their offsets must not advance.
-    pub skipped: Vec<u32>,
-    /// The offset, view revision and time of each message; see [`FetchedMessage`].
-    metadata: Vec<(Offset, Revision, Timestamp)>,
-    /// The messages, as encoded by a [`MessageWriter`].
-    messages: Vec<u8>,
-}
-
-/// A message read from the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FetchedMessage<'a> {
-    pub offset: Offset,
-    /// The cluster state revision that the publisher's node had applied. Subscriptions made later
-    /// do not receive the message.
-    pub view_revision: Revision,
-    /// When the message was appended, by the wall clock of the shard's leader.
-    pub time: Timestamp,
-    pub topic: &'a str,
-    pub body: &'a [u8],
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct MessageBatchWriter {
-    metadata: Vec<(Offset, Revision, Timestamp)>,
-    messages: MessageWriter,
-}
-
-impl MessageBatch {
-    pub fn empty(next: Offset) -> Self {
-        MessageBatchWriter::default().finish(next)
-    }
-
-    /// Iterates over the messages, stopping early at a malformed one.
-    pub fn messages(&self) -> impl Iterator<Item = FetchedMessage<'_>> {
-        let messages = read_messages(&self.messages).map_while(Result::ok);
-        let with_metadata = self.metadata.iter().zip(messages);
-        with_metadata.map(|((offset, view_revision, time), message)| FetchedMessage {
-            offset: *offset,
-            view_revision: *view_revision,
-            time: *time,
-            topic: message.topic,
-            body: message.body,
-        })
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.metadata.is_empty()
-    }
-}
-
-impl MessageBatchWriter {
-    pub fn add(&mut self, message: &FetchedMessage<'_>) {
-        self.metadata
-            .push((message.offset, message.view_revision, message.time));
-        self.messages.add(&StoredMessage {
-            id: None,
-            topic: message.topic,
-            body: message.body,
-        });
-    }
-
-    /// The encoded size of the messages, in bytes.
-    pub fn len(&self) -> usize {
-        self.messages.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.metadata.is_empty()
-    }
-
-    pub fn finish(self, next: Offset) -> MessageBatch {
-        MessageBatch {
-            next,
-            skipped: Vec::new(),
-            metadata: self.metadata,
-            messages: self.messages.into_bytes(),
-        }
-    }
+/// A response, with a hint where to send the next request.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct LogReply {
+    /// The shard's leader, unless the responding core knows of none or may be out of touch.
+    pub leader: Option<NodeId>,
+    pub response: LogResponse,
 }
 
 impl LogRequest {
+    pub const fn shard(&self) -> u8 {
+        match self {
+            Self::Propose { shard, .. }
+            | Self::Read(LogRead { shard, .. })
+            | Self::Backlogs(BacklogQuery { shard, .. }) => *shard,
+            Self::FetchGroup(request) => request.fetch.shard,
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         frame::encode(REQUEST_FORMAT, self)
     }
@@ -161,7 +95,7 @@ impl LogRequest {
     }
 }
 
-impl LogResponse {
+impl LogReply {
     pub fn encode(&self) -> Vec<u8> {
         frame::encode(RESPONSE_FORMAT, self)
     }

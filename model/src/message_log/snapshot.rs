@@ -2,7 +2,7 @@
 //! messages. A snapshot contains no messages: those stay in the shard's Raft log.
 //!
 //! ```text
-//! Header Requests* Publishers* Unreleased* End(digest)
+//! Header Requests* Publishers* Unreleased* Runs* End(digest)
 //! ```
 
 use std::iter;
@@ -11,7 +11,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::{self, Format};
 use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
-use crate::message_log::{ShardState, UnreleasedId};
+use crate::message_log::{Run, ShardState, UnreleasedId};
 use crate::state::schema::AppliedRequest;
 use crate::state::{ChunkKind, ChunkOrder, PendingChunks, Progress, RestoreError, pages};
 
@@ -25,10 +25,12 @@ enum Chunk {
         time: Timestamp,
         next_offset: Offset,
         trim_offset: Offset,
+        compacted_to: Offset,
     },
     Requests(Vec<(NodeId, AppliedRequest)>),
     Publishers(Vec<(SessionId, Epoch)>),
     Unreleased(Vec<UnreleasedId>),
+    Runs(Vec<(Offset, Run)>),
     End {
         digest: Digest,
     },
@@ -53,6 +55,7 @@ impl ShardSnapshot {
             time: state.time(),
             next_offset: state.next_offset,
             trim_offset: state.trim_offset,
+            compacted_to: state.compacted_to,
         };
         let unreleased = pages(&state.unreleased)
             .map(|rows| Chunk::Unreleased(rows.into_iter().map(|(id, ())| id).collect()));
@@ -61,6 +64,7 @@ impl ShardSnapshot {
             .chain(pages(&state.requests).map(Chunk::Requests))
             .chain(pages(&state.publishers).map(Chunk::Publishers))
             .chain(unreleased)
+            .chain(pages(&state.runs).map(Chunk::Runs))
             .chain([Chunk::End { digest }]);
         Self(PendingChunks(Box::new(chunks)))
     }
@@ -88,7 +92,9 @@ pub(super) fn restore(
                 time,
                 next_offset,
                 trim_offset,
+                compacted_to,
             } => {
+                state.compacted_to = compacted_to;
                 state.progress = Progress {
                     revision,
                     chain_hash,
@@ -99,6 +105,7 @@ pub(super) fn restore(
             Chunk::Requests(rows) => state.requests.extend(rows),
             Chunk::Publishers(rows) => state.publishers.extend(rows),
             Chunk::Unreleased(ids) => state.unreleased.extend(ids.into_iter().map(|id| (id, ()))),
+            Chunk::Runs(rows) => state.runs.extend(rows),
             Chunk::End { digest } => recorded = digest,
         }
     }
@@ -107,8 +114,8 @@ pub(super) fn restore(
     if recorded != computed {
         return Err(RestoreError::DigestMismatch { recorded, computed });
     }
-    if state.trim_offset > state.next_offset {
-        let detail = String::from("the trim offset is beyond the end of the shard");
+    if ![state.trim_offset, state.compacted_to, state.next_offset].is_sorted() {
+        let detail = String::from("the offsets of the shard are out of order");
         return Err(RestoreError::Inconsistent { detail });
     }
     Ok(state)
@@ -135,7 +142,9 @@ impl Chunk {
         match self {
             Self::Header { .. } => ChunkKind::Header,
             Self::End { .. } => ChunkKind::End,
-            Self::Requests(_) | Self::Publishers(_) | Self::Unreleased(_) => ChunkKind::Rows,
+            Self::Requests(_) | Self::Publishers(_) | Self::Unreleased(_) | Self::Runs(_) => {
+                ChunkKind::Rows
+            }
         }
     }
 }

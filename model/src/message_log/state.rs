@@ -5,8 +5,11 @@
 //! message in an entry consumes an offset, even if it is discarded.
 
 use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, Timestamp};
+use crate::message_log::compaction::Runs;
 use crate::message_log::snapshot;
-use crate::message_log::{PublishId, ShardSnapshot, UnreleasedId, read_messages};
+use crate::message_log::{
+    Compaction, PublishId, Run, RunSource, ShardSnapshot, UnreleasedId, read_messages,
+};
 use crate::state::apply::admission::check_command_count;
 use crate::state::command::{Batch, Command, Request};
 use crate::state::reply::{Rejection, Replies, Reply, RequestOutcome, RequestRejection};
@@ -20,6 +23,9 @@ pub struct ShardState {
     pub(super) progress: Progress,
     pub(super) next_offset: Offset,
     pub(super) trim_offset: Offset,
+    /// The messages before this offset are trimmed or in `runs`. Never below `trim_offset`.
+    pub(super) compacted_to: Offset,
+    pub(super) runs: Table<Runs>,
     /// The last request applied for each node, with its replies, to deduplicate retries.
     pub(super) requests: Table<Requests>,
     /// The IDs of QoS 2 messages that were appended and still await PUBREL.
@@ -59,8 +65,13 @@ impl ShardState {
             first_offset: self.next_offset,
             discarded: Vec::new(),
         };
+        let mut source = RunSource {
+            entry: revision,
+            command: 0,
+        };
         for request in &batch.requests {
-            let outcome = self.apply_request(request, revision, &mut applied.discarded);
+            let outcome = self.apply_request(request, source, &mut applied.discarded);
+            source.command += request.commands.len() as u32;
             applied.outcomes.push(outcome);
         }
         applied
@@ -74,7 +85,7 @@ impl ShardState {
     fn apply_request(
         &mut self,
         request: &Request,
-        revision: Revision,
+        first: RunSource,
         discarded: &mut Vec<Offset>,
     ) -> RequestOutcome {
         let early_outcome = self.check_request(request).transpose();
@@ -87,10 +98,11 @@ impl ShardState {
             }
             return outcome;
         }
-        let commands = request.commands.iter();
-        let replies = commands.map(|command| self.execute(command, discarded));
+        let sources = (first.command..).map(|command| RunSource { command, ..first });
+        let commands = request.commands.iter().zip(sources);
+        let replies = commands.map(|(command, source)| self.execute(command, source, discarded));
         let replies = Replies {
-            revision,
+            revision: first.entry,
             replies: replies.collect(),
         };
         let applied = AppliedRequest {
@@ -130,7 +142,12 @@ impl ShardState {
         }
     }
 
-    fn execute(&mut self, command: &Command, discarded: &mut Vec<Offset>) -> Reply {
+    fn execute(
+        &mut self,
+        command: &Command,
+        source: RunSource,
+        discarded: &mut Vec<Offset>,
+    ) -> Reply {
         match command {
             Command::Append { messages, .. } => self.append(messages, discarded),
             Command::ReleaseIds { ids } => {
@@ -151,6 +168,8 @@ impl ShardState {
             } => {
                 let before = (*before).min(self.next_offset);
                 self.trim_offset = self.trim_offset.max(before);
+                self.compacted_to = self.compacted_to.max(before);
+                self.runs.clear(Offset::default(), self.trim_offset);
                 for node in removed_nodes {
                     self.requests.remove(node);
                 }
@@ -159,7 +178,33 @@ impl ShardState {
                     .for_each(|session| self.remove_session(*session));
                 Reply::Done
             }
+            Command::Compact(compaction) => {
+                self.compact(compaction, source);
+                Reply::Done
+            }
             _ => Reply::Rejected(Rejection::WrongRaftGroup),
+        }
+    }
+
+    /// Ignores a range that is empty, or that would leave uncompacted messages before it.
+    fn compact(&mut self, Compaction { from, kept }: &Compaction, source: RunSource) {
+        let (start, end) = (self.trim_offset.max(*from), kept.next.min(self.next_offset));
+        if start >= end || start > self.compacted_to {
+            return;
+        }
+        self.compacted_to = self.compacted_to.max(end);
+        self.runs.clear(start, end);
+        if !kept.is_empty() {
+            let messages = kept.count() as u64;
+            self.runs.insert(
+                end,
+                Run {
+                    start,
+                    end,
+                    source,
+                    messages,
+                },
+            );
         }
     }
 
@@ -242,6 +287,22 @@ impl ShardState {
         self.trim_offset
     }
 
+    /// Messages from this offset on are in the entries that appended them.
+    pub fn compacted_to(&self) -> Offset {
+        self.compacted_to
+    }
+
+    /// The runs that end after `offset`, in order.
+    pub fn runs_after(&self, offset: Offset) -> impl Iterator<Item = Run> {
+        self.runs.after(offset)
+    }
+
+    /// Approximately how many messages the shard stores.
+    pub fn message_count(&self) -> u64 {
+        let compacted: u64 = self.runs.iter().map(|(_, run)| run.messages).sum();
+        compacted + self.next_offset.get() - self.compacted_to.get()
+    }
+
     /// The nodes whose last request is recorded.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.requests.iter().map(|(node, _)| *node)
@@ -262,6 +323,7 @@ impl ShardState {
         requests
             .with(self.unreleased.digest())
             .with(self.publishers.digest())
+            .with(self.runs.digest())
     }
 
     pub fn snapshot(&self) -> ShardSnapshot {
@@ -273,6 +335,7 @@ impl ShardState {
         self.requests.validate();
         self.unreleased.validate();
         self.publishers.validate();
-        assert!(self.trim_offset <= self.next_offset);
+        self.runs.validate();
+        assert!([self.trim_offset, self.compacted_to, self.next_offset].is_sorted());
     }
 }

@@ -2,9 +2,10 @@
 //! them.
 
 use crate::frame::{self, Format, FrameError};
+use crate::ids::{Origin, Sequence};
 use crate::limits::{MAX_ENTRY_BYTES, MAX_REQUESTS};
 use crate::protocol::compression;
-use crate::state::command::{Batch, Request};
+use crate::state::command::{Batch, Command, Request};
 use crate::state::reply::RequestOutcome;
 
 const BATCH: Format = Format::new(*b"QBAT", 1);
@@ -63,4 +64,25 @@ pub fn encode_outcome(outcome: &RequestOutcome) -> Vec<u8> {
 /// that was itself within the limits.
 pub fn decode_outcome(bytes: &[u8]) -> Result<RequestOutcome, FrameError> {
     frame::decode(OUTCOME, bytes)
+}
+
+/// Numbers this node's requests to one Raft group, starting over for each incarnation.
+#[derive(Debug, Default)]
+pub struct Sequencer {
+    origin: Option<Origin>,
+    last_sequence: Sequence,
+}
+
+impl Sequencer {
+    pub fn encode_next(&mut self, origin: Origin, commands: Vec<Command>) -> Vec<u8> {
+        if self.origin.replace(origin) != Some(origin) {
+            self.last_sequence = Sequence::default();
+        }
+        self.last_sequence = self.last_sequence.next();
+        encode_request(&Request {
+            origin,
+            sequence: self.last_sequence,
+            commands,
+        })
+    }
 }

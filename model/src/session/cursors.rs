@@ -39,8 +39,10 @@ impl CompactCursors {
         std::iter::from_fn(move || read_cursor(&mut input))
     }
 
-    pub(crate) fn get(&self, shard: u8) -> Option<Cursor> {
-        self.iter().find(|cursor| cursor.shard == shard)
+    /// The first offset in `shard` that has not been consumed. Zero if there is no cursor.
+    pub(crate) fn next(&self, shard: u8) -> Offset {
+        let cursor = self.iter().find(|cursor| cursor.shard == shard);
+        cursor.map_or_else(Offset::default, |cursor| cursor.next)
     }
 
     pub(crate) fn update(&mut self, update: impl FnOnce(&mut Vec<Cursor>)) {

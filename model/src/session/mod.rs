@@ -11,13 +11,15 @@
 //!
 //! `client_id`, `owner`, `will` and `event` hold the per-client types that also apply to
 //! non-persistent sessions. `cursors` is the compact encoding of a session's cursors, and `replay`
-//! is its progress through the retained messages of new subscriptions.
+//! is its progress through the retained messages of new subscriptions. `reactor_cursor` lets
+//! many connected sessions share one cursor.
 
 pub mod client_id;
 pub(crate) mod cursors;
 pub mod event;
 pub mod owner;
 pub mod publish_id;
+pub(crate) mod reactor_cursor;
 pub mod replay;
 pub mod report;
 pub mod will;
@@ -30,6 +32,7 @@ use crate::ids::{Epoch, Offset, Revision, SessionId, Timestamp};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
+use crate::session::reactor_cursor::ReactorId;
 use crate::session::replay::ReplayCheckpoint;
 use crate::session::will::{PreviousWill, Will};
 use crate::topic::filter::TopicFilter;
@@ -52,7 +55,8 @@ pub struct Cursor {
     /// Messages from `next` up to this offset may already have been sent to the client, so they are
     /// sent again as duplicates. `Offset::MAX` if it is unknown how far the owner got.
     pub sent: Offset,
-    /// QoS 2 messages at or after `next` for which the client has sent PUBREC.
+    /// QoS 2 messages for which the client has sent PUBREC. They are at or after `next`, unless a
+    /// quota has moved the cursor.
     pub received: Vec<Offset>,
 }
 
@@ -70,6 +74,8 @@ pub struct SessionCheckpoint {
     pub dedup_since: Epoch,
     /// Present while retained messages for new subscriptions are unsent or unacknowledged.
     pub replay: Option<Box<ReplayCheckpoint>>,
+    /// The owner's reactor whose cursor the session follows until its next checkpoint or claim.
+    pub follows: Option<u8>,
 }
 
 /// The parameters of a claim: a node's request to own a client ID and its persistent session.
@@ -145,8 +151,8 @@ pub struct SessionGrant {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct PersistentSession {
     pub id: SessionId,
-    /// The epoch of the last claim. It also changes when `skip_to` drops messages that the session
-    /// has not consumed, so that the last owner cannot resume from its outdated copy in memory.
+    /// The epoch of the last claim. It also changes when a quota drops messages of the offline
+    /// session, so that the last owner cannot resume from its outdated copy in memory.
     pub epoch: Epoch,
     pub user: Option<UserName>,
     /// The session expiry interval, which starts when the client disconnects.
@@ -163,6 +169,8 @@ pub(crate) struct PersistentSession {
     pub dedup_since: Epoch,
     /// See `SessionCheckpoint::replay`.
     pub replay: Option<Box<ReplayCheckpoint>>,
+    /// While set, the session has also consumed everything before that reactor's cursor.
+    pub follows: Option<Box<ReactorId>>,
 }
 
 /// A subscription's row in the cluster state: a `Subscription` without its filter, which is part of
@@ -174,6 +182,15 @@ pub(crate) struct PersistentSubscription {
 }
 
 impl SessionCheckpoint {
+    /// Whether the two are equal apart from the offsets that a reactor's cursor can stand in for.
+    pub fn differs_only_in_offsets(&self, other: &Self) -> bool {
+        let (ours, theirs) = (self.cursors.iter(), other.cursors.iter());
+        (ours.map(|cursor| &cursor.received)).eq(theirs.map(|cursor| &cursor.received))
+            && (&self.awaiting_rel, self.dedup_since, &self.replay)
+                == (&other.awaiting_rel, other.dedup_since, &other.replay)
+            && self.follows == other.follows
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         let cursors = self.cursors.iter().map(Cursor::bytes);
         let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
@@ -200,15 +217,14 @@ fn hash_packet_ids(packet_ids: &[u16], hasher: &mut RowHasher) {
 impl Cursor {
     /// Merges the cursor from a newer checkpoint into this stored one. `next` never moves
     /// backwards. `sent` and `received` come from `newer` even if its `next` is lower, so that
-    /// newly confirmed QoS 2 messages are recorded.
+    /// unfinished QoS 2 deliveries are recorded even after a quota has moved the cursor.
     fn advance(&mut self, newer: &Self) {
         let next = self.next.max(newer.next);
-        let received = newer.received.iter().copied();
         *self = Self {
             shard: self.shard,
             next,
             sent: newer.sent.max(next),
-            received: received.filter(|offset| *offset >= next).collect(),
+            received: newer.received.clone(),
         };
     }
 
@@ -316,6 +332,7 @@ impl PersistentSession {
             awaiting_rel: self.awaiting_rel.to_vec(),
             dedup_since: self.dedup_since,
             replay: self.replay.clone(),
+            follows: None,
         }
     }
 
@@ -331,6 +348,9 @@ impl PersistentSession {
         hasher.write_u64(self.dedup_since.revision().get());
         if let Some(replay) = &self.replay {
             replay.hash(hasher);
+        }
+        if let Some(reactor) = &self.follows {
+            reactor.hash(hasher);
         }
     }
 
@@ -363,33 +383,24 @@ impl PersistentSession {
         self.replay.clone_from(&checkpoint.replay);
     }
 
-    /// Moves an offline session's cursor for `shard` forward to `next`. If that drops messages that
-    /// the session subscribed to, the caller passes a `loss_epoch`, which becomes the session's
-    /// epoch.
-    ///
-    /// Does nothing while the client is connected or has a QoS 2 delivery in progress on that
-    /// shard, because only the owner knows the exact state then.
-    pub(crate) fn skip_to(&mut self, shard: u8, next: Offset, loss_epoch: Option<Epoch>) {
-        // Only a session whose client is connected has no expiry time.
-        if self.expires.is_none() {
-            return;
+    /// Moves the cursor for `shard` forward to `next`, and returns whether it has moved. QoS 2
+    /// deliveries that await their PUBREL stay recorded, so that their packet IDs are released.
+    pub(crate) fn skip_to(&mut self, shard: u8, next: Offset) -> bool {
+        if self.cursors.next(shard) >= next {
+            return false;
         }
-        let mut cursors: Vec<Cursor> = self.cursors.iter().collect();
-        if !cursors.iter().any(|cursor| cursor.shard == shard) {
-            cursors.push(Cursor {
-                shard,
-                ..Cursor::default()
-            });
-        }
-        let mut lagging = cursors.iter_mut().filter(|cursor| cursor.next < next);
-        if let Some(cursor) =
-            lagging.find(|cursor| cursor.shard == shard && cursor.received.is_empty())
-        {
-            cursor.next = next;
-            cursor.sent = cursor.sent.max(next);
-            self.cursors = CompactCursors::new(&cursors);
-            self.epoch = loss_epoch.unwrap_or(self.epoch);
-        }
+        self.cursors.update(|cursors| {
+            match cursors.iter_mut().find(|cursor| cursor.shard == shard) {
+                Some(cursor) => (cursor.next, cursor.sent) = (next, cursor.sent.max(next)),
+                None => cursors.push(Cursor {
+                    shard,
+                    next,
+                    sent: next,
+                    received: Vec::new(),
+                }),
+            }
+        });
+        true
     }
 
     /// Whether the client has been offline since `mark_owner_lost` was called.
@@ -414,7 +425,7 @@ impl PersistentSession {
 
 impl PersistentSubscription {
     /// Approximate size of a subscription row and its index entries, excluding its strings.
-    const ROW_OVERHEAD_BYTES: usize = 160;
+    const ROW_OVERHEAD_BYTES: usize = 224;
 
     pub(crate) fn with_filter(&self, filter: &TopicFilter) -> Subscription {
         Subscription {

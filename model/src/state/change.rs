@@ -8,6 +8,7 @@ use crate::admin::ApiKey;
 use crate::cluster::Cluster;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::hints::Hints;
+use crate::cluster::log_layout::LogLayout;
 use crate::cluster::member::Member;
 use crate::ids::{ApiKeyId, NodeId, Origin};
 use crate::retained::Retained;
@@ -84,14 +85,16 @@ impl Change {
         }
     }
 
-    /// Whether the change affects cluster membership, or a member's liveness or hints.
-    pub const fn affects_members(&self) -> bool {
-        matches!(
-            self,
-            Self::Formed(_)
-                | Self::MemberSet(_)
-                | Self::MemberRemoved { .. }
-                | Self::HintsSet { .. }
-        )
+    /// Whether the change affects cluster membership, a member's liveness or hints, or the cores
+    /// that store a shard.
+    pub fn affects_members(&self) -> bool {
+        matches!(self, Self::SettingSet { key, .. } if key == LogLayout::SETTING_KEY)
+            || matches!(
+                self,
+                Self::Formed(_)
+                    | Self::MemberSet(_)
+                    | Self::MemberRemoved { .. }
+                    | Self::HintsSet { .. }
+            )
     }
 }

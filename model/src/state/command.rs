@@ -14,6 +14,7 @@ use crate::cluster::authority::SecretKey;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::hints::HintStatus;
+use crate::cluster::log_layout::{LogLayout, PlacementEvent};
 use crate::cluster::member::Member;
 use crate::cluster::token::{TOKEN_KEY_BYTES, TokenRole};
 use crate::ids::{
@@ -26,6 +27,7 @@ use crate::session::client_id::ClientId;
 use crate::session::publish_id::PublishId;
 use crate::session::will::Will;
 use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
+use crate::stored_message::Compaction;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
@@ -274,14 +276,14 @@ pub enum Command {
     LeaveSession {
         client: ClientId,
         epoch: Epoch,
-        /// The session expiry interval. With `Some`, the origin remains the client's owner. `None`
-        /// means that the origin never accepted the connection: its ownership is then released, and
-        /// the interval from the claim applies.
+        /// The session expiry interval. With `Some`, the origin remains the client's owner. With
+        /// `None` it gives up ownership, because it never accepted the connection or has dropped
+        /// the offline session from its memory. The stored interval then applies.
         expiry_s: Option<u32>,
     },
     /// Deletes a bounded number of sessions whose expiry time has passed.
     ExpireSessions,
-    /// Moves the cursors of offline sessions in `shard` forward to the given offsets.
+    /// Moves the cursors of sessions in `shard` forward to the given offsets.
     AdvanceCursors {
         shard: u8,
         sessions: Vec<(ClientId, Offset)>,
@@ -300,9 +302,28 @@ pub enum Command {
         /// If set, the record is dropped unless the previous command of the request was accepted.
         describes_previous: bool,
     },
+    /// Saves the cursor that is shared by the caught-up sessions of one reactor (broker thread) of
+    /// the proposing node. `offsets` is indexed by shard.
+    CommitReactorCursor {
+        reactor: u8,
+        offsets: Vec<Offset>,
+    },
+    /// Reports a completed step in the placement of a shard's replicas.
+    UpdatePlacement {
+        shard: u8,
+        event: PlacementEvent,
+    },
+    /// Compacts a range of a message log shard, keeping only the messages that sessions still need.
+    Compact(Box<Compaction>),
 }
 
 impl Command {
+    /// Sets the layout of a new cluster's message log.
+    pub fn set_log_layout(layout: &LogLayout) -> Self {
+        let (key, value) = (LogLayout::SETTING_KEY.to_owned(), layout.encode());
+        Self::SetSetting { key, value }
+    }
+
     /// Returns the command that puts `quotas` into force.
     pub fn set_quotas(quotas: &Quotas) -> Self {
         Self::SetSetting {

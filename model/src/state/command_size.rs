@@ -13,6 +13,7 @@ use crate::cluster::member::Member;
 use crate::cluster::token::TOKEN_KEY_BYTES;
 use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::state::command::Command;
+use crate::stored_message::Compaction;
 
 /// Allowance for the alignment padding and the pointer of each value that is stored outside the
 /// command itself.
@@ -99,6 +100,9 @@ fn heap_bytes(command: &Command) -> usize {
         Command::CommitCursors {
             client, checkpoint, ..
         } => client.as_str().len() + size_of::<SessionCheckpoint>() + checkpoint.bytes(),
+        Command::CommitReactorCursor { offsets, .. } => size_of_val(offsets.as_slice()),
+        Command::UpdatePlacement { .. } => 0,
+        Command::Compact(compaction) => size_of::<Compaction>() + compaction.kept.bytes(),
         Command::AdvanceCursors { sessions, .. } => {
             let id_lengths = sessions.iter().map(|(client, _)| client.as_str().len());
             size_of_val(sessions.as_slice()) + id_lengths.sum::<usize>()

@@ -17,6 +17,7 @@ use crate::retained::{Message, QoS};
 use crate::session::client_id::ClientId;
 use crate::session::event::{ClientEvent, DisconnectCause, Transition};
 use crate::session::owner::Owner;
+use crate::session::reactor_cursor::ReactorCursors;
 use crate::session::will::{StoredWill, TakenWill, Will, WillId};
 use crate::session::{PersistentSession, PersistentSubscription, Subscription};
 use crate::stable_hash::ClientHash;
@@ -73,6 +74,7 @@ pub(super) struct CoreRows {
     pub(super) taken_wills: Table<TakenWills>,
     pub(super) sessions: Table<Sessions>,
     pub(super) subscriptions: Table<Subscriptions>,
+    pub(super) reactor_cursors: Table<ReactorCursors>,
     pub(super) operators: Table<Operators>,
     pub(super) audit_log: Table<AuditLog>,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
@@ -104,6 +106,7 @@ impl CoreRows {
             self.taken_wills.digest(),
             self.sessions.digest(),
             self.subscriptions.digest(),
+            self.reactor_cursors.digest(),
             self.operators.digest(),
             self.audit_log.digest(),
         ]
@@ -122,6 +125,7 @@ impl CoreRows {
         self.taken_wills.validate();
         self.sessions.validate();
         self.subscriptions.validate();
+        self.reactor_cursors.validate();
         self.operators.validate();
         self.audit_log.validate();
     }
@@ -198,6 +202,9 @@ impl CoreTables {
     pub(super) fn release(&mut self, client: &ClientId) {
         if let Some(previous) = self.rows.owners.remove(client) {
             self.remove_from_owner_index(client, &previous);
+            if !self.clients_by_owner.contains_key(&previous.origin()) {
+                self.rows.reactor_cursors.remove_node(previous.origin());
+            }
         }
     }
 
@@ -282,6 +289,8 @@ impl CoreTables {
     pub(super) fn end_incarnation(&mut self, origin: Origin) {
         if self.clients_by_owner.contains_key(&origin) {
             self.ended_owners.insert(origin);
+        } else {
+            self.rows.reactor_cursors.remove_node(origin);
         }
         let refs = self.sessions.take_route_refs(origin.node.reader());
         self.dropped_refs.extend(refs);
@@ -349,6 +358,7 @@ impl CoreTables {
     /// Releases a client that its owner no longer serves, and starts its will delay and session
     /// expiry at `time`.
     pub(super) fn abandon(&mut self, client: &ClientId, time: Timestamp) {
+        self.stop_following(client);
         self.release(client);
         if let Some(stored) = self.will(client).cloned()
             && stored.due.is_none()
@@ -365,6 +375,15 @@ impl CoreTables {
                 session.start_expiry(time);
             }
         });
+    }
+
+    /// Copies the cursor of the reactor that the session follows, if any, into the session.
+    pub(super) fn stop_following(&mut self, client: &ClientId) {
+        let session = self.rows.sessions.get(client);
+        if let Some(mut session) = session.filter(|session| session.follows.is_some()).cloned() {
+            self.rows.reactor_cursors.detach(&mut session);
+            self.set_session(client, session);
+        }
     }
 
     /// The node that holds the session's reader routes: its owner, even while the client is
@@ -424,6 +443,7 @@ impl CoreTables {
         subscription: PersistentSubscription,
     ) {
         let key = (self.intern_client_id(client), filter.clone());
+        self.sessions.readers.set(&key.0, filter, subscription);
         if self.rows.subscriptions.insert(key, subscription).is_none() {
             let user = self
                 .rows
@@ -441,6 +461,7 @@ impl CoreTables {
     ) -> Option<PersistentSubscription> {
         let key = (client.clone(), filter.clone());
         let removed = self.rows.subscriptions.remove(&key)?;
+        self.sessions.readers.remove(client, filter);
         let user = self
             .rows
             .sessions
@@ -493,10 +514,10 @@ impl CoreTables {
         let group = ClientId::for_group(filter);
         let session = self.rows.sessions.get(&group)?;
         let subscription = self.subscription(&group, &filter.unshared())?;
-        let cursor = session.cursors.get(shard);
+
         Some(GroupCursor {
             since: subscription.since,
-            next: cursor.map_or_else(Default::default, |cursor| cursor.next),
+            next: session.cursors.next(shard),
         })
     }
 

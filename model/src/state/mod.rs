@@ -16,7 +16,7 @@
 //! - Output: `reply` (to the sender), `change` (to all nodes), `notice` (to a single node).
 //! - `apply`: the command handlers.
 //! - `view`, `core_tables`: the data, in tables that `schema` defines.
-//! - `session_index`, `session_scan`: derived data and queries for persistent sessions.
+//! - `session_index`, `readers`, `session_scan`: derived data and queries for persistent sessions.
 //! - `client_scan`: searches the owners of clients.
 //! - `snapshot`, `consistency`: snapshots, and the invariants checked on restore.
 
@@ -29,6 +29,7 @@ mod consistency;
 mod core_tables;
 pub mod notice;
 pub mod permissions;
+mod readers;
 pub mod reply;
 pub(crate) mod schema;
 mod session_index;
@@ -62,7 +63,7 @@ use crate::topic::filter::TopicFilter;
 
 pub use client_scan::OwnersSnapshot;
 pub use core_tables::GroupCursor;
-pub use session_scan::{LaggingSession, OfflineSession, RetentionNeed, SessionsSnapshot};
+pub use session_scan::{ReadPosition, SessionsSnapshot};
 pub use snapshot::chunk::ChunkValidator;
 pub(crate) use snapshot::chunk::{ChunkKind, ChunkOrder};
 pub use snapshot::restore::{RestoreError, RestoredView, RestoringView};
@@ -361,6 +362,8 @@ impl ClusterState {
         SessionsSnapshot {
             sessions: self.core.rows.sessions.clone(),
             subscriptions: self.core.rows.subscriptions.clone(),
+            reactor_cursors: self.core.rows.reactor_cursors.clone(),
+            readers: self.core.sessions.readers.clone(),
         }
     }
 

@@ -32,6 +32,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Subscribe { .. }
         | Command::Unsubscribe { .. }
         | Command::CommitCursors { .. }
+        | Command::CommitReactorCursor { .. }
         | Command::LeaveSession { .. } => true,
         // Membership, credentials, users, rules, settings, maintenance and shard commands.
         Command::Form { .. }
@@ -54,6 +55,8 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::RemoveSetting { .. }
         | Command::Append { .. }
         | Command::ReleaseIds { .. }
+        | Command::UpdatePlacement { .. }
+        | Command::Compact(_)
         | Command::Trim { .. } => false,
     }
 }

@@ -1,6 +1,6 @@
 //! Data derived from the persistent sessions in the cluster state: their use of the quotas, an
-//! expiry queue, and reference counts for the routes that their subscriptions need. It is not part
-//! of snapshots, and is rebuilt from the tables on restore.
+//! expiry queue, the readers of each filter, and reference counts for the routes that their
+//! subscriptions need. It is not part of snapshots, and is rebuilt from the tables on restore.
 //!
 //! Several subscriptions can need the same route. A route's presence in the route table counts as
 //! its first reference; this index counts only the others.
@@ -12,6 +12,7 @@ use crate::quota::Usage;
 use crate::session::client_id::ClientId;
 use crate::session::{PersistentSession, PersistentSubscription, is_logged, is_logged_for_group};
 use crate::state::core_tables::CoreRows;
+use crate::state::readers::Readers;
 use crate::state::view::ViewTables;
 use crate::topic::filter::TopicFilter;
 use crate::topic::shape::{Shape, ShapeSet};
@@ -22,6 +23,7 @@ pub(super) struct SessionIndex {
     pub(super) bytes: Usage,
     /// The complex shapes among the subscriptions.
     pub(super) complex_shapes: ShapeSet,
+    pub(super) readers: Readers,
     /// Offline sessions, ordered by expiry time.
     expiry_queue: BTreeSet<(Timestamp, ClientId)>,
     /// References to each route beyond the first, by holder. Most routes have only one and are not
@@ -70,7 +72,8 @@ impl SessionIndex {
         for (client, session) in rows.sessions.iter() {
             index.add_session(client, session);
         }
-        for ((client, filter), _) in rows.subscriptions.iter() {
+        for ((client, filter), subscription) in rows.subscriptions.iter() {
+            index.readers.set(client, filter, *subscription);
             let user = rows.sessions.get(client).and_then(PersistentSession::user);
             index.add_subscription(user, client, filter);
         }

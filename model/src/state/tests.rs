@@ -10,9 +10,9 @@ mod harness;
 mod hints;
 mod isolation;
 mod membership;
-mod offline_sessions;
 mod quotas;
 mod security;
+mod session_cursors;
 mod sessions;
 mod wills;
 

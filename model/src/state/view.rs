@@ -13,6 +13,7 @@ use crate::admin::{ApiKey, ApiKeys};
 use crate::cluster::Cluster;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::hints::{Hints, HintsByNode};
+use crate::cluster::log_layout::LogLayout;
 use crate::cluster::member::Member;
 use crate::digest::RowHasher;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Origin, Revision, Timestamp};
@@ -60,6 +61,8 @@ pub struct ClusterView {
     retained_totals: RetainedTotals,
     /// Decoded from the settings.
     quotas: Quotas,
+    /// Likewise.
+    log_layout: Option<LogLayout>,
     /// The number of members that are not cores.
     replicant_count: usize,
     /// Incremented on every change to the members table.
@@ -93,6 +96,7 @@ impl ClusterView {
         let replicant_count = tables.count_replicants();
         Self {
             quotas: tables.quotas(),
+            log_layout: tables.log_layout(),
             tables,
             route_index: OnceLock::new(),
             dropped_routes: Vec::new(),
@@ -245,11 +249,11 @@ impl ClusterView {
             }
             Change::SettingSet { key, value } => {
                 tables.settings.insert(key, value);
-                self.quotas = tables.quotas();
+                (self.quotas, self.log_layout) = (tables.quotas(), tables.log_layout());
             }
             Change::SettingRemoved { key } => {
                 tables.settings.remove(&key);
-                self.quotas = tables.quotas();
+                (self.quotas, self.log_layout) = (tables.quotas(), tables.log_layout());
             }
             Change::Access(change) => tables.access.apply(*change),
             Change::ApiKeySet { id, key } => {
@@ -308,6 +312,11 @@ impl ClusterView {
     /// The estimated memory of all routes.
     pub const fn route_bytes(&self) -> u64 {
         self.tables.routes.bytes() as u64
+    }
+
+    /// The shards of the message log and their replicas. `None` before the cluster is formed.
+    pub const fn log_layout(&self) -> Option<&LogLayout> {
+        self.log_layout.as_ref()
     }
 
     /// The quotas in force.
@@ -518,6 +527,10 @@ impl ViewTables {
         let setting = self.settings.get(&quota::SETTING_KEY.to_owned());
         let quotas = setting.and_then(|setting| Quotas::decode(setting));
         quotas.unwrap_or(Quotas::DEFAULT)
+    }
+
+    fn log_layout(&self) -> Option<LogLayout> {
+        LogLayout::decode(self.settings.get(&LogLayout::SETTING_KEY.to_owned())?)
     }
 
     fn count_replicants(&self) -> usize {

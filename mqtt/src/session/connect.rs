@@ -26,6 +26,8 @@ pub struct NegotiatedLimits {
     pub is_bridge: bool,
     /// Maximum number of unacknowledged QoS 1 and 2 messages sent to the client.
     pub send_quota: NonZeroU16,
+    /// The same, including the QoS 2 messages whose PUBREL is held until a checkpoint commits.
+    pub send_window: NonZeroU16,
     /// Maximum number of unacknowledged QoS 1 and 2 messages received from the client. `None` for
     /// MQTT 3.
     pub receive_maximum: Option<NonZeroU16>,
@@ -244,6 +246,7 @@ fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -
         version,
         is_bridge: connect.is_bridge,
         send_quota: requested.min(limits.max_inflight),
+        send_window: requested.min(limits.send_window()),
         receive_maximum: version.is_v5().then_some(limits.receive_maximum),
         max_packet_bytes: connect
             .maximum_packet_size

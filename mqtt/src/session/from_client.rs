@@ -71,9 +71,11 @@ impl Session {
             }
             Packet::PubRec(ack) => {
                 match self.on_pubrec(&ack, outbox) {
-                    // The PUBREL waits for a checkpoint. No send quota is freed until then, so
-                    // `flush` could not send any more queued messages.
-                    true => Output::CheckpointNeeded,
+                    // Deferred log messages resume when the checkpoint has committed.
+                    true => {
+                        self.send_pending(context, outbox);
+                        Output::CheckpointNeeded
+                    }
                     false => self.flush(context, outbox),
                 }
             }

@@ -49,6 +49,8 @@ pub(super) struct Inflight {
     /// Number of entries, always at the front, that have been sent on the current connection.
     sent_count: usize,
     quota_used: usize,
+    /// Number of entries that await a checkpoint.
+    held_count: usize,
     /// Total `memory_size` of the entries' messages.
     bytes: usize,
     next_id: PacketId,
@@ -62,6 +64,7 @@ impl Inflight {
             entries: VecDeque::new(),
             sent_count: 0,
             quota_used: 0,
+            held_count: 0,
             bytes: 0,
             next_id: PacketId::FIRST,
             free_id_count: 0,
@@ -70,6 +73,11 @@ impl Inflight {
 
     pub(super) fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    /// Number of entries that await a packet from the client rather than a checkpoint.
+    pub(super) fn awaiting_client(&self) -> usize {
+        self.entries.len() - self.held_count
     }
 
     pub(super) const fn bytes(&self) -> usize {
@@ -99,7 +107,7 @@ impl Inflight {
     }
 
     /// Allocates a packet ID that is not in flight, from the *sequential* (lower) half of the ID
-    /// space. One always exists, because new messages are sent only below the send quota, which
+    /// space. One always exists, because new messages are sent only below the send window, which
     /// does not exceed the number of such IDs.
     pub(super) fn allocate_id(&mut self) -> PacketId {
         assert!(self.entries.len() < usize::from(PacketId::SEQUENTIAL_COUNT));
@@ -179,6 +187,7 @@ impl Inflight {
     pub(super) fn mark_received(&mut self, id: PacketId, next: Awaiting) {
         if let Some(index) = self.find(id) {
             let entry = &mut self.entries[index];
+            self.held_count += usize::from(matches!(next, Awaiting::Checkpoint(_)));
             entry.awaiting = next;
             self.bytes -= entry.outbound.memory_size();
             entry.outbound.discard_message();
@@ -195,6 +204,7 @@ impl Inflight {
                 && required_seq <= seq
             {
                 entry.awaiting = Awaiting::PubComp;
+                self.held_count -= 1;
                 releasable.extend((index < self.sent_count).then_some(entry.packet_id));
             }
         }
@@ -270,6 +280,8 @@ impl Inflight {
         assert_eq!(sizes.sum::<usize>(), self.bytes);
         let using_quota = self.entries.iter().filter(|entry| entry.uses_quota);
         assert_eq!(using_quota.count(), self.quota_used);
+        let is_held = |entry: &&Entry| matches!(entry.awaiting, Awaiting::Checkpoint(_));
+        assert_eq!(self.entries.iter().filter(is_held).count(), self.held_count);
         let unsent = self.entries.iter().skip(self.sent_count);
         assert_eq!(unsent.filter(|entry| entry.uses_quota).count(), 0);
         let mut ids: Vec<_> = self.entries.iter().map(|entry| entry.packet_id).collect();

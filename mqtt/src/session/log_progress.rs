@@ -107,19 +107,24 @@ impl LogProgress {
         cursors
     }
 
-    /// Builds the cursor of a shard that has been read up to `end_offset`, and forgets the received
-    /// messages before it.
-    pub(super) fn cursor(&mut self, shard: u8, end_offset: Offset) -> Cursor {
-        let in_shard = |position: &&LogPosition| position.shard == shard;
+    /// The offset at which the session would resume `shard`: its oldest outstanding message, or
+    /// else `end_offset`, where reading stopped.
+    pub(super) fn resume_offset(&self, shard: u8, end_offset: Offset) -> Offset {
         let start = LogPosition {
             shard,
             offset: Offset::default(),
             packet_id: PacketId::FIRST,
         };
-        let oldest = self.outstanding.range(start..).next().filter(in_shard);
-        // The session would resume at its oldest outstanding message, or else where reading
-        // stopped.
-        let next = oldest.map_or(end_offset, |oldest| oldest.offset.min(end_offset));
+        let oldest = self.outstanding.range(start..).next();
+        let oldest = oldest.filter(|position| position.shard == shard);
+        oldest.map_or(end_offset, |oldest| oldest.offset.min(end_offset))
+    }
+
+    /// Builds the cursor of a shard that has been read up to `end_offset`, and forgets the received
+    /// messages before it.
+    pub(super) fn cursor(&mut self, shard: u8, end_offset: Offset) -> Cursor {
+        let in_shard = |position: &&LogPosition| position.shard == shard;
+        let next = self.resume_offset(shard, end_offset);
         self.received
             .retain(|position| position.shard != shard || position.offset >= next);
         let received = self.received.iter().filter(in_shard);

@@ -233,6 +233,16 @@ impl Session {
         (self.checkpoint_seq, cursors)
     }
 
+    /// The offsets that [`Self::checkpoint`] would store as `Cursor::next`.
+    pub fn cursor_offsets(&self, mut end_offsets: Vec<Offset>) -> Vec<Offset> {
+        if let Some(outbound) = &self.outbound {
+            for (shard, offset) in (0..).zip(&mut end_offsets) {
+                *offset = outbound.resume_offset(shard, *offset);
+            }
+        }
+        end_offsets
+    }
+
     /// The progress through the replayed retained messages, of which those before `end_offset` have
     /// been passed to this session. For a checkpoint, call this before [`Self::checkpoint`].
     pub fn replay_cursor(&mut self, end_offset: Offset) -> Cursor {
@@ -467,22 +477,28 @@ impl Session {
     /// Sends pending messages. Returns `Output::ResumeDelivery` if the queue has room again for
     /// deferred log messages.
     fn flush(&mut self, context: Context<'_>, outbox: &mut impl Outbox) -> Output<'static> {
-        if self.phase != Phase::Attached {
-            return Output::Nothing;
+        let outbound = self.send_pending(context, outbox);
+        match outbound.is_some_and(|outbound| outbound.should_resume_delivery(context.limits)) {
+            true => Output::ResumeDelivery,
+            false => Output::Nothing,
         }
-        let Some(outbound) = &mut self.outbound else {
-            return Output::Nothing;
-        };
+    }
+
+    /// Returns `None` if the client is not connected or has never been sent a message.
+    fn send_pending(
+        &mut self,
+        context: Context<'_>,
+        outbox: &mut impl Outbox,
+    ) -> Option<&mut Outbound> {
+        let is_attached = self.phase == Phase::Attached;
+        let outbound = self.outbound.as_deref_mut().filter(|_| is_attached)?;
         outbound.flush(&mut SendContext {
             now: context.now,
             negotiated: &self.negotiated,
             max_inflight_bytes: context.limits.max_inflight_bytes,
             outbox,
         });
-        match outbound.should_resume_delivery(context.limits) {
-            true => Output::ResumeDelivery,
-            false => Output::Nothing,
-        }
+        Some(outbound)
     }
 
     fn on_tick(&mut self, now: MonotonicTime, outbox: &mut impl Outbox) -> Output<'static> {

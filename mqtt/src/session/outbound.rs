@@ -261,6 +261,10 @@ impl Outbound {
         self.log_progress.checkpoint(seq, end_offsets)
     }
 
+    pub(super) fn resume_offset(&self, shard: u8, end_offset: Offset) -> Offset {
+        self.log_progress.resume_offset(shard, end_offset)
+    }
+
     pub(super) fn replay_cursor(&mut self, end_offset: Offset) -> Cursor {
         self.log_progress
             .cursor(LogPosition::REPLAY_SHARD, end_offset)
@@ -321,13 +325,14 @@ impl Outbound {
         self.mark_done(outbound);
     }
 
-    /// Whether a new QoS 1 or 2 message may be sent. All in-flight entries count against the quota
-    /// here, including those from earlier connections, or a client that never sends PUBCOMP could
-    /// accumulate more with every reconnect.
+    /// Whether a new QoS 1 or 2 message may be sent. The entries from earlier connections count
+    /// against the quota here, or a client that never sends PUBCOMP could accumulate more with
+    /// every reconnect.
     fn may_send_new(&self, sender: &SendContext<'_, impl Outbox>) -> bool {
         let quota = usize::from(sender.negotiated.send_quota.get());
         self.inflight.is_fully_retransmitted()
-            && self.inflight.len() < quota
+            && self.inflight.awaiting_client() < quota
+            && self.inflight.len() < usize::from(sender.negotiated.send_window.get())
             && self.inflight.bytes() < sender.max_inflight_bytes
             && sender.outbox.has_room()
     }
@@ -553,7 +558,7 @@ impl Outbound {
         self.inflight.validate();
         self.queue.validate();
         let quota_used = self.inflight.quota_used();
-        assert!(quota_used <= usize::from(negotiated.send_quota.get()));
+        assert!(quota_used <= usize::from(negotiated.send_window.get()));
         assert!(is_attached || quota_used == 0);
         assert!(
             is_attached || !self.queue.has_unreliable(),

@@ -20,8 +20,8 @@ use super::report::{read_log, show_last_lines, startup_failure};
 use crate::terminal::{Failure, Output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Generous, so that it catches a hung node but not a slow one.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Generous, so that it catches a hung node but not one that loads millions of sessions.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Lifetime of the join tokens. It is short because each token is used immediately.
 const TOKEN_TTL_S: u64 = 600;
 

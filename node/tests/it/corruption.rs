@@ -87,9 +87,7 @@ fn deleted_message_log_is_not_recreated() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut core = Node::start_standalone(base_dir.path(), "core1");
     let path = raft_store_dir(&core).join("messages");
-    wait_until("the message log is created", || {
-        fs::metadata(&path).map_err(|error| error.to_string())
-    });
+    core.wait_for_http("/readyz?verbose", &["\nready\n"]);
     core.kill();
     fs::remove_dir_all(&path).unwrap();
     for _ in 0..2 {
@@ -98,7 +96,7 @@ fn deleted_message_log_is_not_recreated() {
         core.wait_for_exit();
         let log = core.full_log().split_off(log_offset);
         assert!(
-            log.contains("is corrupt") && log.contains(NOTHING_DELETED),
+            log.contains("shard 0 is missing") && log.contains(NOTHING_DELETED),
             "{log}"
         );
     }

@@ -59,6 +59,7 @@ mod data_dir;
 mod dev;
 mod external_ca;
 mod fleet;
+mod message_log;
 mod monitoring;
 mod observability;
 mod packet_order;

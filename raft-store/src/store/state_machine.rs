@@ -20,6 +20,9 @@ use crate::{
 
 /// Approximate on-disk size of a log entry, excluding its payload.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
+/// Other tasks may run after each entry above this size, so that a series of them delays no
+/// heartbeat.
+const LARGE_ENTRY_BYTES: usize = 8 * 1024;
 
 pub struct StateMachineStore<C: StoreTypes> {
     machine: SharedMachine<C>,
@@ -187,10 +190,14 @@ impl<C: StoreTypes> RaftStateMachine<C> for StateMachineStore<C> {
         S: Stream<Item = io::Result<EntryResponder<C>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
+            let is_large = matches!(&entry.payload, EntryPayload::Normal(payload) if payload.0.len() > LARGE_ENTRY_BYTES);
             let reply = self.apply_entry(entry);
             let reply = reply.inspect_err(|error| self.snapshots.jobs.health.fail(error))?;
             if let Some(responder) = responder {
                 responder.send(reply);
+            }
+            if is_large {
+                tokio::task::yield_now().await;
             }
         }
         Ok(())

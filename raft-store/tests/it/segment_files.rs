@@ -254,27 +254,27 @@ fn newer_version_is_rejected() {
 
 /// Recreating the missing engine of a shard would hide the loss of its data.
 #[test]
-fn shards_are_created_together_and_never_recreated() {
+fn an_engine_is_created_only_on_request() {
     let parent = tempfile::tempdir().unwrap();
-    let directory = parent.path().join("shards");
-    // `open_shards` creates the engines only if the staging directory `shards.unfinished` exists,
-    // and then renames that to `shards`. Here it holds the leftovers of an attempt that was
-    // interrupted by a crash.
-    std::fs::create_dir_all(parent.path().join("shards.unfinished/0/junk")).unwrap();
+    let directory = parent.path().join("0");
+    let open = |may_create| SegmentEngine::open_existing(&directory, may_create);
+    // The leftovers of a creation that was interrupted by a crash.
+    std::fs::create_dir_all(parent.path().join("0.unfinished/junk")).unwrap();
+    assert!(open(false).unwrap().is_none());
     for expected_len in 0..2 {
-        // Three shards. The first round creates them, and the second reopens them.
-        let engines = SegmentEngine::open_shards(&directory, 3).unwrap();
-        assert_eq!(contents(&engines[2]).len(), expected_len);
-        engines[2].write(vec![put(Tree::Log, 1, 1)]).unwrap();
-        engines[2].sync().unwrap();
+        let engine = open(true).unwrap().unwrap();
+        assert_eq!(contents(&engine).len(), expected_len);
+        engine.write(vec![put(Tree::Log, 1, 1)]).unwrap();
+        engine.sync().unwrap();
     }
-    let assert_missing = |location: &str| {
-        let error = SegmentEngine::open_shards(&directory, 3).unwrap_err();
-        let expected = format!("{location} is corrupt: it is missing");
-        assert_contains(&error, &expected);
-    };
-    std::fs::remove_file(&data_files(&directory.join("1"))[0]).unwrap();
-    assert_missing("shards/1");
-    std::fs::remove_dir_all(&directory).unwrap();
-    assert_missing("shards/0");
+    for file in data_files(&directory) {
+        std::fs::remove_file(file).unwrap();
+    }
+    assert_contains(
+        &open(true).unwrap_err(),
+        "is corrupt: its segments are missing",
+    );
+    SegmentEngine::delete(&directory).unwrap();
+    assert!(open(false).unwrap().is_none());
+    assert_eq!(std::fs::read_dir(parent.path()).unwrap().count(), 0);
 }

@@ -11,8 +11,8 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 use quorate_sim::engine::report::{self, Options};
-use quorate_sim::scenarios::full_cluster::feed_lag;
 use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
+use quorate_sim::scenarios::full_cluster::{core_load, feed_lag};
 use quorate_sim::scenarios::membership::plan::MembershipPlan;
 use quorate_sim::scenarios::raft::plan::Plan;
 use quorate_sim::scenarios::raft::plan_file;
@@ -40,6 +40,9 @@ struct Arguments {
     /// second, with one simulated CPU per node. Checks no invariants.
     #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["membership", "full_cluster", "plan"])]
     feed_lag: Vec<u64>,
+    /// Measure the load on 3, 5 and 7 cores under the traffic of this many replicants
+    #[arg(long, value_name = "REPLICANTS", conflicts_with_all = ["membership", "full_cluster", "plan", "feed_lag"])]
+    core_load: Option<u64>,
     /// Run the plan in this file, in the format printed after a failure, instead of seeds.
     #[arg(long)]
     plan: Option<PathBuf>,
@@ -73,7 +76,10 @@ fn main() -> Result<ExitCode> {
         verbose: arguments.verbose,
         keep_going: arguments.keep_going,
     };
-    let passed = if !arguments.feed_lag.is_empty() {
+    let passed = if let Some(replicants) = arguments.core_load {
+        report_core_load(replicants)?;
+        true
+    } else if !arguments.feed_lag.is_empty() {
         report_feed_lag(&arguments.feed_lag)?;
         true
     } else if let Some(path) = &arguments.plan {
@@ -144,4 +150,26 @@ fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>> {
         bail!("seed range `{text}` is empty");
     }
     Ok(seeds)
+}
+
+fn report_core_load(replicants: u64) -> Result<()> {
+    println!("cores  replicants  shards per core  messages per core  CPU per core, ms");
+    for cores in [3, 5, 7] {
+        let loads = core_load::measure(cores, replicants, true).map_err(anyhow::Error::msg)?;
+        let describe = |value: fn(&core_load::CoreLoad) -> u64| {
+            let values = || loads.iter().map(value);
+            format!(
+                "{} (max {})",
+                values().sum::<u64>() / cores,
+                values().max().unwrap_or(0)
+            )
+        };
+        println!(
+            "{cores:>5}  {replicants:>10}  {:>15}  {:>17}  {:>16}",
+            describe(|load| load.shards as u64),
+            describe(|load| load.messages),
+            describe(|load| load.cpu_time.as_millis() as u64),
+        );
+    }
+    Ok(())
 }

@@ -136,6 +136,8 @@ fn output_for_unread_streams_is_bounded() {
     let fixture = QuicFixture::start();
     let mut transport = TransportConfig::default();
     transport.stream_receive_window(VarInt::from_u32(16 * 1024));
+    // This connection is silent while the other publishes, which can outlast the idle timeout.
+    transport.keep_alive_interval(Some(Duration::from_secs(1)));
     let connection = fixture.try_open(&["mqtt"], transport).unwrap();
     let mut control = connection.connect(&Connect::new(Version::V5, "stalled"));
     let streams: Vec<_> = (0..30).map(|_| connection.open_stream()).collect();

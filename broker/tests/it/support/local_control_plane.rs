@@ -78,11 +78,8 @@ impl LocalControlPlane {
 
     /// Creates a one-shard message log, so that the cluster stores persistent sessions.
     pub(crate) fn enable_message_log(&self) {
-        let layout = LogLayout {
-            shards: 1,
-            founder: NodeId::new(1),
-        };
-        self.apply(vec![layout.to_command()]);
+        let layout = LogLayout::new(1, 1, NodeId::new(1));
+        self.apply(vec![Command::set_log_layout(&layout)]);
     }
 
     /// Commits a command that does not come from the broker, even while commits are paused.

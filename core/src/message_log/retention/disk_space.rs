@@ -1,6 +1,6 @@
 //! Protects a core whose free space has fallen below `sessions.min_free_disk`.
 //!
-//! The core raises its `FullDisk` flag in the cluster state, and its shards stop accepting messages
+//! The core raises its disk alarm in the cluster state, and its shards stop accepting messages
 //! from their leaders. It keeps following the metadata group, and still installs shard snapshots,
 //! which free the space of messages that the others have trimmed.
 //!
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::NodeId;
-use quorate_model::message_log::FullDisk;
+use quorate_model::message_log::LogAlarm;
 
 use crate::health::Health;
 use crate::leader_task::leader_task;
@@ -32,13 +32,13 @@ pub(crate) async fn clear_stale_flags(core: Core) {
 
 async fn clear_stale_flag(core: &Core) {
     let removed = core.read_local(|state| {
-        let mut flagged = FullDisk::raised_by(state.view());
+        let mut flagged = LogAlarm::full_disks(state.view());
         flagged.find(|node| state.has_tombstone(*node))
     });
     let Some(node) = removed else {
         return;
     };
-    let command = FullDisk::for_node(node).clear_command();
+    let command = LogAlarm::full_disk(node).clear_command();
     if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
         tracing::debug!(%error, %node, "failed to clear the full-disk flag of a removed core");
     }
@@ -53,7 +53,7 @@ pub(crate) async fn monitor(
 ) {
     let core = peers.core();
     let min_free_bytes = core.config().sessions.min_free_disk.bytes();
-    let full_disk = FullDisk::for_node(core.node());
+    let full_disk = LogAlarm::full_disk(core.node());
     let mut is_low = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -99,7 +99,7 @@ async fn is_needed(peers: &Peers, shards: &Shards) -> bool {
     let voters: BTreeSet<NodeId> = shard_voters.iter().flatten().copied().collect();
     let mut available = BTreeSet::new();
     for voter in voters {
-        let is_full = core.read_local(|state| FullDisk::for_node(voter).is_raised(state.view()));
+        let is_full = core.read_local(|state| LogAlarm::full_disk(voter).is_raised(state.view()));
         if voter != core.node() && !is_full && peers.is_reachable(voter).await {
             available.insert(voter);
         }

@@ -1,15 +1,14 @@
-//! Retention: frees space in the message log that persistent sessions no longer need, and enforces
-//! the configured limits.
+//! Retention: frees the space of messages that no persistent session needs, and enforces the
+//! configured limits.
 //!
-//! - `trim`: advances the offset before which a shard's messages are discarded, following session
-//!   cursors and the size and age limits.
-//! - `purge`: deletes trimmed entries from the shard's Raft log.
-//! - `backlog_quota`: limits the backlog of each offline session.
-//! - `cursor_advance`: moves the cursors of offline sessions forward.
+//! - `collector`: the shard leader's task, which trims and compacts the shard.
+//! - `liveness`: decides whether any session needs a message.
+//! - `backlog_quota`: drops the oldest messages of sessions that exceed their quota.
+//! - `purge`: deletes unneeded entries from the shard's Raft log.
 //! - `disk_space`: stops a core from storing messages while its disk is nearly full.
 
-pub(crate) mod backlog_quota;
-pub(crate) mod cursor_advance;
+mod backlog_quota;
+pub(crate) mod collector;
 pub(crate) mod disk_space;
+mod liveness;
 pub(crate) mod purge;
-pub(crate) mod trim;

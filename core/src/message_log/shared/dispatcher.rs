@@ -68,7 +68,7 @@ pub(super) trait Source {
     -> Result<(Offset, usize), StoreError>;
     /// The first offset at or after `from` whose message may match one of `groups`.
     fn skip(&self, from: Offset, groups: &[TopicFilter]) -> Offset;
-    /// An offset before which all messages were routed before `revision`.
+    /// Returns a lower bound for the offsets of the messages routed at `revision` or later.
     fn first_routed_since(&self, revision: Revision) -> Offset;
     /// `None` if the group is not logged.
     fn cursor(&self, group: &TopicFilter) -> Option<GroupCursor>;

@@ -5,7 +5,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Offset, Origin, Revision};
-use quorate_model::message_log::{Assignment, GroupFetchRequest, LogRequest, LogResponse};
+use quorate_model::message_log::{
+    Assignment, GroupFetchRequest, LogReply, LogRequest, LogResponse,
+};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::GroupCursor;
@@ -112,7 +114,8 @@ pub(crate) async fn serve(
         response = response => response.map_err(FeedRefusal::unavailable)?,
         () = shard.replica.group().wait_for_other_leader(leader) => return Err(no_leader()),
     };
-    LogResponse::decode(&response).map_err(FeedRefusal::unavailable)
+    let reply = LogReply::decode(&response).map_err(FeedRefusal::unavailable)?;
+    Ok(reply.response)
 }
 
 /// Checks with a quorum that this core still leads the shard. Also ensures that a new leader has

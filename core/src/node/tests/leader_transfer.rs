@@ -50,7 +50,7 @@ async fn leader_leaves_under_write_load() {
 /// The node's view of each Raft group: the metadata group, then the shards.
 fn groups(node: &Node) -> Vec<CoreMetrics> {
     let mut groups = vec![node.core().unwrap().metrics()];
-    groups.extend(node.shards());
+    groups.extend(node.shards().into_iter().map(|shard| shard.raft));
     groups
 }
 

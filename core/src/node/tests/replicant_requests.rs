@@ -12,7 +12,7 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::message_log::{
-    LogRead, LogRequest, LogResponse, MessageBatch, MessageWriter, StoredMessage,
+    LogRead, LogReply, LogRequest, LogResponse, MessageBatch, MessageWriter, StoredMessage,
 };
 use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::{FeedRefusal, FeedRequest, FeedResponse};
@@ -93,7 +93,9 @@ impl Fixture {
     }
 
     async fn call_log(&self, request: LogRequest) -> LogResponse {
-        LogResponse::decode(&self.call(Service::Log, request.encode()).await).unwrap()
+        LogReply::decode(&self.call(Service::Log, request.encode()).await)
+            .unwrap()
+            .response
     }
 
     async fn stop(self) {

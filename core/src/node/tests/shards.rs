@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_model::ids::{Epoch, NodeId, Offset, Revision, SessionId};
-use quorate_model::message_log::{FullDisk, MessageWriter, PublishId, StoredMessage, UnreleasedId};
+use quorate_model::message_log::{LogAlarm, MessageWriter, PublishId, StoredMessage, UnreleasedId};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 
@@ -89,7 +89,7 @@ async fn first_shard(node: &Node) -> Shard {
 
 fn sees_full_disk(node: &Node) -> bool {
     let core = node.core().unwrap();
-    core.read_local(|state| FullDisk::is_log_full(state.view()))
+    core.read_local(|state| LogAlarm::is_log_full(state.view()))
 }
 
 /// Reads the topics in this replica from offset `from` on, skipping the topic `unwanted`. Limits of
@@ -255,8 +255,12 @@ async fn one_full_disk_does_not_stop_the_log() {
     wait_until("the core has raised its flag and leads nothing", || {
         let core = node2.core().unwrap();
         let is_raised =
-            core.read_local(|state| FullDisk::for_node(full_id).is_raised(state.view()));
-        let mut groups = node2.shards().into_iter().chain([core.metrics()]);
+            core.read_local(|state| LogAlarm::full_disk(full_id).is_raised(state.view()));
+        let mut groups = node2
+            .shards()
+            .into_iter()
+            .map(|shard| shard.raft)
+            .chain([core.metrics()]);
         is_raised && groups.all(|group| group.leader.is_some_and(|leader| leader != full_id))
     })
     .await;

@@ -299,6 +299,7 @@ impl TestMachine {
             pki: None,
             bootstrap_mode: self.bootstrap_mode(),
             shards: 2,
+            shard_replicas: 3,
             timing: Timing::FAST,
             transport: TransportConfig::default(),
             environment: Environment {
@@ -353,21 +354,29 @@ impl Platform for TestPlatform {
         Ok(disk.stores.entry(node).or_default().clone())
     }
 
-    fn open_shards(
+    fn open_shard(
         &self,
         node: NodeId,
-        shard_count: u8,
-    ) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
+        shard: u8,
+        may_create: bool,
+    ) -> Result<Option<Arc<dyn Engine>>, StoreError> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while self.0.disk.lock().blocks_shard_open && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(10));
         }
         let mut disk = self.0.disk.lock();
-        let engines = (0..shard_count).map(|shard| {
-            let engine = disk.shards.entry((node, shard)).or_default().clone();
-            engine as Arc<dyn Engine>
-        });
-        Ok(engines.collect())
+        if may_create {
+            disk.shards.entry((node, shard)).or_default();
+        }
+        Ok(disk
+            .shards
+            .get(&(node, shard))
+            .map(|engine| engine.clone() as _))
+    }
+
+    fn delete_shard(&self, node: NodeId, shard: u8) -> Result<(), StoreError> {
+        self.0.disk.lock().shards.remove(&(node, shard));
+        Ok(())
     }
 
     fn has_store(&self, node: NodeId) -> bool {

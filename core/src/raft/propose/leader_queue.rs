@@ -20,6 +20,9 @@ use crate::raft::wire::message::Refusal;
 
 /// Allowance for a request's framing around its commands.
 const REQUEST_OVERHEAD_BYTES: usize = 128;
+/// Requests are merged only up to this many commands. Applying an entry blocks the readers of the
+/// state, and with millions of sessions a command takes tens of microseconds in cache misses.
+const MAX_ENTRY_COMMANDS: usize = 1_024;
 /// How many times in a row to yield to other tasks, with no new request arriving, before writing a
 /// batch. A proposing node yields in the same way while it collects commands into a request. This
 /// limit must be higher than that node's, or the batch would be written before the request arrives.
@@ -142,19 +145,9 @@ impl LeaderQueue {
 
     fn try_next_batch(&self) -> Vec<Request> {
         let mut state = self.state.lock();
-        let mut bytes = 0;
-        let mut batch = Vec::new();
-        while let Some((_, next_size)) = state.waiting.front() {
-            if batch.len() == MAX_REQUESTS || bytes + next_size > MAX_REQUEST_BYTES {
-                break;
-            }
-            let Some((request, size)) = state.waiting.pop_front() else {
-                break;
-            };
-            state.bytes -= size;
-            bytes += size;
-            batch.push(request);
-        }
+        let count = entry_len(&state.waiting);
+        let (batch, sizes): (Vec<_>, Vec<usize>) = state.waiting.drain(..count).unzip();
+        state.bytes -= sizes.iter().sum::<usize>();
         batch
     }
 
@@ -207,7 +200,50 @@ impl LeaderQueue {
     }
 }
 
+/// How many of the waiting requests go into the next entry. The first always does.
+fn entry_len(waiting: &VecDeque<(Request, usize)>) -> usize {
+    let (mut commands, mut bytes) = (0, 0);
+    let fitting = waiting
+        .iter()
+        .take(MAX_REQUESTS)
+        .take_while(|(request, size)| {
+            commands += request.commands.len();
+            bytes += size;
+            commands <= MAX_ENTRY_COMMANDS && bytes <= MAX_REQUEST_BYTES
+        });
+    fitting.count().max(1).min(waiting.len())
+}
+
 fn request_bytes(request: &Request) -> usize {
     let total_command_bytes: usize = request.commands.iter().map(command_bytes).sum();
     REQUEST_OVERHEAD_BYTES + total_command_bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::{Incarnation, NodeId};
+    use quorate_model::state::command::Command;
+
+    use super::*;
+
+    fn request(commands: usize) -> Request {
+        Request {
+            origin: Origin {
+                node: NodeId::new(1),
+                incarnation: Incarnation::new(1),
+            },
+            sequence: Sequence::new(1),
+            commands: vec![Command::Barrier; commands],
+        }
+    }
+
+    #[test]
+    fn entry_is_limited_by_commands_but_holds_at_least_one_request() {
+        let len = |counts: &[usize]| {
+            entry_len(&counts.iter().map(|count| (request(*count), 1)).collect())
+        };
+        assert_eq!(len(&[]), 0);
+        assert_eq!(len(&[1, MAX_ENTRY_COMMANDS - 1, 1]), 2);
+        assert_eq!(len(&[MAX_ENTRY_COMMANDS + 1, 1]), 1);
+    }
 }

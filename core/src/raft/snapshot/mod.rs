@@ -1,11 +1,16 @@
 //! Chunked, resumable transfer of Raft snapshots from the leader's disk to a follower's.
 //!
 //! ```text
-//! Begin (sizes, digest) -> Next n -> Chunk n, n + 1, ... -> Finish -> Installing ... -> Finished
+//! leader                       follower
+//! Begin (sizes, digest)   ->
+//!                         <-   Next (first missing chunk)
+//! Chunk, Chunk, ...       ->
+//! Finish                  ->
+//!                         <-   Installing (the leader asks again), or Finished
 //! ```
 //!
-//! Every request may be repeated. No timeout covers more than one call, so a transfer fails only if
-//! it makes no progress, whatever the size of the snapshot.
+//! Every request is idempotent. Timeouts apply to single requests, so a transfer fails only if it
+//! makes no progress, whatever the size of the snapshot.
 //!
 //! - `sender`: the leader's side.
 //! - `receiver`: validates the chunks and writes them to the store.

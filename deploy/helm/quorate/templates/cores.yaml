@@ -158,6 +158,12 @@ spec:
           ports:
             - { name: transport, containerPort: 4370, protocol: UDP }
             - { name: admin, containerPort: 18083, protocol: TCP }
+          # A core responds only after loading its state, which can take minutes.
+          startupProbe:
+            httpGet: { path: /livez, port: admin, scheme: {{ include "quorate.adminScheme" . }} }
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 900
           livenessProbe:
             httpGet: { path: /livez, port: admin, scheme: {{ include "quorate.adminScheme" . }} }
             periodSeconds: 10

@@ -353,7 +353,8 @@ fn offer((client, epoch): &WillId, will: &Will) -> Notice {
     }
 }
 
-/// Tells the client's owner to disconnect it, or deletes its session if it has no owner.
+/// Tells the node that owns the client, if any, to disconnect it and end its session. The session
+/// of an offline client is deleted here.
 pub(super) fn kick(tx: &mut Transaction<'_>, client: &ClientId) -> CommandResult {
     if client.to_group().is_some() {
         // The session of a shared subscription group ends only when its members have left.
@@ -371,6 +372,10 @@ pub(super) fn kick(tx: &mut Transaction<'_>, client: &ClientId) -> CommandResult
         epoch: owner.epoch,
     };
     tx.notices.push((owner.node, notice));
+    // Do not leave this to the owner: it ignores the notice if it has just unloaded the session.
+    if !owner.is_connected {
+        sessions::delete_session(tx, client);
+    }
     Ok(Reply::Done)
 }
 

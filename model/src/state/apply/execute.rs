@@ -3,8 +3,8 @@
 
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
-    access, admin, authorities, bans_and_settings, clients, groups, hints, membership, quotas,
-    routes_and_retained, sessions, tokens,
+    access, admin, authorities, bans_and_settings, clients, groups, hints, membership, placement,
+    quotas, routes_and_retained, sessions, tokens,
 };
 use crate::state::command::Command;
 use crate::state::reply::{Rejection, Reply};
@@ -118,6 +118,10 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             epoch,
             expiry_s,
         } => sessions::leave_session(tx, client, *epoch, *expiry_s),
+        Command::CommitReactorCursor { reactor, offsets } => {
+            sessions::commit_reactor_cursor(tx, *reactor, offsets)
+        }
+        Command::UpdatePlacement { shard, event } => placement::update(tx, *shard, *event),
         Command::ExpireSessions => sessions::expire_sessions(tx),
         Command::AdvanceCursors {
             shard,
@@ -135,13 +139,15 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             }
             Ok(Reply::Done)
         }
-        Command::Append { .. } | Command::ReleaseIds { .. } | Command::Trim { .. } => {
-            Err(Rejection::WrongRaftGroup)
-        }
+        Command::Append { .. }
+        | Command::ReleaseIds { .. }
+        | Command::Trim { .. }
+        | Command::Compact(_) => Err(Rejection::WrongRaftGroup),
     };
     tx.was_previous_accepted = result.is_ok();
     if result.is_ok() {
         admin::audit_replicant(tx, command);
+        placement::review(tx, command);
     }
     result.unwrap_or_else(Reply::Rejected)
 }

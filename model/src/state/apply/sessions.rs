@@ -18,8 +18,10 @@
 
 use crate::cluster::rules;
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, SessionId, Timestamp};
+use crate::limits::MAX_SHARDS;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
+use crate::session::reactor_cursor::ReactorId;
 use crate::session::{
     Cursor, NEVER_EXPIRES_S, PersistentSession, PersistentSubscription, SessionCheckpoint,
     SessionGrant, SessionRequest, Subscription, SubscriptionRequest, is_logged,
@@ -94,6 +96,7 @@ pub(super) fn claim_session(
     let previous_reader = tx.core.reader_node(client);
     let (epoch, previous_will) = clients::transfer_ownership(tx, client, user, will);
     let mut session = resumed.unwrap_or_else(|| new_session(tx, &request.cursors));
+    tx.core.rows.reactor_cursors.detach(&mut session);
     session.user = user.cloned();
     (session.epoch, session.expiry_s, session.expires) = (epoch, request.expiry_s, None);
     let grant = SessionGrant {
@@ -129,6 +132,7 @@ pub(super) fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> Persi
         awaiting_rel: Box::default(),
         dedup_since: Epoch::new(tx.revision),
         replay: None,
+        follows: None,
     }
 }
 
@@ -248,16 +252,35 @@ pub(super) fn commit_cursors(
     checkpoint: &SessionCheckpoint,
 ) -> CommandResult {
     check_owner(tx, client, epoch)?;
-    let time = tx.time;
+    tx.core.stop_following(client);
+    let (time, origin) = (tx.time, tx.origin);
+    let follows = checkpoint
+        .follows
+        .map(|reactor| Box::new(ReactorId { origin, reactor }));
     tx.core.update_session(client, |session| {
         session.apply_checkpoint(checkpoint, time);
+        session.follows = follows.filter(|_| session.expires.is_none());
     });
     Ok(Reply::Done)
 }
 
+/// Commits the progress of all sessions that follow one of the sender's reactors.
+pub(super) fn commit_reactor_cursor(
+    tx: &mut Transaction<'_>,
+    reactor: u8,
+    offsets: &[Offset],
+) -> CommandResult {
+    let offsets = &offsets[..offsets.len().min(usize::from(MAX_SHARDS))];
+    let id = ReactorId {
+        origin: tx.origin,
+        reactor,
+    };
+    tx.core.rows.reactor_cursors.advance(id, offsets);
+    Ok(Reply::Done)
+}
+
 /// Handles the client's disconnect: starts the expiry of any session and notifies every node
-/// that is waiting for a handover. The sender normally remains the owner. If `expiry_s` is
-/// `None`, it never accepted the connection, and gives up ownership too.
+/// that is waiting for a handover. If `expiry_s` is `None`, the sender gives up ownership too.
 pub(super) fn leave_session(
     tx: &mut Transaction<'_>,
     client: &ClientId,
@@ -269,9 +292,12 @@ pub(super) fn leave_session(
         return Err(clients::claim_lost(owner));
     }
     let (time, waiters) = (tx.time, clients::disconnect(tx, client));
+    tx.core.stop_following(client);
     tx.core.update_session(client, |session| {
-        session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
-        session.start_expiry(time);
+        if expiry_s.is_some() || session.expires.is_none() {
+            session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
+            session.start_expiry(time);
+        }
     });
     if expiry_s.is_none() {
         if let Some(reader) = tx.core.reader_node(client) {
@@ -284,20 +310,22 @@ pub(super) fn leave_session(
     Ok(Reply::Done)
 }
 
-/// Moves the cursors of offline sessions in `shard` forward to the given offsets.
+/// Moves the cursors of sessions in `shard` forward to the given offsets.
 pub(super) fn advance_cursors(
     tx: &mut Transaction<'_>,
     shard: u8,
     sessions: &[(ClientId, Offset)],
     drops_messages: bool,
 ) -> CommandResult {
-    // A session that loses messages gets a new epoch, which invalidates any copy in its owner's
-    // memory. The owner cannot already have this epoch: a claim earlier in this Raft entry
-    // would have marked the session as connected, and `skip_to` ignores connected sessions.
-    let epoch = drops_messages.then_some(Epoch::new(tx.revision));
+    let epoch = Epoch::new(tx.revision);
     for (client, next) in sessions {
-        tx.core
-            .update_session(client, |session| session.skip_to(shard, *next, epoch));
+        tx.core.update_session(client, |session| {
+            // A new epoch invalidates the owner's copy of an offline session. The owner cannot
+            // have this epoch already: a claim in this entry would have connected the session.
+            if session.skip_to(shard, *next) && drops_messages && session.expires.is_some() {
+                session.epoch = epoch;
+            }
+        });
     }
     Ok(Reply::Done)
 }

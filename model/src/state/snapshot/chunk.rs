@@ -18,11 +18,13 @@ use crate::cluster::hints::Hints;
 use crate::cluster::member::Member;
 use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
+use crate::ids::Offset;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Revision, Timestamp, TokenId};
 use crate::retained::Retained;
 use crate::routing::route_table::RouteKey;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
+use crate::session::reactor_cursor::ReactorId;
 use crate::session::will::{StoredWill, TakenWill, WillId};
 use crate::session::{PersistentSession, PersistentSubscription};
 use crate::state::schema::AppliedRequest;
@@ -77,6 +79,7 @@ pub(in crate::state) enum Chunk {
     ApiKeys(Vec<(ApiKeyId, ApiKey)>),
     Operators(Vec<(UserName, Operator)>),
     AuditLog(Vec<(u64, AuditEntry)>),
+    ReactorCursors(Vec<(ReactorId, Vec<Offset>)>),
 }
 
 /// Checks the chunks of a snapshot as they arrive, without storing them. It verifies that the

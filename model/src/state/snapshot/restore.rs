@@ -169,6 +169,7 @@ impl Restorer {
             }
             Chunk::Hints(rows) => self.view.hints.extend(rows),
             Chunk::ApiKeys(rows) => self.view.api_keys.extend(rows),
+            Chunk::ReactorCursors(rows) => self.core.reactor_cursors.extend(rows),
             Chunk::Operators(rows) => self.core.operators.extend(rows),
             Chunk::AuditLog(rows) => self.core.audit_log.extend(rows),
             Chunk::End { digest } => self.digest = digest,

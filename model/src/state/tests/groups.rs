@@ -93,11 +93,8 @@ fn group_exists_while_it_has_members() {
     };
     cluster.execute(2, 1, advance_cursors);
     assert_eq!(group_position(&cluster), Some((created_at, 9)));
-    // The backlog quota does not apply to a group, however far it lags.
-    let whole_log = Offset::default()..Offset::new(99);
-    let (sessions, log_ranges) = (cluster.state.sessions_snapshot(), [whole_log]);
-    let (offline, _) = sessions.scan_offline(&ClientId::min_value(), &log_ranges, (0, 9));
-    assert_eq!(offline, []);
+    // The quotas of offline sessions do not apply to a group.
+    assert!(!cluster.state.sessions_snapshot().is_offline(&client(GROUP)));
 
     // A non-persistent member on node 2, represented by that node's route for the filter, keeps the
     // group alive after the persistent member unsubscribes.

@@ -202,6 +202,7 @@ pub(super) fn commit_cursors(name: &str, epoch: Epoch, cursors: Vec<Cursor>) -> 
         client: client(name),
         epoch,
         checkpoint: SessionCheckpoint {
+            follows: None,
             cursors,
             awaiting_rel: vec![3],
             dedup_since: Epoch::new(Revision::new(1_000)),

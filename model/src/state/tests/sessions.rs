@@ -30,7 +30,7 @@ fn session_resumes_on_another_node() {
     cluster.accepts(commit_cursors("a", epoch, cursors.clone()));
     // A cursor never moves backwards, but newly confirmed QoS 2 messages are recorded.
     cluster.run(commit_cursors("a", epoch, vec![cursor(0, 8, &[8, 10, 12])]));
-    cursors[0] = cursor(0, 9, &[10, 12]);
+    cursors[0] = cursor(0, 9, &[8, 10, 12]);
 
     // Node 1 goes down and loses its reader route. Node 2 then resumes the session.
     cluster.time += 7;

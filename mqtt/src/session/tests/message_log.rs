@@ -119,6 +119,29 @@ fn pubrel_waits_for_checkpoint_of_pubrec() {
     assert_eq!(client.checkpoint(8).1, (8, vec![]));
 }
 
+#[test]
+fn held_pubrels_extend_the_window_up_to_their_limit() {
+    let mut client = persistent_client(v5().with_limits(|limits| {
+        limits.max_inflight = 1.try_into().unwrap();
+        limits.max_held_pubrels = 1;
+    }));
+    let [first, second, third] = [7, 8, 9].map(packet_id_for);
+    for offset in 7..=9 {
+        client.deliver_from_log(offset, 2);
+    }
+    assert!(
+        client
+            .pubrec(first)
+            .contains(&format!("PUBLISH t q2 #{second}"))
+    );
+    assert_eq!(client.pubrec(second), "checkpoint needed");
+    let (seq, _) = client.checkpoint(10);
+    assert!(!client.commit(seq).contains("PUBLISH"));
+    // Once its PUBREL is sent, a message counts towards `max_inflight` again.
+    assert_eq!(client.pubcomp(first), "");
+    assert_eq!(client.pubcomp(second), format!("PUBLISH t q2 #{third}"));
+}
+
 /// The PUBREC remains valid after the connection on which it arrived has closed.
 #[test]
 fn checkpoint_committed_after_reconnect_sends_pubrel() {

@@ -18,7 +18,7 @@ use quorate_core::{CoreMetrics, CoreNode, Role};
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::Revision;
 use quorate_model::limits::Resource;
-use quorate_model::message_log::FullDisk;
+use quorate_model::message_log::LogAlarm;
 use quorate_model::protocol::control::DiskState;
 use quorate_model::state::ClusterState;
 use quorate_model::state::view::ClusterView;
@@ -195,20 +195,20 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
             state.session_count(),
         );
     });
-    let usage = node.message_log_usage();
-    let shards = || usage.iter().enumerate();
+    let shards = node.shards();
     scrape.family(
         "quorate_message_log_messages",
         "Number of messages that this core's message log stores for persistent sessions.",
-        shards().map(|(shard, (offsets, _))| {
-            let messages = offsets.end.get() - offsets.start.get();
-            ([("shard", shard)], ConstGauge::new(messages))
-        }),
+        shards
+            .iter()
+            .map(|s| ([("shard", s.shard)], ConstGauge::new(s.messages))),
     );
     scrape.family(
         "quorate_message_log_size_bytes",
         "Approximate size of the message log on this core's disk, in bytes.",
-        shards().map(|(shard, (_, bytes))| ([("shard", shard)], ConstGauge::new(*bytes))),
+        shards
+            .iter()
+            .map(|s| ([("shard", s.shard)], ConstGauge::new(s.bytes))),
     );
     scrape.counter(
         "quorate_message_log_dropped_total",
@@ -338,7 +338,7 @@ fn cluster_metrics(scrape: &mut Scrape<'_>, view: &ClusterView) {
         "quorate_message_log_disk_full",
         "Whether the message log accepts no messages because no majority of the cores has \
          free disk space (1) or not (0).",
-        u64::from(FullDisk::is_log_full(view)),
+        u64::from(LogAlarm::is_log_full(view)),
     );
     scrape.gauge(
         "quorate_cluster_routes",

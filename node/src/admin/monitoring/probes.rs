@@ -123,7 +123,7 @@ fn core_checks(node: &LocalNode, core: &CoreNode) -> Vec<HealthCheck> {
     }
     // Only a core that also serves MQTT clients needs a lease.
     if node.config.node.roles.is_replicant() {
-        checks.push(lease_check(core.lease_deadline()));
+        checks.push(lease_check(node, core.lease_deadline()));
     }
     checks
 }
@@ -141,16 +141,19 @@ fn replicant_checks(node: &LocalNode, replicant: &Replicant, is_member: bool) ->
     vec![
         check("joined", is_member, Some(membership)),
         check("view", lag <= Readiness::MAX_LAG_WHILE_READY, Some(view)),
-        lease_check(replicant.lease_deadline()),
+        lease_check(node, replicant.lease_deadline()),
         check("ready", readiness == Readiness::Ready, Some(state)),
     ]
 }
 
-fn lease_check(deadline: Option<Instant>) -> HealthCheck {
+fn lease_check(node: &LocalNode, deadline: Option<Instant>) -> HealthCheck {
+    // The broker gets the lease only after it has registered its clients with the cluster.
+    let is_broker_fenced = node.broker.admin().is_some_and(|broker| broker.is_fenced());
     let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
     let (ok, detail) = match remaining {
         None => (false, "not acquired since starting or rejoining".to_owned()),
         Some(left) if left.is_zero() => (false, "expired; no leader has renewed it".to_owned()),
+        Some(_) if is_broker_fenced => (false, "acquired, but not yet in use".to_owned()),
         Some(left) => (true, format!("{:.1}s remaining", left.as_secs_f64())),
     };
     check("lease", ok, Some(detail))

@@ -51,7 +51,7 @@ pub(super) struct Activity {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct CoreReport {
     /// Indexed by shard number.
-    pub(super) shards: Vec<ShardReplica>,
+    pub(super) shards: BTreeMap<u8, ShardReplica>,
     pub(super) persistent_sessions: u64,
     pub(super) retained: u64,
     /// The percentage in use of each quota, by name.
@@ -155,14 +155,16 @@ fn broker_activity(broker: &BrokerAdmin) -> Activity {
 }
 
 fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
-    let replicas = core.shards().into_iter().zip(core.message_log_usage());
-    let shards = replicas.map(|(metrics, (offsets, bytes))| ShardReplica {
-        node: node.config.node.name.to_string(),
-        state: node_state(effective_role(&metrics)),
-        term: metrics.term,
-        applied: metrics.applied.map_or(0, Revision::get),
-        messages: offsets.end.get() - offsets.start.get(),
-        bytes,
+    let shards = core.shards().into_iter().map(|metrics| {
+        let replica = ShardReplica {
+            node: node.config.node.name.to_string(),
+            state: node_state(effective_role(&metrics.raft)),
+            term: metrics.raft.term,
+            applied: metrics.raft.applied.map_or(0, Revision::get),
+            messages: metrics.messages,
+            bytes: metrics.bytes,
+        };
+        (metrics.shard, replica)
     });
     let (shards, findings) = (shards.collect(), node.stats.findings.lock().clone());
     let report = core.core()?.read_stale(|state| {

@@ -126,8 +126,14 @@ impl Sampler {
         };
         let (previous, mut latencies) = (std::mem::take(&mut self.previous), Activity::default());
         let mut findings = Findings::default();
+        // The largest replica of each shard stands for the shard.
+        let mut shards = BTreeMap::<u8, (u64, u64)>::new();
         for (name, report) in reports {
             add_gauges(&mut sample, &report);
+            for (shard, replica) in report.core.iter().flat_map(|core| &core.shards) {
+                let largest = shards.entry(*shard).or_default();
+                *largest = (replica.messages, replica.bytes).max(*largest);
+            }
             let (now, mut overflowed_at) = (report.activity, None);
             // A smaller uptime means that the node has restarted.
             if let Some((before, at)) = previous
@@ -149,6 +155,10 @@ impl Sampler {
         sample.puback_latency = percentiles(latencies.puback_latency);
         sample.connect_latency = percentiles(latencies.connect_latency);
         sample.commit_latency = percentiles(latencies.commit_latency);
+        for (messages, bytes) in shards.into_values() {
+            sample.backlog = sample.backlog.saturating_add(messages);
+            sample.backlog_bytes = sample.backlog_bytes.saturating_add(bytes);
+        }
         findings.unreachable = std::mem::replace(&mut self.previously_unreachable, unreachable);
         findings
             .unreachable
@@ -164,16 +174,8 @@ fn add_gauges(sample: &mut Sample, report: &Report) {
     }
     // Every core has a copy of these, so they are not added up.
     if let Some(core) = &report.core {
-        let shards = core.shards.iter();
-        let messages = shards
-            .clone()
-            .map(|shard| shard.messages)
-            .fold(0, u64::saturating_add);
-        let bytes = shards.map(|shard| shard.bytes).fold(0, u64::saturating_add);
         sample.persistent_sessions = sample.persistent_sessions.max(core.persistent_sessions);
         sample.retained = sample.retained.max(core.retained);
-        sample.backlog = sample.backlog.max(messages);
-        sample.backlog_bytes = sample.backlog_bytes.max(bytes);
     }
 }
 

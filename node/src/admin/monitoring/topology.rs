@@ -188,8 +188,8 @@ fn assemble(
 fn shards<'a>(reports: impl Iterator<Item = &'a Report>) -> Vec<ShardInfo> {
     let mut shards = BTreeMap::<u8, Vec<_>>::new();
     for core in reports.filter_map(|report| report.core.as_ref()) {
-        for (shard, replica) in (0..u8::MAX).zip(&core.shards) {
-            shards.entry(shard).or_default().push(replica.clone());
+        for (shard, replica) in &core.shards {
+            shards.entry(*shard).or_default().push(replica.clone());
         }
     }
     let shards = shards.into_iter().map(|(shard, replicas)| {

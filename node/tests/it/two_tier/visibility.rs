@@ -56,10 +56,13 @@ fn retained_messages_are_resent_on_another_node() {
         for (id, is_crash) in [("moved", false), ("failed-over", true)] {
             let mut client = connect_persistent(cluster.address(0), id);
             client.subscribe_to("many/+", QoS::ExactlyOnce);
-            let sent: Vec<_> = (0..INFLIGHT).map(|_| client.receive()).collect();
-            let first = sent[0].as_publish();
-            let ack = Acknowledgement::new(first.packet_id.unwrap(), ReasonCode::Success);
+            let mut sent: Vec<_> = (0..INFLIGHT).map(|_| client.receive()).collect();
+            let packet_id = sent[0].as_publish().packet_id.unwrap();
+            let ack = Acknowledgement::new(packet_id, ReasonCode::Success);
             client.send(&Packet::PubRec(ack.clone()));
+            // A message whose PUBREL waits for a checkpoint makes room for the next one.
+            sent.push(client.receive());
+            let first = sent[0].as_publish();
             client.expect_response(PUBREL, sent[0].publish_id());
             if is_crash {
                 // The restart ends the old incarnation without a wait for its lease.

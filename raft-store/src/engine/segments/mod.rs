@@ -31,8 +31,8 @@ use crate::engine::segments::index::Key;
 use crate::engine::segments::state::State;
 use crate::{Engine, KeyValue, StoreError, Tree, Write};
 
-/// Extension of the staging directory, in which the engines of all shards are created before one
-/// rename moves them into place.
+/// Extension of an engine's directory while it is being created or deleted, so that one rename
+/// makes either take effect.
 const STAGING_EXTENSION: &str = "unfinished";
 
 /// Sizes of the segment files.
@@ -78,40 +78,36 @@ impl SegmentEngine {
         })
     }
 
-    /// Permits [`Self::open_shards`] to create the engines in `directory` once, by creating the
-    /// staging directory. Call this only for a brand-new node: on any other, lost data would be
-    /// silently replaced by empty engines.
-    pub fn reserve_shards(directory: &Path) -> Result<(), StoreError> {
-        disk::create_dir_durably(&directory.with_extension(STAGING_EXTENSION))
-    }
-
-    /// Opens one engine for each of the `count` shards, in numbered subdirectories of `directory`.
-    /// The first call after [`Self::reserve_shards`] creates all of them atomically; at any other
-    /// time a missing engine is corruption.
-    pub fn open_shards(directory: &Path, count: u8) -> Result<Vec<Self>, StoreError> {
-        let names = || (0..count).map(|shard| shard.to_string());
+    /// Opens the engine in `directory`. If there is none, creates it atomically if `may_create` is
+    /// set, and otherwise returns `None`. A directory without segments is corruption.
+    pub fn open_existing(directory: &Path, may_create: bool) -> Result<Option<Self>, StoreError> {
         let staging = directory.with_extension(STAGING_EXTENSION);
-        if directory.exists() {
-            // This only syncs the parent directory, in case a killed process did not sync the
-            // rename below.
-            disk::create_dir_durably(directory)?;
-        } else if staging.exists() {
-            for name in names() {
-                let path = staging.join(name);
-                // Discard what an interrupted attempt left behind, then create an empty engine.
-                disk::remove_directory(&path)?;
-                Self::open(&path)?;
+        // Discard what an interrupted creation or deletion has left behind.
+        disk::remove_directory(&staging)?;
+        if !directory.exists() {
+            if !may_create {
+                return Ok(None);
             }
+            Self::open(&staging)?;
             disk::rename(&staging, directory)?;
         }
-        let open = |name: String| {
-            let path = directory.join(name);
-            match path.is_dir() && !spares::list_segments(&path)?.is_empty() {
-                true => Self::open(&path),
-                false => Err(StoreError::corrupt(path.display(), "it is missing")),
-            }
-        };
-        names().map(open).collect()
+        if spares::list_segments(directory)?.is_empty() {
+            return Err(StoreError::corrupt(
+                directory.display(),
+                "its segments are missing",
+            ));
+        }
+        Self::open(directory).map(Some)
+    }
+
+    /// Deletes the engine in `directory`, which must be closed, if there is one.
+    pub fn delete(directory: &Path) -> Result<(), StoreError> {
+        let staging = directory.with_extension(STAGING_EXTENSION);
+        disk::remove_directory(&staging)?;
+        if directory.exists() {
+            disk::rename(directory, &staging)?;
+        }
+        disk::remove_directory(&staging)
     }
 
     /// Runs a write or sync, unless an earlier one failed and left the disk in an unknown state.

@@ -124,6 +124,7 @@ impl<S: Scenario> Process<S> {
             pki: None,
             bootstrap_mode: BootstrapMode::SingleNode,
             shards: 1,
+            shard_replicas: 3,
             timing: Timing::DEFAULT,
             transport: transport(),
             environment: environment(),
@@ -135,6 +136,7 @@ impl<S: Scenario> Process<S> {
                     compaction: CompactionConfig {
                         min_log_bytes: snapshots.min_log_bytes,
                         tail_entries: snapshots.tail_entries,
+                        shard_purge_bytes: snapshots.min_log_bytes,
                         ..config.compaction
                     },
                     hash_seed: NodeContext::current().with_rng(Rng::next_u64),
@@ -226,9 +228,25 @@ impl<S: Scenario> Platform for SimPlatform<S> {
         Ok(Arc::new(ProcessDisk::new(disk, Arc::clone(&self.0))))
     }
 
-    fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
-        let disks = self.0.machine.storage.open_shards(node, shards);
-        Ok(ProcessDisk::wrap_all(disks, &self.0))
+    fn open_shard(
+        &self,
+        node: NodeId,
+        shard: u8,
+        may_create: bool,
+    ) -> Result<Option<Arc<dyn Engine>>, StoreError> {
+        self.0
+            .check_alive("create")
+            .map_err(|_| StoreError::Stopped)?;
+        let disk = self.0.machine.storage.open_shard(node, shard, may_create);
+        Ok(disk.map(|disk| Arc::new(ProcessDisk::new(disk, Arc::clone(&self.0))) as _))
+    }
+
+    fn delete_shard(&self, node: NodeId, shard: u8) -> Result<(), StoreError> {
+        self.0
+            .check_alive("remove")
+            .map_err(|_| StoreError::Stopped)?;
+        self.0.machine.storage.delete_shard(node, shard);
+        Ok(())
     }
 
     fn has_store(&self, node: NodeId) -> bool {

@@ -30,11 +30,14 @@ impl MachineStorage {
         self.open(node, 0, || format!("the store of {node}"))
     }
 
-    pub fn open_shards(&self, node: NodeId, shards: u8) -> Vec<Arc<SimDisk>> {
-        let shard_numbers = 1..=shards;
-        let disks = shard_numbers
-            .map(|shard| self.open(node, shard, || format!("shard {shard} of {node}")));
-        disks.collect()
+    pub fn open_shard(&self, node: NodeId, shard: u8, may_create: bool) -> Option<Arc<SimDisk>> {
+        let exists = lock(&self.stores).contains_key(&(node, shard + 1));
+        (exists || may_create)
+            .then(|| self.open(node, shard + 1, || format!("shard {shard} of {node}")))
+    }
+
+    pub fn delete_shard(&self, node: NodeId, shard: u8) {
+        lock(&self.stores).remove(&(node, shard + 1));
     }
 
     fn open(&self, node: NodeId, store_number: u8, name: impl FnOnce() -> String) -> Arc<SimDisk> {

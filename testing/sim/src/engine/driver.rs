@@ -155,6 +155,17 @@ impl<S: Scenario> Driver<S> {
         self.sim.set_max_message_latency(latency.max(TICK));
     }
 
+    /// Gives every path between two machines this one-way latency, for the rest of the run.
+    pub fn set_fixed_latency(&self, latency: Duration) {
+        let addresses = self.hosts.iter().flat_map(|host| host.addresses());
+        let addresses: Vec<IpAddr> = addresses.collect();
+        for (index, from) in addresses.iter().enumerate() {
+            for to in &addresses[..index] {
+                self.sim.set_link_latency(*from, *to, latency);
+            }
+        }
+    }
+
     pub fn now_ms(&self) -> u64 {
         self.sim.elapsed().as_millis() as u64
     }

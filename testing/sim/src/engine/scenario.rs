@@ -77,7 +77,7 @@ impl<S: Scenario> Invariant<S> for AtEnd<S::Summary> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotPolicy {
-    /// Minimum log size before a snapshot is built.
+    /// Minimum log size before a snapshot is built, and the step in which a shard is purged.
     pub min_log_bytes: u64,
     /// Number of entries kept in the log after a snapshot.
     pub tail_entries: u64,

@@ -1,9 +1,12 @@
 //! Runs the full-cluster scenario on fixed seeds.
 
+use std::time::Duration;
+
 use quorate_faults::scale;
 use quorate_sim::engine::fault::{Fault, FaultKind};
 use quorate_sim::scenarios::full_cluster::invariants::AVAILABILITY;
 use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
+use quorate_sim::scenarios::full_cluster::{core_load, puback_latency};
 
 use crate::{assert_coverage, assert_deterministic, assert_passes, assert_seeds_pass};
 
@@ -14,6 +17,38 @@ fn seeds_hold_invariants_and_are_deterministic() {
     if scale::is_full() {
         assert_coverage(&outcomes, &[("acknowledged", 201), ("takeovers", 6)]);
     }
+}
+
+#[test]
+fn invariants_hold_while_shards_move() {
+    for seed in (0..scale::rounds(1, 4)).map(|round| 1_015 + 16 * round) {
+        let plan = FullClusterPlan::new(seed);
+        assert!(plan.late_cores > 0);
+        assert_passes(&plan);
+    }
+}
+
+#[test]
+fn more_cores_each_store_fewer_messages() {
+    let mean_messages = [3, 5, 7].map(|cores| {
+        let loads = core_load::measure(cores, 4, false).unwrap();
+        loads.iter().map(|load| load.messages).sum::<u64>() / cores
+    });
+    assert!(
+        mean_messages.is_sorted_by(|more, fewer| more > fewer),
+        "{mean_messages:?}"
+    );
+}
+
+/// The time is simulated, so this counts round trips and does not depend on the machine.
+#[test]
+fn persistent_puback_takes_less_than_three_round_trips() {
+    let round_trip = Duration::from_millis(50);
+    let latencies = puback_latency::measure(round_trip, 400).unwrap();
+    assert!(
+        latencies[latencies.len() / 2] < 3 * round_trip,
+        "{latencies:?}"
+    );
 }
 
 #[test]

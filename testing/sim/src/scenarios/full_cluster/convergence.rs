@@ -131,15 +131,23 @@ pub(super) fn undelivered_hints(machines: &[Arc<Machine>]) -> Vec<String> {
 
 /// Describes each message log shard that still stores messages that no session needs.
 pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
-    let Some((core, node)) = first_core(machines) else {
+    let Some((core, _)) = first_core(machines) else {
         return Vec::new();
     };
     let sessions = core.read_stale(|state| state.sessions_snapshot()).value;
-    let shards = node.message_log_usage().into_iter().zip(0..);
-    let untrimmed = shards.filter_map(|((stored, _), shard)| {
+    let (clients, _) = sessions.search("", ClientId::min_value(), usize::MAX);
+    let nodes = machines.iter().filter_map(|machine| machine.core_node());
+    let shards = nodes
+        .flat_map(|node| node.shards())
+        .map(|replica| (replica.offsets, replica.shard));
+    let untrimmed = shards.filter_map(|(stored, shard)| {
         // The lowest offset in this shard that any session still needs.
-        let slowest_cursor = sessions.slowest(shard);
-        let first_needed = slowest_cursor.map_or(stored.end, |(next, _)| next.min(stored.end));
+        let positions = clients
+            .iter()
+            .flat_map(|client| sessions.positions(client, shard));
+        let first_needed = positions
+            .map(|(_, position)| position.next)
+            .fold(stored.end, Ord::min);
         (stored.start < first_needed).then(|| {
             format!("shard {shard} stores {stored:?}, but only {first_needed}.. is needed")
         })
@@ -231,6 +239,15 @@ fn check_core(node: &CoreNode, machines: &[Arc<Machine>]) -> Result<(bool, u64),
     });
     if up_count.value != machines.len() {
         return Err(format!("sees only {} members up", up_count.value));
+    }
+    let layout = core
+        .read_stale(|state| state.view().log_layout().cloned())
+        .value;
+    if !layout
+        .as_ref()
+        .is_some_and(|layout| layout.shards().all(|(_, shard)| shard.is_settled()))
+    {
+        return Err(format!("sees shards that are moving: {layout:?}"));
     }
     // Asking at the end of time finds every will that awaits publication, whatever its delay.
     let has_wills = core.read_stale(|state| state.has_due_wills(Timestamp::new(u64::MAX)));

@@ -213,7 +213,7 @@ fn applied_revision(machine: &Machine) -> u64 {
 /// in flight, and batches the routes that become due meanwhile into the next proposal. Returns at
 /// once if the run is not a benchmark.
 pub async fn add_routes(handle: ClusterHandle, machine: u64, world: Arc<World>) {
-    let Some(changes_per_second) = world.plan.benchmark_rate else {
+    let Some(changes_per_second) = world.plan.benchmark_rate.filter(|rate| *rate > 0) else {
         return;
     };
     while !world.state.is_measuring.load(Ordering::Relaxed) {

@@ -8,15 +8,18 @@
 //! - Clients and each core's `observer` report an `event` stream. `record` turns it into the same
 //!   kind of history as the fault-injection harness records, for the `invariants`.
 //! - `feed_lag` reuses the cluster to benchmark replication from cores to replicants.
+//! - `core_load` reuses it to measure how the message log spreads over the cores.
 
 pub mod client;
 pub mod convergence;
+pub mod core_load;
 pub mod event;
 pub mod feed_lag;
 pub mod invariants;
 pub mod observer;
 pub mod plan;
 mod process;
+pub mod puback_latency;
 pub mod record;
 mod run;
 pub mod settings;
@@ -40,6 +43,8 @@ pub type Process = cluster::process::Process<FullClusterPlan>;
 pub struct State {
     /// Starts the load generators of the feed lag benchmark. Other runs never set it.
     pub is_measuring: AtomicBool,
+    /// Lets the late cores join.
+    pub has_load_started: AtomicBool,
 }
 
 impl Scenario for FullClusterPlan {

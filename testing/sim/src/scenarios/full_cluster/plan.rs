@@ -28,7 +28,12 @@ pub struct FullClusterPlan {
     pub seed: u64,
     /// Number of cores. They are machines `1..=cores`; the replicants get the following IDs.
     pub cores: u64,
+    /// How many of the last cores join only when the load starts, which makes shards move.
+    pub late_cores: u64,
     pub replicants: u64,
+    pub shards: u8,
+    /// Whether brokers drop every offline session from their memory.
+    pub unloads_sessions: bool,
     /// Whether cores also serve MQTT clients.
     pub cores_serve: bool,
     /// Number of reactors per broker.
@@ -41,7 +46,7 @@ pub struct FullClusterPlan {
     pub load_ms: u64,
     pub clients: Vec<ClientPlan>,
     pub faults: Vec<Fault>,
-    /// Set only for the benchmark of replication lag: the number of routes added per second. Each
+    /// Set only for benchmarks: the number of routes added per second. Each
     /// node then runs on its own simulated CPU.
     pub benchmark_rate: Option<u64>,
 }
@@ -123,14 +128,18 @@ impl FullClusterPlan {
         // The numbers passed to `derive` are arbitrary labels of independent random streams, so
         // that changing one part of the plan does not alter the others.
         let mut rng = Rng::derive(seed, &[200]);
-        let cores = 3;
+        let late_cores = if seed % 16 == 7 { 2 } else { 0 };
+        let cores = 3 + late_cores;
         let replicants = rng.between(2, 4);
-        let cores_serve = rng.percent(25);
+        let cores_serve = rng.percent(25) && late_cores == 0;
         let load_ms = rng.between(6_000, 14_000);
         let mut plan = Self {
             seed,
             cores,
+            late_cores,
             replicants,
+            shards: 4,
+            unloads_sessions: seed % 7 < 3,
             cores_serve,
             reactors: rng.between(1, 2) as usize,
             max_sync_ms: *rng.pick(&[1, 3, 8]),
@@ -165,6 +174,36 @@ impl FullClusterPlan {
             benchmark_rate: Some(changes_per_second),
             ..Self::new(1)
         }
+    }
+
+    /// A plan without faults in which each replicant has a persistent session, to which a client of
+    /// the next replicant publishes.
+    pub fn for_core_load(cores: u64, replicants: u64, shards: u8) -> Self {
+        let mut plan = Self {
+            cores,
+            shards,
+            ..Self::for_benchmark(replicants, 0)
+        };
+        for index in 0..replicants {
+            let topic = format!("t/{index}");
+            let subscriber = plan.add_client(cores + 1 + index);
+            subscriber.is_persistent = true;
+            let (filter, qos) = (topic.clone(), QoS::AtLeastOnce);
+            subscriber
+                .subscriptions
+                .push(SubscriptionPlan { filter, qos });
+            let publisher = plan.add_client(cores + 1 + (index + 1) % replicants);
+            publisher.publishing = Some(PublishPlan {
+                topics: vec![topic],
+                interval_ms: 200,
+                is_retained: false,
+            });
+        }
+        plan
+    }
+
+    pub const fn is_late_core(&self, machine: u64) -> bool {
+        self.cores - self.late_cores < machine && machine <= self.cores
     }
 
     pub fn machines(&self) -> Vec<u64> {

@@ -4,6 +4,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_broker::{Peers, ServingLease, SteppedBroker};
@@ -76,7 +77,7 @@ async fn start(process: &Arc<Process>, peers: &Peers) -> Result<ClusterHandle, S
     let settings = settings::core(process, peers);
     let observer = Arc::new(Observer::new(Arc::clone(process), peers.clone()));
     let node = process.start_core(settings, observer).await?;
-    quorate_core::spawn(join(node.clone()));
+    quorate_core::spawn(join(node.clone(), Arc::clone(process)));
     Ok(ClusterHandle::Core(node))
 }
 
@@ -119,7 +120,13 @@ fn step_broker(process: &Process, broker: &mut SteppedBroker) -> io::Result<()> 
 }
 
 /// Makes a core that is not yet a member join the cluster through machine 1.
-async fn join(node: CoreNode) {
+async fn join(node: CoreNode, process: Arc<Process>) {
+    let world = &process.world;
+    while world.plan.is_late_core(process.machine.id)
+        && !world.state.has_load_started.load(Ordering::Relaxed)
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     while node.phase() != Phase::Member {
         if node.phase() == Phase::Idle {
             let options = JoinOptions {

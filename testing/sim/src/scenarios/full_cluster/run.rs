@@ -5,6 +5,7 @@
 //! round of messages and reads back the retained messages.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_checkers::history::{Micros, Phase};
@@ -116,7 +117,7 @@ impl Cluster {
     fn run(&mut self) -> Option<Duration> {
         self.wait_for_nodes()?;
         self.run_for(WARM_UP)?;
-        self.enter(Phase::Load, Stage::Load);
+        self.start_clients();
         self.driver
             .start_load(self.world.plan.load_ms, &self.world.plan.faults);
         while self.driver.is_load_phase() {
@@ -149,6 +150,14 @@ impl Cluster {
         Some(settle_time)
     }
 
+    pub(super) fn start_clients(&mut self) {
+        self.enter(Phase::Load, Stage::Load);
+        self.world
+            .state
+            .has_load_started
+            .store(true, Ordering::Relaxed);
+    }
+
     fn enter(&mut self, phase: Phase, stage: Stage) {
         self.world.observe(NO_MACHINE, Observation::Phase(phase));
         self.stage = Some(stage);
@@ -174,7 +183,9 @@ impl Cluster {
     }
 
     pub(super) fn wait_for_nodes(&mut self) -> Option<Duration> {
-        self.wait(|cluster| convergence::pending_problems(&cluster.machines).is_empty())
+        let mut machines = self.machines.clone();
+        machines.retain(|machine| !self.world.plan.is_late_core(machine.id));
+        self.wait(|_| convergence::pending_problems(&machines).is_empty())
     }
 
     fn wait(&mut self, condition: impl Fn(&Self) -> bool) -> Option<Duration> {

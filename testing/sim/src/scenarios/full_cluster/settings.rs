@@ -1,5 +1,5 @@
 //! Configuration of the cores, replicants and brokers of the full-cluster scenario. Every limit and
-//! timeout has its default value.
+//! timeout has its default value, unless the plan says otherwise.
 
 use std::num::NonZeroU16;
 use std::sync::{Arc, LazyLock};
@@ -22,8 +22,6 @@ use crate::engine::runtime::NodeContext;
 use crate::scenarios::full_cluster::Process;
 
 const CLUSTER_NAME: &str = "mesh";
-/// As on a real node.
-const SHARDS: u8 = 4;
 
 static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER_NAME));
 static REPLICANT_SECRET: LazyLock<CookieKey> =
@@ -38,7 +36,7 @@ pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
             1 => BootstrapMode::SingleNode,
             _ => BootstrapMode::Manual,
         },
-        shards: SHARDS,
+        shards: process.world.plan.shards,
         forward_handler: Arc::new(peers.clone()),
         ..process.core_settings(CLUSTER_NAME, |config| config)
     }
@@ -76,6 +74,9 @@ pub fn broker(process: &Process) -> BrokerConfig {
         hash_seed: NodeContext::current().with_rng(Rng::next_u64),
         ..BrokerConfig::default()
     };
+    if process.world.plan.unloads_sessions {
+        config.mqtt.max_offline_sessions = 0;
+    }
     config.broker.threads = NonZeroU16::new(process.world.plan.reactors as u16);
     config
 }

@@ -134,20 +134,34 @@ fn require_full_member(node: &CoreNode) -> Result<(Membership, Core), String> {
     }
 }
 
-/// Checks that the members listed in the cluster state and the voters of every Raft group equal
-/// `expected_ids`, that all members are up, and that no membership change is in progress.
+/// Checks that the members listed in the cluster state and the voters of the metadata group equal
+/// `expected_ids`, that each shard is on up to three of them, that all members are up, and that no
+/// membership change is in progress.
 fn check_membership(
     node: &CoreNode,
     core: &Core,
     expected_ids: &BTreeSet<NodeId>,
 ) -> Result<(), String> {
-    let shards = node.shards();
-    if shards.is_empty() {
-        return Err(String::from("has no message log"));
-    }
-    for (shard, metrics) in shards.iter().enumerate() {
-        check_voters(metrics, expected_ids)
-            .map_err(|problem| format!("{problem}, in shard {shard}"))?;
+    let layout = core
+        .read_stale(|state| state.view().log_layout().cloned())
+        .value;
+    let (layout, replicas) = (layout.ok_or("has no message log")?, node.shards());
+    for (shard, placement) in layout.shards() {
+        let nodes: BTreeSet<NodeId> = placement.replicas.keys().copied().collect();
+        let replica = replicas.iter().find(|replica| replica.shard == shard);
+        if !placement.is_settled()
+            || !nodes.is_subset(expected_ids)
+            || nodes.len() != expected_ids.len().min(3)
+            || replica.is_some() != nodes.contains(&core.node())
+        {
+            return Err(format!(
+                "has not carried out {placement:?}, in shard {shard}"
+            ));
+        }
+        if let Some(replica) = replica {
+            check_voters(&replica.raft, &nodes)
+                .map_err(|problem| format!("{problem}, in shard {shard}"))?;
+        }
     }
     check_voters(&core.metrics(), expected_ids)?;
     let members: Vec<MemberRecord> = core

@@ -10,9 +10,9 @@
 //! the log; only brokers encode and decode it.
 
 use crate::ids::{Epoch, Revision, SessionId};
-use crate::message_log::{PublishId, UnreleasedId};
+use crate::session::publish_id::{PublishId, UnreleasedId};
 
-const HEADER_BYTES: usize = 7;
+pub(super) const HEADER_BYTES: usize = 7;
 /// Session, epoch and packet ID.
 const ID_BYTES: usize = 18;
 /// Flag: the message carries a [`PublishId`]. Only QoS 2 messages do.

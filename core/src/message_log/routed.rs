@@ -1,0 +1,128 @@
+//! Matches a shard's newest messages against the routes once, for the tail reads of all nodes.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use quorate_model::Target;
+use quorate_model::ids::{NodeId, Offset, Revision};
+use quorate_model::message_log::{FetchedMessage, MessageBatch};
+use quorate_model::topic::index::MatchCache;
+use quorate_raft_store::StoreError;
+use tokio::sync::Mutex;
+
+use crate::message_log::shard::EntryRange;
+use crate::state::core::Core;
+
+const MAX_CACHED_BYTES: usize = 4 << 20;
+const MAX_CACHED_BATCHES: usize = 256;
+/// Bounds the time for which the cluster state is locked.
+const MESSAGES_PER_LOCK: usize = 512;
+/// Size of the route match cache. Topics tend to repeat within a batch.
+const CACHED_TOPICS: usize = 64;
+
+/// The most recently routed batches, oldest first. The lock is held while a batch is routed, so
+/// that the other readers wait for it instead of repeating the work.
+#[derive(Default)]
+pub(super) struct RoutedCache(Mutex<VecDeque<Arc<RoutedBatch>>>);
+
+/// All messages from `start` up to `messages.next`, and the nodes that read each.
+pub(super) struct RoutedBatch {
+    start: Offset,
+    messages: MessageBatch,
+    /// The routes were those of this revision or a later one.
+    revision: Revision,
+    /// The index and byte position of each message that a node reads.
+    readers: BTreeMap<NodeId, Vec<(u32, u32)>>,
+}
+
+impl RoutedCache {
+    /// Returns a batch that contains offset `from` and was routed at `min_revision` or later, which
+    /// `core` must have applied. `read` returns the entries from that offset on. `None` if there is
+    /// no message at `from` yet, or `core` has not applied the revision of its publisher.
+    pub(super) async fn get(
+        &self,
+        core: &Core,
+        from: Offset,
+        min_revision: Revision,
+        read: impl FnOnce() -> Result<Option<EntryRange>, StoreError>,
+    ) -> Result<Option<Arc<RoutedBatch>>, StoreError> {
+        let mut batches = self.0.lock().await;
+        let cached = batches.iter().rfind(|batch| {
+            (batch.start..batch.end()).contains(&from) && batch.revision >= min_revision
+        });
+        if let Some(batch) = cached {
+            return Ok(Some(Arc::clone(batch)));
+        }
+        let revision = core.read_local(|state| state.revision());
+        let messages = read()?.map(|entries| entries.select(revision, usize::MAX, |_| true));
+        let Some(messages) = messages
+            .transpose()?
+            .filter(|messages| messages.next > from)
+        else {
+            return Ok(None);
+        };
+        let readers = route(core, &messages).await;
+        let batch = Arc::new(RoutedBatch {
+            start: from,
+            messages,
+            revision,
+            readers,
+        });
+        batches.push_back(Arc::clone(&batch));
+        let mut bytes = 0;
+        let kept = batches
+            .iter()
+            .rev()
+            .take(MAX_CACHED_BATCHES)
+            .take_while(|batch| {
+                bytes += batch.messages.bytes();
+                bytes <= MAX_CACHED_BYTES
+            });
+        let evicted = batches.len() - kept.count().max(1);
+        batches.drain(..evicted);
+        Ok(Some(batch))
+    }
+}
+
+async fn route(core: &Core, batch: &MessageBatch) -> BTreeMap<NodeId, Vec<(u32, u32)>> {
+    let mut readers = BTreeMap::<NodeId, Vec<_>>::new();
+    let (mut messages, mut position) = ((0..).zip(batch.messages()).peekable(), 0);
+    loop {
+        core.read_local(|state| {
+            let (view, mut cache) = (state.view(), MatchCache::new(CACHED_TOPICS));
+            let reader = |target: Target<'_>| match target {
+                Target::LogReader(node) => Some(node),
+                _ => None,
+            };
+            for (index, message) in messages.by_ref().take(MESSAGES_PER_LOCK) {
+                for node in view
+                    .cached_targets(message.topic, &mut cache, reader)
+                    .iter()
+                    .flatten()
+                {
+                    let selected = readers.entry(*node).or_default();
+                    // A node is a target once for each matching filter.
+                    if selected.last() != Some(&(index, position)) {
+                        selected.push((index, position));
+                    }
+                }
+                position += message.encoded_len() as u32;
+            }
+        });
+        if messages.peek().is_none() {
+            return readers;
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+impl RoutedBatch {
+    pub(super) const fn end(&self) -> Offset {
+        self.messages.next
+    }
+
+    pub(super) fn read_by(&self, node: NodeId) -> impl Iterator<Item = FetchedMessage<'_>> {
+        let selected = self.readers.get(&node).into_iter().flatten();
+        selected.filter_map(|&(index, at)| self.messages.get(index as usize, at as usize))
+    }
+}

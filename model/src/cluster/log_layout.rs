@@ -1,0 +1,368 @@
+//! The shards of the message log and the cores that store each, kept as a setting in the cluster
+//! state.
+//!
+//! The state machine plans the placement whenever the cores change. The cores carry it out, and
+//! report each step with a [`PlacementEvent`]:
+//!
+//! ```text
+//!         StoreCreated          plan           Reconciled            StoreDeleted
+//! Joining ───────────> Active ───────> Leaving ─────────> Released ───────────> (none)
+//! ```
+//!
+//! A core that returns to a shard has lost its Raft vote and log there. That is safe only if no
+//! replica still counts it as a voter from before. A shard therefore releases replicas once all
+//! the remaining ones have the new membership, and gains none while a released one still exists.
+
+use std::collections::BTreeMap;
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::cluster::member::Member;
+use crate::ids::NodeId;
+use crate::limits::MAX_SHARDS;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogLayout {
+    /// The number of cores that store each shard, if the cluster has that many.
+    replication: u8,
+    /// Their number is fixed, because it determines which shard holds a message.
+    shards: Vec<ShardPlacement>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardPlacement {
+    /// Counts the changes to `replicas`.
+    pub version: u64,
+    pub replicas: BTreeMap<NodeId, ReplicaState>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaState {
+    /// Like `Joining`, and the core also initialises the shard's Raft group.
+    Founding,
+    /// The core is to create an empty store.
+    Joining,
+    /// The store exists, and the core is a voter or is to become one.
+    Active,
+    /// The shard's leader is to remove the core from the Raft group.
+    Leaving,
+    /// The core is to delete its store.
+    Released,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum PlacementEvent {
+    StoreCreated,
+    /// From the shard's leader: the voters are the active replicas of this version of the
+    /// placement, and each has stored that membership.
+    Reconciled {
+        version: u64,
+    },
+    StoreDeleted,
+}
+
+impl ReplicaState {
+    /// In the order of the discriminants, which the setting stores.
+    const ALL: [Self; 5] = [
+        Self::Founding,
+        Self::Joining,
+        Self::Active,
+        Self::Leaving,
+        Self::Released,
+    ];
+
+    /// Whether the core is to store the shard from now on.
+    pub const fn is_assigned(self) -> bool {
+        matches!(self, Self::Founding | Self::Joining | Self::Active)
+    }
+
+    /// Whether the core must have a store, which may hold acknowledged data.
+    pub const fn has_data(self) -> bool {
+        matches!(self, Self::Active | Self::Leaving)
+    }
+}
+
+impl ShardPlacement {
+    pub fn state(&self, node: NodeId) -> Option<ReplicaState> {
+        self.replicas.get(&node).copied()
+    }
+
+    /// The cores whose state satisfies `predicate`, in the order of their IDs.
+    pub fn nodes(&self, predicate: impl Fn(ReplicaState) -> bool) -> impl Iterator<Item = NodeId> {
+        let replicas = self.replicas.iter();
+        replicas.filter_map(move |(node, state)| predicate(*state).then_some(*node))
+    }
+
+    pub fn has(&self, state: ReplicaState) -> bool {
+        self.replicas.values().any(|other| *other == state)
+    }
+
+    /// Whether no replica is being added or removed.
+    pub fn is_settled(&self) -> bool {
+        self.replicas
+            .values()
+            .all(|state| *state == ReplicaState::Active)
+    }
+
+    fn set(&mut self, node: NodeId, state: Option<ReplicaState>) {
+        self.version = self.version.wrapping_add(1);
+        match state {
+            Some(state) => self.replicas.insert(node, state),
+            None => self.replicas.remove(&node),
+        };
+    }
+}
+
+impl LogLayout {
+    pub(crate) const SETTING_KEY: &str = "messages.shards";
+
+    /// The layout of a new cluster, whose only core is `founder`.
+    pub fn new(shards: u8, replication: u8, founder: NodeId) -> Self {
+        let placement = ShardPlacement {
+            version: 0,
+            replicas: BTreeMap::from([(founder, ReplicaState::Founding)]),
+        };
+        Self {
+            replication,
+            shards: vec![placement; usize::from(shards)],
+        }
+    }
+
+    pub fn shard_count(&self) -> u8 {
+        self.shards.len() as u8
+    }
+
+    pub fn shard(&self, number: u8) -> Option<&ShardPlacement> {
+        self.shards.get(usize::from(number))
+    }
+
+    pub fn shards(&self) -> impl Iterator<Item = (u8, &ShardPlacement)> {
+        (0..).zip(&self.shards)
+    }
+
+    /// The largest number of shards that one core is to store. At least 1.
+    pub fn max_shards_per_core(&self) -> usize {
+        let nodes = self.shards.iter().flat_map(|shard| shard.replicas.keys());
+        nodes.map(|node| self.load(*node)).max().unwrap_or(1).max(1)
+    }
+
+    /// The replica that should lead `shard`, chosen so that the cores lead similar numbers.
+    pub fn preferred_leader(&self, shard: u8) -> Option<NodeId> {
+        let (mut led, mut leader) = (BTreeMap::<NodeId, usize>::new(), None);
+        for placement in self.shards.get(..=usize::from(shard))? {
+            let active = placement.nodes(|state| state == ReplicaState::Active);
+            leader = active.min_by_key(|node| (led.get(node).copied(), self.load(*node)));
+            if let Some(leader) = leader {
+                *led.entry(leader).or_default() += 1;
+            }
+        }
+        leader
+    }
+
+    /// The number of shards that `node` is to store.
+    fn load(&self, node: NodeId) -> usize {
+        let states = self.shards.iter().filter_map(|shard| shard.state(node));
+        states.filter(|state| state.is_assigned()).count()
+    }
+
+    pub(crate) fn apply(&mut self, shard: u8, sender: NodeId, event: PlacementEvent) {
+        use ReplicaState::{Active, Founding, Joining, Leaving, Released};
+        let Some(shard) = self.shards.get_mut(usize::from(shard)) else {
+            return;
+        };
+        match (event, shard.state(sender)) {
+            (PlacementEvent::StoreCreated, Some(Founding | Joining)) => {
+                shard.set(sender, Some(Active));
+            }
+            (PlacementEvent::StoreDeleted, Some(Released)) => shard.set(sender, None),
+            (PlacementEvent::Reconciled { version }, _) if version == shard.version => {
+                let leaving: Vec<NodeId> = shard.nodes(|state| state == Leaving).collect();
+                for node in leaving {
+                    shard.set(node, Some(Released));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes shards away from cores that leave, replaces the missing replicas, and, if nothing else
+    /// is in progress, starts one move that evens out the load.
+    pub(crate) fn plan<'a>(&mut self, members: impl Iterator<Item = &'a Member>) {
+        let cores: Vec<&Member> = members.filter(|member| member.roles.is_core()).collect();
+        for shard in &mut self.shards {
+            for (node, state) in shard.replicas.clone() {
+                let is_retiring = cores
+                    .iter()
+                    .find(|core| core.id == node)
+                    .map(|core| core.retiring);
+                match (is_retiring, state) {
+                    (None, _) => shard.set(node, None),
+                    (Some(true), ReplicaState::Joining) => {
+                        shard.set(node, Some(ReplicaState::Released));
+                    }
+                    (Some(true), ReplicaState::Active) => {
+                        shard.set(node, Some(ReplicaState::Leaving));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        let eligible = cores.iter().filter(|core| !core.retiring && core.is_up());
+        let eligible: Vec<NodeId> = eligible.map(|core| core.id).collect();
+        for shard in 0..self.shards.len() {
+            self.fill(shard, &eligible);
+        }
+        if self.shards.iter().all(ShardPlacement::is_settled) {
+            self.rebalance(&eligible);
+        }
+    }
+
+    fn fill(&mut self, shard: usize, eligible: &[NodeId]) {
+        loop {
+            let placement = &self.shards[shard];
+            if placement.nodes(ReplicaState::is_assigned).count() >= usize::from(self.replication)
+                || placement.has(ReplicaState::Released)
+            {
+                return;
+            }
+            // A core that was being moved away is preferred, because it still has the data.
+            let candidates = eligible
+                .iter()
+                .filter_map(|&node| match placement.state(node) {
+                    Some(ReplicaState::Leaving) => Some((node, ReplicaState::Active)),
+                    None => Some((node, ReplicaState::Joining)),
+                    Some(_) => None,
+                });
+            let best = candidates.min_by_key(|(node, state)| (!state.has_data(), self.load(*node)));
+            let Some((node, state)) = best else {
+                return;
+            };
+            self.shards[shard].set(node, Some(state));
+        }
+    }
+
+    fn rebalance(&mut self, eligible: &[NodeId]) {
+        let loads = || eligible.iter().map(|node| (self.load(*node), *node));
+        let (Some((least, to)), Some((most, from))) = (loads().min(), loads().max()) else {
+            return;
+        };
+        let is_movable =
+            |shard: &&mut ShardPlacement| shard.state(from).is_some() && shard.state(to).is_none();
+        if most > least + 1
+            && let Some(shard) = self.shards.iter_mut().find(is_movable)
+        {
+            shard.set(from, Some(ReplicaState::Leaving));
+            shard.set(to, Some(ReplicaState::Joining));
+        }
+    }
+
+    /// The replication factor, then `;VERSION NODE=STATE NODE=STATE ...` for each shard.
+    pub(crate) fn encode(&self) -> String {
+        let mut text = self.replication.to_string();
+        for shard in &self.shards {
+            let replicas = shard.replicas.iter();
+            text.extend([format!(";{}", shard.version)]);
+            text.extend(replicas.map(|(node, state)| format!(" {node}={}", *state as u8)));
+        }
+        text
+    }
+
+    pub(crate) fn decode(text: &str) -> Option<Self> {
+        let decode_replica = |text: &str| {
+            let (node, state) = text.split_once('=')?;
+            let node = NodeId::new(u64::from_str_radix(node, 16).ok()?);
+            Some((node, *ReplicaState::ALL.get(state.parse::<usize>().ok()?)?))
+        };
+        let decode_shard = |text: &str| {
+            let mut fields = text.split(' ');
+            Some(ShardPlacement {
+                version: fields.next()?.parse().ok()?,
+                replicas: fields.map(decode_replica).collect::<Option<_>>()?,
+            })
+        };
+        let mut parts = text.split(';');
+        Some(Self {
+            replication: parts.next()?.parse().ok()?,
+            shards: (parts.take(usize::from(MAX_SHARDS)).map(decode_shard))
+                .collect::<Option<_>>()?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples;
+
+    fn core(id: u64) -> Member {
+        samples::member(samples::core(id))
+    }
+
+    /// Carries out all steps, as the cores would.
+    fn settle(layout: &mut LogLayout, cores: &[Member]) {
+        layout.plan(cores.iter());
+        while let Some(number) = layout.shards.iter().position(|shard| !shard.is_settled()) {
+            let shard = &layout.shards[number];
+            let next = |state| shard.nodes(move |other| other == state).next();
+            let created = next(ReplicaState::Founding).or_else(|| next(ReplicaState::Joining));
+            let (sender, event) = match (created, next(ReplicaState::Released)) {
+                (Some(node), _) => (node, PlacementEvent::StoreCreated),
+                (None, Some(node)) => (node, PlacementEvent::StoreDeleted),
+                _ => (
+                    cores[0].id,
+                    PlacementEvent::Reconciled {
+                        version: shard.version,
+                    },
+                ),
+            };
+            layout.apply(number as u8, sender, event);
+            layout.plan(cores.iter());
+            assert_eq!(LogLayout::decode(&layout.encode()).as_ref(), Some(&*layout));
+        }
+    }
+
+    fn loads(layout: &LogLayout, cores: &[Member]) -> Vec<usize> {
+        let mut loads: Vec<_> = cores.iter().map(|core| layout.load(core.id)).collect();
+        loads.sort_unstable();
+        loads
+    }
+
+    #[test]
+    fn replicas_and_leaders_spread_as_cores_join_and_leave() {
+        let mut layout = LogLayout::new(7, 3, NodeId::new(1));
+        let mut cores = Vec::new();
+        for id in 1..=7 {
+            cores.push(core(id));
+            settle(&mut layout, &cores);
+            let loads = loads(&layout, &cores);
+            assert_eq!(loads.iter().sum::<usize>(), 7 * cores.len().min(3));
+            assert!(loads[cores.len() - 1] <= loads[0] + 1, "{loads:?}");
+        }
+        let leaders = (0..7).filter_map(|shard| layout.preferred_leader(shard));
+        assert!(leaders.collect::<std::collections::BTreeSet<_>>().len() >= 6);
+        cores[0].retiring = true;
+        cores.pop();
+        settle(&mut layout, &cores);
+        assert_eq!(loads(&layout, &cores), [0, 4, 4, 4, 4, 5]);
+    }
+
+    #[test]
+    fn a_shard_gains_no_replica_until_a_released_store_is_deleted() {
+        let mut layout = LogLayout::decode("3;9 1=2 2=2 3=4").unwrap();
+        let cores = [1, 2, 3, 4].map(core);
+        layout.plan(cores.iter());
+        assert_eq!(layout.shards[0].version, 9);
+        layout.apply(0, NodeId::new(3), PlacementEvent::StoreDeleted);
+        layout.plan(cores.iter());
+        assert!(layout.shards[0].has(ReplicaState::Joining));
+    }
+
+    #[test]
+    fn a_move_is_undone_if_its_target_is_removed() {
+        let mut layout = LogLayout::decode("3;9 1=3 2=2 3=2 4=2").unwrap();
+        layout.plan([1, 2, 3].map(core).iter());
+        layout.apply(0, NodeId::new(2), PlacementEvent::Reconciled { version: 9 });
+        assert!(layout.shards[0].is_settled());
+        assert_eq!(layout.shards[0].replicas.len(), 3);
+    }
+}

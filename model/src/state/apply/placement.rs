@@ -1,0 +1,39 @@
+//! Keeps the placement of the message log's shards in step with the cores.
+
+use crate::cluster::log_layout::{LogLayout, PlacementEvent};
+use crate::state::apply::transaction::{CommandResult, Transaction};
+use crate::state::change::Change;
+use crate::state::command::Command;
+use crate::state::reply::Reply;
+
+/// An event that no longer applies is ignored; its sender sees that in the layout.
+pub(super) fn update(tx: &mut Transaction<'_>, shard: u8, event: PlacementEvent) -> CommandResult {
+    let sender = tx.origin.node;
+    replan(tx, |layout| layout.apply(shard, sender, event));
+    Ok(Reply::Done)
+}
+
+/// Plans the placement again after a command that may have changed the set of cores.
+pub(super) fn review(tx: &mut Transaction<'_>, command: &Command) {
+    if matches!(
+        command,
+        Command::MemberUp { .. }
+            | Command::RetireMember { .. }
+            | Command::RemoveMember { .. }
+            | Command::ReplaceMember { .. }
+    ) {
+        replan(tx, |_| {});
+    }
+}
+
+fn replan(tx: &mut Transaction<'_>, change: impl FnOnce(&mut LogLayout)) {
+    let Some(mut layout) = tx.view.log_layout().cloned() else {
+        return;
+    };
+    change(&mut layout);
+    layout.plan(tx.view.members());
+    if tx.view.log_layout() != Some(&layout) {
+        let (key, value) = (LogLayout::SETTING_KEY.to_owned(), layout.encode());
+        tx.emit(Change::SettingSet { key, value });
+    }
+}

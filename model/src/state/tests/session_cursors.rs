@@ -1,0 +1,128 @@
+//! Tests of the sessions' cursors in the message log. A session that keeps up shares the cursor of
+//! its reactor (broker thread), and a quota may advance a session's cursor.
+
+use super::*;
+
+fn position(cluster: &TestCluster, name: &str) -> u64 {
+    let (sessions, client) = (cluster.state.sessions_snapshot(), client(name));
+    let (_, position) = sessions.positions(&client, 0).next().unwrap();
+    position.next.get()
+}
+
+fn subscriber(cluster: &mut TestCluster, name: &str) -> Epoch {
+    let epoch = cluster.grant(1, name, session(None, 60)).epoch;
+    cluster.run(subscribe(name, epoch, "t/+", QoS::AtLeastOnce));
+    cluster.run(subscribe(name, epoch, "u", QoS::AtMostOnce));
+    epoch
+}
+
+fn checkpoint(name: &str, epoch: Epoch, next: u64, follows: Option<u8>) -> Command {
+    let mut command = commit_cursors(name, epoch, vec![cursor(0, next, &[])]);
+    if let Command::CommitCursors { checkpoint, .. } = &mut command {
+        checkpoint.follows = follows;
+    }
+    command
+}
+
+fn reactor_cursor(reactor: u8, next: u64) -> Command {
+    Command::CommitReactorCursor {
+        reactor,
+        offsets: vec![Offset::new(next)],
+    }
+}
+
+#[test]
+fn sessions_share_the_reactor_cursor_until_they_lag_or_disconnect() {
+    let mut cluster = TestCluster::formed();
+    let names = ["stays", "lags", "leaves", "reconnects", "other reactor"];
+    let epochs = names.map(|name| subscriber(&mut cluster, name));
+    for (name, epoch) in names.into_iter().zip(epochs) {
+        cluster.run(checkpoint(
+            name,
+            epoch,
+            9,
+            Some(u8::from(name == "other reactor")),
+        ));
+    }
+    cluster.run(reactor_cursor(0, 20));
+    cluster.snapshot_round_trip();
+    cluster.run(checkpoint("lags", epochs[1], 21, None));
+    cluster.run(leave_session("leaves", epochs[2], Some(60)));
+    let grant = cluster.grant(1, "reconnects", session(Some(epochs[3]), 60));
+    assert_eq!(grant.checkpoint.cursors[0].next, Offset::new(20));
+    cluster.run(reactor_cursor(0, 30));
+    assert_eq!(
+        names.map(|name| position(&cluster, name)),
+        [30, 21, 20, 20, 9]
+    );
+}
+
+#[test]
+fn sessions_of_a_failed_node_keep_its_last_reactor_cursor() {
+    let mut cluster = TestCluster::formed();
+    let epoch = subscriber(&mut cluster, "a");
+    cluster.run(checkpoint("a", epoch, 9, Some(0)));
+    cluster.run(reactor_cursor(0, 20));
+    let (node, incarnation) = (NodeId::new(1), Incarnation::new(1));
+    cluster.execute(2, 1, Command::MemberDown { node, incarnation });
+    assert_eq!(position(&cluster, "a"), 20);
+    assert_eq!(cluster.state.core.rows.reactor_cursors.len(), 0);
+}
+
+#[test]
+fn unloading_a_session_does_not_extend_its_life() {
+    let mut cluster = TestCluster::formed();
+    let epoch = subscriber(&mut cluster, "a");
+    cluster.run(leave_session("a", epoch, Some(60)));
+    let before = cluster.state.sessions_snapshot();
+    cluster.time += 59_000;
+    cluster.run(leave_session("a", epoch, None));
+    assert_eq!(cluster.epoch_of("a"), None);
+    // Past the original expiry time and its grace period, but not past a renewed one.
+    cluster.time += 12_000;
+    cluster.run(Command::ExpireSessions);
+    let after = cluster.state.sessions_snapshot();
+    assert_eq!(before.expired(&after, cluster.state.time()), [client("a")]);
+    assert!(after.matching_filters("t/1").is_empty());
+}
+
+#[test]
+fn a_quota_moves_cursors_but_keeps_unfinished_qos_2_deliveries() {
+    let mut cluster = TestCluster::formed();
+    let sessions: [(&str, &[u64]); 3] = [("offline", &[]), ("online", &[]), ("inflight", &[11])];
+    for (name, received) in sessions {
+        let epoch = subscriber(&mut cluster, name);
+        cluster.run(commit_cursors(name, epoch, vec![cursor(0, 9, received)]));
+        if name != "online" {
+            cluster.run(leave_session(name, epoch, Some(60)));
+        }
+    }
+    // The QoS 0 subscription `u` is not served from the log.
+    let snapshot = cluster.state.sessions_snapshot();
+    assert!(snapshot.matching_filters("u").is_empty());
+    assert_eq!(snapshot.matching_filters("t/1"), [&filter("t/+")]);
+    assert_eq!(snapshot.readers(&filter("t/+"), 0).count(), 3);
+
+    let names = ["offline", "online", "inflight", "nobody"].map(client);
+    cluster.run(Command::AdvanceCursors {
+        shard: 0,
+        sessions: names.map(|client| (client, Offset::new(109))).into(),
+        drops_messages: true,
+    });
+    cluster.snapshot_round_trip();
+    assert_eq!(sessions.map(|(name, _)| position(&cluster, name)), [109; 3]);
+    // The owner's copy of an offline session is now stale, so it receives the session again.
+    let mut reconnect = |name: &str| {
+        let epoch = cluster.epoch_of(name);
+        let grant = cluster.grant(1, name, local_session(epoch));
+        let received = grant.checkpoint.cursors[0].received.len();
+        (
+            grant.previous_epoch == epoch,
+            grant.subscriptions.len(),
+            received,
+        )
+    };
+    assert_eq!(reconnect("offline"), (false, 2, 0));
+    assert_eq!(reconnect("online"), (true, 0, 0));
+    assert_eq!(reconnect("inflight"), (false, 2, 1));
+}

@@ -1,0 +1,142 @@
+//! Messages together with the offsets and times that their shard has assigned to them.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::ids::{Offset, Revision, Timestamp};
+use crate::stored_message::encoding::HEADER_BYTES;
+use crate::stored_message::{MessageWriter, StoredMessage, read_messages};
+
+/// Messages read from one shard, in offset order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct MessageBatch {
+    /// The offset at which the next read should start.
+    pub next: Offset,
+    /// Ascending indexes into `LogRead::sessions` of the sessions that this response does not
+    /// cover, because the node does not own them or the read reached its limit on topic filters.
+    /// Their offsets must not advance.
+    pub skipped: Vec<u32>,
+    /// The offset, view revision and time of each message; see [`FetchedMessage`].
+    metadata: Vec<(Offset, Revision, Timestamp)>,
+    /// The messages, as encoded by a [`MessageWriter`].
+    messages: Vec<u8>,
+}
+
+/// States that, of the messages in `from..kept.next`, only those in `kept` are still needed.
+/// A message that no session needs never becomes needed again, so a late compaction is still safe.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Compaction {
+    pub from: Offset,
+    pub kept: MessageBatch,
+}
+
+/// A message read from the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FetchedMessage<'a> {
+    pub offset: Offset,
+    /// The cluster state revision that the publisher's node had applied. Subscriptions made later
+    /// do not receive the message.
+    pub view_revision: Revision,
+    /// When the message was appended, by the wall clock of the shard's leader.
+    pub time: Timestamp,
+    pub topic: &'a str,
+    pub body: &'a [u8],
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct MessageBatchWriter {
+    metadata: Vec<(Offset, Revision, Timestamp)>,
+    messages: MessageWriter,
+}
+
+impl FetchedMessage<'_> {
+    /// What the message adds to [`MessageBatch::encoded_len`].
+    pub const fn encoded_len(&self) -> usize {
+        HEADER_BYTES + self.topic.len() + self.body.len()
+    }
+}
+
+impl MessageBatch {
+    pub fn count(&self) -> usize {
+        self.metadata.len()
+    }
+
+    /// The encoded size of the messages alone.
+    pub fn encoded_len(&self) -> usize {
+        self.messages.len()
+    }
+
+    /// The encoded size of the messages and their metadata.
+    pub fn bytes(&self) -> usize {
+        self.messages.len() + 24 * self.metadata.len()
+    }
+
+    /// Decodes the `index`th message, which starts at `position`: the value of
+    /// [`MessageBatchWriter::len`] before it was added.
+    pub fn get(&self, index: usize, position: usize) -> Option<FetchedMessage<'_>> {
+        let message = read_messages(self.messages.get(position..)?).next()?.ok()?;
+        let &(offset, view_revision, time) = self.metadata.get(index)?;
+        let (topic, body) = (message.topic, message.body);
+        Some(FetchedMessage {
+            offset,
+            view_revision,
+            time,
+            topic,
+            body,
+        })
+    }
+
+    pub fn empty(next: Offset) -> Self {
+        MessageBatchWriter::default().finish(next)
+    }
+
+    /// Iterates over the messages, stopping early at a malformed one.
+    pub fn messages(&self) -> impl Iterator<Item = FetchedMessage<'_>> {
+        let messages = read_messages(&self.messages).map_while(Result::ok);
+        let with_metadata = self.metadata.iter().zip(messages);
+        with_metadata.map(|((offset, view_revision, time), message)| FetchedMessage {
+            offset: *offset,
+            view_revision: *view_revision,
+            time: *time,
+            topic: message.topic,
+            body: message.body,
+        })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.metadata.is_empty()
+    }
+}
+
+impl MessageBatchWriter {
+    pub fn add(&mut self, message: &FetchedMessage<'_>) {
+        self.metadata
+            .push((message.offset, message.view_revision, message.time));
+        self.messages.add(&StoredMessage {
+            id: None,
+            topic: message.topic,
+            body: message.body,
+        });
+    }
+
+    pub fn count(&self) -> usize {
+        self.metadata.len()
+    }
+
+    /// The encoded size of the messages, in bytes.
+    pub fn len(&self) -> usize {
+        self.messages.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.metadata.is_empty()
+    }
+
+    pub fn finish(self, next: Offset) -> MessageBatch {
+        MessageBatch {
+            next,
+            skipped: Vec::new(),
+            metadata: self.metadata,
+            messages: self.messages.into_bytes(),
+        }
+    }
+}

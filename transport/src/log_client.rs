@@ -1,0 +1,358 @@
+//! Sends a node's requests for the message log to the cores that store each shard.
+//!
+//! A request goes to the shard's leader, as named by the previous response. Any replica can serve
+//! it, so if the response is late, the request is *hedged*: it is also sent to the next replica,
+//! and the first response counts. A failed core thus costs a short delay instead of a timeout.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use quorate_model::ids::{NodeId, Origin};
+use quorate_model::message_log::{
+    Assignment, BacklogQuery, GroupFetchRequest, LogRead, LogReply, LogRequest, LogResponse,
+    MessageBatch, ReplicaState, ShardBacklogs,
+};
+use quorate_model::protocol::feed::FeedRefusal;
+use quorate_model::protocol::wire::{self, Sequencer};
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::RequestOutcome;
+use quorate_model::state::view::ClusterView;
+use tokio::time::Instant;
+
+use crate::connection::backoff::Backoff;
+
+/// Long enough for a core to wait out a leader election.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A write is hedged after four times the usual latency, within these bounds. The lower one leaves
+/// time to get around a core that was stopped, and the upper one is shorter than an election.
+const MIN_WRITE_HEDGE: Duration = Duration::from_millis(100);
+const MAX_WRITE_HEDGE: Duration = Duration::from_millis(500);
+/// Exceeds the time for which a core holds a long poll.
+const READ_HEDGE: Duration = Duration::from_millis(750);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// Short, because a shard's new leader waits for the next fetch of every node with members.
+const GROUP_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a core that has not responded is tried last.
+const SUSPICION: Duration = Duration::from_secs(10);
+
+/// How a [`LogClient`] finds and calls cores.
+pub trait LogCores: Sync {
+    /// The cores that store `shard`; see [`replicas_in`].
+    fn replicas(&self, shard: u8) -> Vec<NodeId>;
+
+    /// The caller, if it is a core. Its own replica is preferred to the leader.
+    fn local_node(&self) -> Option<NodeId>;
+
+    /// Fails if the core does not respond.
+    fn call<'a>(
+        &'a self,
+        to: NodeId,
+        request: &'a LogRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<LogReply, FeedRefusal>>;
+}
+
+/// The cores that store `shard`, according to `view`.
+pub fn replicas_in(view: &ClusterView, shard: u8) -> Vec<NodeId> {
+    let shard = view.log_layout().and_then(|layout| layout.shard(shard));
+    shard.map_or_else(Vec::new, |shard| {
+        shard.nodes(ReplicaState::has_data).collect()
+    })
+}
+
+#[derive(Default)]
+pub struct LogClient {
+    routes: Mutex<Routes>,
+    /// One for each shard, locked while a write to that shard is in flight.
+    sequencers: Mutex<BTreeMap<u8, Arc<tokio::sync::Mutex<Sequencer>>>>,
+}
+
+/// What the responses so far have shown about the cores.
+#[derive(Debug, Default)]
+struct Routes {
+    /// For each shard, the replica to try first is the one with the lowest ID from this on.
+    first: BTreeMap<u8, NodeId>,
+    suspected_until: BTreeMap<NodeId, Instant>,
+    /// A moving average.
+    write_latency: Duration,
+}
+
+impl Routes {
+    /// Sorts `replicas`, which are in ID order, into the order in which to try them.
+    fn rank(&mut self, shard: u8, replicas: &mut [NodeId], local: Option<NodeId>, now: Instant) {
+        self.suspected_until.retain(|_, until| now < *until);
+        let first = self.first.get(&shard);
+        replicas.sort_by_key(|core| {
+            (
+                self.suspected_until.contains_key(core),
+                Some(*core) != local,
+                Some(core) < first,
+            )
+        });
+    }
+
+    fn suspect(&mut self, core: NodeId, now: Instant) {
+        self.suspected_until.insert(core, now + SUSPICION);
+    }
+
+    /// Without a usable leader, the replicas take turns, because any of them may be cut off.
+    fn on_reply(&mut self, shard: u8, from: NodeId, leader: Option<NodeId>) {
+        self.suspected_until.remove(&from);
+        let leader = leader.filter(|leader| !self.suspected_until.contains_key(leader));
+        let next = NodeId::new(from.get().wrapping_add(1));
+        self.first.insert(shard, leader.unwrap_or(next));
+    }
+}
+
+impl LogClient {
+    /// Commits `commands` exactly once, retrying until there is an outcome or a permanent refusal.
+    /// Concurrent writes to a shard queue. `origin` is called when this one's turn has come.
+    pub async fn write(
+        &self,
+        cores: &impl LogCores,
+        origin: impl FnOnce() -> Origin,
+        shard: u8,
+        commands: Vec<Command>,
+    ) -> Result<RequestOutcome, FeedRefusal> {
+        let sequencer = Arc::clone(self.sequencers.lock().entry(shard).or_default());
+        let mut sequencer = sequencer.lock().await;
+        let request = LogRequest::Propose {
+            shard,
+            request: sequencer.encode_next(origin(), commands),
+        };
+        let mut backoff = Backoff::default();
+        loop {
+            let (started, latency) = (Instant::now(), self.routes.lock().write_latency);
+            let hedge = (4 * latency).clamp(MIN_WRITE_HEDGE, MAX_WRITE_HEDGE);
+            match self.call(cores, &request, Some(hedge), WRITE_TIMEOUT).await {
+                Ok(LogResponse::Proposed { outcome }) => {
+                    let sample = started.elapsed().min(MAX_WRITE_HEDGE);
+                    self.routes.lock().write_latency = (7 * latency + sample) / 8;
+                    match wire::decode_outcome(&outcome) {
+                        Ok(outcome) => return Ok(outcome),
+                        Err(error) => tracing::warn!(%error, "malformed write outcome; retrying"),
+                    }
+                }
+                Err(refusal) if is_permanent(&refusal) => return Err(refusal),
+                result => tracing::debug!(shard, ?result, "message log write failed; retrying"),
+            }
+            backoff.wait().await;
+        }
+    }
+
+    pub async fn read(
+        &self,
+        cores: &impl LogCores,
+        read: LogRead,
+    ) -> Result<MessageBatch, FeedRefusal> {
+        match self
+            .call(
+                cores,
+                &LogRequest::Read(read),
+                Some(READ_HEDGE),
+                READ_TIMEOUT,
+            )
+            .await?
+        {
+            LogResponse::Messages(batch) => Ok(batch),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    /// Makes one attempt, because a fetch changes what the shard's leader has assigned to the node.
+    pub async fn fetch_group(
+        &self,
+        cores: &impl LogCores,
+        request: GroupFetchRequest,
+    ) -> Result<Assignment, FeedRefusal> {
+        match self
+            .call(
+                cores,
+                &LogRequest::FetchGroup(request),
+                None,
+                GROUP_FETCH_TIMEOUT,
+            )
+            .await?
+        {
+            LogResponse::Assigned(assignment) => Ok(assignment),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    pub async fn backlogs(
+        &self,
+        cores: &impl LogCores,
+        query: BacklogQuery,
+    ) -> Result<ShardBacklogs, FeedRefusal> {
+        let hedge = Duration::from_millis(query.time_limit_ms) + MIN_WRITE_HEDGE;
+        let request = LogRequest::Backlogs(query);
+        match self
+            .call(cores, &request, Some(hedge), hedge + READ_HEDGE)
+            .await?
+        {
+            LogResponse::Backlogs(backlogs) => Ok(backlogs),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    /// Tries each replica at most once, or only the first if `hedge` is `None`.
+    async fn call(
+        &self,
+        cores: &impl LogCores,
+        request: &LogRequest,
+        hedge: Option<Duration>,
+        timeout: Duration,
+    ) -> Result<LogResponse, FeedRefusal> {
+        let shard = request.shard();
+        let mut replicas = cores.replicas(shard);
+        // Only the leader knows which sessions have the largest backlogs.
+        let local = cores
+            .local_node()
+            .filter(|_| !matches!(request, LogRequest::Backlogs(_)));
+        self.routes
+            .lock()
+            .rank(shard, &mut replicas, local, Instant::now());
+        replicas.truncate(if hedge.is_some() { usize::MAX } else { 1 });
+        let (mut untried, mut awaited) = (replicas.into_iter(), Vec::new());
+        let mut attempts = FuturesUnordered::new();
+        let mut refusal = None;
+        loop {
+            if let Some(core) = untried.next() {
+                awaited.push(core);
+                attempts.push(async move { (core, cores.call(core, request, timeout).await) });
+            }
+            let finished = match hedge.filter(|_| untried.len() > 0) {
+                Some(delay) => tokio::time::timeout(delay, attempts.next()).await,
+                None => Ok(attempts.next().await),
+            };
+            let Ok(finished) = finished else { continue };
+            let Some((core, result)) = finished else {
+                let no_replica = || FeedRefusal::unavailable("no core stores the shard yet");
+                return Err(refusal.unwrap_or_else(no_replica));
+            };
+            let (mut routes, now) = (self.routes.lock(), Instant::now());
+            match result {
+                Ok(LogReply {
+                    leader,
+                    response: LogResponse::Refused(refused),
+                }) => {
+                    routes.on_reply(shard, core, leader);
+                    if is_permanent(&refused) {
+                        return Err(refused);
+                    }
+                    refusal = Some(refused);
+                }
+                Ok(LogReply { leader, response }) => {
+                    for overtaken in awaited.iter().take_while(|earlier| **earlier != core) {
+                        routes.suspect(*overtaken, now);
+                    }
+                    routes.on_reply(shard, core, leader);
+                    return Ok(response);
+                }
+                Err(error) => {
+                    routes.suspect(core, now);
+                    refusal = Some(error);
+                }
+            }
+            awaited.retain(|other| *other != core);
+        }
+    }
+}
+
+const fn is_permanent(refusal: &FeedRefusal) -> bool {
+    matches!(
+        refusal,
+        FeedRefusal::Malformed { .. }
+            | FeedRefusal::NotAllowed { .. }
+            | FeedRefusal::TooLarge { .. }
+    )
+}
+
+fn unexpected_response() -> FeedRefusal {
+    FeedRefusal::unavailable("unexpected response from the core")
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::{Offset, Revision};
+
+    use super::*;
+
+    /// Three replicas that all name the same leader, and of which one may be silent.
+    #[derive(Default)]
+    struct Cores {
+        leader: Option<u64>,
+        silent: Option<u64>,
+        called: Mutex<Vec<u64>>,
+    }
+
+    impl LogCores for Cores {
+        fn replicas(&self, _: u8) -> Vec<NodeId> {
+            [1, 2, 3].map(NodeId::new).into()
+        }
+
+        fn local_node(&self) -> Option<NodeId> {
+            None
+        }
+
+        fn call<'a>(
+            &'a self,
+            to: NodeId,
+            _: &'a LogRequest,
+            _: Duration,
+        ) -> BoxFuture<'a, Result<LogReply, FeedRefusal>> {
+            self.called.lock().push(to.get());
+            let reply = LogReply {
+                leader: self.leader.map(NodeId::new),
+                response: LogResponse::Messages(MessageBatch::default()),
+            };
+            match self.silent == Some(to.get()) {
+                true => Box::pin(std::future::pending()),
+                false => Box::pin(std::future::ready(Ok(reply))),
+            }
+        }
+    }
+
+    /// Reads four times and returns the cores that were called.
+    async fn calls(leader: Option<u64>, silent: Option<u64>) -> Vec<u64> {
+        let (client, cores) = (
+            LogClient::default(),
+            Cores {
+                leader,
+                silent,
+                ..Cores::default()
+            },
+        );
+        for _ in 0..4 {
+            let read = LogRead {
+                shard: 0,
+                from: Offset::default(),
+                min_revision: Revision::default(),
+                sessions: Vec::new(),
+                no_wait: true,
+            };
+            client.read(&cores, read).await.unwrap();
+        }
+        cores.called.into_inner()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_follow_the_leader() {
+        assert_eq!(calls(Some(3), None).await, [1, 3, 3, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_leader_is_bypassed_and_then_avoided() {
+        assert_eq!(calls(Some(1), Some(1)).await, [1, 2, 3, 2, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replicas_take_turns_without_a_leader() {
+        assert_eq!(calls(None, None).await, [1, 2, 3, 1]);
+    }
+}
