@@ -145,15 +145,15 @@ groups:
 
   - name: quorate-resources
     rules:
-      - alert: QuorateMessageLogDiskFull
-        expr: max by (job, namespace) (quorate_message_log_disk_full) == 1
+      - alert: QuorateMessageLogFull
+        expr: max by (job, namespace) (quorate_message_log_full) == 1
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: Cluster {{ $labels.job }} accepts no messages for persistent sessions.
           description: >-
-            No majority of the cores has `sessions.min_free_disk` free. Free space on their disks or
-            enlarge them.
+            Backlogs fill `sessions.max_log_bytes`, or too few cores have `sessions.min_free_disk`
+            free. See `quorate session list --by-backlog` and the cores' logs.
 
       - alert: QuorateDiskLow
         expr: quorate_disk_low == 1

@@ -63,8 +63,8 @@ pub trait SnapshotEncoder: Send + 'static {
     fn next_chunk(&mut self) -> Option<Vec<u8>>;
 }
 
-/// Decodes a snapshot. The arguments are the index of the last entry that the snapshot must reflect,
-/// and its chunks, which are read from disk on demand.
+/// Decodes a snapshot. The arguments are the index of the last entry that the snapshot must
+/// reflect, and its chunks, which are read from disk on demand.
 pub type SnapshotDecoder<S> = Box<
     dyn FnOnce(Option<u64>, &mut dyn Iterator<Item = Vec<u8>>) -> Result<S, MachineError> + Send,
 >;

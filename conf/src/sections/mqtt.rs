@@ -47,9 +47,9 @@ section! {
         #[key(size(1..=MAX_MEMORY_BYTES), default = "1GB")]
         pub max_partial_packet_bytes: ByteSize,
 
-        /// Maximum number of sessions on this node, including the offline ones in its memory. At the
-        /// limit, a client that has no session here is accepted only if its session ends with its
-        /// connection.
+        /// Maximum number of sessions on this node, including the offline ones in its memory. At
+        /// the limit, a client that has no session here is accepted only if its session ends with
+        /// its connection.
         #[key(integer(1..=u32::MAX), default = 1000000)]
         pub max_sessions: u32,
 

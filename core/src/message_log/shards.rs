@@ -180,7 +180,8 @@ impl Shards {
     }
 
     /// Opens a shard's store and starts its Raft replica. Returns `None` if there is no store and
-    /// `may_create` is false, or after shutdown. Must not be cancelled, which would leave files open.
+    /// `may_create` is false, or after shutdown. Must not be cancelled, which would leave files
+    /// open.
     pub(crate) async fn open(
         self: Arc<Self>,
         number: u8,

@@ -69,8 +69,8 @@ pub struct SessionCheckpoint {
     /// PUBREL. These messages have been, or are being, delivered.
     pub awaiting_rel: Vec<u16>,
     /// The last epoch in which the client became free to reuse the packet ID of a QoS 2 publish, or
-    /// else the session's first epoch. Nodes may remember older messages whose IDs are in use again,
-    /// and must not take a retransmission for one of those.
+    /// else the session's first epoch. Nodes may remember older messages whose IDs are in use
+    /// again, and must not take a retransmission for one of those.
     pub dedup_since: Epoch,
     /// Present while retained messages for new subscriptions are unsent or unacknowledged.
     pub replay: Option<Box<ReplayCheckpoint>>,

@@ -190,7 +190,10 @@ impl<C: StoreTypes> RaftStateMachine<C> for StateMachineStore<C> {
         S: Stream<Item = io::Result<EntryResponder<C>>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            let is_large = matches!(&entry.payload, EntryPayload::Normal(payload) if payload.0.len() > LARGE_ENTRY_BYTES);
+            let is_large = match &entry.payload {
+                EntryPayload::Normal(payload) => payload.0.len() > LARGE_ENTRY_BYTES,
+                _ => false,
+            };
             let reply = self.apply_entry(entry);
             let reply = reply.inspect_err(|error| self.snapshots.jobs.health.fail(error))?;
             if let Some(responder) = responder {

@@ -30,7 +30,8 @@ struct Arguments {
     /// Run the core membership simulation: nodes join, leave and move, over the real transport.
     #[arg(long, alias = "tier", conflicts_with = "plan")]
     membership: bool,
-    /// With --membership: simulate bootstrap, in which new nodes discover each other and form a cluster.
+    /// With --membership: simulate bootstrap, in which new nodes discover each other and form a
+    /// cluster.
     #[arg(long, alias = "first-starts", requires = "membership")]
     bootstrap: bool,
     /// Run the full-cluster simulation: cores, replicants, brokers and MQTT clients.
@@ -41,7 +42,8 @@ struct Arguments {
     #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["membership", "full_cluster", "plan"])]
     feed_lag: Vec<u64>,
     /// Measure the load on 3, 5 and 7 cores under the traffic of this many replicants
-    #[arg(long, value_name = "REPLICANTS", conflicts_with_all = ["membership", "full_cluster", "plan", "feed_lag"])]
+    #[arg(long, value_name = "REPLICANTS")]
+    #[arg(conflicts_with_all = ["membership", "full_cluster", "plan", "feed_lag"])]
     core_load: Option<u64>,
     /// Run the plan in this file, in the format printed after a failure, instead of seeds.
     #[arg(long)]

@@ -335,9 +335,9 @@ fn replicant_metrics(scrape: &mut Scrape<'_>, node: &Replicant) {
 
 fn cluster_metrics(scrape: &mut Scrape<'_>, view: &ClusterView) {
     scrape.gauge(
-        "quorate_message_log_disk_full",
-        "Whether the message log accepts no messages because no majority of the cores has \
-         free disk space (1) or not (0).",
+        "quorate_message_log_full",
+        "Whether the message log accepts no messages because a shard, or the disks of its \
+         replicas, are full (1) or not (0).",
         u64::from(LogAlarm::is_log_full(view)),
     );
     scrape.gauge(
