@@ -267,12 +267,17 @@ fn search_in_child_process() {
         return;
     };
     let (mutant, detector, expected) = CASES[case.parse::<usize>().unwrap()];
-    let found = detector
-        .seeds()
-        .find_map(|seed| Some((seed, detector.run(seed, mutant)?)));
-    let (seed, (invariant, detail)) = found.expect("no seed detects the mutant");
-    println!("{FOUND}{seed}: {invariant}: {detail}");
-    assert!(expected.contains(&invariant), "not one of {expected:?}");
+    // A mutant may also violate other invariants, but that does not test the expected ones.
+    for seed in detector.seeds() {
+        match detector.run(seed, mutant) {
+            Some((invariant, detail)) if expected.contains(&invariant) => {
+                return println!("{FOUND}{seed}: {invariant}: {detail}");
+            }
+            Some((invariant, _)) => println!("seed {seed} violates {invariant} instead"),
+            None => {}
+        }
+    }
+    panic!("no seed violates one of {expected:?}");
 }
 
 /// The tailored plans cover situations that random plans rarely reach.
