@@ -56,6 +56,7 @@ fn add_offline_session(fixture: &mut StateFixture, index: usize) {
         next: Offset::new(1_000_000),
         sent: Offset::new(1_000_000),
         received: Vec::new(),
+        unconfirmed: Vec::new(),
     });
     let request = SessionRequest {
         cursors: cursors.collect(),

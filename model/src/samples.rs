@@ -138,6 +138,7 @@ pub(crate) fn cursor(shard: u8, next: u64, received: &[u64]) -> Cursor {
         next: Offset::new(next),
         sent: Offset::new(next),
         received: received.iter().copied().map(Offset::new).collect(),
+        unconfirmed: Vec::new(),
     }
 }
 

@@ -103,6 +103,7 @@ impl LogClient {
                 next,
                 sent: next,
                 received: Vec::new(),
+                unconfirmed: Vec::new(),
             })
         });
         end_cursors.collect()

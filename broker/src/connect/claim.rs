@@ -38,7 +38,7 @@ use crate::ownership::{
 use crate::persistent::LogReader;
 use crate::proposals::Continuation;
 use crate::session::trace_packet;
-use crate::session::{PersistentSession, Sessions, awaiting_pubrel, received_qos2_positions};
+use crate::session::{PersistentSession, Sessions, awaiting_pubrel, qos2_positions};
 use crate::shared::Shared;
 use crate::trace::TraceKind;
 use crate::turn::{Effect, FILTER_WORK, Timer, Turn};
@@ -728,11 +728,15 @@ impl ClaimHandler<'_> {
             return;
         }
         let checkpoint = grant.checkpoint;
-        // Unfinished QoS 2 exchanges: messages for which the client has sent PUBREC, and messages
-        // that it has published but not released.
-        let received = received_qos2_positions(&checkpoint.cursors, shard_count as u8);
+        // Unfinished QoS 2 exchanges, in both directions.
+        let (cursors, shards) = (&checkpoint.cursors, shard_count as u8);
+        let received = qos2_positions(cursors, |cursor| &cursor.received, shards);
+        let unconfirmed = qos2_positions(cursors, |cursor| &cursor.unconfirmed, shards);
         let awaiting_rel: Vec<PacketId> = awaiting_pubrel(&checkpoint).collect();
         entry.session.make_persistent(&received, &awaiting_rel);
+        for position in &unconfirmed {
+            entry.session.restore_unconfirmed(*position);
+        }
         let persistent =
             PersistentSession::new(grant.session, checkpoint, grant.sent_until, shard_count);
         entry.persistent = Some(Box::new(persistent));
@@ -743,6 +747,11 @@ impl ClaimHandler<'_> {
             subscribe::restore_subscription(session, entry, subscription, self.shared, self.turn);
         }
         entry.restore_replays();
+        if !unconfirmed.is_empty() {
+            // Checkpoints release those that are not read from the log again.
+            self.turn
+                .emit(Effect::Checkpoint(self.sessions.handle(session)));
+        }
     }
 
     /// Refuses all clients whose claim is in flight, so that they can try another node. Called when

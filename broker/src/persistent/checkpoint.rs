@@ -114,8 +114,9 @@ impl CheckpointHandler<'_> {
 
     pub(crate) fn run_urgent(&mut self) {
         for session in mem::take(&mut self.checkpoints.urgent) {
-            if self.sessions.contains(session) {
-                self.checkpoint(session.key);
+            if self.sessions.contains(session) && self.checkpoint(session.key) {
+                self.checkpoints
+                    .schedule(session.key, self.sessions, self.turn);
             }
         }
         for session in mem::take(&mut self.checkpoints.releasing).into_values() {
@@ -288,7 +289,7 @@ impl CheckpointHandler<'_> {
 }
 
 /// Proposes a checkpoint if the session's state has changed since the last one. Returns whether
-/// a cursor still trails the read offset, so that another checkpoint will be needed.
+/// deliveries are unfinished, so that another checkpoint will be needed.
 pub(super) fn checkpoint(
     session: SessionKey,
     sessions: &mut Sessions,
@@ -348,7 +349,9 @@ fn propose(
     // that earlier nodes may have sent, so that the next node resends them with the DUP flag.
     persistent.carry_over_sent_offsets(&mut cursors);
     let mut cursor_offsets = cursors.iter().zip(&read_offsets);
-    let has_unacked = cursor_offsets.any(|(cursor, read_offset)| cursor.next < *read_offset);
+    let has_unacked = cursor_offsets.any(|(cursor, read_offset)| {
+        cursor.next < *read_offset || entry.connection.is_some() && !cursor.unconfirmed.is_empty()
+    });
     let mut awaiting_rel = entry.session.awaiting_rel();
     if unreleased == Unreleased::AlreadyListed {
         let listed = &persistent.last_checkpoint.awaiting_rel;

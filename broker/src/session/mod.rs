@@ -28,7 +28,7 @@ use hashbrown::HashTable;
 use packet_trace::TracingOutbox;
 pub(crate) use packet_trace::trace_packet;
 pub(crate) use persistent::{
-    PendingPubcomp, PersistentSession, ReadState, awaiting_pubrel, received_qos2_positions,
+    PendingPubcomp, PersistentSession, ReadState, awaiting_pubrel, qos2_positions,
 };
 use quorate_auth::scram::Exchange;
 use quorate_model::ids::{Epoch, Timestamp};

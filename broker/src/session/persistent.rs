@@ -213,12 +213,16 @@ impl PersistentSession {
     }
 }
 
-/// Returns the log positions of the QoS 2 messages for which the client sent PUBREC to a previous
-/// node. `shards` is the number of shards in the log.
-pub(crate) fn received_qos2_positions(cursors: &[Cursor], shards: u8) -> Vec<LogPosition> {
+/// Returns the log positions of the QoS 2 messages in one `list` of each cursor. `shards` is the
+/// number of shards in the log.
+pub(crate) fn qos2_positions(
+    cursors: &[Cursor],
+    list: fn(&Cursor) -> &[Offset],
+    shards: u8,
+) -> Vec<LogPosition> {
     let positions = cursors.iter().flat_map(|cursor| {
         let shard = cursor.shard;
-        cursor.received.iter().map(move |offset| LogPosition {
+        list(cursor).iter().map(move |offset| LogPosition {
             shard,
             offset: *offset,
             // The packet ID is derived from the position, so every node uses the same one.

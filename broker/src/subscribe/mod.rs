@@ -62,7 +62,7 @@ use crate::session::Sessions;
 use crate::session::trace_packet;
 use crate::shared::Shared;
 use crate::trace::TraceKind;
-use crate::turn::{Timer, Turn};
+use crate::turn::{Effect, Timer, Turn};
 use crate::util::{Slab, handler};
 
 /// The subscription changes of one reactor that the cluster has yet to confirm.
@@ -263,6 +263,9 @@ impl SubscribeHandler<'_> {
                 .router
                 .read()
                 .is_logged(self.turn.addr(session), &filter);
+        if was_logged {
+            self.checkpoint_deliveries(session);
+        }
         let needs_durability = is_persistent && options.qos != QoS::AtMostOnce;
         let is_logged = was_logged || needs_durability && filter.share_group().is_none();
         let subscriber = Subscriber {
@@ -681,6 +684,7 @@ impl SubscribeHandler<'_> {
         entry.access.forget_suspended(filter);
         remove_from_router(session, filter.clone(), self.shared, self.turn);
         if entry.persistent.is_some() {
+            self.checkpoint_deliveries(session);
             self.propose_unsubscribe(Unsubscription {
                 session: self.sessions.handle(session),
                 filter: filter.clone(),
@@ -688,6 +692,15 @@ impl SubscribeHandler<'_> {
             });
         }
         true
+    }
+
+    /// Records the unfinished deliveries of a persistent session whose subscription changes,
+    /// because another node could not derive them from the remaining subscriptions.
+    fn checkpoint_deliveries(&mut self, session: SessionKey) {
+        if self.sessions[session].session.on_subscription_changed() {
+            self.turn
+                .emit(Effect::Checkpoint(self.sessions.handle(session)));
+        }
     }
 
     /// Removes the subscription from the cluster state, unless the session has ended or subscribed

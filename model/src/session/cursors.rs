@@ -2,11 +2,13 @@
 //! them idle, so memory matters more than speed.
 //!
 //! ```text
-//! cursor = shard | next | sent - next | number of received offsets | deltas between them
+//! cursor = shard | next | sent - next | number of lists | received | unconfirmed
+//! list   = number of offsets | deltas between them
 //! ```
 //!
-//! Every field is an unsigned LEB128 varint. The first delta is relative to `next`. Differences
-//! wrap around, so that any cursor round-trips, even one whose offsets are out of order.
+//! Every field is an unsigned LEB128 varint. The lists are omitted if both are empty. The first
+//! delta is relative to `next`. Differences wrap around, so that any cursor round-trips, even one
+//! whose offsets are out of order.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -24,11 +26,14 @@ impl CompactCursors {
             write_varint(&mut bytes, u64::from(cursor.shard));
             write_varint(&mut bytes, next);
             write_varint(&mut bytes, cursor.sent.get().wrapping_sub(next));
-            write_varint(&mut bytes, cursor.received.len() as u64);
-            let mut previous = next;
-            for offset in &cursor.received {
-                write_varint(&mut bytes, offset.get().wrapping_sub(previous));
-                previous = offset.get();
+            match cursor.qos2_offsets() {
+                [[], []] => write_varint(&mut bytes, 0),
+                lists => {
+                    write_varint(&mut bytes, lists.len() as u64);
+                    for offsets in lists {
+                        write_offsets(&mut bytes, next, offsets);
+                    }
+                }
             }
         }
         Self(bytes.into())
@@ -78,19 +83,34 @@ fn read_varint(input: &mut &[u8]) -> Option<u64> {
     None
 }
 
+fn write_offsets(bytes: &mut Vec<u8>, mut previous: u64, offsets: &[Offset]) {
+    write_varint(bytes, offsets.len() as u64);
+    for offset in offsets {
+        write_varint(bytes, offset.get().wrapping_sub(previous));
+        previous = offset.get();
+    }
+}
+
+fn read_offsets(input: &mut &[u8], mut previous: u64) -> Option<Vec<Offset>> {
+    let offsets = (0..read_varint(input)?).map(|_| {
+        previous = previous.wrapping_add(read_varint(input)?);
+        Some(Offset::new(previous))
+    });
+    offsets.collect()
+}
+
 fn read_cursor(input: &mut &[u8]) -> Option<Cursor> {
     let shard = read_varint(input)? as u8;
     let next = read_varint(input)?;
     let sent = next.wrapping_add(read_varint(input)?);
-    let count = read_varint(input)?;
-    let mut previous = next;
-    let received = (0..count).map_while(|_| {
-        previous = previous.wrapping_add(read_varint(input)?);
-        Some(Offset::new(previous))
-    });
+    let (received, unconfirmed) = match read_varint(input)? {
+        0 => (Vec::new(), Vec::new()),
+        _ => (read_offsets(input, next)?, read_offsets(input, next)?),
+    };
     Some(Cursor {
         shard,
-        received: received.collect(),
+        received,
+        unconfirmed,
         next: Offset::new(next),
         sent: Offset::new(sent),
     })
@@ -108,9 +128,10 @@ mod tests {
     }
 
     fn cursor() -> impl Strategy<Value = Cursor> {
-        let received = prop::collection::vec(offset(), 0..4);
-        let parts = (any::<u8>(), offset(), offset(), received);
-        parts.prop_map(|(shard, next, sent, received)| Cursor {
+        let list = || prop::collection::vec(offset(), 0..4);
+        let parts = (any::<u8>(), offset(), offset(), list(), list());
+        parts.prop_map(|(shard, next, sent, received, unconfirmed)| Cursor {
+            unconfirmed,
             shard,
             next,
             sent,
@@ -139,6 +160,7 @@ mod tests {
             next: Offset::new(1_000_000),
             sent: Offset::new(1_000_000),
             received: Vec::new(),
+            unconfirmed: Vec::new(),
         };
         assert_eq!(
             CompactCursors::new(&[0, 1, 2, 3].map(idle_cursor)).bytes(),

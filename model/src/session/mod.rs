@@ -58,6 +58,9 @@ pub struct Cursor {
     /// QoS 2 messages for which the client has sent PUBREC. They are at or after `next`, unless a
     /// quota has moved the cursor.
     pub received: Vec<Offset>,
+    /// QoS 2 messages that the client may hold but has not confirmed with PUBREC. Their packet IDs
+    /// must be released even if the session no longer subscribes to them or they have been dropped.
+    pub unconfirmed: Vec<Offset>,
 }
 
 /// A session's delivery progress, committed so that another node can resume it.
@@ -185,7 +188,7 @@ impl SessionCheckpoint {
     /// Whether the two are equal apart from the offsets that a reactor's cursor can stand in for.
     pub fn differs_only_in_offsets(&self, other: &Self) -> bool {
         let (ours, theirs) = (self.cursors.iter(), other.cursors.iter());
-        (ours.map(|cursor| &cursor.received)).eq(theirs.map(|cursor| &cursor.received))
+        (ours.map(Cursor::qos2_offsets)).eq(theirs.map(Cursor::qos2_offsets))
             && (&self.awaiting_rel, self.dedup_since, &self.replay)
                 == (&other.awaiting_rel, other.dedup_since, &other.replay)
             && self.follows == other.follows
@@ -216,7 +219,7 @@ fn hash_packet_ids(packet_ids: &[u16], hasher: &mut RowHasher) {
 
 impl Cursor {
     /// Merges the cursor from a newer checkpoint into this stored one. `next` never moves
-    /// backwards. `sent` and `received` come from `newer` even if its `next` is lower, so that
+    /// backwards. The other fields come from `newer` even if its `next` is lower, so that
     /// unfinished QoS 2 deliveries are recorded even after a quota has moved the cursor.
     fn advance(&mut self, newer: &Self) {
         let next = self.next.max(newer.next);
@@ -225,20 +228,28 @@ impl Cursor {
             next,
             sent: newer.sent.max(next),
             received: newer.received.clone(),
+            unconfirmed: newer.unconfirmed.clone(),
         };
     }
 
+    fn qos2_offsets(&self) -> [&[Offset]; 2] {
+        [&self.received, &self.unconfirmed]
+    }
+
     pub(crate) fn bytes(&self) -> usize {
-        CURSOR_BYTES + self.received.len() * OFFSET_BYTES
+        CURSOR_BYTES + (self.received.len() + self.unconfirmed.len()) * OFFSET_BYTES
     }
 
     fn hash(&self, hasher: &mut RowHasher) {
         hasher.write_u64(u64::from(self.shard));
         hasher.write_u64(self.next.get());
         hasher.write_u64(self.sent.get());
-        hasher.write_u64(self.received.len() as u64);
-        let received = self.received.iter();
-        received.for_each(|offset| hasher.write_u64(offset.get()));
+        for offsets in self.qos2_offsets() {
+            hasher.write_u64(offsets.len() as u64);
+            for offset in offsets {
+                hasher.write_u64(offset.get());
+            }
+        }
     }
 }
 
@@ -397,6 +408,7 @@ impl PersistentSession {
                     next,
                     sent: next,
                     received: Vec::new(),
+                    unconfirmed: Vec::new(),
                 }),
             }
         });

@@ -180,6 +180,10 @@ impl OutboundMessage {
         !matches!(self.qos, QoS::AtMostOnce) || self.log_position.is_some()
     }
 
+    pub(super) fn qos2_log_position(&self) -> Option<LogPosition> {
+        self.log_position.filter(|_| self.qos == QoS::ExactlyOnce)
+    }
+
     /// Acks the lease, if any, because the message was delivered or is undeliverable.
     pub(super) fn ack_lease(&self) {
         if let Some(lease) = &self.lease {

@@ -4,6 +4,12 @@
 //! are derived from their offsets and repeat periodically. For a QoS 2 message that the checkpoint
 //! lists as *received* (the client has sent PUBREC), it sends only the PUBREL.
 //!
+//! A checkpoint also lists the QoS 2 messages that are *unconfirmed*: the client may hold their
+//! packet IDs, but has not sent PUBREC. Such a message is resent at QoS 2 even if its subscription
+//! has been downgraded. If it is not read from the log again, because the client has unsubscribed
+//! or a quota has dropped it, it is *abandoned* and gets a PUBREL. Otherwise the client would take
+//! the next message with that packet ID for a duplicate.
+//!
 //! The retained messages for the session's new subscriptions are tracked in the same way, as if
 //! they were one more shard.
 
@@ -43,11 +49,11 @@ pub(super) struct LogProgress {
     outstanding: BTreeSet<LogPosition>,
     /// QoS 2 messages for which the client has sent PUBREC. Kept until the cursor moves past them.
     received: BTreeSet<LogPosition>,
-    /// Messages that the cluster may currently list as received: those in the last checkpoint known
-    /// to be committed, or in any later one, whose commit may not have been confirmed yet.
+    unconfirmed: BTreeSet<LogPosition>,
+    /// Messages that the cluster may currently list as received or unconfirmed: those in the last
+    /// checkpoint known to be committed, or in any later one.
     maybe_committed: BTreeSet<LogPosition>,
-    /// The value of `received` when the latest checkpoint was built, whether or not that checkpoint
-    /// has been committed.
+    /// The messages that the latest checkpoint lists, whether or not it has been committed.
     last_reported: BTreeSet<LogPosition>,
     /// Sequence number of the first checkpoint that contained the current `last_reported`.
     last_reported_seq: u32,
@@ -55,7 +61,41 @@ pub(super) struct LogProgress {
 
 impl LogProgress {
     pub(super) fn is_empty(&self) -> bool {
-        self.outstanding.is_empty() && self.received.is_empty() && self.maybe_committed.is_empty()
+        self.outstanding.is_empty()
+            && self.received.is_empty()
+            && self.unconfirmed.is_empty()
+            && self.maybe_committed.is_empty()
+    }
+
+    pub(super) fn add_unconfirmed(&mut self, position: LogPosition) {
+        // The replay of retained messages keeps its own record of what it has sent.
+        if position.shard != LogPosition::REPLAY_SHARD {
+            self.unconfirmed.insert(position);
+        }
+    }
+
+    /// Restores a message that a checkpoint lists as unconfirmed.
+    pub(super) fn restore_unconfirmed(&mut self, position: LogPosition) {
+        self.unconfirmed.insert(position);
+        self.maybe_committed.insert(position);
+    }
+
+    pub(super) fn is_unconfirmed(&self, position: LogPosition) -> bool {
+        self.unconfirmed.contains(&position)
+    }
+
+    /// The unconfirmed messages that the session does not have, although it has read their shards
+    /// beyond them.
+    pub(super) fn abandoned(&self, end_offsets: &[Offset]) -> Vec<LogPosition> {
+        let is_abandoned = |position: &LogPosition| {
+            let end = end_offsets.get(usize::from(position.shard));
+            end.is_some_and(|end| position.offset < *end) && !self.outstanding.contains(position)
+        };
+        self.unconfirmed
+            .iter()
+            .copied()
+            .filter(is_abandoned)
+            .collect()
     }
 
     pub(super) fn add_outstanding(&mut self, position: LogPosition) {
@@ -71,17 +111,18 @@ impl LogProgress {
     }
 
     pub(super) fn mark_received(&mut self, position: LogPosition) {
+        self.unconfirmed.remove(&position);
         self.received.insert(position);
     }
 
     /// Restores a message that a checkpoint lists as received but that still needs its PUBREL.
     pub(super) fn restore(&mut self, position: LogPosition) {
         self.outstanding.insert(position);
-        self.received.insert(position);
+        self.mark_received(position);
         self.maybe_committed.insert(position);
     }
 
-    /// Whether the cluster may still list another message with the same packet ID as received. If
+    /// Whether the cluster may still list another message with the same packet ID. If
     /// so, this message must wait: after a failover, the PUBREL for the other message would release
     /// this one.
     pub(super) fn has_id_conflict(&self, position: LogPosition) -> bool {
@@ -99,8 +140,9 @@ impl LogProgress {
             .collect();
         // An unchanged checkpoint is not sent to the cluster, so keep the sequence number of the
         // first one with this content.
-        if self.last_reported != self.received {
-            self.last_reported = self.received.clone();
+        let listed = &self.received | &self.unconfirmed;
+        if self.last_reported != listed {
+            self.last_reported = listed;
             self.last_reported_seq = seq;
         }
         self.maybe_committed.extend(&self.last_reported);
@@ -123,22 +165,25 @@ impl LogProgress {
     /// Builds the cursor of a shard that has been read up to `end_offset`, and forgets the received
     /// messages before it.
     pub(super) fn cursor(&mut self, shard: u8, end_offset: Offset) -> Cursor {
-        let in_shard = |position: &&LogPosition| position.shard == shard;
+        let offsets = |positions: &BTreeSet<LogPosition>| {
+            let in_shard = positions.iter().filter(|position| position.shard == shard);
+            in_shard.map(|position| position.offset).collect()
+        };
         let next = self.resume_offset(shard, end_offset);
         self.received
             .retain(|position| position.shard != shard || position.offset >= next);
-        let received = self.received.iter().filter(in_shard);
         Cursor {
             shard,
             next,
             // Any matching message before this offset may have been sent to the client.
             sent: end_offset,
-            received: received.map(|position| position.offset).collect(),
+            received: offsets(&self.received),
+            unconfirmed: offsets(&self.unconfirmed),
         }
     }
 
     /// Handles the commit of checkpoint `seq`. If it contained `last_reported`, the cluster no
-    /// longer lists any other message as received.
+    /// longer lists any other message.
     pub(super) fn on_checkpoint_committed(&mut self, seq: u32) {
         if seq >= self.last_reported_seq {
             self.maybe_committed = self.last_reported.clone();

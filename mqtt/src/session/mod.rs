@@ -190,6 +190,23 @@ impl Session {
         }
     }
 
+    /// Restores a QoS 2 message that the last checkpoint lists as unconfirmed.
+    pub fn restore_unconfirmed(&mut self, position: LogPosition) {
+        self.outbound().restore_unconfirmed(position);
+    }
+
+    /// Must be called when a subscription of a persistent session is removed or replaced. Returns
+    /// whether the session has unfinished deliveries, which a checkpoint must then record.
+    pub fn on_subscription_changed(&mut self) -> bool {
+        match &mut self.outbound {
+            Some(outbound) if !outbound.is_empty() => {
+                outbound.may_have_stale_queue = true;
+                true
+            }
+            _ => false,
+        }
+    }
+
     /// Packet IDs of inbound QoS 2 messages that have been routed and await PUBREL.
     ///
     /// Messages that are still being routed are excluded: if this node fails, it is unknown whether

@@ -42,6 +42,9 @@ pub(super) struct Outbound {
     log_progress: LogProgress,
     /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
+    /// The subscriptions have changed since the last checkpoint, so the queued messages may no
+    /// longer match them.
+    pub(super) may_have_stale_queue: bool,
     pub(super) late_drops: LateDrops,
 }
 
@@ -53,6 +56,7 @@ impl Outbound {
             aliases: OutboundAliases::default(),
             log_progress: LogProgress::default(),
             has_deferred: false,
+            may_have_stale_queue: false,
             late_drops: LateDrops::default(),
         }
     }
@@ -120,6 +124,17 @@ impl Outbound {
         if log_position.is_some_and(|position| self.log_progress.contains(position)) {
             return (DeliveryOutcome::Duplicate, 0);
         }
+        let retransmission;
+        let mut delivery = delivery;
+        if log_position.is_some_and(|position| self.log_progress.is_unconfirmed(position)) {
+            // The subscription may have been downgraded since the first transmission.
+            retransmission = Delivery {
+                qos: QoS::ExactlyOnce,
+                is_redelivery: true,
+                ..*delivery
+            };
+            delivery = &retransmission;
+        }
         let can_send_now = match delivery.qos {
             QoS::AtMostOnce => {
                 // A QoS 0 log message counts as reliable, so it must not overtake queued reliable
@@ -148,13 +163,20 @@ impl Outbound {
             // to another member of its shared subscription.
             let store_message = outlives_connection || delivery.group.is_some();
             let outbound = OutboundMessage::new(delivery, store_message);
-            self.inflight
-                .push(packet_id, expected_ack(delivery.qos), outbound);
+            self.push_inflight(packet_id, outbound);
             if let Some(position) = log_position {
                 self.log_progress.add_outstanding(position);
             }
         }
         (DeliveryOutcome::Sent, 0)
+    }
+
+    fn push_inflight(&mut self, packet_id: PacketId, outbound: OutboundMessage) {
+        if let Some(position) = outbound.qos2_log_position() {
+            self.log_progress.add_unconfirmed(position);
+        }
+        self.inflight
+            .push(packet_id, expected_ack(outbound.qos), outbound);
     }
 
     /// Queues the message. Also returns the number of older QoS 0 messages evicted to make room.
@@ -200,7 +222,7 @@ impl Outbound {
     }
 
     /// A log message has a fixed packet ID, and must wait while another message with that ID is in
-    /// flight or may still be listed as received in a committed checkpoint.
+    /// flight or may still be listed in a committed checkpoint.
     fn is_packet_id_available(&self, log_position: Option<LogPosition>) -> bool {
         log_position.is_none_or(|position| {
             self.inflight.awaiting(position.packet_id).is_none()
@@ -257,7 +279,25 @@ impl Outbound {
         self.log_progress.restore(position);
     }
 
+    pub(super) fn restore_unconfirmed(&mut self, position: LogPosition) {
+        self.log_progress.restore_unconfirmed(position);
+    }
+
     pub(super) fn checkpoint(&mut self, seq: u32, end_offsets: &[Offset]) -> Vec<Cursor> {
+        if std::mem::take(&mut self.may_have_stale_queue) {
+            // These may be sent before the next checkpoint, and another node would not find them.
+            for position in self
+                .queue
+                .iter()
+                .filter_map(OutboundMessage::qos2_log_position)
+            {
+                self.log_progress.add_unconfirmed(position);
+            }
+        }
+        // The PUBRELs are sent when this checkpoint commits, at the latest.
+        for position in self.log_progress.abandoned(end_offsets) {
+            self.release_unsent(position);
+        }
         self.log_progress.checkpoint(seq, end_offsets)
     }
 
@@ -414,10 +454,7 @@ impl Outbound {
         let delivery = outbound.to_delivery(&message_ref);
         let sent = sender.transmit(&delivery, packet_id, false, &mut self.aliases);
         match (sent, packet_id) {
-            (Ok(()), Some(packet_id)) => {
-                self.inflight
-                    .push(packet_id, expected_ack(outbound.qos), outbound);
-            }
+            (Ok(()), Some(packet_id)) => self.push_inflight(packet_id, outbound),
             // Drop the lease without acking it: another group member may accept a packet of this
             // size.
             (Err(DropReason::TooLarge), _) if outbound.lease.is_some() => {}

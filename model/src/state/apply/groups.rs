@@ -118,6 +118,7 @@ fn initial_cursors(tx: &Transaction<'_>, client: &ClientId) -> Vec<Cursor> {
     let cursors = cursors.map(|cursor| Cursor {
         sent: cursor.next,
         received: Vec::new(),
+        unconfirmed: Vec::new(),
         ..cursor
     });
     cursors.collect()

@@ -185,6 +185,38 @@ fn session_resumes_from_another_nodes_checkpoint() {
     assert_eq!(client.checkpoint(10).1, (10, vec![]));
 }
 
+#[test]
+fn checkpoint_lists_queued_qos_2_messages_only_after_a_subscription_change() {
+    let mut client = client_with_queue_limit(10);
+    client.deliver_from_log(7, 2);
+    client.deliver_from_log(8, 2);
+    client.deliver_from_log(9, 1);
+    let session = client.session_mut();
+    let (_, cursors) = session.checkpoint(&[Offset::new(10)]);
+    assert_eq!(cursors[0].unconfirmed, [7].map(Offset::new));
+    assert!(session.on_subscription_changed());
+    let (_, cursors) = session.checkpoint(&[Offset::new(10)]);
+    assert_eq!(cursors[0].unconfirmed, [7, 8].map(Offset::new));
+}
+
+#[test]
+fn abandoned_message_is_released_before_its_packet_id_is_reused() {
+    let mut client = persistent_client(v5());
+    let (id, same_id_offset) = (packet_id_for(7), 7 + 8_128);
+    client.session_mut().restore_unconfirmed(log_position(7));
+    // The message may yet be read from the log.
+    let (seq, cursor) = client.checkpoint(7);
+    assert_eq!(cursor, (7, vec![]));
+    assert!(!client.commit(seq).contains("PUBREL"));
+
+    assert_eq!(client.deliver_from_log(same_id_offset, 2), "queued");
+    let (seq, _) = client.checkpoint(same_id_offset + 1);
+    assert_eq!(client.commit(seq), format!("PUBREL #{id}"));
+    client.pubcomp(id);
+    let (seq, _) = client.checkpoint(same_id_offset + 1);
+    assert!(client.commit(seq).starts_with("PUBLISH"));
+}
+
 /// If the ID were reused earlier, a node resuming from the old checkpoint would send PUBREL for the
 /// wrong message.
 #[test]

@@ -57,6 +57,13 @@ fn messages_are_routed_between_nodes() {
 }
 
 #[test]
+fn qos_2_exchange_completes_after_its_subscription_changes() {
+    with_cluster(|cluster| {
+        sessions::qos_2_exchange_completes_after_its_subscription_changes(cluster);
+    });
+}
+
+#[test]
 fn shared_subscriptions_span_nodes() {
     with_cluster(|cluster| {
         routing::shared_subscription_delivers_once(cluster);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_faults::LoopDisk;
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::Connect;
+use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
 use super::failover_clients::{
@@ -270,4 +270,35 @@ pub(crate) fn offline_session_keeps_order_across_publishers(cluster: &Cluster) {
     for number in 0..24 {
         resumed_subscriber.expect_and_ack("loop", &[number]);
     }
+}
+
+/// A client changes its subscription before it confirms a QoS 2 message, and moves to another node.
+/// Unless the exchange completes, it would discard the next message with that packet ID.
+pub(crate) fn qos_2_exchange_completes_after_its_subscription_changes(cluster: &Cluster) {
+    let mut publisher = connect_v5(cluster.address(2), "qos-2-publisher");
+    let mut change_and_move = |name: &str, change: fn(&mut Client, &str)| {
+        let mut subscriber = connect_persistent(cluster.address(0), name);
+        subscriber.subscribe_to(name, QoS::ExactlyOnce);
+        publisher.publish(&message(name, QoS::ExactlyOnce, b"payload"));
+        let packet_id = subscriber.expect_message(name, b"payload").publish_id();
+        change(&mut subscriber, name);
+        subscriber.close_without_disconnect();
+        (connect_persistent(cluster.address(1), name), packet_id)
+    };
+
+    let (mut subscriber, packet_id) = change_and_move("unsubscribed", |client, filter| {
+        client.unsubscribe(&[filter]);
+    });
+    let release = subscriber.receive();
+    assert!(
+        matches!(release.packet(), Packet::PubRel(ack) if ack.packet_id.get() == packet_id),
+        "{release:?}"
+    );
+
+    let (mut subscriber, packet_id) = change_and_move("downgraded", |client, filter| {
+        client.subscribe_to(filter, QoS::AtLeastOnce);
+    });
+    let resent = subscriber.expect_and_ack("downgraded", b"payload");
+    assert_eq!(resent.as_publish().qos, QoS::ExactlyOnce);
+    assert_eq!(resent.publish_id(), packet_id);
 }
