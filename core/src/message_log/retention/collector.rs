@@ -50,7 +50,7 @@ const MAX_REPLACED_BYTES: u64 = 16 << 20;
 const SURVEY_PAUSE_FACTOR: u32 = 200;
 /// The same while a quota depends on the next survey.
 const QUOTA_SURVEY_PAUSE_FACTOR: u32 = 10;
-/// The same while publishes are refused until a survey finds room.
+/// The same while the shard is full, or may have become full.
 const ALARM_SURVEY_PAUSE_FACTOR: u32 = 1;
 /// Bounds the size of a trim command. Any further ended sessions go into a later one.
 const MAX_ENDED_SESSIONS: usize = 100_000;
@@ -185,11 +185,13 @@ impl Collector {
         let bytes = step.old_bytes();
         let has_grown = bytes >= 2 * last.shard_bytes + step.min_garbage_bytes()
             || bytes >= (step.capacity / 2).max(last.shard_bytes + step.capacity / 16);
-        let is_urgent = step.is_alarm_raised
+        let max_live_bytes = last.live_bytes + bytes.saturating_sub(last.shard_bytes);
+        let may_be_full = step.is_alarm_raised || max_live_bytes >= step.alarm_threshold();
+        let is_urgent = may_be_full
             || self.quota_resumes_at.is_some()
             || last.live_bytes > step.capacity / 2
             || Quota::offline(&step.log.peers.core().config().sessions).is_some();
-        let factor = if step.is_alarm_raised {
+        let factor = if may_be_full {
             ALARM_SURVEY_PAUSE_FACTOR
         } else if is_urgent {
             QUOTA_SURVEY_PAUSE_FACTOR
@@ -256,11 +258,7 @@ impl Collector {
             live_bytes,
             shard_bytes,
         });
-        let limit = match step.is_alarm_raised {
-            true => step.capacity / 4 * 3,
-            false => step.capacity / 8 * 7,
-        };
-        step.set_alarm(live_bytes >= limit).await
+        step.set_alarm(live_bytes >= step.alarm_threshold()).await
     }
 
     fn report(&mut self, step: &Step<'_>, cause: DropCause, dropped: &Dropped) {
@@ -306,6 +304,14 @@ impl Step<'_> {
             sessions: latest.value,
             revision: latest.revision,
             ..self.clone()
+        }
+    }
+
+    /// The size of the needed messages from which the shard counts as full, with hysteresis.
+    const fn alarm_threshold(&self) -> u64 {
+        match self.is_alarm_raised {
+            true => self.capacity / 4 * 3,
+            false => self.capacity / 8 * 7,
         }
     }
 
