@@ -72,7 +72,7 @@ impl<S: Schema> Table<S> {
     }
 
     /// The rows that `later`, a modified clone, has replaced or removed, each with its new value.
-    /// Skips the parts that the two tables still share.
+    /// Subtrees that the clone has not modified are skipped without being compared.
     pub(crate) fn changed_in<'a>(
         &'a self,
         later: &'a Self,

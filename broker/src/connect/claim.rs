@@ -748,7 +748,7 @@ impl ClaimHandler<'_> {
         }
         entry.restore_replays();
         if !unconfirmed.is_empty() {
-            // Checkpoints release those that are not read from the log again.
+            // A checkpoint schedules the PUBREL of any unconfirmed message that cannot be resent.
             self.turn
                 .emit(Effect::Checkpoint(self.sessions.handle(session)));
         }

@@ -489,7 +489,7 @@ mod tests {
             (Some(Some(0)), Some(5))
         );
         assert_eq!(period(ReadState::Tailing, 9, true), (None, Some(9)));
-        // The session holds the cursor back until the cluster knows that it has stopped following.
+        // A lagging session limits the reactor's cursor until its own checkpoint has committed.
         let behind = ReadState::catching_up(Offset::new(12));
         assert_eq!(period(behind, 20, false), (Some(None), Some(12)));
         assert_eq!(period(behind, 30, false), (None, Some(12)));

@@ -62,7 +62,7 @@ pub(crate) enum Continuation {
         /// The `SessionCheckpoint::dedup_since` being committed, which PUBCOMPs may wait for.
         dedup_since: Epoch,
     },
-    /// The progress of the sessions that follow the reactor's cursor.
+    /// The cursor that this reactor's caught-up sessions share is being committed.
     ReactorCursor,
     /// A retained message is set or cleared.
     Retain {

@@ -33,7 +33,7 @@ impl Spans {
         messages_per_span: 1,
     };
 
-    /// Ignores a repetition of the last message, which another filter has matched.
+    /// Adds a message to the backlog. It counts once even if several filters match it.
     fn push(&mut self, message: BacklogSpan, max_spans: usize) {
         match self.spans.last_mut() {
             Some(last) if last.end == message.end => {}

@@ -20,8 +20,8 @@ const MAX_FILTERS: usize = 1_000;
 /// Time allowed for counting the backlogs of all listed sessions together.
 const COUNT_TIME_LIMIT_MS: u64 = 200;
 /// The number of sessions, chosen by highest lag, whose backlogs are counted to sort by backlog.
-/// The shards' leaders add further candidates. Lag counts all messages after a session's cursors,
-/// including those that match none of its subscriptions.
+/// The shards' leaders add further candidates. A session's lag is the number of messages after its
+/// cursors, whether or not they match its subscriptions.
 const BACKLOG_CANDIDATES: usize = 1_000;
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 

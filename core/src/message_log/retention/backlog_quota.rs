@@ -57,7 +57,8 @@ impl Quota {
         (quota != Self::NONE).then_some(quota)
     }
 
-    /// A backlog that exceeds the quota has more than this in at least one of `shards`.
+    /// One shard's equal part of the quota. A backlog that exceeds the whole quota exceeds this
+    /// part in at least one shard.
     fn divided_by(self, shards: u8) -> Self {
         let (messages, bytes) = (
             self.messages / u64::from(shards),

@@ -103,7 +103,7 @@ fn a_quota_moves_cursors_but_keeps_unfinished_qos_2_deliveries() {
     assert_eq!(snapshot.matching_filters("t/1"), [&filter("t/+")]);
     assert_eq!(snapshot.readers(&filter("t/+"), 0).count(), 3);
 
-    let names = ["offline", "online", "inflight", "nobody"].map(client);
+    let names = ["offline", "online", "inflight", "unknown"].map(client);
     cluster.run(Command::AdvanceCursors {
         shard: 0,
         sessions: names.map(|client| (client, Offset::new(109))).into(),
