@@ -25,6 +25,7 @@ use quorate_transport::{KnownPeer, LogClient, LogCores, Service, replicas_in};
 use tokio::time::Instant;
 
 use crate::health::Health;
+use crate::message_log::retention::backpressure;
 use crate::message_log::shards::Shards;
 use crate::message_log::shared::fetch;
 use crate::message_log::{FilterSet, Shard, backlog};
@@ -132,7 +133,13 @@ impl LogServer {
             return Err(FeedRefusal::NotAllowed { detail });
         }
         self.check_live(from)?;
-        let outcome = self.shard(shard)?.replica.relay(request, bytes).await?;
+        let shard = self.shard(shard)?;
+        // The leader's own appends have already waited, in `write`.
+        let has_waited = from.is_none() && shard.replica.leader_term().is_some();
+        if !has_waited && backpressure::must_wait(self.peers.core(), &shard, &request.commands) {
+            return Err(FeedRefusal::unavailable("the shard is reclaiming space"));
+        }
+        let outcome = shard.replica.relay(request, bytes).await?;
         Ok(LogResponse::Proposed { outcome })
     }
 
@@ -226,7 +233,19 @@ impl LogServer {
         commands: Vec<Command>,
     ) -> Result<Replies, ProposeError> {
         let group = self.peers.core().replica().group();
-        let write = self.client.write(self, || group.origin(), shard, commands);
+        let write = async {
+            // A node's writes to a shard go one at a time. On the leader, an append must wait
+            // before its turn, or it would block the collector for which it is waiting.
+            let must_wait = |shard: Shard| {
+                shard.replica.leader_term().is_some()
+                    && backpressure::must_wait(self.peers.core(), &shard, &commands)
+            };
+            while self.shard(shard).is_ok_and(must_wait) {
+                tokio::time::sleep(backpressure::RECHECK_INTERVAL).await;
+            }
+            let origin = || group.origin();
+            self.client.write(self, origin, shard, commands).await
+        };
         match group.stop.run_until_cancelled(write).await {
             Some(Ok(outcome)) => outcome.map_err(ProposeError::Rejected),
             Some(Err(FeedRefusal::TooLarge { bytes, limit })) => Err(ProposeError::TooLarge {

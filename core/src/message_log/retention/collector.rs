@@ -29,6 +29,7 @@ use crate::leader_task::leader_task;
 use crate::message_log::Shard;
 use crate::message_log::backlog::{self, SESSIONS_PER_SCAN, span_of};
 use crate::message_log::retention::backlog_quota::{Dropped, Enforcer, Quota};
+use crate::message_log::retention::backpressure::{min_garbage_bytes, shard_capacity};
 use crate::message_log::retention::liveness::Liveness;
 use crate::message_log::server::LogServer;
 use crate::message_log::shard::{Flow, Provenance};
@@ -145,7 +146,6 @@ impl Collector {
         // subscription that may need one of its messages.
         let read = core.read_with_timeout(READ_TIMEOUT, |cluster| {
             let (view, layout) = (cluster.view(), cluster.view().log_layout()?);
-            let max_bytes = core.config().sessions.max_log_bytes.bytes();
             Some(Step {
                 log,
                 shard,
@@ -154,7 +154,7 @@ impl Collector {
                 revision: cluster.revision(),
                 members: view.members().map(|member| member.id).collect(),
                 shard_count: layout.shard_count(),
-                capacity: max_bytes / layout.max_shards_per_core() as u64,
+                capacity: shard_capacity(core.config(), layout),
                 is_alarm_raised: alarm.is_raised(view),
                 horizon,
                 horizon_bytes,
@@ -321,9 +321,8 @@ impl Step<'_> {
         retained.saturating_sub(self.shard.total_bytes().saturating_sub(self.horizon_bytes))
     }
 
-    /// The Raft log is purged in steps, so a compaction may not free less garbage than this.
     fn min_garbage_bytes(&self) -> u64 {
-        2 * self.log.peers.core().config().compaction.shard_purge_bytes
+        min_garbage_bytes(self.log.peers.core().config())
     }
 
     fn has_expired(&self, message: &FetchedMessage<'_>) -> bool {

@@ -1,5 +1,6 @@
 //! Tests of the message log as cores join, leave, restart and run out of disk space.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -433,4 +434,29 @@ async fn raft_log_is_purged_after_trim() {
     .await;
 
     stop_all([node2, node1]).await;
+}
+
+/// The collector does not run in these tests, so it is as far behind as it can be.
+#[tokio::test(flavor = "multi_thread")]
+async fn appends_wait_until_an_overfull_shard_is_trimmed() {
+    let machine = TestMachine::new("one");
+    machine.set_max_log_bytes(2_000_000);
+    let node = start_single_node(&machine).await;
+    let shard = first_shard(&node).await;
+    while shard.retained_bytes() < 20_000_000 {
+        write_large_batches(&shard, 1).await;
+    }
+    let end = shard.end_offset();
+
+    let mut append = pin!(node.write_log(0, vec![append_command(&["late"])]));
+    let early = tokio::time::timeout(Duration::from_millis(500), &mut append).await;
+    assert!(early.is_err(), "an overfull shard accepted a message");
+    let trim = Command::Trim {
+        before: end,
+        removed_nodes: Vec::new(),
+        ended_sessions: Vec::new(),
+    };
+    node.write_log(0, vec![trim]).await.unwrap();
+    append.await.unwrap();
+    assert_eq!(read_topics(&shard, end.get()), ["late"]);
 }

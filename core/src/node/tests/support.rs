@@ -118,6 +118,7 @@ struct Disk {
     shards: BTreeMap<(NodeId, u8), Arc<MemoryEngine>>,
     blocks_shard_open: bool,
     free_bytes: Option<u64>,
+    max_log_bytes: Option<ByteSize>,
     /// Syncs wait while this is true.
     is_hung: Option<watch::Receiver<bool>>,
 }
@@ -266,6 +267,11 @@ impl TestMachine {
         self.disk.lock().free_bytes = Some(bytes);
     }
 
+    /// Takes effect at the next start.
+    pub(super) fn set_max_log_bytes(&self, bytes: u64) {
+        self.disk.lock().max_log_bytes = Some(ByteSize::new(bytes));
+    }
+
     pub(super) fn set_cluster_name(&self, name: &str) {
         *self.cluster_name.lock() = ClusterName::new(name).unwrap();
     }
@@ -288,6 +294,13 @@ impl TestMachine {
     }
 
     async fn start_once(self: &Arc<Self>) -> Result<Node, NodeError> {
+        let defaults = SessionsConfig::default();
+        let max_log_bytes = self.disk.lock().max_log_bytes;
+        let sessions = SessionsConfig {
+            min_free_disk: ByteSize::new(100),
+            max_log_bytes: max_log_bytes.unwrap_or(defaults.max_log_bytes),
+            ..defaults
+        };
         let settings = NodeSettings {
             name: self.name.clone(),
             roles: self.roles,
@@ -310,12 +323,9 @@ impl TestMachine {
             broker_problems: Arc::new(Vec::new),
             client_count: Arc::new(|| None),
             // No session reads the message log in these tests, so it must not be trimmed.
-            adjust_config: Box::new(|config| CoreConfig {
+            adjust_config: Box::new(move |config| CoreConfig {
                 trims_message_log: false,
-                sessions: SessionsConfig {
-                    min_free_disk: ByteSize::new(100),
-                    ..SessionsConfig::default()
-                },
+                sessions: sessions.clone(),
                 hash_seed: 7,
                 ..config
             }),
