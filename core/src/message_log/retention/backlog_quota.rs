@@ -243,6 +243,10 @@ impl Enforcer<'_> {
                 dropped.example.get_or_insert_with(|| client.clone());
             }
         }
+        // The scans can outlast the leadership. The new leader drops and counts the same messages.
+        if self.shard.replica.leader_term().is_none() {
+            return Err(String::from("this core no longer leads the shard"));
+        }
         for (shard, (sessions, messages)) in advances {
             let command = Command::AdvanceCursors {
                 shard,
