@@ -13,6 +13,7 @@ use super::support::*;
 use crate::DiskState;
 use crate::membership::reconciler;
 use crate::message_log::Shard;
+use crate::message_log::retention::backpressure;
 use crate::metrics::Role;
 
 const SHARD_COUNT: usize = 2;
@@ -443,8 +444,10 @@ async fn appends_wait_until_an_overfull_shard_is_trimmed() {
     machine.set_max_log_bytes(2_000_000);
     let node = start_single_node(&machine).await;
     let shard = first_shard(&node).await;
-    while shard.retained_bytes() < 20_000_000 {
-        write_large_batches(&shard, 1).await;
+    let commands = vec![append_command(&[0, 1, 2, 3].map(incompressible_string))];
+    while !backpressure::must_wait(&node.core().unwrap(), &shard, &commands) {
+        node.write_log(0, commands.clone()).await.unwrap();
+        assert!(shard.retained_bytes() < 20_000_000);
     }
     let end = shard.end_offset();
 
