@@ -167,11 +167,17 @@ async fn etcd_lists_cores_while_they_renew_their_leases() {
         "{ttl_output}"
     );
     // Running cores register again after their leases are revoked.
-    for lease in leases {
+    for lease in &leases {
         server.etcdctl(&["lease", "revoke", lease]);
     }
-    assert!(find_addresses(&searcher).await.is_empty());
+    // A core can register again at any moment, so its absence cannot be observed reliably.
     wait_for_addresses(&searcher, &both).await;
+    let current = server.etcdctl(&["lease", "list"]);
+    assert_eq!(leases.len(), both.len());
+    assert!(
+        leases.iter().all(|lease| !current.contains(lease)),
+        "{current}"
+    );
     // They also register again after their keys are deleted.
     server.etcdctl(&["del", "--prefix", "iot/quorate/main/"]);
     wait_for_addresses(&searcher, &both).await;
