@@ -234,8 +234,8 @@ impl LogServer {
     ) -> Result<Replies, ProposeError> {
         let group = self.peers.core().replica().group();
         let write = async {
-            // A node's writes to a shard go one at a time. On the leader, an append must wait
-            // before its turn, or it would block the collector for which it is waiting.
+            // `LogClient::write` holds a per-shard lock, which the leader's garbage collector also
+            // needs. An append that waited for space while holding it would deadlock.
             let must_wait = |shard: Shard| {
                 shard.replica.leader_term().is_some()
                     && backpressure::must_wait(self.peers.core(), &shard, &commands)

@@ -243,7 +243,8 @@ impl Enforcer<'_> {
                 dropped.example.get_or_insert_with(|| client.clone());
             }
         }
-        // The scans can outlast the leadership. The new leader drops and counts the same messages.
+        // Leadership may have moved during the scans. The new leader drops the same messages, so
+        // continuing here would count them twice.
         if self.shard.replica.leader_term().is_none() {
             return Err(String::from("this core no longer leads the shard"));
         }

@@ -1,7 +1,7 @@
-//! Bounds the size of a shard when messages arrive faster than its collector removes them.
+//! Bounds the size of a shard when messages arrive faster than garbage collection removes them.
 //!
-//! Appends wait while the shard is well above its capacity. The wait ends, because the collector
-//! then either frees the excess, or finds that it is needed and raises the shard's alarm.
+//! Appends wait while the shard is more than 25% above its capacity. The garbage collector ends the
+//! wait: it either frees the excess, or finds that sessions need it and marks the shard as full.
 
 use std::time::Duration;
 
@@ -15,28 +15,31 @@ use crate::state::core::Core;
 /// How often a waiting append checks the shard again.
 pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A shard's part of `sessions.max_log_bytes`.
+/// The size limit of one shard: `sessions.max_log_bytes`, divided among the shards on a core.
 pub(super) fn shard_capacity(config: &CoreConfig, layout: &LogLayout) -> u64 {
     config.sessions.max_log_bytes.bytes() / layout.max_shards_per_core() as u64
 }
 
-/// The Raft log is purged in steps, so a compaction may not free less garbage than this.
+/// The least garbage that is worth compacting. The Raft log is purged in steps, so compacting less
+/// might free no space.
 pub(super) const fn min_garbage_bytes(config: &CoreConfig) -> u64 {
     2 * config.compaction.shard_purge_bytes
 }
 
-/// Whether `commands` must wait for the collector. Under the alarm they do not: brokers already
-/// refuse publishes, and must be able to complete those that they had accepted.
+/// Whether `commands` must wait for garbage collection. Appends to a shard that is marked as full
+/// do not wait: brokers then reject new publishes, and those already in flight must complete.
 pub(crate) fn must_wait(core: &Core, shard: &Shard, commands: &[Command]) -> bool {
     let is_append = |command: &Command| matches!(command, Command::Append { .. });
+    // The allowance ensures that even a very small shard has enough garbage to be compacted.
     let allowance = 2 * min_garbage_bytes(core.config());
     let bytes = shard.retained_bytes().saturating_sub(allowance);
     if bytes == 0 || !commands.iter().any(is_append) {
         return false;
     }
     core.read_local(|state| {
-        let is_overfull = |layout| bytes / 5 > shard_capacity(core.config(), layout) / 4;
-        state.view().log_layout().is_some_and(is_overfull)
+        let layout = state.view().log_layout();
+        let capacity = layout.map(|layout| shard_capacity(core.config(), layout));
+        capacity.is_some_and(|capacity| bytes.saturating_sub(capacity) > capacity / 4)
             && !LogAlarm::full_shard(shard.number).is_raised(state.view())
     })
 }

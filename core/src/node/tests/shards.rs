@@ -437,21 +437,26 @@ async fn raft_log_is_purged_after_trim() {
     stop_all([node2, node1]).await;
 }
 
-/// The collector does not run in these tests, so it is as far behind as it can be.
-#[tokio::test(flavor = "multi_thread")]
-async fn appends_wait_until_an_overfull_shard_is_trimmed() {
-    let machine = TestMachine::new("one");
-    machine.set_max_log_bytes(2_000_000);
-    let node = start_single_node(&machine).await;
-    let shard = first_shard(&node).await;
+/// Fills a shard, which no garbage collector trims in these tests. Then checks that an append from
+/// `writer` waits until `trimmer` has trimmed the shard.
+async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
+    let shard = first_shard(writer).await;
     let commands = vec![append_command(&[0, 1, 2, 3].map(incompressible_string))];
-    while !backpressure::must_wait(&node.core().unwrap(), &shard, &commands) {
-        node.write_log(0, commands.clone()).await.unwrap();
-        assert!(shard.retained_bytes() < 20_000_000);
+    while !backpressure::must_wait(&writer.core().unwrap(), &shard, &commands) {
+        let end = shard.end_offset();
+        writer.write_log(0, commands.clone()).await.unwrap();
+        let is_applied = |node: &&Node| node.open_shards()[0].end_offset() > end;
+        wait_until("all replicas have applied the append", || {
+            replicas.iter().all(is_applied)
+        })
+        .await;
+        assert!(shard.retained_bytes() < 19_000_000);
     }
+    // A capacity of 1 MB, a quarter of that, and the allowance of 16 MiB.
+    assert!(shard.retained_bytes() > 18_000_000);
     let end = shard.end_offset();
 
-    let mut append = pin!(node.write_log(0, vec![append_command(&["late"])]));
+    let mut append = pin!(writer.write_log(0, vec![append_command(&["late"])]));
     let early = tokio::time::timeout(Duration::from_millis(500), &mut append).await;
     assert!(early.is_err(), "an overfull shard accepted a message");
     let trim = Command::Trim {
@@ -459,7 +464,30 @@ async fn appends_wait_until_an_overfull_shard_is_trimmed() {
         removed_nodes: Vec::new(),
         ended_sessions: Vec::new(),
     };
-    node.write_log(0, vec![trim]).await.unwrap();
+    trimmer.write_log(0, vec![trim]).await.unwrap();
     append.await.unwrap();
+    wait_until("the append is applied", || shard.end_offset() > end).await;
     assert_eq!(read_topics(&shard, end.get()), ["late"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn appends_wait_until_an_overfull_shard_is_trimmed() {
+    let machine = TestMachine::new("one");
+    machine.set_max_log_bytes(2_000_000);
+    let node = start_single_node(&machine).await;
+    check_backpressure(&[&node], &node, &node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn appends_of_a_follower_wait_until_an_overfull_shard_is_trimmed() {
+    let machines = ["one", "two", "three"].map(TestMachine::new);
+    for machine in &machines {
+        machine.set_max_log_bytes(2_000_000);
+    }
+    let nodes = start_cluster_on(&machines).await;
+    let mut replicas = nodes.each_ref();
+    wait_until_settled(&replicas).await;
+    replicas.sort_by_cached_key(|node| node.open_shards()[0].replica.leader_term());
+    check_backpressure(&replicas, replicas[0], replicas[2]).await;
+    stop_all(nodes).await;
 }

@@ -267,7 +267,7 @@ impl TestMachine {
         self.disk.lock().free_bytes = Some(bytes);
     }
 
-    /// Takes effect at the next start.
+    /// Sets `sessions.max_log_bytes` for the next start of the node.
     pub(super) fn set_max_log_bytes(&self, bytes: u64) {
         self.disk.lock().max_log_bytes = Some(ByteSize::new(bytes));
     }
