@@ -24,6 +24,7 @@ pub(crate) fn policy_with(users: &[(&str, PasswordHash)]) -> Policy {
             roles: Roles::Both,
             key: [1; 32],
             addresses: vec!["127.0.0.1:4370".to_owned()],
+            max_version: 1,
             version: "0.1.0".to_owned(),
             incarnation,
             liveness: Liveness::Up,

@@ -47,6 +47,7 @@ fn founding_member(id: u64) -> Result<Member, NodeNameError> {
         roles: Roles::Core,
         key: [0; 32],
         addresses: Vec::new(),
+        max_version: 1,
         version: "0.1.0".to_owned(),
         incarnation: INCARNATION,
         liveness: Liveness::Up,

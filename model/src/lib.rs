@@ -7,7 +7,7 @@
 //!
 //! The modules, from the lowest layer up. A module imports only from those listed before it.
 //!
-//! - `ids`, `limits`, `timing`, `text`, `histogram`: basic types and constants.
+//! - `ids`, `limits`, `timing`, `text`, `histogram`, `version`: basic types and constants.
 //! - `frame`: the versioned, checksummed container used on disk and on the wire.
 //! - `digest`, `table`: a table of rows, and the hashes with which replicas are compared.
 //! - `quota`: the configurable limits on what clients store.
@@ -48,6 +48,7 @@ pub mod stable_hash;
 pub mod state;
 pub mod text;
 pub mod timing;
+pub mod version;
 
 pub use routing::route_index::Target;
 pub use routing::route_list::RouteList;

@@ -83,6 +83,7 @@ pub(crate) fn member(node: Candidate) -> Member {
         roles: node.roles,
         key: node.key,
         addresses: node.addresses,
+        max_version: 1,
         version: node.version,
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,

@@ -111,6 +111,7 @@ impl Registration {
         let mut backoff = Backoff::default();
         loop {
             let up = Command::MemberUp {
+                max_version: self.settings.transport.protocols.max_cluster_version(),
                 incarnation: self.identity.origin().incarnation,
                 addresses: self.settings.advertise.clone(),
                 version: self.settings.version.clone(),

@@ -152,6 +152,7 @@ impl View {
     }
 
     fn update_members(&self, view: &ClusterView, local_node: NodeId) {
+        self.directory.set_cluster_version(view.cluster_version());
         for member in view.members().filter(|member| member.id != local_node) {
             PeerHint::from(member).add_to(&self.directory);
         }

@@ -158,10 +158,11 @@ mod tests {
 
     #[test]
     fn divergence_is_detected() {
-        let formed = Change::Formed(quorate_model::cluster::Cluster {
+        let formed = Change::ClusterSet(quorate_model::cluster::Cluster {
             id: ClusterId::new(1),
             name: ClusterName::new("c").unwrap(),
             formed_at: Timestamp::new(1),
+            version: 1,
         });
         let mut view = ClusterView::new(2);
         view.apply_change(&formed);

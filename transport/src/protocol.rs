@@ -1,9 +1,13 @@
 //! The versions of the node-to-node protocol.
 
+use quorate_model::version;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The protocol versions that this build supports.
-pub const PROTOCOLS: ProtocolRange = ProtocolRange { min: 1, max: 1 };
+pub const PROTOCOLS: ProtocolRange = ProtocolRange {
+    min: version::OLDEST,
+    max: version::NEWEST,
+};
 
 /// An inclusive range of versions of the node-to-node protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -21,6 +25,25 @@ pub struct NoCommonProtocol {
 }
 
 impl ProtocolRange {
+    /// The newest version in both ranges, which must overlap.
+    pub(crate) fn negotiate(self, theirs: Self) -> u16 {
+        self.max.min(theirs.max)
+    }
+
+    /// The versions that remain usable once the cluster is at `cluster_version`.
+    #[must_use]
+    pub fn at_least(self, cluster_version: u16) -> Self {
+        Self {
+            min: self.min.max(cluster_version.min(self.max)),
+            ..self
+        }
+    }
+
+    /// The newest cluster version that a node with this range can take part in.
+    pub fn max_cluster_version(self) -> u16 {
+        self.max.min(version::NEWEST)
+    }
+
     /// Checks that the two ranges overlap.
     pub fn check(self, theirs: Self) -> Result<(), NoCommonProtocol> {
         if theirs.max < self.min || self.max < theirs.min {

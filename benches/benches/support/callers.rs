@@ -37,6 +37,7 @@ fn member(id: u64) -> Member {
         roles: Roles::Core,
         key: [0; 32],
         addresses: vec![format!("127.0.0.1:{}", 4370 + id)],
+        max_version: 1,
         version: "0.1.0".to_owned(),
         // Increases whenever the node restarts or rejoins.
         incarnation: Incarnation::new(1),

@@ -68,6 +68,7 @@ fn two_node_view() -> ClusterView {
             roles: Roles::Replicant,
             key: [0; 32],
             addresses: Vec::new(),
+            max_version: 1,
             version: String::new(),
             incarnation: Incarnation::new(incarnation),
             liveness: Liveness::Up,

@@ -246,6 +246,7 @@ mod tests {
             roles,
             key: [0; 32],
             addresses: Vec::new(),
+            max_version: 1,
             version: String::new(),
             incarnation: Incarnation::new(1),
             liveness: Liveness::Up,

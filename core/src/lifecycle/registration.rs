@@ -144,6 +144,7 @@ async fn propose_up(
     incarnation: Incarnation,
 ) -> Result<(), Option<IncarnationStatus>> {
     let command = Command::MemberUp {
+        max_version: context.settings.transport.protocols.max_cluster_version(),
         incarnation,
         addresses: context.settings.advertise.clone(),
         version: context.settings.version.clone(),

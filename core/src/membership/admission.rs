@@ -110,7 +110,8 @@ impl AdmissionService {
                 "the contacted core is about to join another cluster",
             ));
         }
-        let supported_protocols = self.context.settings.transport.protocols;
+        let version = self.core.read_local(|state| state.view().cluster_version());
+        let supported_protocols = self.context.settings.transport.protocols.at_least(version);
         supported_protocols.check(request.application().protocols)?;
         let credential = self.authenticate(session, request.application()).await?;
         match request {

@@ -144,6 +144,7 @@ fn initial_commands(
         key: *node_key.public().bytes(),
         addresses: settings.advertise.clone(),
         version: settings.version.clone(),
+        max_version: settings.transport.protocols.max_cluster_version(),
         retiring: false,
         incarnation,
         liveness: Liveness::Up,

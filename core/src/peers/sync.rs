@@ -83,6 +83,7 @@ impl ApplyObserver for PeerSync {
         let mut should_notify = applied.is_none();
         for change in applied.iter().flat_map(|applied| &applied.changes) {
             match change {
+                Change::ClusterSet(cluster) => self.directory.set_cluster_version(cluster.version),
                 Change::MemberSet(member) => self.update_peer(member),
                 Change::MemberRemoved { node } => self.remove_peer(*node),
                 _ => {}
@@ -96,6 +97,8 @@ impl ApplyObserver for PeerSync {
     }
 
     fn restored(&self, state: &ClusterState) {
+        self.directory
+            .set_cluster_version(state.view().cluster_version());
         state
             .view()
             .members()

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::state::reply::Applied;
 use quorate_model::state::{ClusterState, StateSnapshot};
+use quorate_model::version;
 use quorate_raft_store::{Capture, Machine, MachineError, SnapshotDecoder, SnapshotEncoder};
 use quorate_sync::{ReadGuard, ShardedLock};
 use tokio::sync::watch;
@@ -75,6 +76,8 @@ impl Machine for ClusterMachine {
         let batch = self.batch_cache.take_or_decode(index, payload)?;
         let mut state = self.state.write();
         let applied = state.apply(Revision::new(index), &batch, payload);
+        // From here on, this build might apply entries differently from the other cores.
+        version::check(state.view().cluster_version()).map_err(MachineError::new)?;
         assert_eq!(
             applied.outcomes.len(),
             batch.requests.len(),
@@ -119,6 +122,7 @@ impl Machine for ClusterMachine {
         Box::new(move |last_index, chunks| {
             let mut restored =
                 ClusterState::restore(hash_seed, chunks).map_err(MachineError::new)?;
+            version::check(restored.view().cluster_version()).map_err(MachineError::new)?;
             let (actual, announced) = (restored.revision(), Revision::new(last_index.unwrap_or(0)));
             if actual != announced {
                 return Err(MachineError::new(format!(

@@ -70,6 +70,9 @@ pub enum EventKind {
     AuthorityRemoved {
         serial: u32,
     },
+    Upgraded {
+        version: u16,
+    },
 }
 
 impl fmt::Display for EventKind {
@@ -111,6 +114,7 @@ impl fmt::Display for EventKind {
             Self::AuthorityRemoved { serial } => {
                 write!(f, "certificate authority {serial} was removed")
             }
+            Self::Upgraded { version } => write!(f, "cluster version was raised to {version}"),
         }
     }
 }

@@ -20,7 +20,10 @@ pub struct Member {
     /// prove possession of the private key.
     pub key: [u8; NODE_KEY_BYTES],
     pub addresses: Vec<String>,
+    /// The release that the node runs, for display.
     pub version: String,
+    /// The newest cluster version that this release supports.
+    pub max_version: u16,
     /// Increases whenever the node restarts or rejoins. Requests from earlier incarnations are
     /// rejected.
     pub incarnation: Incarnation,
@@ -68,6 +71,12 @@ impl Member {
     /// Whether this is a core that is not leaving, and so should be or become a Raft voter.
     pub fn is_staying_core(&self) -> bool {
         self.roles.is_core() && !self.retiring
+    }
+
+    /// Whether this node must be upgraded before the cluster version can become `version`. A
+    /// replicant that is down need not: it holds no data, and is refused if it returns.
+    pub fn blocks_upgrade_to(&self, version: u16) -> bool {
+        self.max_version < version && (self.is_up() || self.roles.is_core())
     }
 
     pub fn is_within_limits(&self) -> bool {

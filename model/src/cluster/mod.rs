@@ -31,12 +31,14 @@ use crate::limits::MAX_CLUSTER_NAME_BYTES;
 use crate::text::Text;
 use crate::validated_text::validated_text;
 
-/// The identity of a cluster, fixed when it is formed.
+/// The identity of a cluster, which is fixed when it is formed, and its version.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Cluster {
     pub id: ClusterId,
     pub name: ClusterName,
     pub formed_at: Timestamp,
+    /// See [`crate::version`].
+    pub version: u16,
 }
 
 /// A validated cluster name. The character set is restricted because the name is used in the keys

@@ -17,7 +17,8 @@ use crate::topic::name::TopicName;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Change {
-    Formed(Cluster),
+    /// The cluster was formed, or its version was raised.
+    ClusterSet(Cluster),
     /// Adds a member or replaces its record. The other `Set` variants likewise insert or replace.
     MemberSet(Member),
     MemberRemoved {
@@ -91,7 +92,7 @@ impl Change {
         matches!(self, Self::SettingSet { key, .. } if key == LogLayout::SETTING_KEY)
             || matches!(
                 self,
-                Self::Formed(_)
+                Self::ClusterSet(_)
                     | Self::MemberSet(_)
                     | Self::MemberRemoved { .. }
                     | Self::HintsSet { .. }

@@ -50,7 +50,7 @@ pub struct Request {
 /// One requested change.
 ///
 /// Every archived command is as large as the largest variant, so large, rarely used fields are
-/// boxed.
+/// boxed. That size and the order of the variants are part of the format: add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Command {
     /// Creates the cluster, with the founders as live members. Must be the first command.
@@ -80,6 +80,8 @@ pub enum Command {
     /// Registers a new incarnation of the origin and drops the routes and claims of the previous
     /// one. Must be the first command of a new incarnation.
     MemberUp {
+        /// See [`Member::max_version`].
+        max_version: u16,
         incarnation: Incarnation,
         addresses: Vec<String>,
         version: String,
@@ -315,6 +317,10 @@ pub enum Command {
     },
     /// Compacts a range of a message log shard, keeping only the messages that sessions still need.
     Compact(Box<Compaction>),
+    /// Raises the cluster version. Rejected if a member does not support it.
+    FinalizeUpgrade {
+        version: u16,
+    },
 }
 
 impl Command {

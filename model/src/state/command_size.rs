@@ -48,6 +48,7 @@ fn heap_bytes(command: &Command) -> usize {
         | Command::RemoveMember { .. }
         | Command::OfferWills { .. }
         | Command::Barrier
+        | Command::FinalizeUpgrade { .. }
         | Command::ExpireSessions
         | Command::RevokeToken { .. } => 0,
         Command::RemoveAuthority { renewed, .. } => size_of_val(renewed.as_slice()),
@@ -277,6 +278,7 @@ mod tests {
             Command::MemberUp {
                 incarnation: Incarnation::new(1),
                 addresses,
+                max_version: 1,
                 version: text.into(),
             },
             Command::AddMember {

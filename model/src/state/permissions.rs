@@ -57,6 +57,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::ReleaseIds { .. }
         | Command::UpdatePlacement { .. }
         | Command::Compact(_)
+        | Command::FinalizeUpgrade { .. }
         | Command::Trim { .. } => false,
     }
 }

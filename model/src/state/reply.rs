@@ -151,6 +151,8 @@ pub enum Rejection {
     Access(AccessRejection),
     #[error("{0}")]
     Admin(AdminRejection),
+    #[error("node {node} does not support cluster version {version}; upgrade it first")]
+    NodeTooOld { node: NodeId, version: u16 },
 }
 
 impl From<Exceeded> for Rejection {

@@ -68,6 +68,7 @@ impl Schema for Members {
         hasher.write_bytes(&member.key);
         hash_addresses(&member.addresses, hasher);
         hasher.write_str(&member.version);
+        hasher.write_u64(u64::from(member.max_version));
         hasher.write_u64(member.incarnation.get());
         hasher.write_option(match member.liveness {
             Liveness::Up => None,
@@ -429,6 +430,7 @@ fn hash_event(kind: &EventKind, hasher: &mut RowHasher) {
         EventKind::AuthorityAdded { serial } => write_header(8, u64::from(*serial), ""),
         EventKind::AuthorityRemoved { serial } => write_header(9, u64::from(*serial), ""),
         EventKind::Leaving { node, name } => write_header(10, node.get(), name.as_str()),
+        EventKind::Upgraded { version } => write_header(11, u64::from(*version), ""),
     }
 }
 
@@ -477,6 +479,7 @@ fn rejection_tag(rejection: &Rejection) -> u64 {
         Rejection::UserMismatch => 20,
         Rejection::Access(_) => 21,
         Rejection::Admin(_) => 22,
+        Rejection::NodeTooOld { .. } => 23,
     }
 }
 

@@ -14,6 +14,7 @@ mod quotas;
 mod security;
 mod session_cursors;
 mod sessions;
+mod upgrade;
 mod wills;
 
 use self::harness::*;
@@ -108,6 +109,7 @@ fn rejected_member_up_preserves_deduplication_state() {
     let oversized_member_up = Command::MemberUp {
         incarnation: Incarnation::new(2),
         addresses: vec![],
+        max_version: 1,
         version: "v".repeat(limits::MAX_VERSION_BYTES + 1),
     };
     let reply = cluster.execute(2, 2, oversized_member_up);

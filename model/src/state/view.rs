@@ -180,7 +180,7 @@ impl ClusterView {
         };
         let tables = &mut self.tables;
         match change.clone() {
-            Change::Formed(cluster) => tables.cluster = Some(cluster),
+            Change::ClusterSet(cluster) => tables.cluster = Some(cluster),
             Change::MemberSet(member) => {
                 self.members_version += 1;
                 self.replicant_count += usize::from(!member.roles.is_core());
@@ -277,6 +277,11 @@ impl ClusterView {
 
     pub fn cluster(&self) -> Option<&Cluster> {
         self.tables.cluster.as_ref()
+    }
+
+    /// See [`crate::version`]. 0 until the cluster has been formed.
+    pub fn cluster_version(&self) -> u16 {
+        self.cluster().map_or(0, |cluster| cluster.version)
     }
 
     pub fn member(&self, node: NodeId) -> Option<&Member> {
@@ -574,6 +579,7 @@ fn cluster_digest(cluster: Option<&Cluster>) -> Digest {
         hasher.write_u64((cluster.id.get() >> 64) as u64);
         hasher.write_str(cluster.name.as_str());
         hasher.write_u64(cluster.formed_at.get());
+        hasher.write_u64(u64::from(cluster.version));
     }
     hasher.finish()
 }

@@ -122,6 +122,7 @@ fn batch() -> Batch {
         Command::MemberUp {
             incarnation: Incarnation::new(1),
             addresses: vec!["10.0.0.9:4370".into()],
+            max_version: 1,
             version: "0.1.1".into(),
         },
         Command::MemberDown {

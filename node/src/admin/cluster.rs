@@ -313,6 +313,7 @@ const fn event_node(event: &EventKind) -> Option<(NodeId, &NodeName)> {
         | EventKind::Removed { node, name } => Some((*node, name)),
         EventKind::Formed { .. }
         | EventKind::VotersChanged { .. }
+        | EventKind::Upgraded { .. }
         | EventKind::TokenCreated { .. }
         | EventKind::TokenRevoked { .. }
         | EventKind::AuthorityAdded { .. }

@@ -42,6 +42,7 @@ mod stats_history;
 mod throttle;
 mod tokens;
 mod tunnel;
+mod upgrade;
 mod users;
 
 use std::sync::Arc;
@@ -87,6 +88,7 @@ fn router(local_node: Arc<LocalNode>) -> OpenApiRouter {
         .merge(node::router())
         .merge(operators::router())
         .merge(tokens::router())
+        .merge(upgrade::router())
         .merge(users::router())
         .with_state(local_node)
 }

@@ -100,6 +100,12 @@ pub(super) enum Command {
         /// Shell to generate the script for
         shell: Shell,
     },
+    /// Write a manual page for each command
+    #[command(hide = true)]
+    ManPages {
+        /// Directory to write to
+        out: PathBuf,
+    },
 }
 
 #[derive(Debug, Subcommand)]

@@ -8,6 +8,7 @@ use quorate_model::cluster::node_name::NodeName;
 
 use super::discovery::{self, DiscoveryCommand};
 use super::prompt::confirm;
+use super::upgrade::{self, UpgradeCommand};
 use super::{monitor, status, watch};
 use crate::terminal::{Cell, Failure, Output, Table};
 
@@ -61,6 +62,9 @@ pub(super) enum ClusterCommand {
     /// Inspect, enable or disable this node's discovery of cores
     #[command(subcommand, arg_required_else_help = true)]
     Discovery(DiscoveryCommand),
+    /// Check on a rolling upgrade, and finalize it
+    #[command(subcommand, arg_required_else_help = true)]
+    Upgrade(UpgradeCommand),
     /// Rotate the cluster's CA: run once to add a new CA, then again with --finish
     RotateCa {
         /// Finish the rotation: stop trusting the old CA
@@ -95,6 +99,7 @@ pub(super) async fn run(
             output.list(json, &events, &table(&events), if_empty)
         }
         ClusterCommand::Discovery(command) => discovery::run(client, command, output).await,
+        ClusterCommand::Upgrade(command) => upgrade::run(&client, command, output).await,
         ClusterCommand::RotateCa { finish: false } => {
             client.rotate_ca().await?;
             output.line(

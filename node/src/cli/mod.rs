@@ -30,6 +30,7 @@ mod status;
 mod tokens;
 mod trace;
 mod ttl;
+mod upgrade;
 mod usage;
 mod users;
 mod watch;
@@ -88,5 +89,6 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         Command::Ban(command) => block_on(bans::run(global.client()?, command, output)),
         Command::Config(command) => config::run(&command, &global, output),
         Command::Completions { shell } => usage::write_completions(shell, output),
+        Command::ManPages { out } => usage::write_man_pages(&out),
     }
 }

@@ -1,6 +1,9 @@
 //! Rewrites clap's parse errors as a one-line error with a hint, like all other CLI errors, and
 //! generates shell completions.
 
+use std::fs;
+use std::path::Path;
+
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
@@ -165,6 +168,12 @@ pub(super) fn write_completions(shell: Shell, output: &Output) -> Result<(), Fai
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "quorate", &mut script);
     output.text(&String::from_utf8_lossy(&script))
+}
+
+pub(super) fn write_man_pages(dir: &Path) -> Result<(), Failure> {
+    let result =
+        fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
+    result.map_err(|error| Failure::internal(format!("cannot write to {}: {error}", dir.display())))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::limits::MAX_ADDRESSES;
 
 use crate::connection::hello::{Hello, Refusal};
+use crate::protocol::{NoCommonProtocol, PROTOCOLS};
 
 /// Maximum number of entries for nodes that are known only from a handshake.
 const MAX_NON_MEMBERS: usize = 256;
@@ -24,6 +25,7 @@ pub struct PeerDirectory {
 struct DirectoryState {
     peers: BTreeMap<NodeId, PeerEntry>,
     removed: BTreeSet<NodeId>,
+    cluster_version: u16,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +85,11 @@ impl PeerDirectory {
         state.removed.insert(node);
     }
 
+    /// Records the cluster version. Nodes that do not support it are refused from now on.
+    pub fn set_cluster_version(&self, version: u16) {
+        self.state.write().cluster_version = version;
+    }
+
     /// Adds a possible address for `node`, if the node is known.
     pub(crate) fn add_address(&self, node: NodeId, address: String) {
         let mut state = self.state.write();
@@ -108,12 +115,17 @@ impl PeerDirectory {
     }
 
     /// Records the contents of a peer's `Hello`, its handshake message. Refuses removed nodes,
-    /// superseded incarnations and nodes that use a member's ID under another name.
+    /// outdated releases, superseded incarnations and nodes that use a member's ID under another
+    /// name.
     pub(crate) fn register_hello(&self, hello: &Hello) -> Result<(), Refusal> {
         let mut state = self.state.write();
         let node = hello.node;
         if state.removed.contains(&node) {
             return Err(Refusal::Removed { node });
+        }
+        if hello.protocols.max < state.cluster_version {
+            let (ours, theirs) = (PROTOCOLS.at_least(state.cluster_version), hello.protocols);
+            return Err(NoCommonProtocol { ours, theirs }.into());
         }
         let entry = state.peers.get(&node);
         if let Some(entry) = entry {
@@ -149,7 +161,6 @@ mod tests {
     use quorate_model::ids::ClusterId;
 
     use super::*;
-    use crate::protocol::PROTOCOLS;
 
     const NODE: NodeId = NodeId::new(7);
 
@@ -172,6 +183,16 @@ mod tests {
 
     fn addresses(directory: &PeerDirectory) -> Vec<String> {
         directory.entry(NODE).unwrap().addresses
+    }
+
+    #[test]
+    fn node_that_lacks_the_cluster_version_is_refused() {
+        let (directory, hello) = (PeerDirectory::default(), hello(1, "a:1"));
+        directory.set_cluster_version(PROTOCOLS.max);
+        assert_eq!(directory.register_hello(&hello), Ok(()));
+        directory.set_cluster_version(PROTOCOLS.max + 1);
+        let result = directory.register_hello(&hello);
+        assert!(matches!(result, Err(Refusal::Protocol(_))), "{result:?}");
     }
 
     #[test]

@@ -73,7 +73,7 @@ pub(crate) async fn initiate(
         .check(&theirs, &identity)
         .and_then(|()| directory.register_hello(&theirs));
     validation.map_err(HandshakeError::Refused)?;
-    Ok(peer_from_hello(theirs))
+    Ok(peer_from_hello(ours, theirs))
 }
 
 /// Runs the accepting side of the handshake: checks the dialler's `Hello`, then responds with this
@@ -98,7 +98,7 @@ pub(crate) async fn respond(
     };
     send_message(quic, &mut send, &response.encode()).await?;
     match validation {
-        Ok(theirs) => Ok(peer_from_hello(theirs)),
+        Ok(theirs) => Ok(peer_from_hello(ours, theirs)),
         Err(refusal) => {
             // Wait until the refusal has been delivered; closing earlier would discard it.
             let _ = send.stopped().await;
@@ -119,8 +119,9 @@ async fn send_message(
     Ok(())
 }
 
-fn peer_from_hello(hello: Hello) -> KnownPeer {
+fn peer_from_hello(ours: &Hello, hello: Hello) -> KnownPeer {
     KnownPeer {
+        protocol: ours.protocols.negotiate(hello.protocols),
         node: hello.node,
         incarnation: hello.incarnation,
         name: hello.name,

@@ -180,6 +180,11 @@ impl Transport {
         self.links.get(node)?.persistent_refusal()
     }
 
+    /// The protocol version that was negotiated with `node`. `None` if it is not connected.
+    pub fn protocol(&self, node: NodeId) -> Option<u16> {
+        self.links.get(node)?.protocol()
+    }
+
     pub fn is_connected(&self, node: NodeId) -> bool {
         self.links.get(node).is_some_and(|link| link.is_connected())
     }

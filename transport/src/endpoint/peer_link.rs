@@ -374,6 +374,10 @@ impl PeerLink {
         failure.is_persistent.then_some(failure.detail)
     }
 
+    pub(crate) fn protocol(&self) -> Option<u16> {
+        Some(self.newest_connection()?.peer.protocol)
+    }
+
     pub(crate) fn is_connected(&self) -> bool {
         self.newest_connection().is_some()
     }

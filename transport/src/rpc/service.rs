@@ -53,6 +53,8 @@ pub struct KnownPeer {
     pub incarnation: Incarnation,
     pub name: NodeName,
     pub roles: Roles,
+    /// The protocol version that was negotiated for the connection.
+    pub protocol: u16,
 }
 
 impl KnownPeer {
@@ -122,6 +124,7 @@ mod tests {
         let unauthenticated = Caller::Unauthenticated(SessionBinding([0; 32]));
         let node = |roles| {
             Caller::Node(KnownPeer {
+                protocol: 1,
                 node: NodeId::new(1),
                 incarnation: Incarnation::new(1),
                 name: NodeName::new("n@h").unwrap(),

@@ -105,6 +105,7 @@ impl LocalControlPlane {
         let member_up = Command::MemberUp {
             incarnation: Incarnation::new(1),
             addresses: candidate.addresses.clone(),
+            max_version: 1,
             version: candidate.version.clone(),
         };
         self.commit(Command::AddMember {
@@ -255,6 +256,7 @@ impl LocalControlPlane {
         let member_up = Command::MemberUp {
             incarnation: Incarnation::new(2),
             addresses: Vec::new(),
+            max_version: 1,
             version: String::new(),
         };
         self.apply_as(1, 2, vec![member_up]);
@@ -321,6 +323,7 @@ fn founder() -> Member {
         // A dummy public key.
         key: [1; 32],
         addresses: vec!["127.0.0.1:4370".to_owned()],
+        max_version: 1,
         version: "0.1.0".to_owned(),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,

@@ -4,7 +4,7 @@
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
     access, admin, authorities, bans_and_settings, clients, groups, hints, membership, placement,
-    quotas, routes_and_retained, sessions, tokens,
+    quotas, routes_and_retained, sessions, tokens, upgrade,
 };
 use crate::state::command::Command;
 use crate::state::reply::{Rejection, Reply};
@@ -41,10 +41,12 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             replaced,
         } => membership::add_member(tx, candidate, *credential, Some(*replaced)),
         Command::MemberUp {
+            max_version,
             incarnation,
             addresses,
             version,
-        } => membership::member_up(tx, *incarnation, addresses, version),
+        } => membership::member_up(tx, *incarnation, addresses, version, *max_version),
+        Command::FinalizeUpgrade { version } => upgrade::finalize(tx, *version),
         Command::MemberDown { node, incarnation } => {
             membership::member_down(tx, *node, *incarnation)
         }

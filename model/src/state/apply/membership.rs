@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, ClusterName, rules};
 use crate::ids::{ClusterId, Incarnation, NodeId, Origin, Revision};
 use crate::limits::{MAX_CORES, MAX_MEMBERS};
 use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
-use crate::state::apply::{hints, tokens};
+use crate::state::apply::{hints, tokens, upgrade};
 use crate::state::change::Change;
 use crate::state::reply::{Rejection, Reply};
 
@@ -25,10 +25,12 @@ pub(super) fn form(
     }
     check_founders(founders)?;
 
-    tx.emit(Change::Formed(Cluster {
+    let version = founders.iter().map(|founder| founder.max_version).min();
+    tx.emit(Change::ClusterSet(Cluster {
         id,
         name: name.clone(),
         formed_at: tx.time,
+        version: version.ok_or(Rejection::InvalidFounders)?,
     }));
     for founder in founders {
         tx.emit(Change::MemberSet(founder.clone()));
@@ -93,6 +95,8 @@ pub(super) fn add_member(
         key,
         addresses,
         version,
+        // Admission has checked this much. `member_up` reports the rest.
+        max_version: tx.view.cluster_version(),
         incarnation: Incarnation::new(0),
         liveness: Liveness::Down { since: tx.time },
         retiring: false,
@@ -129,7 +133,9 @@ pub(super) fn member_up(
     incarnation: Incarnation,
     addresses: &[String],
     version: &str,
+    max_version: u16,
 ) -> CommandResult {
+    upgrade::check_sender(tx, max_version)?;
     let node = tx.origin.node;
     let member = tx.view.member(node).ok_or(Rejection::NotAMember { node })?;
     let current = member.incarnation;
@@ -147,6 +153,7 @@ pub(super) fn member_up(
     let member = Member {
         addresses: addresses.to_vec(),
         version: version.to_owned(),
+        max_version,
         incarnation,
         liveness: Liveness::Up,
         ..member.clone()

@@ -4,6 +4,7 @@
 //! modules hold the handlers, which are functions over a `transaction`, by subject:
 //!
 //! - `membership`, `tokens`, `authorities`: members, join tokens and certificate authorities.
+//! - `upgrade`: the cluster version.
 //! - `clients`: client ID ownership and wills.
 //! - `sessions`, `groups`: persistent sessions and their shared subscriptions.
 //! - `routes_and_retained`: routes and retained messages.
@@ -28,3 +29,4 @@ pub(crate) mod routes_and_retained;
 pub(crate) mod sessions;
 pub(crate) mod tokens;
 pub(crate) mod transaction;
+mod upgrade;

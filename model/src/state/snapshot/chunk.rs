@@ -37,15 +37,7 @@ pub(in crate::state) const CHUNK_FORMAT: Format = Format::new(*b"QSNP", 1);
 /// One frame of a snapshot. The variant order is part of the disk and wire format.
 #[derive(Debug, Archive, Serialize, Deserialize)]
 pub(in crate::state) enum Chunk {
-    Header {
-        revision: Revision,
-        chain_hash: Digest,
-        time: Timestamp,
-        /// `None` if the cluster has not been formed yet.
-        cluster: Option<Cluster>,
-        voters: Vec<NodeId>,
-        term_start: Revision,
-    },
+    Header(Header),
     Members(Vec<(NodeId, Member)>),
     Hints(Vec<(NodeId, Hints)>),
     Routes(Vec<(RouteKey, Incarnation)>),
@@ -80,6 +72,18 @@ pub(in crate::state) enum Chunk {
     Operators(Vec<(UserName, Operator)>),
     AuditLog(Vec<(u64, AuditEntry)>),
     ReactorCursors(Vec<(ReactorId, Vec<Offset>)>),
+}
+
+/// The parts of the state that are not tables.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub(in crate::state) struct Header {
+    pub revision: Revision,
+    pub chain_hash: Digest,
+    pub time: Timestamp,
+    /// `None` if the cluster has not been formed yet.
+    pub cluster: Option<Cluster>,
+    pub voters: Vec<NodeId>,
+    pub term_start: Revision,
 }
 
 /// Checks the chunks of a snapshot as they arrive, without storing them. It verifies that the
@@ -119,8 +123,8 @@ impl ChunkValidator {
 
     fn read_header(&mut self, bytes: &[u8]) -> Result<ChunkKind, FrameError> {
         let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes)?;
-        if let Chunk::Header { revision, .. } = chunk {
-            self.revision = revision;
+        if let Chunk::Header(header) = &chunk {
+            self.revision = header.revision;
         }
         Ok(chunk.kind())
     }
@@ -163,7 +167,7 @@ impl ChunkOrder {
 impl ArchivedChunk {
     fn kind(&self) -> ChunkKind {
         match self {
-            Self::Header { .. } => ChunkKind::Header,
+            Self::Header(_) => ChunkKind::Header,
             Self::End { .. } => ChunkKind::End,
             _ => ChunkKind::Rows,
         }
@@ -173,7 +177,7 @@ impl ArchivedChunk {
 impl Chunk {
     pub(in crate::state) fn kind(&self) -> ChunkKind {
         match self {
-            Self::Header { .. } => ChunkKind::Header,
+            Self::Header(_) => ChunkKind::Header,
             Self::End { .. } => ChunkKind::End,
             _ => ChunkKind::Rows,
         }

@@ -10,7 +10,7 @@ use crate::session::client_id::ClientId;
 use crate::state::Progress;
 use crate::state::consistency::find_violation;
 use crate::state::core_tables::{CoreRows, CoreTables};
-use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkOrder};
+use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkOrder, Header};
 use crate::state::view::{ClusterView, ViewTables, is_held_by};
 use crate::topic::filter::TopicFilter;
 
@@ -117,14 +117,14 @@ impl Restorer {
 
     fn insert(&mut self, chunk: Chunk) {
         match chunk {
-            Chunk::Header {
+            Chunk::Header(Header {
                 revision,
                 chain_hash,
                 time,
                 cluster,
                 voters,
                 term_start,
-            } => {
+            }) => {
                 self.view.cluster = cluster;
                 self.core.voters = voters.into_iter().collect();
                 self.core.term_start = term_start;

@@ -9,7 +9,7 @@ use crate::frame;
 use crate::ids::{Digest, Revision};
 use crate::state::Progress;
 use crate::state::core_tables::CoreRows;
-use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk};
+use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, Header};
 use crate::state::view::ViewTables;
 use crate::table::{Schema, Table};
 
@@ -42,14 +42,14 @@ impl StateSnapshot {
         core: &CoreRows,
         digest: Digest,
     ) -> Self {
-        let header = Chunk::Header {
+        let header = Chunk::Header(Header {
             revision: progress.revision,
             chain_hash: progress.chain_hash,
             time: progress.time,
             cluster: view.cluster.clone(),
             voters: core.voters.iter().copied().collect(),
             term_start: core.term_start,
-        };
+        });
         let routes = view.routes.clone();
         let routes = paginate(move |last_key| routes.rows_after(last_key, CHUNK_BYTES));
         let draft = view.access.draft.as_ref();

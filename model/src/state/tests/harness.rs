@@ -166,6 +166,7 @@ pub(super) fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
         incarnation: Incarnation::new(incarnation),
         addresses: vec!["[::1]:4370".into()],
+        max_version: 1,
         version: "0.2.0".into(),
     }
 }

@@ -202,6 +202,7 @@ fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
         incarnation: Incarnation::new(incarnation),
         addresses: vec!["10.0.0.1:4370".into()],
+        max_version: 1,
         version: "0.1.1".into(),
     }
 }

@@ -26,6 +26,7 @@ mod subscriptions;
 mod tokens;
 mod topology;
 mod trace;
+mod upgrade;
 mod users;
 
 pub use access::*;
@@ -52,6 +53,7 @@ pub use subscriptions::*;
 pub use tokens::*;
 pub use topology::*;
 pub use trace::*;
+pub use upgrade::*;
 pub use users::*;
 
 pub use crate::problem::{Code, Problem};

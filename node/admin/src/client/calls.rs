@@ -3,6 +3,9 @@
 use super::{AdminClient, ClientError, escape};
 use crate::api::*;
 
+#[derive(serde::Serialize)]
+struct NoParameters {}
+
 type Parameter<'a> = (&'a str, Option<&'a str>);
 
 /// Appends the parameters that have a value to the query of `path`.
@@ -118,6 +121,15 @@ impl AdminClient {
     }
 
     /// Starts replacing the certificate authority (CA) that signs node certificates.
+    pub async fn upgrade_status(&self) -> Result<UpgradeStatus, ClientError> {
+        self.get("/api/v1/cluster/upgrade").await
+    }
+
+    pub async fn finalize_upgrade(&self) -> Result<UpgradeStatus, ClientError> {
+        self.post("/api/v1/cluster/upgrade/finalize", &NoParameters {})
+            .await
+    }
+
     pub async fn rotate_ca(&self) -> Result<(), ClientError> {
         self.post_empty("/api/v1/cluster/ca/rotate").await
     }

@@ -355,6 +355,7 @@ fn founding_member(node: u64) -> Member {
         roles: Roles::Core,
         key: [0; 32],
         addresses: Vec::new(),
+        max_version: 1,
         version: "sim".to_owned(),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,

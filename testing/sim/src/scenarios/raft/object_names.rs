@@ -93,7 +93,7 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
             Some(Effect::Set(route_object(*node, filter)?, None))
         }
         Change::RoutesDropped { node } => Some(Effect::RoutesDropped(node.get())),
-        Change::Formed(_)
+        Change::ClusterSet(_)
         | Change::MemberSet(_)
         | Change::MemberRemoved { .. }
         | Change::Access(_)

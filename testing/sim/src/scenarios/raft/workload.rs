@@ -316,6 +316,7 @@ fn to_command(action: Action, process: NodeIncarnation, world: &World) -> Comman
         Action::MemberUp => Command::MemberUp {
             incarnation: quorate_model::ids::Incarnation::new(process.incarnation),
             addresses: Vec::new(),
+            max_version: 1,
             version: "sim".to_owned(),
         },
         Action::Write(Object::Client(_), _) | Action::Read(_) | Action::ReadStale(_) => {
