@@ -8,6 +8,9 @@ from util import wait_until
 MQTT_PORT = 1883
 # CONNACK return codes of MQTT 3.1.1.
 ACCEPTED, BAD_CREDENTIALS, NOT_AUTHORISED = 0, 4, 5
+# MQTT 5 packet types and reason codes.
+CONNACK, DISCONNECT = 0x20, 0xE0
+USE_ANOTHER_SERVER = 0x9C
 
 
 class Client:
@@ -41,6 +44,19 @@ class Client:
             return None
         return connack[3] if len(connack) == 4 else None
 
+    def connect(self, address, user, password):
+        """Logs in with MQTT 5, which has server DISCONNECTs, and returns the stream to read."""
+        # No keep-alive, because the caller sends nothing, and no properties.
+        body = encode("MQTT") + struct.pack(">BBHB", 5, 0xC2, 0, 0)
+        body += encode("") + encode(user) + encode(password)
+        with self.network.connect(self.host, address, MQTT_PORT) as connection:
+            connection.sendall(bytes([0x10, len(body)]) + body)
+            # The stream keeps the socket open.
+            stream = connection.makefile("rb")
+        kind, body = read_packet(stream)
+        assert (kind, body[1]) == (CONNACK, ACCEPTED), (kind, body)
+        return stream
+
     def expect_accepted(self, address, user, password):
         wait_until(
             f"{user} can log in at {address}",
@@ -54,6 +70,14 @@ class Client:
             return code in [BAD_CREDENTIALS, NOT_AUTHORISED]
 
         wait_until(f"{address} refuses {credentials or 'an anonymous client'}", is_refused)
+
+
+def read_packet(stream):
+    """Returns the first byte and the body of the next MQTT packet."""
+    kind, length = stream.read(2)
+    if length >= 128:
+        length += (stream.read(1)[0] - 1) * 128
+    return kind, stream.read(length)
 
 
 def encode(text):

@@ -5,7 +5,7 @@ The control plane is real (control_plane.py); a fake kubelet runs the pods (kube
 
 import json
 
-from client import Client
+from client import DISCONNECT, USE_ANOTHER_SERVER, Client, read_packet
 from control_plane import HOST, ControlPlane
 from kubelet import FakeKubelet
 from network import Network
@@ -41,11 +41,17 @@ class KubernetesCheck:
             "QUORATE_CLUSTER__K8S__SUFFIX=svc.cluster.local.",
         )
         assert self.wait_for_cluster() == cluster_id, "cluster ID changed after updating cores"
+        client = Client(self.control_plane.network, HOST)
+        streams = [client.connect(address, "alice", "wonderland") for address in self.replicants()]
         kubectl(
             "set", "env", REPLICANTS, "QUORATE_CLUSTER__DNS__RECORD_TYPE=srv",
             f"QUORATE_CLUSTER__DNS__NAME=_transport._udp.{DOMAIN}",
         )
         assert self.wait_for_cluster() == cluster_id, "cluster ID changed after updating replicants"
+        # Without the preStop hook, the reason code would be "server shutting down".
+        for stream in streams:
+            kind, body = read_packet(stream)
+            assert (kind, body[0]) == (DISCONNECT, USE_ANOTHER_SERVER), (kind, body)
         wait_until(
             "quorate-core-2 has discovered the other cores by hostname",
             self.has_discovered_other_cores, self.diagnostics,
@@ -59,6 +65,13 @@ class KubernetesCheck:
         )
         self.control_plane.kubectl("apply", "-f", "-", input=rendered)
 
+    def replicants(self):
+        """Returns the addresses of the replicant pods."""
+        pods = self.kubelet.pods.values()
+        addresses = [pod.address for pod in pods if pod.name.startswith("quorate-replicant")]
+        assert len(addresses) == 3, addresses
+        return addresses
+
     def check_admin_port(self):
         for pod in self.kubelet.pods.values():
             assert pod.passes("livenessProbe"), pod.name
@@ -68,8 +81,7 @@ class KubernetesCheck:
     def check_logins(self):
         """Checks that clients must log in, as a user from the CLI or from the chart's values."""
         client, pods = Client(self.control_plane.network, HOST), self.kubelet.pods.values()
-        replicants = [pod.address for pod in pods if pod.name.startswith("quorate-replicant")]
-        assert len(replicants) == 3, replicants
+        replicants = self.replicants()
         for address in replicants:
             client.expect_refused(address)
         command = ["user", "add", "alice", "--password-stdin"]
@@ -101,10 +113,13 @@ class KubernetesCheck:
         self.kubelet.sync_pods()
         resource = self.control_plane.get(workload)
         status, desired = resource["status"], resource["spec"]["replicas"]
+        # A Deployment's status does not count the pods that the kubelet has yet to stop.
+        pods = self.control_plane.get("pods")["items"]
         return (
             status.get("observedGeneration") == resource["metadata"]["generation"]
             and status.get("updatedReplicas") == status.get("readyReplicas") == desired
             and status.get("replicas") == desired
+            and not any("deletionTimestamp" in pod["metadata"] for pod in pods)
         )
 
     def has_discovered_other_cores(self):

@@ -33,11 +33,14 @@ OVERRIDES = {
     "cores": {
         "count": 5, "bootstrapExpect": 4, "storage": {"size": "7Gi", "class": "fast"},
         "resources": {"limits": {"memory": "3Gi"}}, "settings": {"cluster.autoclean_cores": "1d"},
+        "terminationGracePeriodSeconds": 90,
     },
     "replicants": {
         "resources": {"limits": {"memory": "4Gi"}},
         "settings": {"log.level": "debug", "cluster.dns.name": "custom"},
+        "terminationGracePeriodSeconds": 900,
     },
+    "drain": {"rate": 2000, "delay": "1m"},
     "settings": {"mqtt.max_sessions": 2_000_000},
     "volumes": [{"name": "tls", "secret": {"secretName": "tls"}}],
     "volumeMounts": [{"name": "tls", "mountPath": "/etc/quorate/tls"}],
@@ -126,9 +129,11 @@ def check_values(workdir):
         "memory: 3Gi", "memory: 4Gi", "mountPath: /etc/quorate/tls", "secretName: tls",
         "name: exporter", "QUORATE_CLUSTER__DNS__NAME\n              value: \"custom\"",
         'QUORATE_AUTH__ALLOW_ANONYMOUS\n              value: "true"', "QUORATE_ADMIN__CERT",
-        "secretName: admin-certificate", "scheme: HTTPS",
+        "secretName: admin-certificate", "scheme: HTTPS", "--rate=2000\n", "--delay=1m\n",
+        "terminationGracePeriodSeconds: 90\n", "terminationGracePeriodSeconds: 900\n",
     ]:
         assert expected in rendered, f"{expected} is not in the rendered chart:\n{rendered}"
+    assert "preStop" not in run(*command, "--set", "drain.enabled=false")
     objects, auth = parse_objects(rendered), OVERRIDES["auth"]
     check_replicant_secrets(objects, "mqtt")
     declared = access_file(objects, "mqtt")

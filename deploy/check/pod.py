@@ -146,6 +146,11 @@ class Pod:
         return try_run("runc", "exec", container, *command, **options)
 
     def stop(self):
+        """Runs the preStop hook, which must succeed, then terminates the container."""
+        if hook := self.container.get("lifecycle", {}).get("preStop"):
+            grace_period = self.spec["terminationGracePeriodSeconds"]
+            result = self.execute(*hook["exec"]["command"], timeout=grace_period)
+            assert result.returncode == 0, result
         stop_process(self.process)
         self.control_plane.network.remove_host(self.host)
 

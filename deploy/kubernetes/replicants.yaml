@@ -62,7 +62,8 @@ spec:
         app.kubernetes.io/component: replicant
     spec:
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 60
+      # Must cover the preStop hook's delay, a pod's clients divided by its rate, and 15 seconds.
+      terminationGracePeriodSeconds: 300
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -122,6 +123,15 @@ spec:
             httpGet: { path: /readyz, port: admin, scheme: HTTP }
             periodSeconds: 5
             timeoutSeconds: 5
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - /usr/local/bin/quorate
+                  - node
+                  - drain
+                  - --rate=500
+                  - --delay=5s
           resources:
             requests: { cpu: 250m, memory: 256Mi }
             limits: { memory: 2Gi }

@@ -84,6 +84,7 @@ cores:
   resources:
     requests: { cpu: 250m, memory: 256Mi }
     limits: { memory: 2Gi }
+  terminationGracePeriodSeconds: 60
   # Configuration for cores only. Overrides the top-level `settings`.
   settings: {}
 
@@ -93,8 +94,20 @@ replicants:
   resources:
     requests: { cpu: 250m, memory: 256Mi }
     limits: { memory: 2Gi }
+  # Must cover `drain.delay`, a pod's clients divided by `drain.rate`, and 15 seconds to stop. The
+  # defaults allow for 140,000 clients per pod. A pod stops as soon as it is drained.
+  terminationGracePeriodSeconds: 300
   # Configuration for replicants only. Overrides the top-level `settings`.
   settings: {}
+
+# Before a replicant stops, a preStop hook disconnects its clients gradually, so that they do not
+# all reconnect to the other replicants at once.
+drain:
+  enabled: true
+  # Clients disconnected per second, at most 100000.
+  rate: 500
+  # Time for load balancers to stop sending new connections, before the first disconnect.
+  delay: 5s
 
 # Configuration for all nodes, for example "mqtt.max_packet_size": "2MB". Overrides the keys that
 # the chart sets.

@@ -68,7 +68,7 @@ spec:
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: {{ int .Values.replicants.terminationGracePeriodSeconds }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -117,6 +117,17 @@ spec:
             httpGet: { path: /readyz, port: admin, scheme: {{ include "quorate.adminScheme" . }} }
             periodSeconds: 5
             timeoutSeconds: 5
+          {{- if .Values.drain.enabled }}
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - /usr/local/bin/quorate
+                  - node
+                  - drain
+                  - --rate={{ int .Values.drain.rate }}
+                  - --delay={{ .Values.drain.delay }}
+          {{- end }}
           resources: {{- toYaml .Values.replicants.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false

@@ -1,0 +1,53 @@
+# Builds and checks the artifacts of a version tag, and attaches them to a draft release.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The binary needs a glibc as recent as this image's. buildah and runc need the privileges.
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged
+    env:
+      DEBEMAIL: ${{ vars.DEBEMAIL }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Prepare the container
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          .ci/full --call install_packaging_tools
+      - run: deploy/release/build
+      - name: Compare the version with the tag
+        run: test -f target/dist-artifacts/quorate_"${GITHUB_REF_NAME#v}"_amd64.deb
+      - run: deploy/release/check target/dist-artifacts
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release
+          path: target/dist-artifacts
+          if-no-files-found: error
+
+  # A separate job, so that the dependencies' build scripts never run with write access.
+  publish:
+    needs: build
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+      - run: gh release create "$GITHUB_REF_NAME" --draft --title "$GITHUB_REF_NAME" ./*
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
