@@ -1,8 +1,10 @@
 //! The configuration sections that the broker reads, and the values that it derives from them.
 
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use quorate_auth::{Authenticator, SetupError};
 use quorate_conf::{
     AuthConfig, Config, HttpAuthConfig, JwtConfig, Listener, MqttConfig, SessionsConfig,
@@ -55,37 +57,58 @@ impl BrokerConfig {
             None => std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
         }
     }
+}
 
-    /// The limits for the `mqtt` crate, which cannot depend on `conf`. This allocates, so read
-    /// `Shared::limits` instead.
-    pub(crate) fn limits(&self) -> Limits {
-        let mqtt = &self.mqtt;
-        let seconds = |duration: Duration| u32::try_from(duration.as_secs()).unwrap_or(u32::MAX);
-        Limits {
-            max_packet_bytes: u32::try_from(mqtt.max_packet_size.bytes()).unwrap_or(u32::MAX),
-            max_inflight: mqtt.max_inflight,
-            max_held_pubrels: mqtt.max_held_pubrels,
-            max_inflight_bytes: mqtt.max_inflight_bytes.bytes() as usize,
-            receive_maximum: mqtt.receive_maximum,
-            max_queue_bytes: mqtt.max_queue_bytes.bytes() as usize,
-            max_queue_messages: mqtt.max_queue_messages as usize,
-            session_expiry_max_s: seconds(mqtt.session_expiry_max.get()),
-            session_expiry_v3_s: seconds(mqtt.session_expiry_v3.get()),
-            keep_alive_percent: (mqtt.keepalive_multiplier * 100.0).round() as u32,
-            server_keep_alive_s: mqtt.server_keepalive,
-            topic_alias_maximum: mqtt.max_topic_alias,
-            max_client_id_bytes: usize::from(mqtt.max_client_id_bytes),
-            max_topic_levels: usize::from(mqtt.max_topic_levels),
-            max_subscriptions: mqtt.max_subscriptions as usize,
-            max_subscription_bytes: mqtt.max_subscription_bytes.bytes() as usize,
-            allows_control_characters: mqtt.allow_control_characters,
-            response_prefix: mqtt.response_prefix.as_deref().map(Into::into),
-            max_qos: mqtt.max_qos,
-            retain_available: mqtt.retain_available,
-            wildcard_subscriptions: mqtt.wildcard_subscription,
-            shared_subscriptions: mqtt.shared_subscription,
-            ..Limits::default()
-        }
+/// The `[mqtt]` section in force, which can change while the broker runs. Reading it takes a lock,
+/// so code that runs for each message uses the copy in `Sessions::limits`.
+pub(crate) struct LiveLimits(RwLock<(MqttConfig, Arc<Limits>)>);
+
+impl LiveLimits {
+    pub(crate) fn new(mqtt: &MqttConfig) -> Self {
+        Self(RwLock::new((mqtt.clone(), Arc::new(limits(mqtt)))))
+    }
+
+    pub(crate) fn set(&self, mqtt: &MqttConfig) {
+        *self.0.write() = (mqtt.clone(), Arc::new(limits(mqtt)));
+    }
+
+    pub(crate) fn get(&self) -> Arc<Limits> {
+        Arc::clone(&self.0.read().1)
+    }
+
+    /// Reads a key that is not part of [`Limits`].
+    pub(crate) fn key<T>(&self, read: impl FnOnce(&MqttConfig) -> T) -> T {
+        read(&self.0.read().0)
+    }
+}
+
+/// The limits for the `mqtt` crate, which cannot depend on `conf`.
+fn limits(mqtt: &MqttConfig) -> Limits {
+    let seconds = |duration: Duration| u32::try_from(duration.as_secs()).unwrap_or(u32::MAX);
+    Limits {
+        max_packet_bytes: u32::try_from(mqtt.max_packet_size.bytes()).unwrap_or(u32::MAX),
+        max_inflight: mqtt.max_inflight,
+        max_held_pubrels: mqtt.max_held_pubrels,
+        max_inflight_bytes: mqtt.max_inflight_bytes.bytes() as usize,
+        receive_maximum: mqtt.receive_maximum,
+        max_queue_bytes: mqtt.max_queue_bytes.bytes() as usize,
+        max_queue_messages: mqtt.max_queue_messages as usize,
+        session_expiry_max_s: seconds(mqtt.session_expiry_max.get()),
+        session_expiry_v3_s: seconds(mqtt.session_expiry_v3.get()),
+        keep_alive_percent: (mqtt.keepalive_multiplier * 100.0).round() as u32,
+        server_keep_alive_s: mqtt.server_keepalive,
+        topic_alias_maximum: mqtt.max_topic_alias,
+        max_client_id_bytes: usize::from(mqtt.max_client_id_bytes),
+        max_topic_levels: usize::from(mqtt.max_topic_levels),
+        max_subscriptions: mqtt.max_subscriptions as usize,
+        max_subscription_bytes: mqtt.max_subscription_bytes.bytes() as usize,
+        allows_control_characters: mqtt.allow_control_characters,
+        response_prefix: mqtt.response_prefix.as_deref().map(Into::into),
+        max_qos: mqtt.max_qos,
+        retain_available: mqtt.retain_available,
+        wildcard_subscriptions: mqtt.wildcard_subscription,
+        shared_subscriptions: mqtt.shared_subscription,
+        ..Limits::default()
     }
 }
 
@@ -99,7 +122,7 @@ mod tests {
 
     #[test]
     fn default_limits_match_those_of_the_mqtt_crate() {
-        assert_eq!(BrokerConfig::default().limits(), Limits::default());
+        assert_eq!(limits(&MqttConfig::default()), Limits::default());
     }
 
     #[test]
@@ -129,6 +152,6 @@ mod tests {
             response_prefix: Some("r/".into()),
             ..Limits::default()
         };
-        assert_eq!(config.limits(), limits);
+        assert_eq!(super::limits(&config.mqtt), limits);
     }
 }

@@ -99,7 +99,7 @@ impl Fixture {
         let now = MonotonicTime::from_millis(1);
         Self {
             turn: Turn::new(ReactorNumber::new(0), now, Arc::clone(&shared.proposals)),
-            sessions: Sessions::new(7, shared.limits.clone(), Arc::clone(&shared.tracer)),
+            sessions: Sessions::new(7, &shared.limits.get(), Arc::clone(&shared.tracer)),
             connections: Connections::new(
                 Poll::new().unwrap().registry().try_clone().unwrap(),
                 &shared.config,
@@ -115,7 +115,7 @@ impl Fixture {
     pub(crate) fn session(&mut self, client: &str) -> SessionKey {
         let mut connect = Connect::new(Version::V5, client);
         connect.session_expiry_s = Some(60);
-        let limits = &self.shared.limits;
+        let limits = &self.shared.limits.get();
         let params = ConnectParams::negotiate(&connect, limits, || panic!("no client ID"));
         let (number, now) = (self.shared.session_numbers.allocate(), self.turn.now());
         let session = Session::open(params.unwrap(), number, now);

@@ -20,6 +20,8 @@ pub struct Metrics {
     pub sessions: AtomicUsize,
     /// The broker is shutting down: it refuses new clients and disconnects the existing ones.
     pub is_draining: AtomicBool,
+    /// An operator is moving the clients to other nodes, so new ones are refused.
+    pub is_redirecting: AtomicBool,
     /// Reactor (event loop) threads that are still running.
     pub(crate) reactors: AtomicUsize,
     pub health: Health,

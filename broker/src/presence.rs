@@ -46,7 +46,7 @@ pub(crate) fn announce_connected(
     turn: &mut Turn,
 ) {
     let timeout_ms = u64::from(entry.session.negotiated().keep_alive_timeout_ms);
-    let ms_per_second = u64::from(shared.limits.keep_alive_percent) * 10;
+    let ms_per_second = u64::from(shared.limits.get().keep_alive_percent) * 10;
     let transition = Transition::Connected {
         keepalive: timeout_ms.checked_div(ms_per_second).unwrap_or(0) as u32,
         clean_start,

@@ -7,14 +7,13 @@ use parking_lot::Mutex;
 use quorate_auth::Authenticator;
 use quorate_model::ids::Revision;
 use quorate_model::quota::Quotas;
-use quorate_mqtt::limits::Limits;
 use quorate_sync::ShardedLock;
 
 use crate::cluster::{
     DeliveredQos2, Inbox, Lease, LivePolicy, LogClient, Peers, PendingRetained, Proposer,
     RecentRoutes,
 };
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, LiveLimits};
 use crate::connection::{Listener, PartialPacketTotals};
 use crate::control_plane::ControlPlane;
 use crate::disconnects::RecentDisconnects;
@@ -29,9 +28,9 @@ use crate::trace::Tracer;
 use crate::util::{Clock, LogThrottle};
 
 pub(crate) struct Shared {
+    /// As of startup. See `limits` for the keys that can change.
     pub(crate) config: BrokerConfig,
-    /// Derived from `config.mqtt`.
-    pub(crate) limits: Limits,
+    pub(crate) limits: LiveLimits,
     pub(crate) quotas: LocalQuotas,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
@@ -92,7 +91,7 @@ impl Shared {
         let strategy = config.mqtt.shared_subscription_strategy;
         let router = Router::new(config.hash_seed, strategy, config.mqtt.keep_qos_0);
         Self {
-            limits: config.limits(),
+            limits: LiveLimits::new(&config.mqtt),
             quotas: LocalQuotas::new(&metrics),
             config,
             clock,

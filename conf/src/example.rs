@@ -76,6 +76,8 @@ const USAGE: &str = "\
 # and their sources; `quorate config check` validates them.
 ";
 
+const LIVE_NOTE: &str = "# Can be changed without a restart.\n";
+
 /// Shown for every kind of listener that has them. Other keys appear only under the first kind.
 const REPEATED_LISTENER_KEYS: [&str; 3] = ["bind", "cert", "key"];
 
@@ -103,7 +105,8 @@ pub fn example(kind: ExampleKind) -> String {
                 let key_path = format!("{path}.{}", key.name);
                 let setting = template.settings.iter().find(|(set, _)| *set == key_path);
                 let lines = assignment(key, setting.map(|(_, value)| *value));
-                text += &format!("\n{}{lines}\n", comment(key.doc));
+                let note = if key.is_live { LIVE_NOTE } else { "" };
+                text += &format!("\n{}{note}{lines}\n", comment(key.doc));
             }
         }
     }

@@ -1,13 +1,16 @@
-//! Settings and limits for a core, fixed at startup.
+//! Settings and limits for a core. All but [`StorageLimits`] are fixed at startup.
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::SnapshotPolicy;
+use parking_lot::RwLock;
 use quorate_conf::{ClusterConfig, SessionsConfig};
-use quorate_model::ids::{Incarnation, NodeId};
+use quorate_model::ids::{Incarnation, NodeId, Revision};
 use quorate_model::limits::MAX_ENTRY_BYTES;
 use quorate_model::quota::Quotas;
+use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use quorate_raft_store::StoreConfig;
 
@@ -43,9 +46,7 @@ pub struct CoreConfig {
     /// Raft store settings. The `offload` field, which says where snapshots are encoded and
     /// restored, is overridden according to [`crate::IoMode`].
     pub store: StoreConfig,
-    pub sessions: SessionsConfig,
-    /// In force for the whole cluster while this core leads it.
-    pub quotas: Quotas,
+    pub storage: Arc<RwLock<StorageLimits>>,
     /// The name and timing in this section are not used; `NodeSettings` supplies them.
     pub cluster: ClusterConfig,
     /// If false, the message log is never trimmed, even of messages that no session needs.
@@ -54,6 +55,26 @@ pub struct CoreConfig {
     /// Seed for the hash index of the cluster state. It never affects results, and is random at
     /// every start so that clients cannot craft collisions.
     pub hash_seed: u64,
+}
+
+/// The limits on what clients store, which can change while the core runs.
+#[derive(Debug, Clone)]
+pub struct StorageLimits {
+    pub sessions: SessionsConfig,
+    /// In force for the whole cluster while this core leads it.
+    pub quotas: Quotas,
+    /// The revision of the cluster-wide configuration that these values include.
+    pub config_revision: Revision,
+}
+
+impl Default for StorageLimits {
+    fn default() -> Self {
+        Self {
+            sessions: SessionsConfig::default(),
+            quotas: Quotas::DEFAULT,
+            config_revision: Revision::default(),
+        }
+    }
 }
 
 /// Upper bounds on a core's queues and on the data that it receives from peers.
@@ -109,8 +130,7 @@ impl CoreConfig {
             limits: CoreLimits::default(),
             compaction: CompactionConfig::default(),
             store: StoreConfig::default(),
-            sessions: SessionsConfig::default(),
-            quotas: Quotas::DEFAULT,
+            storage: Arc::default(),
             cluster: ClusterConfig {
                 autoclean: None,
                 ..ClusterConfig::default()
@@ -119,6 +139,16 @@ impl CoreConfig {
             serves_clients: true,
             hash_seed: RandomState::new().hash_one(node.get()),
         }
+    }
+
+    pub(crate) fn sessions(&self) -> SessionsConfig {
+        self.storage.read().sessions.clone()
+    }
+
+    /// Whether the storage limits include the cluster-wide configuration in `view`. Until they do,
+    /// enforcing them might drop data that the operator has made room for.
+    pub(crate) fn has_current_limits(&self, view: &ClusterView) -> bool {
+        self.storage.read().config_revision >= view.config().revision
     }
 
     /// openraft's leader lease. For this long after hearing from the leader, a follower grants no

@@ -31,13 +31,15 @@
 //! - `message_log`: the message log's shards, their retention and shared subscriptions.
 //! - `sessions`: wills and expiry for clients of failed nodes, and session queries.
 //! - `membership`: admission, removal, node certificates and reconciling the Raft voters.
+//! - `backup`: copies the data of all Raft groups, and builds new stores from a copy.
 //! - `api`: control requests from other nodes and queries from operators.
-//! - `lifecycle`: starting and stopping incarnations; this core's own join and leave.
+//! - `lifecycle`: starting and stopping incarnations; this core's own join, leave and recovery.
 //! - `bootstrap`: creating a cluster, or finding one to join on first start.
 //! - `node`: the [`CoreNode`] handle.
 //! - `fuzzing`: entry points for fuzzing the peer protocol.
 
 mod api;
+mod backup;
 mod bootstrap;
 mod clock;
 mod config;
@@ -60,12 +62,18 @@ mod sessions;
 mod state;
 
 pub use api::queries::{ClusterReport, QueryError};
+pub use backup::create::BackupStream;
+pub use backup::export::RaftGroup;
+pub use backup::file::{BackupError, BackupHeader};
+pub use backup::rebuild::Contents;
+pub use backup::restore::{check_backup_integrity, restore_backup, verify_backup};
 pub use bootstrap::bootstrapper::{BootstrapStatus, ProbeOutcome};
 pub use bootstrap::init::InitError;
 pub use clock::{SystemClock, WallClock};
-pub use config::{CompactionConfig, CoreConfig, CoreLimits};
+pub use config::{CompactionConfig, CoreConfig, CoreLimits, StorageLimits};
 pub use lifecycle::active_member::SyncGeneration;
 pub use lifecycle::join::JoinOptions;
+pub use lifecycle::recovery::{GroupPlan, RecoveryError, RecoveryPlan};
 pub use local::bootstrap_mode::{BootstrapDiscovery, BootstrapMode};
 pub use local::context::NodeSettings;
 pub use local::error::NodeError;

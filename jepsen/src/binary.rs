@@ -48,10 +48,20 @@ fn check_listed(name: &str, list: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// One of the two executables of an upgrade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Release {
+    Old,
+    New,
+}
+
 /// An executable that is held open, so that a rebuild during a run does not affect node restarts.
 pub(crate) struct Binary {
     info: BinaryInfo,
     file: File,
+    /// The release that the nodes are upgraded from.
+    old: Option<Box<Self>>,
 }
 
 impl Binary {
@@ -76,16 +86,42 @@ impl Binary {
             output.status
         );
         let info = BinaryInfo { path, version };
-        Ok(Self { info, file })
+        Ok(Self {
+            info,
+            file,
+            old: None,
+        })
     }
 
     pub(crate) const fn info(&self) -> &BinaryInfo {
         &self.info
     }
 
+    pub(crate) fn upgrade_from(&mut self, path: &Path) -> anyhow::Result<()> {
+        self.old = Some(Box::new(Self::open_or_build(Some(path), false)?));
+        Ok(())
+    }
+
+    pub(crate) const fn initial_release(&self) -> Release {
+        match self.old {
+            Some(_) => Release::Old,
+            None => Release::New,
+        }
+    }
+
     /// A path to the open file that child processes can execute while `self` is alive.
-    pub(crate) fn pinned_path(&self) -> PathBuf {
-        format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd()).into()
+    pub(crate) fn pinned_path(&self, release: Release) -> PathBuf {
+        let binary = self
+            .old
+            .as_deref()
+            .filter(|_| release == Release::Old)
+            .unwrap_or(self);
+        format!(
+            "/proc/{}/fd/{}",
+            std::process::id(),
+            binary.file.as_raw_fd()
+        )
+        .into()
     }
 }
 

@@ -22,10 +22,11 @@ use thiserror::Error;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::binary::Binary;
+use crate::binary::{Binary, Release};
 use crate::cluster::Cluster;
 use crate::console;
 use crate::mutants;
+use crate::nemesis::{self, FaultKind};
 use crate::plan::{Plan, Settings};
 use crate::recorder::Recorder;
 use crate::report;
@@ -116,6 +117,9 @@ struct BinaryArg {
     /// The quorate executable to test [default: a debug build compiled with Cargo]
     #[arg(long = "binary", value_name = "PATH")]
     path: Option<PathBuf>,
+    /// The executable of the previous release, with which the nodes start; for --nemesis upgrade
+    #[arg(long, value_name = "PATH")]
+    old_binary: Option<PathBuf>,
 }
 
 /// Runs the harness with the given command line, including the program name.
@@ -189,7 +193,10 @@ fn prepare(
     settings: &mut Settings,
     arguments: &[OsString],
 ) -> anyhow::Result<Binary> {
-    let binary = Binary::open_or_build(arg.path.as_deref(), settings.mutant.is_some())?;
+    let mut binary = Binary::open_or_build(arg.path.as_deref(), settings.mutant.is_some())?;
+    if let Some(path) = &arg.old_binary {
+        binary.upgrade_from(path)?;
+    }
     let mut arguments = arguments.to_vec();
     if arg.path.is_none() {
         let mut flag = OsString::from("--binary=");
@@ -290,6 +297,12 @@ fn run_plan(plan: &Plan, binary: &Binary, out: &Path) -> anyhow::Result<Validity
     if let Some(mutant) = &plan.settings.mutant {
         binary.info().check_mutant(mutant)?;
     }
+    nemesis::check_settings(&plan.settings, &plan.faults)?;
+    ensure!(
+        binary.initial_release() == Release::Old
+            || !plan.has_fault(|kind| matches!(kind, FaultKind::Switch { .. })),
+        "an upgrade needs --old-binary"
+    );
     raise_fd_limit(plan.scripts.len())?;
     let results = ResultsDir::new(out, &plan.settings)?;
     results::write_json(&results.plan(), plan)?;

@@ -11,6 +11,7 @@ use quorate_checkers::indexed::IndexedHistory;
 use quorate_checkers::properties::{self, CheckResult, Stall, Tolerance, Violation};
 use serde::{Deserialize, Serialize};
 
+use crate::nemesis::FaultKind;
 use crate::plan::{Op, Plan};
 use crate::workload;
 
@@ -145,6 +146,11 @@ fn inconclusive_reasons(
             "A fault had no observable effect: {}.",
             fault.description
         ));
+    }
+    if plan.has_fault(|kind| *kind == FaultKind::Finalize)
+        && history.faults.len() < plan.faults.len()
+    {
+        reasons.push("The upgrade did not finish; raise --time.".to_owned());
     }
     let steps = plan.scripts.iter().flat_map(|script| &script.steps);
     // Disconnects and takeovers only change a client's connection; they are not requests to the

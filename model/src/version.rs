@@ -12,7 +12,11 @@
 /// The oldest version that this build supports.
 pub const OLDEST: u16 = 1;
 /// The newest version that this build supports, and the version of the clusters that it forms.
-pub const NEWEST: u16 = 1;
+pub const NEWEST: u16 = 2;
+
+/// Version 2 adds cluster-wide configuration, with a new snapshot header, and the requests that
+/// backup, recovery, drain and rebalancing send between nodes.
+pub const OPERATIONS: u16 = 2;
 
 /// The cluster has been upgraded beyond this build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -133,6 +133,7 @@ impl ReasonCode {
                     | Self::ServerUnavailable
                     | Self::ServerBusy
                     | Self::ServerShuttingDown
+                    | Self::UseAnotherServer
                     | Self::QuotaExceeded
                     | Self::ConnectionRateExceeded
             ),

@@ -13,16 +13,23 @@ pub(crate) fn load(
     overrides: &[String],
     dir: Option<&Path>,
 ) -> Result<LoadedConfig, Failure> {
+    Ok(quorate_conf::load(&sources(config_file, overrides, dir)?)?)
+}
+
+pub(crate) fn sources(
+    config_file: Option<&Path>,
+    overrides: &[String],
+    dir: Option<&Path>,
+) -> Result<Sources, Failure> {
     let mut overrides = overrides.to_vec();
     if let Some(dir) = dir {
         overrides.push(data_dir_override(dir)?);
     }
-    let sources = Sources {
+    Ok(Sources {
         file: config_file.map(Path::to_owned),
         env: environment(),
         overrides,
-    };
-    quorate_conf::load(&sources).map_err(Failure::from)
+    })
 }
 
 /// Formats `dir` as a `KEY=VALUE` override. The path is written as a quoted, escaped string, so

@@ -19,7 +19,7 @@ use quorate_core::{DiskError, NodeIdentity};
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::frame::FrameError;
 use quorate_replicant::ReplicantIdentity;
-use rustix::fs::Mode;
+use rustix::fs::{CWD, Mode, RenameFlags, renameat_with};
 
 const PRIVATE_DIR_MODE: u32 = 0o700;
 const STORE_PREFIX: &str = "raft-";
@@ -100,6 +100,16 @@ impl DataDir {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => Err(disk_error(cause)),
             _ => Ok(()),
         }
+    }
+
+    /// Exchanges two stores, each with its message log, in one atomic step.
+    pub(crate) fn swap_stores(&self, node: NodeId, other: NodeId) -> Result<(), DiskError> {
+        let (path, other) = (self.store_path(node), self.store_path(other));
+        let swap = || {
+            renameat_with(CWD, &path, CWD, &other, RenameFlags::EXCHANGE)?;
+            File::open(&self.path)?.sync_all()
+        };
+        swap().map_err(|cause| new_disk_error("replace", &path, cause))
     }
 
     /// Whether there is a Raft store or a damaged identity file. A directory that cannot be listed

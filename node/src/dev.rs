@@ -34,7 +34,7 @@ use self::plan::{Plan, PlanError};
 use self::process::{COOKIE_FILE, NodeProcess, REPLICANT_SECRET_FILE, check_overrides};
 use self::report::{show_exit, show_warnings};
 use crate::platform::random;
-use crate::process::{StopSignals, block_on};
+use crate::process::{Signals, block_on};
 use crate::terminal::{Failure, Output};
 
 const LOCK_FILE: &str = "dev.lock";
@@ -161,11 +161,11 @@ async fn run_cluster(
     with_demo: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    let mut signals = StopSignals::new()?;
+    let mut signals = Signals::new()?;
     let mut nodes = Vec::new();
     let result = tokio::select! {
         result = form_and_watch(&mut nodes, plan, cluster_dir, with_demo, output) => result,
-        () = signals.next() => Ok(()),
+        _ = signals.next() => Ok(()),
     };
     // Stop the replicants first, because they need the cores to commit their last changes.
     let core_count = plan.cores.len().min(nodes.len());
@@ -214,7 +214,7 @@ async fn form_and_watch(
 
 /// Sends SIGTERM to all `nodes`, then kills any node that is still running when `STOP_TIMEOUT`
 /// expires or a further signal (such as a second Ctrl-C) arrives.
-async fn stop(nodes: &mut [NodeProcess], signals: &mut StopSignals, output: &Output) {
+async fn stop(nodes: &mut [NodeProcess], signals: &mut Signals, output: &Output) {
     for node in &*nodes {
         node.terminate();
     }
@@ -225,7 +225,7 @@ async fn stop(nodes: &mut [NodeProcess], signals: &mut StopSignals, output: &Out
     };
     tokio::select! {
         _ = timeout(STOP_TIMEOUT, all_exited) => {}
-        () = signals.next() => {}
+        _ = signals.next() => {}
     }
     for node in nodes.iter_mut().filter(|node| !node.has_exited()) {
         output.warning(&format!("killing {}", node.plan.node_name()));

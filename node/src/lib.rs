@@ -5,6 +5,7 @@
 //!
 //! - `config`, `data_dir`, `logging`, `pki`: set up the configuration, the data directory, logging
 //!   and the node's certificates.
+//! - `live_config`: the configuration in force, which can change while the node runs.
 //! - `platform`: gives the node access to the real disk, UDP sockets and randomness.
 //! - `process`: the async runtime, signals, the open file limit and the memory allocator.
 //! - `discovery`, `mqtt`: run the automatic search for cores, and the MQTT broker.
@@ -23,6 +24,7 @@ mod config;
 mod data_dir;
 mod dev;
 mod discovery;
+mod live_config;
 mod logging;
 mod mqtt;
 mod mqtt_client;

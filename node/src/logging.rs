@@ -5,8 +5,8 @@ use std::io::{self, IsTerminal};
 
 use quorate_conf::{LogConfig, LogFilter, LogFormat};
 use thiserror::Error;
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
+use tracing_subscriber::{EnvFilter, reload};
 
 use crate::terminal::ColorChoice;
 
@@ -28,8 +28,11 @@ const LIBRARY_LEVELS: [(&str, &str); 5] = [
     ("sled", "warn"),
 ];
 
+/// Changes the level of the installed subscriber.
+pub(crate) type SetLevel = Box<dyn Fn(&LogFilter) + Send + Sync>;
+
 /// Installs the global subscriber. Fails if called more than once.
-pub(crate) fn init(config: &LogConfig) -> Result<(), LoggingError> {
+pub(crate) fn init(config: &LogConfig) -> Result<SetLevel, LoggingError> {
     let filter = EnvFilter::try_new(directives(&config.level))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -38,10 +41,25 @@ pub(crate) fn init(config: &LogConfig) -> Result<(), LoggingError> {
         .log_internal_errors(false);
     let palette = ColorChoice::Auto.palette(io::stderr().is_terminal());
     let result = match config.format {
-        LogFormat::Text => builder.with_ansi(palette.enabled).try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+        LogFormat::Text => {
+            let builder = builder.with_ansi(palette.enabled).with_filter_reloading();
+            let set_level = level_setter(builder.reload_handle());
+            builder.try_init().map(|()| set_level)
+        }
+        LogFormat::Json => {
+            let builder = builder.json().flatten_event(true).with_filter_reloading();
+            let set_level = level_setter(builder.reload_handle());
+            builder.try_init().map(|()| set_level)
+        }
     };
     result.map_err(LoggingError::AlreadySet)
+}
+
+fn level_setter<S: 'static>(handle: reload::Handle<EnvFilter, S>) -> SetLevel {
+    Box::new(move |level| {
+        // This fails only once the subscriber is gone.
+        let _ = handle.reload(EnvFilter::new(directives(level)));
+    })
 }
 
 /// Builds the filter directives. `LIBRARY_LEVELS` apply only when the default level is `info`, and
@@ -96,8 +114,8 @@ mod tests {
             level: LogFilter::new("off").unwrap(),
             format: LogFormat::Json,
         };
-        init(&config).unwrap();
-        let error = init(&config).unwrap_err();
+        assert!(init(&config).is_ok());
+        let error = init(&config).err().unwrap();
         assert!(matches!(error, LoggingError::AlreadySet(_)), "{error}");
     }
 }

@@ -78,6 +78,10 @@ impl Platform for OsPlatform {
         self.dir.has_earlier_data()
     }
 
+    fn swap_stores(&self, node: NodeId, other: NodeId) -> Result<(), DiskError> {
+        self.dir.swap_stores(node, other)
+    }
+
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
         self.dir.discard_stores_except(node)
     }

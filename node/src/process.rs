@@ -27,14 +27,14 @@ pub(crate) async fn interrupted() {
     }
 }
 
-/// The signals that stop a node or a development cluster.
-pub(crate) struct StopSignals {
+/// SIGINT, SIGTERM and SIGHUP.
+pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
 }
 
-impl StopSignals {
+impl Signals {
     pub(crate) fn new() -> Result<Self, Problem> {
         let to_problem =
             |error| Problem::new(Code::Internal, format!("cannot handle signals: {error}"));
@@ -45,11 +45,11 @@ impl StopSignals {
         })
     }
 
-    pub(crate) async fn next(&mut self) {
+    pub(crate) async fn next(&mut self) -> SignalKind {
         tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            _ = self.hangup.recv() => {}
+            _ = self.interrupt.recv() => SignalKind::interrupt(),
+            _ = self.terminate.recv() => SignalKind::terminate(),
+            _ = self.hangup.recv() => SignalKind::hangup(),
         }
     }
 }

@@ -13,7 +13,7 @@ use futures::FutureExt;
 use quorate_admin::api::{Code, Problem};
 use quorate_admin::{AdminSocket, ServerTls, serve_tcp, serve_unix};
 use quorate_broker::{Peers, ServingLease};
-use quorate_conf::{Config, Isolation, LoadedConfig};
+use quorate_conf::{Config, Isolation};
 use quorate_core::{BootstrapDiscovery, CoreConfig, SystemClock};
 use quorate_core::{BootstrapMode, CoreNode, NodeError, NodeSettings, Platform};
 use quorate_model::cluster::member::Roles;
@@ -23,14 +23,17 @@ use quorate_transport::{
 };
 use quorate_wiring::{BrokerObserver, ClusterHandle, evict_clients_when_isolated, run_fencing};
 use tokio::net::TcpListener;
+use tokio::signal::unix::SignalKind;
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
 
 use crate::admin::{self, LocalNode, problems};
 use crate::data_dir::{ADMIN_SOCKET_FILE, DataDir, set_private_umask};
 use crate::discovery::Discovery;
+use crate::live_config::LiveConfig;
 use crate::mqtt::BrokerMetricsHandle;
 use crate::platform::{OsPlatform, random_seed};
-use crate::process::StopSignals;
+use crate::process::Signals;
 use crate::terminal::{Failure, Output};
 use crate::{access_file, config, logging, mqtt, pki, process};
 
@@ -55,9 +58,10 @@ pub(crate) struct StartArgs {
 
 /// Runs the node until it is signalled to stop or fails.
 pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Result<(), Failure> {
-    let loaded = config::load(args.config.as_deref(), &args.set, dir)?;
+    let sources = config::sources(args.config.as_deref(), &args.set, dir)?;
+    let loaded = quorate_conf::load(&sources)?;
     let logging = logging::init(&loaded.config.log);
-    logging.map_err(|error| Failure::internal(error.to_string()))?;
+    let set_log_level = logging.map_err(|error| Failure::internal(error.to_string()))?;
     let config = &loaded.config;
     output.configuration_warnings(&loaded.warnings);
     // Fail on bad certificates or keys now, before a cluster is formed or joined.
@@ -68,16 +72,17 @@ pub(crate) fn run(args: &StartArgs, dir: Option<&Path>, output: &Output) -> Resu
     let open_files = process::raise_open_file_limit();
     tracing::debug!(?open_files, "open file limit set");
     let runtime = process::build_runtime(tokio::runtime::Builder::new_multi_thread())?;
-    let result = runtime.block_on(serve(&loaded, args.until_stdin_closes));
+    let live_config = Arc::new(LiveConfig::new(sources, loaded, set_log_level));
+    let result = runtime.block_on(serve(live_config, args.until_stdin_closes));
     // Do not wait for blocking work, such as a read of stdin, which cannot be cancelled.
     runtime.shutdown_background();
     Ok(result?)
 }
 
 /// Locks the data directory, starts all components and stops them again on exit.
-async fn serve(loaded: &LoadedConfig, until_stdin_closes: bool) -> Result<(), Problem> {
-    let config = loaded.config.clone();
-    let mut signals = StopSignals::new()?;
+async fn serve(live_config: Arc<LiveConfig>, until_stdin_closes: bool) -> Result<(), Problem> {
+    let config = live_config.get().config.clone();
+    let mut signals = Signals::new()?;
     let admin_tls = load_admin_tls(&config)?;
     let dir = DataDir::open(&config.node.data_dir)
         .map_err(|error| problems::from_data_dir_error(&error))?;
@@ -114,6 +119,7 @@ async fn serve(loaded: &LoadedConfig, until_stdin_closes: bool) -> Result<(), Pr
         discovery: discovery.clone(),
         metrics: metrics.clone(),
         peers: peers.clone(),
+        live_config: Arc::clone(&live_config),
     };
     let cluster = start_role(&config, platform, components).await?;
     if let Some(discovery) = &discovery {
@@ -121,13 +127,16 @@ async fn serve(loaded: &LoadedConfig, until_stdin_closes: bool) -> Result<(), Pr
     }
     let local_node = Arc::new(LocalNode::new(
         cluster.clone(),
-        loaded,
+        Arc::clone(&live_config),
         metrics.clone(),
         discovery.clone(),
     ));
-    let access_file = tokio::spawn(access_file::watch(Arc::clone(&local_node)));
     let service = admin::service(Arc::clone(&local_node));
-    let stats = tokio::spawn(admin::collect_stats(local_node));
+    let mut tasks = JoinSet::new();
+    tasks.spawn(Arc::clone(&live_config).follow(cluster.clone()));
+    tasks.spawn(access_file::watch(Arc::clone(&local_node)));
+    tasks.spawn(admin::collect_stats(Arc::clone(&local_node)));
+    tasks.spawn(admin::run_rebalances(Arc::clone(&local_node)));
     let (stop_admin, admin_stopping) = watch::channel(false);
     if let Some(tls) = admin_tls.clone() {
         tokio::spawn(tls.reload_on_change(config.cluster.timing.values().file_reload));
@@ -163,7 +172,7 @@ async fn serve(loaded: &LoadedConfig, until_stdin_closes: bool) -> Result<(), Pr
         grace,
     ));
     let mqtt = mqtt::serve(
-        config.clone(),
+        live_config,
         cluster.clone(),
         peers,
         metrics,
@@ -171,15 +180,14 @@ async fn serve(loaded: &LoadedConfig, until_stdin_closes: bool) -> Result<(), Pr
     );
     let mut mqtt = tokio::spawn(mqtt);
     let result = tokio::select! {
-        () = signals.next() => Ok(()),
+        () = handle_signals(&mut signals, &local_node) => Ok(()),
         Ok(()) = stdin_eof(), if until_stdin_closes => Ok(()),
         // Completes only if the core or replicant hits a fatal error.
         failure = cluster.failed() => Err(Problem::new(Code::Internal, failure)),
         exit = &mut mqtt => Err(mqtt::exit_problem(exit)),
     };
     tracing::info!("node stopping");
-    access_file.abort();
-    stats.abort();
+    tasks.abort_all();
     if !mqtt.is_finished() {
         stop_mqtt.send_replace(true);
         // Cut the drain short after a fatal error: this node can commit nothing more, and other
@@ -202,6 +210,13 @@ async fn serve(loaded: &LoadedConfig, until_stdin_closes: bool) -> Result<(), Pr
     result
 }
 
+/// Reloads the configuration on SIGHUP. Returns on any other signal.
+async fn handle_signals(signals: &mut Signals, node: &LocalNode) {
+    while signals.next().await == SignalKind::hangup() {
+        admin::reload_on_signal(node).await;
+    }
+}
+
 pub(crate) fn load_admin_tls(config: &Config) -> Result<Option<ServerTls>, Problem> {
     let files = config.admin.cert.as_ref().zip(config.admin.key.as_ref());
     let tls = files.map(|(cert, key)| ServerTls::load(cert, key));
@@ -221,6 +236,7 @@ struct Components {
     discovery: Option<Arc<Discovery>>,
     metrics: BrokerMetricsHandle,
     peers: Peers,
+    live_config: Arc<LiveConfig>,
 }
 
 async fn start_role(
@@ -286,8 +302,7 @@ fn problems_source(metrics: BrokerMetricsHandle) -> Arc<dyn Fn() -> Vec<String> 
 
 fn core_settings(config: &Config, components: Components) -> NodeSettings {
     let Components { metrics, peers, .. } = components;
-    let (sessions, cluster) = (config.sessions.clone(), config.cluster.clone());
-    let quotas = config.quotas.values();
+    let (storage, cluster) = (components.live_config.storage(), config.cluster.clone());
     NodeSettings {
         name: config.node.name.clone(),
         roles: config.node.roles,
@@ -311,8 +326,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         broker_problems: problems_source(metrics.clone()),
         client_count: Arc::new(move || metrics.client_count()),
         adjust_config: Box::new(move |core| CoreConfig {
-            sessions: sessions.clone(),
-            quotas,
+            storage: Arc::clone(&storage),
             cluster: cluster.clone(),
             ..core
         }),

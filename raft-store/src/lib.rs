@@ -20,7 +20,7 @@
 //! - `log`: the in-memory state of the log, and the read path.
 //! - `write`: the write path.
 //! - `snapshot`: building, storing and reading snapshots.
-//! - `store`: startup, and the implementations of openraft's storage traits.
+//! - `store`: startup, seeding a new store, and the implementations of openraft's storage traits.
 
 mod config;
 mod engine;
@@ -55,6 +55,7 @@ pub use snapshot::file::{ChunkHasher, SnapshotFile};
 pub use snapshot::meter::StoreMeter;
 pub use snapshot::{SnapshotStore, SnapshotWriter};
 pub use store::log::LogStore;
+pub use store::seed::Seeder;
 pub use store::state_machine::StateMachineStore;
 pub use store::{OpenedStore, open};
 pub use write::IoWorker;

@@ -15,7 +15,7 @@ use crate::join::Joiner;
 use crate::platform::DiskError;
 use crate::status::Status;
 use crate::upstream::Upstream;
-use crate::view::{InvalidView, View};
+use crate::view::View;
 
 /// Short, because a CA rotation waits until every node has picked up the new CA.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -142,7 +142,7 @@ impl CertificateRenewal<'_> {
             // the view, the node considers the stored cores too.
             self.identity
                 .update_membership(|stored| stored.cores = cores)?;
-            self.view.invalidate(InvalidView::Unusable);
+            self.view.invalidate();
             self.status.update_readiness();
         }
         if self.has_external_pki {

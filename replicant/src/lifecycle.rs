@@ -137,7 +137,7 @@ impl Lifecycle {
         let error = tokio::select! {
             biased;
             end = wait_for_eviction(&transport) => return end,
-            never = replication.run() => match never {},
+            error = replication.run() => return MembershipEnd::Failed(error.to_string()),
             Err(error) = self.registration.run(&transport) => error,
             never = monitor_readiness(&self.status) => match never {},
             Err(error) = persist_cores(&self.identity, &self.view) => error,

@@ -5,7 +5,6 @@
 //! client that was taken over. A revision is *processed* once its changes are applied and its
 //! notices carried out. Polls also request renewals of this node's lease.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -23,7 +22,7 @@ use crate::readiness::StageEvent;
 use crate::settings::ReplicantSettings;
 use crate::status::Status;
 use crate::upstream::Upstream;
-use crate::view::{InvalidView, View};
+use crate::view::View;
 use crate::view_replica::{Divergence, PartialEntry};
 
 /// A core holds a poll for at most 300 ms, so a core that has not responded within this timeout is
@@ -60,7 +59,18 @@ enum Interruption {
     /// The view no longer matches the core's, and has already been invalidated.
     #[error("{0}")]
     Diverged(Divergence),
+    #[error("{}", RolledBack)]
+    RolledBack,
 }
+
+/// The cores lack entries that this node has applied. A new view would not be enough: the broker's
+/// epochs and log offsets are from the lost history too, so it would silently skip messages.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the cores have lost history that this node has seen, so their data directories were probably \
+     restored from copies; start this node again to continue from their state"
+)]
+pub(crate) struct RolledBack;
 
 impl Interruption {
     fn upstream_failed(reason: impl ToString) -> Self {
@@ -92,8 +102,8 @@ pub(crate) struct Replication<'a> {
 }
 
 impl Replication<'_> {
-    /// Replicates until the caller drops the future, when the node is removed or stops.
-    pub(crate) async fn run(&self) -> Infallible {
+    /// Replicates until the caller drops the future, or the cluster turns out to be rolled back.
+    pub(crate) async fn run(&self) -> RolledBack {
         let node = self.identity.origin().node;
         let mut selector = CoreSelector::new(node);
         // Consecutive upstream failures since the last successful poll.
@@ -114,25 +124,12 @@ impl Replication<'_> {
             match interruption {
                 // Nothing failed, so choose a core again without delay.
                 None => {}
+                Some(Interruption::RolledBack) => return RolledBack,
                 Some(Interruption::SnapshotRequired(reason)) => {
-                    // After a history mismatch, for example because the cluster was restored to an
-                    // older state, even a snapshot that is older than the view may replace it.
-                    let is_history_mismatch = reason == ResyncReason::HistoryMismatch;
-                    if is_history_mismatch {
-                        self.view.count_divergence();
-                        if divergence_log.is_due(Instant::now()) {
-                            tracing::error!(
-                                %core, %reason,
-                                "view history differs from the core's; restoring from a snapshot"
-                            );
-                        }
-                    } else if snapshot_log.is_due(Instant::now()) {
+                    if snapshot_log.is_due(Instant::now()) {
                         tracing::warn!(%core, %reason, "cannot resume the feed; fetching a snapshot");
                     }
-                    self.invalidate_view(match is_history_mismatch {
-                        true => InvalidView::HistoryMismatch,
-                        false => InvalidView::Unusable,
-                    });
+                    self.invalidate_view();
                     backoff.wait().await;
                 }
                 Some(Interruption::UpstreamFailed(reason)) => {
@@ -188,6 +185,7 @@ impl Replication<'_> {
         let mut last_renewal = (self.status.lease().granted_seq(), Instant::now());
         // Collects an entry that is too large for one response.
         let mut partial = PartialEntry::default();
+        let mut first_poll_seq = None;
         let mut cut_off_since: Option<Instant> = None;
         // After a failure, ask for a lease only once the core has responded. Otherwise a node that
         // can send but not receive would delay the expiry of its lease, and with it the takeover of
@@ -204,6 +202,9 @@ impl Replication<'_> {
             let response = call_feed(self.transport, core, &FeedRequest::Poll(poll), timeout).await;
             let mut update = match response {
                 Ok(FeedResponse::Update(update)) => update,
+                Ok(FeedResponse::Resync(ResyncReason::HistoryMismatch)) => {
+                    return Some(Interruption::RolledBack);
+                }
                 Ok(FeedResponse::Resync(reason)) => {
                     return Some(Interruption::SnapshotRequired(reason));
                 }
@@ -214,6 +215,13 @@ impl Replication<'_> {
                 }
                 Err(interruption) => return Some(interruption),
             };
+            // A core obtains a lease only after applying all that was committed before the poll. The
+            // first sequence number may be shared with an earlier poll of another core.
+            first_poll_seq = first_poll_seq.or(poll_seq);
+            let is_confirmed = first_poll_seq.is_some() && update.leased_poll_seq > first_poll_seq;
+            if is_confirmed && update.core_revision < poll.after {
+                return Some(Interruption::RolledBack);
+            }
             // Only a poll that the core may hold shows that the normal timeout suffices.
             if asks_for_lease {
                 timeout = POLL_TIMEOUT;
@@ -226,7 +234,7 @@ impl Replication<'_> {
             let cut_off_at = update.may_core_be_cut_off.then_some(update.core_revision);
             if let Err(divergence) = self.process_update(update).await {
                 self.view.count_divergence();
-                self.invalidate_view(InvalidView::Unusable);
+                self.invalidate_view();
                 return Some(Interruption::Diverged(divergence));
             }
             let granted_seq = self.status.lease().granted_seq();
@@ -357,8 +365,8 @@ impl Replication<'_> {
         }
     }
 
-    fn invalidate_view(&self, reason: InvalidView) {
-        self.view.invalidate(reason);
+    fn invalidate_view(&self) {
+        self.view.invalidate();
         self.status.update_readiness();
     }
 }

@@ -3,10 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
-use parking_lot::Mutex;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::feed::{FeedPoll, FeedUpdate, VIEW_LOG_TARGET};
 use quorate_model::state::RestoredView;
@@ -23,16 +22,6 @@ use crate::view_replica::{Divergence, ViewReplica};
 /// Freeing a view with this many routes would delay the next poll, so another thread does it.
 const LARGE_VIEW_ROUTES: usize = 100_000;
 
-/// Why the view must be replaced by a snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum InvalidView {
-    /// The view cannot be updated incrementally. The snapshot must be at least as recent as the
-    /// view.
-    Unusable,
-    /// The cluster was restored to an older state, so an older snapshot is acceptable.
-    HistoryMismatch,
-}
-
 pub(crate) struct View {
     observer: Arc<dyn ViewObserver>,
     /// Receives the addresses of the members in the view.
@@ -40,7 +29,7 @@ pub(crate) struct View {
     /// `None` until the first snapshot is installed.
     replica: ShardedLock<Option<ViewReplica>>,
     /// Set while a snapshot is needed. The old view stays readable until it is replaced.
-    invalid_view: Mutex<Option<InvalidView>>,
+    is_invalid: AtomicBool,
     /// The revision of the view.
     applied: watch::Sender<Revision>,
     /// The highest revision whose changes and notices (events for this node, such as a client
@@ -60,7 +49,7 @@ impl View {
             observer,
             directory,
             replica: ShardedLock::default(),
-            invalid_view: Mutex::default(),
+            is_invalid: AtomicBool::new(false),
             applied: watch::Sender::default(),
             processed: AtomicU64::new(0),
             upstream_revision: AtomicU64::new(0),
@@ -80,17 +69,14 @@ impl View {
 
     /// Replaces the view with one restored from a snapshot. Refuses a snapshot that is older than
     /// the current view and returns `false`, because clients may have seen the effects of the newer
-    /// revisions. An older snapshot is accepted only after a `HistoryMismatch`.
+    /// revisions.
     pub(crate) fn install(&self, restored: RestoredView, local_node: NodeId) -> bool {
         let replica = ViewReplica::restored(restored);
         let revision = replica.revision();
-        let is_history_mismatch = *self.invalid_view.lock() == Some(InvalidView::HistoryMismatch);
         let previous = {
             let mut current = self.replica.write();
             let current_revision = current.as_ref().map(ViewReplica::revision);
-            if !is_history_mismatch
-                && current_revision.is_some_and(|current_revision| revision < current_revision)
-            {
+            if current_revision.is_some_and(|current_revision| revision < current_revision) {
                 return false;
             }
             self.update_members(replica.view(), local_node);
@@ -102,24 +88,24 @@ impl View {
         {
             tokio::task::spawn_blocking(move || drop(previous));
         }
-        *self.invalid_view.lock() = None;
+        self.is_invalid.store(false, SeqCst);
         // Count first, so that a task that `applied` wakes sees the new count.
         self.snapshots.fetch_add(1, Relaxed);
         self.applied.send_replace(revision);
         true
     }
 
-    pub(crate) fn invalidate(&self, reason: InvalidView) {
-        *self.invalid_view.lock() = Some(reason);
+    pub(crate) fn invalidate(&self) {
+        self.is_invalid.store(true, SeqCst);
     }
 
     pub(crate) fn needs_snapshot(&self) -> bool {
-        self.invalid_view.lock().is_some() || self.replica.read().is_none()
+        self.is_invalid.load(SeqCst) || self.replica.read().is_none()
     }
 
     pub(crate) fn clear(&self) {
         *self.replica.write() = None;
-        *self.invalid_view.lock() = None;
+        self.is_invalid.store(false, SeqCst);
     }
 
     /// Applies changes received from the upstream core. Fails if the view no longer matches the

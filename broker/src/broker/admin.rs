@@ -1,4 +1,5 @@
-//! What the admin API can ask of a running broker: reports on its sessions, traces and publishing.
+//! What the admin API can ask of a running broker: reports on its sessions, traces, publishing,
+//! new limits, and moving clients to other nodes.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -6,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
+use quorate_conf::Config;
 use quorate_model::access::{Coverage, UserName};
 use quorate_model::ids::{Epoch, NodeId, Timestamp};
 use quorate_model::retained::QoS;
@@ -32,6 +34,7 @@ use crate::peers::LinkFault;
 use crate::session::{SessionEntry, Sessions};
 use crate::shared::Shared;
 use crate::trace::Tracer;
+use crate::util::random_bytes;
 
 const MAX_REPORTED_SUBSCRIPTIONS: usize = 1_000;
 /// Filters can be 64 KiB long, so their total length in a report is limited too.
@@ -100,6 +103,37 @@ impl BrokerAdmin {
 
     pub fn degraded_links(&self) -> Vec<(NodeId, LinkFault)> {
         self.0.peers.degraded_links()
+    }
+
+    /// Adopts the keys of `config` that can change without a restart. It must have the listeners
+    /// that the broker was started with.
+    pub fn set_limits(&self, config: &Config) {
+        self.0.limits.set(&config.mqtt);
+        self.0.mailboxes.broadcast(|| ReactorEvent::LimitsChanged);
+        for (listener, config) in self.0.listeners.iter().zip(&config.listeners.enabled) {
+            listener.set_limits(config);
+        }
+    }
+
+    /// Disconnects up to `count` clients with the reason Use Another Server. Returns their number.
+    pub async fn redirect(&self, count: usize) -> usize {
+        let (mailboxes, mut moved) = (&self.0.mailboxes, 0);
+        // A random start spreads small counts over the reactors too.
+        let (reactors, first) = (
+            mailboxes.len(),
+            usize::from(u16::from_le_bytes(random_bytes())),
+        );
+        // The first pass takes even shares, and the second what is still missing.
+        let shares = (1..=reactors).rev().chain(std::iter::repeat_n(1, reactors));
+        for (index, shares) in shares.enumerate() {
+            if moved == count {
+                break;
+            }
+            let (count, (reply, result)) = ((count - moved).div_ceil(shares), oneshot::channel());
+            mailboxes[(first + index) % reactors].push(ReactorEvent::RedirectSome { count, reply });
+            moved += result.await.unwrap_or(0);
+        }
+        moved
     }
 
     /// Returns up to `limit` recent disconnects, newest first.
@@ -175,7 +209,7 @@ impl BrokerAdmin {
         payload: &[u8],
     ) -> Result<bool, ReasonCode> {
         let (shared, topic, mut encoded) = (&self.0, topic.as_str(), Vec::new());
-        let limits = &shared.limits;
+        let limits = &shared.limits.get();
         write_properties(properties, &mut encoded);
         if topic.split('/').next() == Some("$SYS") {
             return Err(ReasonCode::NotAuthorized);

@@ -161,13 +161,20 @@ impl ClaimHandler<'_> {
         let client = pending.identity.client(id);
         let permissions = self.shared.policy.get().permissions(client);
         let decision = permissions.publish(client, topic, meta.qos, meta.retain);
-        publish::admit(self.shared, id, topic, decision.is_allowed(), self.turn)
+        publish::admit(
+            self.shared,
+            self.sessions.limits(),
+            id,
+            topic,
+            decision.is_allowed(),
+            self.turn,
+        )
     }
 
     /// Whether a successful CONNACK fits the client's Maximum Packet Size.
     fn connack_fits(&self, pending: &PendingConnect) -> bool {
         let params = &pending.params;
-        let limits = &self.shared.limits;
+        let limits = &self.shared.limits.get();
         // The Session Present flag (`false` here) does not affect the size.
         let connack = params.connack(false, pending.final_auth_data.as_deref(), limits);
         params.negotiated.fits_packet(&Packet::ConnAck(connack))
@@ -204,7 +211,7 @@ impl ClaimHandler<'_> {
     /// outlive their connection are refused. Pending connects are not counted, so the limit can be
     /// exceeded, but by no more than the connection limit.
     fn is_session_limit_reached(&self, pending: &PendingConnect) -> bool {
-        let max_sessions = self.shared.config.mqtt.max_sessions as usize;
+        let max_sessions = self.shared.limits.key(|mqtt| mqtt.max_sessions) as usize;
         let has_used_share = pending.identity.user().is_some_and(|user| {
             let percent = self.shared.quotas.session_count(user) * 100 / max_sessions;
             percent > 0 && percent as u64 >= self.shared.cluster_quotas().principal_percent
@@ -663,7 +670,7 @@ impl ClaimHandler<'_> {
         let mut is_will_due = previous_will
             .as_ref()
             .is_some_and(|previous| previous.will.delay_s == 0 || !session_present);
-        let limits = &self.shared.limits;
+        let limits = &self.shared.limits.get();
         let connack = params.connack(session_present, final_auth_data.as_deref(), limits);
         let connack = Packet::ConnAck(connack);
         trace_packet(&self.shared.tracer, TraceKind::Sent, &client, &connack);

@@ -121,6 +121,9 @@ impl HandshakeHandler<'_> {
             // This node's lease may have expired, so it cannot own clients. Another node can.
             return refuse(self, ReasonCode::ServerUnavailable);
         }
+        if self.shared.metrics.is_redirecting.load(Ordering::Relaxed) {
+            return refuse(self, ReasonCode::UseAnotherServer);
+        }
         if self.shared.metrics.health.is_refusing() {
             return refuse(self, ReasonCode::ServerBusy);
         }
@@ -131,7 +134,8 @@ impl HandshakeHandler<'_> {
         let Some(address) = identity.map(|identity| identity.address) else {
             return;
         };
-        match ConnectParams::negotiate(&effective_connect, &shared.limits, generate_client_id) {
+        match ConnectParams::negotiate(&effective_connect, &shared.limits.get(), generate_client_id)
+        {
             // The user is not known yet, so the claim checks the bans again.
             Ok(params) if is_banned(shared, &params.client_id, None, address) => {
                 tracing::debug!("connect refused: client is banned");

@@ -5,8 +5,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
+use parking_lot::RwLock;
 use quorate_conf::{ListenerKind, WebSocketConfig};
 use quorate_mqtt::time::MonotonicTime;
 use thiserror::Error;
@@ -18,7 +19,9 @@ use crate::tls::{CertificateError, ReloadableTls};
 pub(crate) struct Listener {
     pub(crate) config: quorate_conf::Listener,
     tls: Option<ReloadableTls>,
-    websocket: Option<Arc<WebSocketConfig>>,
+    /// This and `max_connections` can change, unlike their copies in `config`.
+    websocket: Option<RwLock<Arc<WebSocketConfig>>>,
+    max_connections: AtomicU32,
     connections: AtomicUsize,
 }
 
@@ -56,11 +59,21 @@ impl Listener {
         let tls = tls.transpose();
         let tls = tls.map_err(|error| ListenerError::certificates(&config, error))?;
         Ok(Self {
-            websocket: websocket.map(|websocket| Arc::new(websocket.clone())),
+            websocket: websocket.map(|websocket| RwLock::new(Arc::new(websocket.clone()))),
+            max_connections: AtomicU32::new(config.common.max_connections.get()),
             tls,
             connections: AtomicUsize::new(0),
             config,
         })
+    }
+
+    /// Applies the limits of `config` to new connections.
+    pub(crate) fn set_limits(&self, config: &quorate_conf::Listener) {
+        self.max_connections
+            .store(config.common.max_connections.get(), Ordering::Relaxed);
+        if let (Some(current), Some(new)) = (&self.websocket, &config.websocket) {
+            *current.write() = Arc::new(new.clone());
+        }
     }
 
     pub(crate) const fn tls(&self) -> Option<&ReloadableTls> {
@@ -83,7 +96,10 @@ impl Listener {
         LayersBuilder {
             has_proxy_protocol: config.proxy_protocol,
             tls: tls.map(ReloadableTls::current),
-            websocket: self.websocket.clone(),
+            websocket: self
+                .websocket
+                .as_ref()
+                .map(|websocket| Arc::clone(&websocket.read())),
             rate_limiter: RateLimiter::new(byte_rate, config.max_messages_rate, now),
         }
     }
@@ -91,7 +107,7 @@ impl Listener {
     /// Counts a new connection. Returns `false`, without counting it, if `max_connections` is
     /// reached.
     pub(crate) fn try_add_connection(&self) -> bool {
-        let max = self.config.common.max_connections.get() as usize;
+        let max = self.max_connections.load(Ordering::Relaxed) as usize;
         let previous = self.connections.fetch_add(1, Ordering::Relaxed);
         if previous >= max {
             self.remove_connection();

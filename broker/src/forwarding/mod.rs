@@ -452,7 +452,7 @@ impl ForwardHandler<'_> {
     /// limit for clients is not applied: the publisher gets its ack regardless, so dropping a large
     /// message here would lose it silently.
     fn validation_error(&self, message: &MessageRef<'_>) -> Option<&'static str> {
-        let limits = &self.shared.limits;
+        let limits = self.sessions.limits();
         let topic = message.topic;
         let bytes = topic.len() + message.properties.len() + message.payload.len();
         if topic.bytes().any(|byte| matches!(byte, 0 | b'+' | b'#')) {

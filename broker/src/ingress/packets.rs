@@ -97,7 +97,7 @@ impl PacketHandler<'_> {
         let Some(connection) = self.connections.get(key) else {
             return Next::Skip(bytes.len());
         };
-        let mut max_packet_bytes = self.shared.limits.max_packet_bytes as usize;
+        let mut max_packet_bytes = self.sessions.limits().max_packet_bytes as usize;
         match connection.phase {
             _ if connection.is_input_blocked() => return Next::Wait,
             Phase::Closing { .. } => return Next::Skip(bytes.len()),
@@ -320,11 +320,11 @@ impl PacketHandler<'_> {
         let Some(session) = self.connections.session(key) else {
             return;
         };
+        let max_packet_bytes = self.sessions.limits().max_packet_bytes as usize;
         let entry = &mut self.sessions[session];
         if entry.session.will().is_none() {
             return;
         }
-        let max_packet_bytes = self.shared.limits.max_packet_bytes as usize;
         let mut input = self.connections.read_ahead(key, self.turn);
         while let Ok(Split::Complete { frame, len }) = frame::split(input, max_packet_bytes) {
             if frame.is_disconnect() {
@@ -415,7 +415,7 @@ fn preview_disconnect(
 ) {
     let state = &mut entry.session;
     if let Ok(Packet::Disconnect(disconnect)) = decode(state.negotiated().version, frame) {
-        state.preview_disconnect(&disconnect, &shared.limits);
+        state.preview_disconnect(&disconnect, &shared.limits.get());
     }
     entry.drop_cancelled_will(turn);
 }

@@ -110,6 +110,13 @@ pub(crate) enum ReactorEvent {
     Probe,
     /// Disconnect all clients and tell them to use another server.
     RedirectClients,
+    /// The same for up to `count` clients. The reply is their number.
+    RedirectSome {
+        count: usize,
+        reply: oneshot::Sender<usize>,
+    },
+    /// `Shared::limits` has changed.
+    LimitsChanged,
     /// Shut down: accept no new clients and disconnect the existing ones.
     Drain,
 }

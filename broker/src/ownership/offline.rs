@@ -53,7 +53,7 @@ impl OfflineSessions {
 
 /// One reactor's part of `mqtt.max_offline_sessions`.
 pub(super) fn limit(shared: &Shared) -> usize {
-    shared.config.mqtt.max_offline_sessions as usize / shared.mailboxes.len()
+    shared.limits.key(|mqtt| mqtt.max_offline_sessions) as usize / shared.mailboxes.len()
 }
 
 /// Whether the cluster state has everything that another node would need to resume the session.

@@ -113,7 +113,7 @@ impl GroupHandler<'_> {
         let shard_count = shared.log.open().map_or(0, <[_]>::len);
         for shard in self.groups.consumers.len()..shard_count {
             // The windows of all shards together fit into the queue of a single member.
-            let limits = &shared.limits;
+            let limits = &shared.limits.get();
             let by_count = limits.max_queue_messages.saturating_mul(MIN_MESSAGE_COST);
             let window = limits.max_queue_bytes.min(by_count) / shard_count;
             let config = ConsumerConfig {

@@ -27,6 +27,7 @@ use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_mqtt::codec::write_properties;
+use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
@@ -93,12 +94,13 @@ impl Publishes {
 #[inline]
 pub(crate) fn admit(
     shared: &Shared,
+    limits: &Limits,
     client: &ClientId,
     topic: &str,
     is_authorized: bool,
     turn: &Turn,
 ) -> Result<(), ReasonCode> {
-    if shared.limits.has_too_many_levels(topic) {
+    if limits.has_too_many_levels(topic) {
         return Err(ReasonCode::TopicNameInvalid);
     }
     if !is_authorized {
@@ -177,7 +179,9 @@ impl PublishHandler<'_> {
         let is_authorized = entry
             .access
             .may_publish(client, topic, publish.qos, publish.retain);
-        if let Err(reason) = admit(self.shared, client, topic, is_authorized, self.turn) {
+        let (entry, limits) = (&self.sessions[session], self.sessions.limits());
+        let client = entry.session.client_id();
+        if let Err(reason) = admit(self.shared, limits, client, topic, is_authorized, self.turn) {
             return self.reject(session, inbound, reason);
         }
         let expiry_s = publish.properties.expiry_s;

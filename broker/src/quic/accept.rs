@@ -134,7 +134,7 @@ pub(super) async fn serve(
     };
     let reactor_released = state.dispatch_to_reactor(reactor_socket, &connection, names, deadline);
     let limits = BridgeLimits {
-        max_packet_bytes: state.shared.limits.max_packet_bytes as usize,
+        max_packet_bytes: state.shared.limits.get().max_packet_bytes as usize,
         // Seeds the hash tables that decide on which stream each outgoing packet is sent.
         hash_seed: state.shared.config.hash_seed,
     };

@@ -157,7 +157,7 @@ impl Reactor {
             ),
             sessions: Sessions::new(
                 config.hash_seed,
-                shared.limits.clone(),
+                &shared.limits.get(),
                 Arc::clone(&shared.tracer),
             ),
             delivery: LocalDelivery::new(number, shared.mailboxes.len()),
@@ -999,7 +999,15 @@ impl Reactor {
                 self.check_policy_freshness();
             }
             ReactorEvent::Probe => self.on_probe(),
-            ReactorEvent::RedirectClients => self.disconnect_all(ReasonCode::UseAnotherServer),
+            ReactorEvent::RedirectClients => {
+                self.send_away(self.sessions.handles(), ReasonCode::UseAnotherServer);
+            }
+            ReactorEvent::RedirectSome { count, reply } => {
+                let sessions = self.sessions.next_connected(count);
+                let _ = reply.send(sessions.len());
+                self.send_away(sessions, ReasonCode::UseAnotherServer);
+            }
+            ReactorEvent::LimitsChanged => self.sessions.set_limits(&self.shared.limits.get()),
             ReactorEvent::Drain => self.drain(),
         }
         self.run_effects();
@@ -1391,14 +1399,14 @@ impl Reactor {
         }
     }
 
-    /// Disconnects every connected client, after handling its queued packets.
-    fn disconnect_all(&mut self, reason: ReasonCode) {
-        let shared = Arc::clone(&self.shared);
+    /// Disconnects clients that are to continue on another node, after handling their queued packets.
+    fn send_away(&mut self, sessions: Vec<SessionHandle>, reason: ReasonCode) {
+        let server_reference = self.shared.limits.key(|mqtt| mqtt.server_reference.clone());
         let disconnect = DisconnectReason {
-            server_reference: shared.config.mqtt.server_reference.as_deref(),
+            server_reference: server_reference.as_deref(),
             ..DisconnectReason::new(reason)
         };
-        for session in self.sessions.handles() {
+        for &session in &sessions {
             if let Some(key) = self
                 .sessions
                 .resolve(session)
@@ -1408,14 +1416,14 @@ impl Reactor {
                 self.look_for_disconnect(key);
             }
         }
-        self.disconnect_each(self.sessions.handles(), disconnect);
+        self.disconnect_each(sessions, disconnect);
     }
 
     /// Starts shutdown: stops accepting connections and disconnects all clients.
     fn drain(&mut self) {
         self.turn.start_draining();
         self.acceptor.close(self.poll.registry());
-        self.disconnect_all(ReasonCode::ServerShuttingDown);
+        self.send_away(self.sessions.handles(), ReasonCode::ServerShuttingDown);
         // Connected clients are now `Closing`; the others have not completed their CONNECT.
         for key in self
             .connections

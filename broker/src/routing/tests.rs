@@ -33,7 +33,7 @@ impl Fixture {
         Self {
             router: Router::new(7, strategy, false),
             cache: Router::new_cache(),
-            sessions: Sessions::new(7, Limits::default(), Default::default()),
+            sessions: Sessions::new(7, &Limits::default(), Default::default()),
         }
     }
 

@@ -236,24 +236,31 @@ pub(crate) struct Sessions {
     limits: Limits,
     /// `limits` with the larger queue of `drive_with_reserve`.
     reserve_limits: Limits,
+    /// The slot at which `next_connected` continues.
+    rotation: u32,
     pub(crate) drops: Drops,
     tracer: Arc<Tracer>,
 }
 
+fn with_reserve(limits: &Limits) -> Limits {
+    Limits {
+        max_queue_bytes: limits.max_queue_bytes.saturating_mul(RESERVE_FACTOR),
+        max_queue_messages: limits.max_queue_messages.saturating_mul(RESERVE_FACTOR),
+        ..limits.clone()
+    }
+}
+
 impl Sessions {
     #[allow(clippy::disallowed_methods, reason = "in-memory table")]
-    pub(crate) fn new(hash_seed: u64, limits: Limits, tracer: Arc<Tracer>) -> Self {
+    pub(crate) fn new(hash_seed: u64, limits: &Limits, tracer: Arc<Tracer>) -> Self {
         Self {
             entries: Slab::new(),
             by_client: HashTable::new(),
             hasher: FixedState::with_seed(hash_seed),
             last_match_stamp: 0,
-            reserve_limits: Limits {
-                max_queue_bytes: limits.max_queue_bytes.saturating_mul(RESERVE_FACTOR),
-                max_queue_messages: limits.max_queue_messages.saturating_mul(RESERVE_FACTOR),
-                ..limits.clone()
-            },
-            limits,
+            limits: limits.clone(),
+            reserve_limits: with_reserve(limits),
+            rotation: 0,
             drops: Drops::new(Arc::clone(&tracer)),
             tracer,
         }
@@ -371,6 +378,30 @@ impl Sessions {
     pub(crate) fn handles(&self) -> Vec<SessionHandle> {
         let keys = self.entries.iter().map(|(key, _)| SessionKey(key));
         keys.map(|key| self.handle(key)).collect()
+    }
+
+    /// Returns up to `count` connected sessions, continuing where the previous call stopped.
+    pub(crate) fn next_connected(&mut self, count: usize) -> Vec<SessionHandle> {
+        let slots = (self.rotation..self.slot_count()).chain(0..self.rotation);
+        let is_connected = |slot: &u32| {
+            self.entries
+                .get(*slot)
+                .is_some_and(|entry| entry.connection.is_some())
+        };
+        let slots: Vec<u32> = slots.filter(is_connected).take(count).collect();
+        self.rotation = slots.last().map_or(0, |last| last + 1);
+        slots
+            .into_iter()
+            .map(|slot| self.handle(SessionKey(slot)))
+            .collect()
+    }
+
+    pub(crate) const fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: &Limits) {
+        (self.limits, self.reserve_limits) = (limits.clone(), with_reserve(limits));
     }
 
     /// Whether a client has disconnected and the cluster has not been told yet.
@@ -645,7 +676,7 @@ mod tests {
     /// Returns the deadlines of all timers set until the keep-alive times out.
     fn timer_deadlines(keep_alive_s: u16) -> Vec<MonotonicTime> {
         let (session, timeout) = session(keep_alive_s);
-        let mut table = Sessions::new(7, Limits::default(), Arc::default());
+        let mut table = Sessions::new(7, &Limits::default(), Arc::default());
         let key = table.insert(session, epoch(1), crate::fixture::anonymous());
         let entry = &mut table[key];
         let mut deadlines = Vec::new();
@@ -665,7 +696,7 @@ mod tests {
 
     #[test]
     fn handle_and_timer_of_an_ended_session_miss_its_successor() {
-        let mut table = Sessions::new(7, Limits::default(), Arc::default());
+        let mut table = Sessions::new(7, &Limits::default(), Arc::default());
         let key = table.insert(session(60).0, epoch(1), crate::fixture::anonymous());
         let current = table.handle(key);
         let ended = SessionHandle {

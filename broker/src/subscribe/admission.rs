@@ -6,6 +6,7 @@ use quorate_model::retained::QoS;
 use quorate_model::routing::route_bytes;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::shape::{MAX_DEEP_BYTES, Shape, is_deep_wildcard};
+use quorate_mqtt::limits::Limits;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::time::MonotonicTime;
 
@@ -31,10 +32,11 @@ pub(super) fn admit(
     if is_overloaded {
         return Err(ReasonCode::QuotaExceeded);
     }
-    if filter.share_group().is_some() && !shared.limits.shared_subscriptions {
+    let limits = &*shared.limits.get();
+    if filter.share_group().is_some() && !limits.shared_subscriptions {
         return Err(ReasonCode::SharedSubscriptionsNotSupported);
     }
-    if filter.is_wildcard() && !shared.limits.wildcard_subscriptions {
+    if filter.is_wildcard() && !limits.wildcard_subscriptions {
         return Err(ReasonCode::WildcardSubscriptionsNotSupported);
     }
     let (client, filters) = (entry.session.client_id(), &entry.filters);
@@ -42,7 +44,7 @@ pub(super) fn admit(
         shared.quotas.report_filter(client, limit, now);
         reason
     };
-    check_form(filter, shared).map_err(refuse)?;
+    check_form(filter, limits).map_err(refuse)?;
     // Replacing an existing subscription uses no further quota.
     if !filters.contains(filter) {
         check_client_limits(filters, filter, shared).map_err(refuse)?;
@@ -59,11 +61,11 @@ pub(super) fn admit(
     }
 }
 
-fn check_form(filter: &TopicFilter, shared: &Shared) -> Result<(), ClientLimit> {
+fn check_form(filter: &TopicFilter, limits: &Limits) -> Result<(), ClientLimit> {
     let pattern = filter.pattern();
-    let limit = if shared.limits.has_too_many_levels(pattern) {
+    let limit = if limits.has_too_many_levels(pattern) {
         "mqtt.max_topic_levels"
-    } else if shared.limits.forbids_text(filter.as_str()) {
+    } else if limits.forbids_text(filter.as_str()) {
         "mqtt.allow_control_characters"
     } else if pattern.len() > MAX_DEEP_BYTES && is_deep_wildcard(pattern) {
         "the limit of 2KB on a wildcard filter with more than 8 levels"
@@ -78,8 +80,8 @@ fn check_client_limits(
     filter: &TopicFilter,
     shared: &Shared,
 ) -> Result<(), ClientLimit> {
-    let (limits, bytes) = (&shared.limits, filter.as_str().len());
-    let max_shapes = shared.config.mqtt.max_filter_shapes as usize;
+    let (limits, bytes) = (shared.limits.get(), filter.as_str().len());
+    let max_shapes = shared.limits.key(|mqtt| mqtt.max_filter_shapes) as usize;
     let limit = if filters.len() >= limits.max_subscriptions {
         "mqtt.max_subscriptions"
     } else if filters.bytes() + bytes > limits.max_subscription_bytes {

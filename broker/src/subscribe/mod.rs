@@ -160,7 +160,7 @@ impl SubscribeHandler<'_> {
             self.add_filter(session, slot, &request);
         }
         // Bounds the work of the SUBACK, which refuses the further filters without a look at them.
-        let rest = requests.take(self.shared.limits.max_subscriptions);
+        let rest = requests.take(self.sessions.limits().max_subscriptions);
         let rest = rest.map(|request| (request.filter, Some(request.options)));
         match self.defer_filters(connection, Change::Subscribe(slot), rest) {
             // Starts the timeout.
@@ -230,7 +230,7 @@ impl SubscribeHandler<'_> {
             options.no_local = filter.share_group().is_none();
             options.retain_as_published = true;
         }
-        options.qos = options.qos.min(self.shared.limits.max_qos);
+        options.qos = options.qos.min(self.sessions.limits().max_qos);
         let is_persistent = self.sessions[session].persistent.is_some();
         if filter.share_group().is_some() && self.shared.log.open().is_some() {
             // Cap at QoS 1: a QoS 2 message could not go to another member if this client

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
-/// A human-readable source of a value: `default`, `/etc/quorate.toml:3`, `env QUORATE_NODE__NAME`
-/// or `--set node.name`.
+/// A human-readable source of a value: `default`, `/etc/quorate.toml:3`, `env QUORATE_NODE__NAME`,
+/// `--set node.name` or `cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin(Cow<'static, str>);
 
@@ -16,6 +16,7 @@ pub struct Origins(BTreeMap<String, Origin>);
 
 impl Origin {
     pub(crate) const DEFAULT: Self = Self(Cow::Borrowed("default"));
+    pub(crate) const CLUSTER: Self = Self(Cow::Borrowed("cluster"));
     /// Origin of `transport.advertise` when it is not set explicitly.
     pub(crate) const NAME_AND_BIND: Self = Self(Cow::Borrowed("from node.name and transport.bind"));
 
@@ -46,6 +47,14 @@ impl fmt::Display for Origin {
 impl Origins {
     pub(crate) fn insert(&mut self, key: String, origin: Origin) {
         self.0.insert(key, origin);
+    }
+
+    /// Gives `key` the origin that it has in `other`.
+    pub(crate) fn copy_from(&mut self, other: &Self, key: &str) {
+        match other.0.get(key) {
+            Some(origin) => self.0.insert(key.to_owned(), origin.clone()),
+            None => self.0.remove(key),
+        };
     }
 
     pub(crate) fn contains(&self, key: &str) -> bool {

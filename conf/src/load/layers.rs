@@ -17,7 +17,7 @@ use crate::value::listener_id::ListenerId;
 use crate::value::syntax::{ValueType, text_of, to_problem};
 
 /// Each source is merged on top of the previous ones, key by key.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Layers {
     values: Figment,
     /// Has no entry for a key that keeps its declared default. A listener's section has the origin

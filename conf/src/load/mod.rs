@@ -9,12 +9,15 @@
 //!     v
 //! checks                      rules that span several keys or need the file system
 //! ```
+//!
+//! `live` repeats the last two steps when keys change on a running node.
 
 mod checks;
 mod environment;
 mod file;
 mod flags;
 mod layers;
+mod live;
 mod resolve;
 mod secrets;
 mod show;
@@ -23,6 +26,7 @@ mod unknown;
 use std::path::PathBuf;
 
 use self::layers::Layers;
+use self::live::Values;
 use self::show::Listing;
 use crate::diagnostics::{ConfigError, Origins, Problem};
 use crate::sections::Config;
@@ -46,9 +50,36 @@ pub struct LoadedConfig {
     pub warnings: Vec<Problem>,
     pub origins: Origins,
     listing: Listing,
+    values: Values,
 }
 
 impl LoadedConfig {
+    /// Applies the values that are set for the whole cluster, which take precedence over all other
+    /// sources. Fails if any is invalid or needs a restart.
+    pub fn with_overrides(&self, overrides: &[(String, String)]) -> Result<Self, ConfigError> {
+        let mut values = self.values.clone();
+        for (key, text) in overrides {
+            values.set(key, text);
+        }
+        if !values.layers.problems.is_empty() {
+            return Err(ConfigError::new(values.layers.problems));
+        }
+        finish(values, checks::run_live)
+    }
+
+    /// Adopts the keys of `new` that can change without a restart. Also returns the names of the
+    /// other keys that differ.
+    pub fn reloaded(&self, new: &Self) -> Result<(Self, Vec<String>), ConfigError> {
+        let values = self.values.with_live_keys_of(&new.values);
+        let needs_restart = Vec::from_iter(values.differences(&new.values));
+        Ok((finish(values, checks::run_live)?, needs_restart))
+    }
+
+    /// Whether `key` applies to this node. The keys of other nodes' listeners do not.
+    pub fn has_key(&self, key: &str) -> bool {
+        self.values.has_key(key)
+    }
+
     /// Each key that has a value, and that value in TOML syntax. Secrets are redacted.
     pub fn entries(&self) -> impl Iterator<Item = (String, String)> {
         self.listing.entries()
@@ -83,17 +114,28 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
         return Err(ConfigError::new(layers.problems));
     }
 
+    finish(Values { layers, keys }, checks::run)
+}
+
+/// Extracts the sections from valid values. `check` returns errors and warnings.
+fn finish(
+    mut values: Values,
+    check: impl FnOnce(&Config, &Origins) -> (Vec<Problem>, Vec<Problem>),
+) -> Result<LoadedConfig, ConfigError> {
+    let mut layers = values.layers.clone();
+    values.layers.warnings.clear();
     let config = resolve::extract(&mut layers)?;
-    let (problems, warnings) = checks::run(&config, &layers.origins);
+    let (problems, warnings) = check(&config, &layers.origins);
     layers.problems.extend(problems);
     layers.warnings.extend(warnings);
     if !layers.problems.is_empty() {
         return Err(ConfigError::new(layers.problems));
     }
     Ok(LoadedConfig {
-        listing: Listing::new(&layers, &keys, config.cluster.discovery_strategy)?,
+        listing: Listing::new(&layers, &values.keys, config.cluster.discovery_strategy)?,
         config,
         warnings: layers.warnings,
         origins: layers.origins,
+        values,
     })
 }

@@ -18,13 +18,14 @@ use crate::sections::transport::TransportConfig;
 use crate::value::byte_size::ByteSize;
 use crate::value::host_port::HostPort;
 use crate::value::listener_id::{ListenerId, ListenerKind};
-use crate::value::syntax::{ValueType, text_of};
+use crate::value::syntax::text_of;
 
 /// How far the default WebSocket message limit exceeds the maximum packet size. Clients may batch
 /// several packets into one message.
 const WEBSOCKET_HEADROOM_BYTES: u64 = 64 << 10;
 
 /// A key of one section of this configuration, such as `bind` in `listeners.tcp.public`.
+#[derive(Clone)]
 pub(super) struct SectionKey {
     pub(super) section: String,
     pub(super) key: &'static Key,
@@ -91,22 +92,20 @@ pub(super) fn validate(layers: &mut Layers, keys: &[SectionKey]) -> bool {
                     validate_value(layers, &path, key, &table);
                 }
             }
-            Some(value) if key.syntax.value_type == ValueType::Secret => {
-                match read_secret(key.name, &text_of(&value)) {
-                    Ok((secret, warning)) => {
-                        layers.put(&path, Value::from(secret.reveal()));
-                        layers.warnings.extend(warning);
-                    }
-                    Err(problem) => layers.problems.push(problem.at(&path, &layers.origins)),
+            Some(value) if key.is_secret() => match read_secret(key.name, &text_of(&value)) {
+                Ok((secret, warning)) => {
+                    layers.put(&path, Value::from(secret.reveal()));
+                    layers.warnings.extend(warning);
                 }
-            }
+                Err(problem) => layers.problems.push(problem.at(&path, &layers.origins)),
+            },
             Some(value) => validate_value(layers, &path, key, &value),
         }
     }
     layers.problems.len() == problem_count
 }
 
-fn validate_value(layers: &mut Layers, path: &str, key: &Key, value: &Value) {
+pub(super) fn validate_value(layers: &mut Layers, path: &str, key: &Key, value: &Value) {
     if let Err(error) = key.syntax.parse(value) {
         for problem in error.problems() {
             layers

@@ -2,7 +2,7 @@
 
 use toml::Value;
 
-use crate::value::syntax::Syntax;
+use crate::value::syntax::{Syntax, ValueType};
 
 /// Declares a section: a struct that implements `Default`, `Deserialize` and [`Declared`].
 ///
@@ -23,6 +23,7 @@ use crate::value::syntax::Syntax;
 /// - `example`: a TOML value that the documentation shows instead of the default. A key without a
 ///   default needs one.
 /// - `name`: the name of the key, if it differs from that of the field.
+/// - `live = true`: a running node follows changes to the key.
 macro_rules! section {
     (
         $(#[doc = $section_doc:literal])+
@@ -34,6 +35,7 @@ macro_rules! section {
                 $(, default = $default:tt)?
                 $(, example = $example:tt)?
                 $(, name = $name:literal)?
+                $(, live = $live:literal)?
             )]
             pub $field:ident: $type:ty,
         )+}
@@ -80,12 +82,15 @@ macro_rules! section {
                     syntax: $crate::value::syntax::Syntax::<$type>::map($syntax, drop),
                     default: section!(@toml $($default)?),
                     example: section!(@toml $($example)?),
+                    is_live: section!(@live $($live)?),
                 }),+]
             }
         }
     };
     (@name $field:ident) => { stringify!($field) };
     (@name $field:ident $name:literal) => { $name };
+    (@live) => { false };
+    (@live $live:literal) => { $live };
     (@toml) => { None };
     (@toml $value:tt) => { Some(stringify!($value)) };
     (@default $type:ty, $syntax:expr) => { <$type>::default() };
@@ -111,9 +116,14 @@ pub(crate) struct Key {
     pub(crate) syntax: Syntax<()>,
     pub(crate) default: Option<&'static str>,
     pub(crate) example: Option<&'static str>,
+    pub(crate) is_live: bool,
 }
 
 impl Key {
+    pub(crate) fn is_secret(&self) -> bool {
+        self.syntax.value_type == ValueType::Secret
+    }
+
     pub(crate) fn default_value(&self) -> Option<Value> {
         self.default.map(toml_value)
     }

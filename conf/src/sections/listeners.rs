@@ -51,7 +51,7 @@ section! {
 
         /// Maximum number of concurrent connections on the listener. Further connections are closed
         /// immediately.
-        #[key(integer(1..=u32::MAX), default = 1000000)]
+        #[key(integer(1..=u32::MAX), default = 1000000, live = true)]
         pub max_connections: NonZeroU32,
 
         /// Maximum number of new connections that the listener accepts per second, or "off" for no
@@ -149,7 +149,7 @@ section! {
 
         /// Maximum size of one WebSocket message, at most 1GB. The default is mqtt.max_packet_size
         /// plus 64KB.
-        #[key(size(1..=1 << 30), default = "1088KB", example = "1088KB")]
+        #[key(size(1..=1 << 30), default = "1088KB", example = "1088KB", live = true)]
         pub max_message_size: ByteSize,
 
         /// The web origins whose pages may connect. A request from another origin is refused with

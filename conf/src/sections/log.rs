@@ -10,7 +10,7 @@ section! {
     pub struct LogConfig {
         /// Log level: "off", "error", "warn", "info", "debug" or "trace". Add TARGET=LEVEL
         /// directives for individual modules, as in "info,quorate_core=debug".
-        #[key(string(log_filter), default = "info")]
+        #[key(string(log_filter), default = "info", live = true)]
         pub level: LogFilter,
 
         /// Log format: "text" (human-readable) or "json".

@@ -38,7 +38,7 @@ section! {
     pub struct MqttConfig {
         /// Maximum size of a packet from a client, including its header. From 20 to 268435460
         /// bytes.
-        #[key(size(MIN_PACKET_SIZE..=MAX_PACKET_SIZE), default = "1MB")]
+        #[key(size(MIN_PACKET_SIZE..=MAX_PACKET_SIZE), default = "1MB", live = true)]
         pub max_packet_size: ByteSize,
 
         /// Maximum total size of the partially received packets of all clients on this node. Above
@@ -50,46 +50,46 @@ section! {
         /// Maximum number of sessions on this node, including the offline ones in its memory. At
         /// the limit, a client that has no session here is accepted only if its session ends with
         /// its connection.
-        #[key(integer(1..=u32::MAX), default = 1000000)]
+        #[key(integer(1..=u32::MAX), default = 1000000, live = true)]
         pub max_sessions: u32,
 
         /// Number of offline persistent sessions that this node keeps in memory, so that they
         /// resume faster. Older ones are stored only on the cores, and lose nothing.
-        #[key(integer(0..=u32::MAX), default = 10000)]
+        #[key(integer(0..=u32::MAX), default = 10000, live = true)]
         pub max_offline_sessions: u32,
 
         /// Maximum number of unacknowledged QoS 1 and 2 messages sent to one client (1 to 32767).
         /// An MQTT 5 client can lower it with its Receive Maximum.
-        #[key(integer(1..=MAX_INFLIGHT), default = 32)]
+        #[key(integer(1..=MAX_INFLIGHT), default = 32, live = true)]
         pub max_inflight: NonZeroU16,
 
         /// Number of QoS 2 messages that a persistent session may have in flight beyond
         /// `max_inflight`, because the client has sent PUBREC and the broker holds the PUBREL until
         /// the cluster has recorded that. Set it to 0 for MQTT 3.1.1 clients that can track only
         /// `max_inflight` packet IDs. An MQTT 5 client's Receive Maximum is never exceeded.
-        #[key(integer(0..=1024), default = 256)]
+        #[key(integer(0..=1024), default = 256, live = true)]
         pub max_held_pubrels: u16,
 
         /// Maximum total size of the unacknowledged messages that are kept for retransmission to
         /// one client. Further messages wait in its queue. One message may exceed it.
-        #[key(size(1..=MAX_MEMORY_BYTES), default = "4MB")]
+        #[key(size(1..=MAX_MEMORY_BYTES), default = "4MB", live = true)]
         pub max_inflight_bytes: ByteSize,
 
         /// Maximum number of unacknowledged QoS 1 and 2 messages that one MQTT 5 client may send (1
         /// to 65535). Sent to the client as the server's Receive Maximum.
-        #[key(integer(1..=65535), default = 1024)]
+        #[key(integer(1..=65535), default = 1024, live = true)]
         pub receive_maximum: NonZeroU16,
 
         /// Maximum total size of the messages queued in memory for one session. When the queue is
         /// full, QoS 0 messages are dropped first. QoS 1 and 2 messages for a persistent session
         /// wait in the message log instead.
-        #[key(size(1..=MAX_MEMORY_BYTES), default = "1MB")]
+        #[key(size(1..=MAX_MEMORY_BYTES), default = "1MB", live = true)]
         pub max_queue_bytes: ByteSize,
 
         /// Maximum number of messages queued in memory for one session. When the queue is full, QoS
         /// 0 messages are dropped first. QoS 1 and 2 messages for a persistent session wait in the
         /// message log instead.
-        #[key(integer(1..=u32::MAX), default = 10000)]
+        #[key(integer(1..=u32::MAX), default = 10000, live = true)]
         pub max_queue_messages: u32,
 
         /// Whether QoS 0 messages are stored for persistent sessions, as QoS 1 and 2 messages are.
@@ -99,13 +99,13 @@ section! {
 
         /// Longest time that a session may outlive its connection, in whole seconds. Longer Session
         /// Expiry Intervals requested by clients are reduced to this value.
-        #[key(string(whole_seconds), default = "7d")]
+        #[key(string(whole_seconds), default = "7d", live = true)]
         pub session_expiry_max: HumanDuration,
 
         /// Session expiry for MQTT 3.1.1 clients that connect with Clean Session 0, since they
         /// cannot request one. Whole seconds, at most mqtt.session_expiry_max. The default is
         /// mqtt.session_expiry_max.
-        #[key(string(whole_seconds), default = "7d", example = "1d")]
+        #[key(string(whole_seconds), default = "7d", example = "1d", live = true)]
         pub session_expiry_v3: HumanDuration,
 
         /// A client is disconnected after sending nothing for this multiple of its keep-alive
@@ -115,11 +115,11 @@ section! {
 
         /// Keep-alive interval imposed on MQTT 5 clients, such as "60s", or "off" to use the one
         /// they request. Whole seconds, at most 65535s. Older clients always use their own.
-        #[key(u16_seconds().or_off(), default = "off")]
+        #[key(u16_seconds().or_off(), default = "off", live = true)]
         pub server_keepalive: Option<u16>,
 
         /// Maximum length of a client ID in bytes, from 23 to 65535.
-        #[key(integer(MIN_CLIENT_ID_BYTES..=65535), default = 1024)]
+        #[key(integer(MIN_CLIENT_ID_BYTES..=65535), default = 1024, live = true)]
         pub max_client_id_bytes: u16,
 
         /// Maximum number of levels in a topic name or filter; "a/b" has two. A wildcard filter
@@ -128,23 +128,23 @@ section! {
         pub max_topic_levels: u16,
 
         /// Number of topic aliases that an MQTT 5 client may define. 0 disables them.
-        #[key(integer(0..=65535), default = 64)]
+        #[key(integer(0..=65535), default = 64, live = true)]
         pub max_topic_alias: u16,
 
         /// Maximum number of subscriptions per client. A session moves to another node, or ends, in
         /// one step, which delays other clients in proportion to its subscriptions.
-        #[key(integer(1..=u32::MAX), default = 10000)]
+        #[key(integer(1..=u32::MAX), default = 10000, live = true)]
         pub max_subscriptions: u32,
 
         /// Maximum total size of one client's topic filters. Its shared subscriptions are also
         /// limited to 10,240, and their group names to 320KB in total.
-        #[key(size(1..=MAX_MEMORY_BYTES), default = "1MB")]
+        #[key(size(1..=MAX_MEMORY_BYTES), default = "1MB", live = true)]
         pub max_subscription_bytes: ByteSize,
 
         /// Maximum number of distinct shapes among one client's wildcard filters. A shape is a
         /// filter's number of levels and the positions of its wildcards: "a/+/b" and "c/+/d" have
         /// the same one. A message matches at most one filter of each shape.
-        #[key(integer(1..=u32::MAX), default = 128)]
+        #[key(integer(1..=u32::MAX), default = 128, live = true)]
         pub max_filter_shapes: u32,
 
         /// Whether topics, topic filters and the text properties of messages may contain control
@@ -162,19 +162,19 @@ section! {
         pub sys_interval: HumanDuration,
 
         /// Highest QoS level that clients may use: 0, 1 or 2.
-        #[key(qos(), default = 2)]
+        #[key(qos(), default = 2, live = true)]
         pub max_qos: QoS,
 
         /// Whether clients may publish retained messages.
-        #[key(boolean(), default = true)]
+        #[key(boolean(), default = true, live = true)]
         pub retain_available: bool,
 
         /// Whether clients may subscribe to filters that contain the wildcards + or #.
-        #[key(boolean(), default = true)]
+        #[key(boolean(), default = true, live = true)]
         pub wildcard_subscription: bool,
 
         /// Whether clients may use shared subscriptions ($share/GROUP/FILTER).
-        #[key(boolean(), default = true)]
+        #[key(boolean(), default = true, live = true)]
         pub shared_subscription: bool,
 
         /// How the member of a shared subscription that receives a message is chosen: "random",
@@ -186,12 +186,12 @@ section! {
 
         /// Prefix of the Response Information sent to MQTT 5 clients that request it, for use in
         /// response topics. The client ID is appended. By default, none is sent.
-        #[key(string(response_prefix).optional(), example = "response/")]
+        #[key(string(response_prefix).optional(), example = "response/", live = true)]
         pub response_prefix: Option<String>,
 
         /// Server Reference sent to MQTT 5 clients when the node disconnects all of them, naming
         /// other servers to use. By default, none is sent.
-        #[key(string(server_reference).optional(), example = "broker2.example.org:1883")]
+        #[key(string(server_reference).optional(), example = "broker2.example.org:1883", live = true)]
         pub server_reference: Option<String>,
     }
 }

@@ -13,55 +13,55 @@ section! {
         /// Maximum size of all routes, which every node holds. A route is a topic filter and a node
         /// that subscribes to it. A shared subscription that is served from the message log counts
         /// 8KB more. Further subscriptions are refused.
-        #[key(size(1..=u64::MAX), default = "4GB")]
+        #[key(size(1..=u64::MAX), default = "4GB", live = true)]
         pub max_route_bytes: ByteSize,
 
         /// Maximum size of all persistent sessions and their subscriptions, which every core holds.
         /// Further sessions and subscriptions are refused.
-        #[key(size(1..=u64::MAX), default = "4GB")]
+        #[key(size(1..=u64::MAX), default = "4GB", live = true)]
         pub max_session_bytes: ByteSize,
 
         /// Maximum size of all wills, which every core holds. Further connections with a will are
         /// refused.
-        #[key(size(1..=u64::MAX), default = "2GB")]
+        #[key(size(1..=u64::MAX), default = "2GB", live = true)]
         pub max_will_bytes: ByteSize,
 
         /// Maximum size of all retained messages, which every node holds. A message takes about 500
         /// bytes more than its topic and payload. Further messages are not retained.
-        #[key(size(1..=u64::MAX), default = "1GB")]
+        #[key(size(1..=u64::MAX), default = "1GB", live = true)]
         pub max_retained_bytes: ByteSize,
 
         /// Maximum number of retained messages, or "off" to limit only their size. The percentages
         /// below do not apply to it, so a single client can reach it.
-        #[key(integer(1..=u32::MAX).or_off(), default = "off")]
+        #[key(integer(1..=u32::MAX).or_off(), default = "off", live = true)]
         pub max_retained_messages: Option<u32>,
 
         /// Maximum number of distinct complex filter shapes on each node, and among all persistent
         /// sessions. A shape is a filter's number of levels and the positions of its wildcards. It
         /// is complex if the filter has a + and more than 8 levels, unless it has at most 12 levels
         /// and all of its + are adjacent.
-        #[key(integer(0..=u32::MAX), default = 256)]
+        #[key(integer(0..=u32::MAX), default = 256, live = true)]
         pub max_complex_shapes: u32,
 
         /// Maximum number of clients of one principal in the cluster, or "off" for no limit. An
         /// offline persistent session counts for as long as a node holds it.
-        #[key(integer(1..=u32::MAX).or_off(), default = "off")]
+        #[key(integer(1..=u32::MAX).or_off(), default = "off", live = true)]
         pub max_clients_per_principal: Option<u32>,
 
         /// Percentage of each of the four sizes, and of mqtt.max_sessions, that one principal may
         /// use. An anonymous client is a principal of its own.
-        #[key(integer(1..=100), default = 75)]
+        #[key(integer(1..=100), default = 75, live = true)]
         pub principal_percent: u8,
 
         /// Percentage of quotas.max_retained_bytes and of quotas.max_complex_shapes that one client
         /// may use.
-        #[key(integer(1..=100), default = 25)]
+        #[key(integer(1..=100), default = 25, live = true)]
         pub client_percent: u8,
 
         /// Percentage of each of the four sizes that is reserved for principals that use at most
         /// 16KB of it. The same part of quotas.max_complex_shapes is reserved for each client's
         /// first complex shape.
-        #[key(integer(0..=100), default = 10)]
+        #[key(integer(0..=100), default = 10, live = true)]
         pub reserve_percent: u8,
     }
 }

@@ -29,30 +29,30 @@ section! {
         /// bytes, divided equally among the core's shards. A session that fills half of a shard
         /// loses its oldest messages there. While a shard is full, messages for persistent sessions
         /// are refused. Use the same value on all cores.
-        #[key(size(MIN_LOG_BYTES..=u64::MAX), default = "4GB")]
+        #[key(size(MIN_LOG_BYTES..=u64::MAX), default = "4GB", live = true)]
         pub max_log_bytes: ByteSize,
 
         /// Age after which messages are dropped from the message log even if sessions have not
         /// received them, or "off" for no limit. Use the same value on all cores.
-        #[key(duration().or_off(), default = "off")]
+        #[key(duration().or_off(), default = "off", live = true)]
         pub max_message_age: Option<HumanDuration>,
 
         /// Maximum number of messages stored for one offline client, or "off" for no limit. Above
         /// it, the oldest are dropped and counted in the metric quorate_message_log_dropped_total.
         /// Use the same value on all cores.
-        #[key(integer(1..=u32::MAX).or_off(), default = "off")]
+        #[key(integer(1..=u32::MAX).or_off(), default = "off", live = true)]
         pub max_backlog_messages: Option<u32>,
 
         /// Maximum total size of the messages stored for one offline client, or "off" for no limit.
         /// Above it, the oldest are dropped and counted in the metric
         /// quorate_message_log_dropped_total. Use the same value on all cores.
-        #[key(size(1..=u64::MAX).or_off(), default = "off")]
+        #[key(size(1..=u64::MAX).or_off(), default = "off", live = true)]
         pub max_backlog_bytes: Option<ByteSize>,
 
         /// Free disk space below which a core stops storing messages for persistent sessions and
         /// hands over any leadership. A shard accepts messages only while a majority of its
         /// replicas has this much. Use the same value on all cores.
-        #[key(size(1..=u64::MAX), default = "500MB")]
+        #[key(size(1..=u64::MAX), default = "500MB", live = true)]
         pub min_free_disk: ByteSize,
     }
 }

@@ -6,6 +6,7 @@ mod client_checks;
 mod example;
 mod fixture;
 mod listeners;
+mod live;
 mod load;
 mod mqtt;
 mod show;

@@ -166,7 +166,10 @@ impl Bootstrapper {
                 self.clear_wait_reason();
                 return self.run_member_round(membership.cluster).await;
             }
-            MembershipState::Fresh | MembershipState::Removed { .. } => {
+            MembershipState::Fresh
+            | MembershipState::Removed { .. }
+            | MembershipState::Restoring
+            | MembershipState::Restored { .. } => {
                 self.publish_status(BootstrapStatus::default());
                 return IDLE_INTERVAL;
             }

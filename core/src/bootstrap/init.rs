@@ -16,7 +16,9 @@ use crate::local::error::NodeError;
 use crate::local::identity::{Candidacy, MembershipState};
 use crate::local::identity_store::IdentityStore;
 use crate::local::platform::{DiskError, FaultPoint};
-use crate::membership::founding::{RETRY_DELAY, is_formed, single_node_membership};
+use crate::membership::founding::{
+    RETRY_DELAY, founding_membership, is_formed, single_node_membership,
+};
 
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
@@ -154,6 +156,10 @@ pub(crate) fn initial_state(
     state: &MembershipState,
 ) -> Result<Option<MembershipState>, NodeError> {
     Ok(match (state, &context.settings.bootstrap_mode) {
+        (MembershipState::Restored { node }, _) => {
+            let membership = founding_membership(context, *node, context.new_cluster_id())?;
+            Some(MembershipState::InCluster(membership))
+        }
         (MembershipState::Fresh, BootstrapMode::Discovery(_)) => {
             Some(MembershipState::Bootstrapping(Candidacy {
                 node: context.new_node_id(),

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::api::control::ControlService;
 use crate::api::queries::Queries;
+use crate::backup::export::ExportService;
 use crate::config::CoreConfig;
 use crate::feed::{FeedLog, FeedServer, FeedSubscribers};
 use crate::health::Health;
@@ -44,6 +45,7 @@ use crate::message_log::shards::Shards;
 use crate::peers::client::{DeferredTransport, Peers};
 use crate::peers::cluster_time::ClusterTime;
 use crate::peers::sync::PeerSync;
+use crate::raft::wire::message::{PeerResponse, Refusal};
 use crate::runtime::new_task_group;
 use crate::sessions::{quotas, wills};
 use crate::state::core::Core;
@@ -58,6 +60,7 @@ pub(crate) struct ActiveMember {
     pub(crate) shards: Arc<Shards>,
     pub(crate) log_server: Arc<LogServer>,
     pub(crate) control: Arc<ControlService>,
+    pub(crate) exports: Arc<ExportService>,
     pub(crate) queries: Queries,
     pub(crate) directory: Arc<PeerDirectory>,
     transport: Transport,
@@ -183,7 +186,9 @@ impl ActiveMember {
             removals: Arc::clone(&removals),
             cluster: membership.cluster,
         };
+        let exports = Arc::new(ExportService::new(peers.clone(), Arc::clone(&shards)));
         let services = Arc::new(Services {
+            exports: Arc::clone(&exports),
             peers: peers.clone(),
             shards: Arc::clone(&shards),
             log_server: Arc::clone(&log_server),
@@ -282,6 +287,7 @@ impl ActiveMember {
                 let _ = damage_slot.set(damage);
             }
         });
+        tasks.spawn(Arc::clone(&exports).expire_sessions());
         tasks.spawn(leader_logging::run(core.clone()));
         tasks.spawn(certificates.run(transport.clone()));
         tasks.spawn(persist_peer_hints(
@@ -302,6 +308,7 @@ impl ActiveMember {
             shards,
             log_server,
             control,
+            exports,
             queries,
             directory,
             transport,
@@ -320,6 +327,11 @@ impl ActiveMember {
 
     pub(crate) fn node(&self) -> NodeId {
         self.core().node()
+    }
+
+    /// Spawns a task that ends with this incarnation.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(task);
     }
 
     pub(crate) fn status(&self) -> IncarnationStatus {
@@ -449,6 +461,7 @@ struct Services {
     log_server: Arc<LogServer>,
     admission: Arc<AdmissionService>,
     control: Arc<ControlService>,
+    exports: Arc<ExportService>,
     feed: Arc<FeedServer>,
     forward_handler: Arc<dyn ForwardHandler>,
 }
@@ -456,6 +469,13 @@ struct Services {
 impl Serve for Services {
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         match (caller, service) {
+            (Caller::Node(_), Service::Raft | Service::Shard) if self.exports.is_frozen() => {
+                std::future::ready(PeerResponse::Refused(Refusal::Stopped).encode()).boxed()
+            }
+            (Caller::Node(_), Service::Export) => {
+                let exports = Arc::clone(&self.exports);
+                async move { exports.handle(&request).await }.boxed()
+            }
             (Caller::Node(peer), Service::Raft) => {
                 let core = self.peers.core().clone();
                 async move { core.handle(peer.node, request).await }.boxed()

@@ -19,6 +19,7 @@ pub(crate) mod driver;
 pub(crate) mod join;
 mod leader_logging;
 pub(crate) mod leave;
+pub(crate) mod recovery;
 pub(crate) mod registration;
 pub(crate) mod repair;
 pub(crate) mod shard_host;

@@ -70,6 +70,8 @@ pub enum NodeError {
          cluster; it has deleted nothing"
     )]
     IdentityLost,
+    #[error("the restore of a backup into this data directory has not finished")]
+    RestoreInterrupted,
     #[error("{0}")]
     Failed(String),
 }

@@ -44,6 +44,10 @@ pub enum MembershipState {
     },
     /// Looking for other cores, to join their cluster or form one with them.
     Bootstrapping(Candidacy),
+    /// A backup is being restored, or that was interrupted.
+    Restoring,
+    /// The stores of `node` hold a restored backup, from which a new cluster is to be formed.
+    Restored { node: NodeId },
 }
 
 impl MembershipState {
@@ -135,7 +139,17 @@ impl NodeIdentity {
             MembershipState::InCluster(membership) => Some(membership),
             MembershipState::Fresh
             | MembershipState::Removed { .. }
-            | MembershipState::Bootstrapping(_) => None,
+            | MembershipState::Bootstrapping(_)
+            | MembershipState::Restoring
+            | MembershipState::Restored { .. } => None,
+        }
+    }
+
+    /// The node ID whose stores are in use.
+    pub(crate) fn store_owner(&self) -> Option<NodeId> {
+        match self.state {
+            MembershipState::Restored { node } => Some(node),
+            _ => self.membership().map(|membership| membership.node),
         }
     }
 }

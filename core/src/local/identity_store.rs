@@ -105,6 +105,14 @@ fn prepare_identity(context: &NodeContext) -> Result<NodeIdentity, NodeError> {
         Some(stored) => stored,
         None => new_identity(context)?,
     };
+    match identity.state {
+        MembershipState::Restoring => return Err(NodeError::RestoreInterrupted),
+        MembershipState::Restored { node } if !context.platform.has_store(node) => {
+            return Err(NodeError::StoreMissing { node });
+        }
+        MembershipState::Restored { .. } => identity.name = settings.name.clone(),
+        _ => {}
+    }
     if identity.name != settings.name {
         return Err(NodeError::NameMismatch {
             stored: identity.name,

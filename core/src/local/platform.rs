@@ -48,6 +48,16 @@ pub trait Platform: Send + Sync + 'static {
     /// Deletes the stores of all node IDs other than `node`, or every store if `node` is `None`.
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError>;
 
+    /// Exchanges all stores of one node ID with those of another, atomically and durably. None may
+    /// be open. Only a recovery needs this.
+    fn swap_stores(&self, node: NodeId, _other: NodeId) -> Result<(), DiskError> {
+        Err(DiskError {
+            operation: "replace",
+            target: format!("the stores of node {node}"),
+            cause: String::from("this platform does not support it"),
+        })
+    }
+
     /// Binds the socket on which other nodes reach this one.
     fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>>;
 
@@ -149,6 +159,10 @@ pub enum FaultPoint {
     BootstrapClaimed,
     /// The founder has persisted its membership, but the cluster state is still empty.
     BootstrapStarted,
+    /// A recovery has written the new stores, but the old ones are still in use.
+    RecoveryCopied,
+    /// The new stores have replaced the old ones, which have not been deleted.
+    RecoverySwapped,
 }
 
 impl FaultPoint {

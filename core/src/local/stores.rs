@@ -51,7 +51,7 @@ impl Stores {
         &self,
         identity: &NodeIdentity,
     ) -> Result<(), DiskError> {
-        let current_node = identity.membership().map(|membership| membership.node);
+        let current_node = identity.store_owner();
         run_blocking(&self.platform, move |platform| {
             platform.discard_stores_except(current_node)
         })

@@ -94,7 +94,15 @@ pub(crate) async fn run(
         }
     }
     let incarnation = identity.get().incarnation;
-    let commands = match initial_commands(&context.settings, incarnation, &membership, &ca_key) {
+    // A restored backup comes with its own message log.
+    let has_layout = core.read_local(|state| state.view().log_layout().is_some());
+    let commands = match initial_commands(
+        &context.settings,
+        incarnation,
+        &membership,
+        &ca_key,
+        has_layout,
+    ) {
         Ok(commands) => commands,
         Err(error) => {
             return context.fail(format!("failed to form the cluster: {error}"));
@@ -135,6 +143,7 @@ fn initial_commands(
     incarnation: Incarnation,
     membership: &Membership,
     ca_key: &SecretKey,
+    has_layout: bool,
 ) -> Result<Vec<Command>, CaError> {
     let node_key = NodeKey::restore(membership.credentials.key.as_bytes())?;
     let founder = Member {
@@ -155,7 +164,7 @@ fn initial_commands(
         founders: vec![founder],
     }];
     let layout = LogLayout::new(settings.shards, settings.shard_replicas, membership.node);
-    commands.push(Command::set_log_layout(&layout));
+    commands.extend((!has_layout).then(|| Command::set_log_layout(&layout)));
     for (serial, certificate) in &membership.credentials.authorities {
         commands.push(Command::AddAuthority {
             serial: *serial,

@@ -147,6 +147,12 @@ impl ShardMachine {
             .map_or_else(Revision::default, |point| point.state.revision())
     }
 
+    /// The state at the purge point.
+    pub(super) fn oldest_state(&self) -> &ShardState {
+        let oldest = self.snapshot_points.front();
+        oldest.map_or(&self.state, |point| &point.state)
+    }
+
     /// Size of the entries after the purge point.
     pub(super) fn retained_bytes(&self) -> u64 {
         let oldest = self.snapshot_points.front();
@@ -265,10 +271,7 @@ impl Machine for ShardMachine {
 
     /// Captures the oldest snapshot point, not the current state, for a Raft snapshot.
     fn capture(&self) -> Capture {
-        let oldest = self
-            .snapshot_points
-            .front()
-            .map_or(&self.state, |point| &point.state);
+        let oldest = self.oldest_state();
         Capture {
             encoder: Box::new(ShardSnapshotEncoder(oldest.snapshot())),
             last_index: Some(oldest.revision().get()),

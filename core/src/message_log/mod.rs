@@ -14,12 +14,14 @@
 //! - `server`: serves appends and reads.
 //! - `routed`: matches the newest messages once, for the reads of all nodes.
 //! - `backlog`: measures the backlogs of sessions.
+//! - `export`: copies a shard for a backup or a recovery.
 //! - `offset_index`, `topic_index`, `filter_set`: find messages by offset and topic.
 //! - `shared`: assigns the messages of shared subscriptions to nodes.
 //! - `retention`: frees space and enforces limits.
 //! - `leader_balance`: spreads shard leadership across the cores.
 
 pub(crate) mod backlog;
+pub(crate) mod export;
 mod filter_set;
 pub(crate) mod leader_balance;
 mod link;

@@ -20,8 +20,9 @@ use quorate_model::message_log::{
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
-use quorate_raft_store::{Engine, LogReader, StoreError};
+use quorate_raft_store::{Engine, StoreError};
 use quorate_transport::Link;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::clock::WallClock;
@@ -51,9 +52,9 @@ pub(crate) struct Shard {
     pub(super) routed: Arc<RoutedCache>,
     /// The sessions that had the largest backlogs when this core last surveyed the shard.
     pub(super) largest_backlogs: Arc<Mutex<Vec<ClientId>>>,
-    machine: Arc<RwLock<ShardMachine>>,
-    /// Reads the shard's Raft log, which holds the messages themselves. `None` after shutdown.
-    log: Arc<Mutex<Option<LogReader>>>,
+    pub(super) machine: Arc<RwLock<ShardMachine>>,
+    /// The Raft log is not purged while this has receivers.
+    pub(super) purge_holds: watch::Sender<()>,
 }
 
 /// Where a message came from, and what it costs to keep.
@@ -79,15 +80,15 @@ pub(crate) enum Flow {
 #[derive(Debug)]
 pub(crate) struct EntryRange {
     /// Offset of the first message in `entries`. Without entries, the end of a gap.
-    first_offset: Offset,
+    pub(super) first_offset: Offset,
     /// Messages before this offset are skipped.
-    from: Offset,
+    pub(super) from: Offset,
     /// Offsets of duplicate or rejected messages, which must not be delivered, in ascending order.
-    discarded: Vec<Offset>,
+    pub(super) discarded: Vec<Offset>,
     /// The Raft index and encoded payload of each entry.
-    entries: Vec<(u64, Bytes)>,
+    pub(super) entries: Vec<(u64, Bytes)>,
     /// Set if `entries` is the one entry that holds this run.
-    run: Option<Run>,
+    pub(super) run: Option<Run>,
 }
 
 impl Shard {
@@ -120,7 +121,8 @@ impl Shard {
         let mut builder =
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
         let group = Arc::clone(builder.replica.group());
-        let purge_task = purge::run(group, Arc::clone(&machine), applied);
+        let purge_holds = watch::Sender::new(());
+        let purge_task = purge::run(group, Arc::clone(&machine), applied, purge_holds.clone());
         builder.supervisor.spawn("shard log purge", purge_task);
         Ok(Self {
             number,
@@ -128,14 +130,13 @@ impl Shard {
             routed: Arc::default(),
             largest_backlogs: Arc::default(),
             machine,
-            log: Arc::new(Mutex::new(Some(builder.log.clone()))),
+            purge_holds,
             replica: builder.run(),
         })
     }
 
     /// Returns once the shard's tasks have stopped and its files are closed.
     pub(crate) async fn shutdown(&self) {
-        self.log.lock().take();
         self.replica.shutdown().await;
     }
 
@@ -234,7 +235,7 @@ impl Shard {
                 )
             }
         };
-        let log = self.log.lock().clone().ok_or(StoreError::Stopped)?;
+        let log = self.replica.log()?;
         found.entries = log.payloads(indexes.start.get(), indexes.end.get(), max_bytes)?;
         Ok((!found.entries.is_empty()).then_some(found))
     }

@@ -69,6 +69,16 @@ impl Shards {
         assigned(core, is_new).is_empty() && assigned(core, |_| true).iter().all(is_open)
     }
 
+    /// Whether every shard of which `core` has data is open. Unlike [`Self::are_open`], this can
+    /// become true without a quorum.
+    pub(crate) fn are_stored_ones_open(&self, core: &Core) -> bool {
+        let has_data =
+            |shard: &ShardPlacement| shard.state(core.node()).is_some_and(ReplicaState::has_data);
+        assigned(core, has_data)
+            .iter()
+            .all(|number| self.get(*number).is_some())
+    }
+
     /// Whether `core` votes in every shard that is short of a replica without it. A shard that is
     /// moving to it from another core is not.
     pub(crate) fn is_voter_where_needed(&self, core: &Core) -> bool {

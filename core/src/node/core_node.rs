@@ -1,6 +1,7 @@
 //! `CoreNode`, the top-level handle of a core. It creates the node's components, resumes from the
 //! persisted identity, and passes each call to the component that serves it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use std::sync::Arc;
@@ -19,10 +20,12 @@ use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use quorate_transport::{JoinToken, Serve, Transport};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use crate::api::queries::{ClusterReport, QueryError};
+use crate::backup::create::{self, BackupStream};
+use crate::backup::rebuild::Contents;
 use crate::bootstrap::bootstrapper::{self, BootstrapStatus, Bootstrapper};
 use crate::bootstrap::init::{self, InitError};
 use crate::clock::WallClock;
@@ -30,6 +33,7 @@ use crate::lifecycle::active_member::{ActiveMember, SyncGeneration};
 use crate::lifecycle::driver::Lifecycle;
 use crate::lifecycle::join::{JoinOptions, Joiner};
 use crate::lifecycle::leave::{self, Leaver};
+use crate::lifecycle::recovery::{self, Recovery, RecoveryError, RecoveryPlan};
 use crate::lifecycle::registration::IncarnationStatus;
 use crate::lifecycle::repair::Repairer;
 use crate::local::context::{NodeContext, NodeSettings};
@@ -58,6 +62,7 @@ pub struct CoreNode {
     lifecycle: Arc<Lifecycle>,
     joiner: Arc<Joiner>,
     leaver: Arc<Leaver>,
+    recovery: Arc<Recovery>,
     bootstrap_status: watch::Sender<BootstrapStatus>,
 }
 
@@ -103,7 +108,14 @@ impl CoreNode {
             lifecycle: Arc::clone(&lifecycle),
             joiner: Arc::clone(&joiner),
         });
+        let recovery = Arc::new(Recovery {
+            context: Arc::clone(&context),
+            identity: Arc::clone(&identity),
+            lifecycle: Arc::clone(&lifecycle),
+            progress: parking_lot::Mutex::default(),
+        });
         let node = Self {
+            recovery,
             context,
             identity,
             operation,
@@ -210,7 +222,10 @@ impl CoreNode {
                 Phase::Joining
             }
             MembershipState::InCluster(_) => Phase::Member,
-            MembershipState::Fresh | MembershipState::Bootstrapping(_) => Phase::Idle,
+            MembershipState::Fresh
+            | MembershipState::Bootstrapping(_)
+            | MembershipState::Restoring
+            | MembershipState::Restored { .. } => Phase::Idle,
             MembershipState::Removed { .. } => Phase::Removed,
         }
     }
@@ -406,6 +421,45 @@ impl CoreNode {
     pub fn member_name(&self, node: NodeId) -> Option<String> {
         self.core()?
             .read_local(|state| members::member_name(state, node))
+    }
+}
+
+/// Backup and recovery.
+impl CoreNode {
+    /// Starts a backup of everything that was acknowledged before this call.
+    pub async fn backup(&self) -> Result<BackupStream, String> {
+        let active = self.active().ok_or("this node is not in a cluster")?;
+        let (started, stream) = oneshot::channel();
+        active.spawn(create::run(
+            Arc::clone(&self.context),
+            Arc::clone(&active.exports),
+            started,
+        ));
+        stream.await.map_err(|_| "this node is stopping")?
+    }
+
+    /// Finds out which cores are lost, and what a recovery would keep. Works without a quorum.
+    pub async fn plan_recovery(&self) -> Result<RecoveryPlan, RecoveryError> {
+        let active = self.active().ok_or(RecoveryError::NotInCluster)?;
+        recovery::plan(&active).await
+    }
+
+    /// Makes this core the only voter, provided that exactly the cores in `lost` are unreachable.
+    /// Continues even if the caller is cancelled.
+    pub async fn recover(
+        &self,
+        lost: BTreeSet<NodeName>,
+        audit: AuditRecord,
+    ) -> Result<Contents, RecoveryError> {
+        let recovery = Arc::clone(&self.recovery).run(lost, audit);
+        let result = self.lifecycle.run_to_completion(recovery).await;
+        result
+            .unwrap_or_else(|| Err(NodeError::Failed(String::from("this node is stopping")).into()))
+    }
+
+    /// The bytes that a running recovery has copied.
+    pub fn recovery_progress(&self) -> Option<u64> {
+        *self.recovery.progress.lock()
     }
 }
 

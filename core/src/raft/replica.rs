@@ -60,6 +60,8 @@ pub enum StartError {
 /// A running replica. Stop it with [`Replica::shutdown`].
 pub(crate) struct Replica {
     group: Arc<Group>,
+    /// Keeps the store open, so it is `None` after shutdown.
+    log: parking_lot::Mutex<Option<LogReader>>,
     server: PeerServer,
     /// Read-index requests that wait for this node to confirm its leadership.
     pub(crate) leader_reads: ReadRounds,
@@ -96,8 +98,6 @@ pub(crate) struct ReplicaState<M> {
 pub(crate) struct ReplicaBuilder {
     pub(crate) replica: Replica,
     pub(crate) supervisor: Supervisor,
-    /// Keeps the store open until it and all its clones are dropped.
-    pub(crate) log: LogReader,
     pub(crate) meter: StoreMeter,
     io: IoHandle,
 }
@@ -180,6 +180,7 @@ impl ReplicaBuilder {
                 installer_handle,
             ),
             group,
+            log: parking_lot::Mutex::new(Some(log_reader)),
             leader_reads,
             proposal_queue,
             leader_queue,
@@ -193,7 +194,6 @@ impl ReplicaBuilder {
         Ok(Self {
             replica,
             supervisor,
-            log: log_reader,
             meter,
             io,
         })
@@ -211,6 +211,10 @@ impl ReplicaBuilder {
 impl Replica {
     pub(crate) fn group(&self) -> &Arc<Group> {
         &self.group
+    }
+
+    pub(crate) fn log(&self) -> Result<LogReader, StoreError> {
+        self.log.lock().clone().ok_or(StoreError::Stopped)
     }
 
     pub(crate) async fn handle(&self, from: NodeId, request: Bytes) -> Bytes {
@@ -277,6 +281,14 @@ impl Replica {
         is_applied.then_some(()).ok_or(Refusal::Stopped)
     }
 
+    /// Waits until this replica has applied every entry that was committed before the call.
+    pub(crate) async fn catch_up(&self) -> Result<(), Refusal> {
+        let (group, rounds) = (Arc::clone(&self.group), self.leader_reads.clone());
+        let read_index = reader::fetch_read_index(group, rounds).await?;
+        let is_applied = self.wait_applied(read_index).await;
+        is_applied.then_some(()).ok_or(Refusal::Stopped)
+    }
+
     pub(crate) fn latencies(&self) -> RaftLatencies {
         RaftLatencies {
             commit: self.counters.commit_latency.distribution(),
@@ -325,6 +337,7 @@ impl Replica {
         let Some(join_handles) = join_handles.take() else {
             return;
         };
+        self.log.lock().take();
         self.group.stop.cancel();
         // openraft logs its own exit status; it only has to have stopped.
         let _ = self.group.raft.shutdown().await;

@@ -15,10 +15,14 @@ pub(crate) async fn run(core: Core) {
 }
 
 async fn check(core: &Core) {
-    let quotas = core.config().quotas;
-    if core.read_local(|state| *state.view().quotas() == quotas) {
+    let changed = core.read_local(|state| {
+        let is_current = core.config().has_current_limits(state.view());
+        let quotas = core.config().storage.read().quotas;
+        (is_current && *state.view().quotas() != quotas).then_some(quotas)
+    });
+    let Some(quotas) = changed else {
         return;
-    }
+    };
     let command = Command::set_quotas(&quotas);
     match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
         Ok(_) => tracing::info!(?quotas, "applied this core's quotas to the cluster"),

@@ -115,6 +115,7 @@ impl Core {
         command: Command,
         timeout: Duration,
     ) -> Result<Committed, ProposeError> {
+        self.check_version(std::slice::from_ref(&command))?;
         let proposal = self.replica.propose_with_timeout(vec![command], timeout);
         let Replies { revision, replies } = proposal.await?;
         let Some(reply) = replies.into_iter().next() else {
@@ -127,10 +128,21 @@ impl Core {
     /// that local reads see their effects. There is no timeout; if the future is dropped, the
     /// outcome is unknown.
     pub async fn propose_many(&self, commands: Vec<Command>) -> Result<Replies, ProposeError> {
+        self.check_version(&commands)?;
         let replies = self.replica.propose(commands).await?;
         // The leader responds before its followers have applied the entry.
         let is_applied = self.replica.wait_applied(replies.revision.get() + 1).await;
         is_applied.then_some(replies).ok_or(ProposeError::Stopped)
+    }
+
+    /// Keeps commands out of the log while some core may be unable to decode them. The local state
+    /// suffices, because the cluster version never goes back.
+    fn check_version(&self, commands: &[Command]) -> Result<(), ProposeError> {
+        let current = || self.read_local(|state| state.view().cluster_version());
+        match commands.iter().filter_map(Command::required_version).max() {
+            Some(required) if required > current() => Err(ProposeError::NotFinalized { required }),
+            _ => Ok(()),
+        }
     }
 
     /// Linearizable read: runs `query` on a state that includes everything committed before the

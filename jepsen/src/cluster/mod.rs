@@ -7,6 +7,7 @@
 //! - `membership`: forms the cluster, and adds and removes nodes.
 //! - `network`: the fault-injecting network.
 //! - `node`: one node process.
+//! - `operations`: backup, restore and upgrade.
 //! - `work_dir`: the temporary directory for node data.
 
 mod config;
@@ -15,6 +16,7 @@ mod machine;
 mod membership;
 mod network;
 mod node;
+mod operations;
 mod tls;
 mod work_dir;
 
@@ -49,7 +51,7 @@ pub(crate) struct Cluster {
     /// For clients of the TLS listeners, if the nodes have any.
     tls: Option<Arc<ClientConfig>>,
     /// Declared last, so that the directory is removed after the nodes have been dropped.
-    _work_dir: WorkDir,
+    work_dir: WorkDir,
 }
 
 impl Cluster {
@@ -94,7 +96,7 @@ impl Cluster {
             link_faults: BTreeMap::new(),
             layout,
             tls,
-            _work_dir: work_dir,
+            work_dir,
         })
     }
 

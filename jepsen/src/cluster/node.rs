@@ -1,13 +1,13 @@
 //! One node of the test cluster: configures, starts, signals and stops a `quorate node start`
 //! process, and records its starts and exits in the history that the checkers verify.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use quorate_admin::api::{ClusterStatus, NodeStatus};
 use quorate_admin::{AdminClient, ClientError};
 use quorate_checkers::history::Event;
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::config;
 use super::layout::{Layout, Role};
 use super::machine::Machine;
-use crate::binary::Binary;
+use crate::binary::{Binary, Release};
 use crate::cli;
 use crate::plan::Settings;
 use crate::recorder::Recorder;
@@ -53,10 +53,25 @@ pub(crate) struct Node {
     namespace: Option<String>,
     /// The deliberately injected bug to enable, if any.
     mutant: Option<String>,
+    /// Which binary the next start uses.
+    pub(crate) release: Release,
+    old_binary: PathBuf,
+    new_binary: PathBuf,
     /// Command-line arguments, except for `--dir`.
     arguments: Vec<OsString>,
     recorder: Recorder,
     child: Option<Child>,
+}
+
+/// Inherited `QUORATE_` variables would change the configuration of a node or the target of a command.
+fn clean_command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("QUORATE_") {
+            command.env_remove(&name);
+        }
+    }
+    command
 }
 
 impl Node {
@@ -71,12 +86,9 @@ impl Node {
     ) -> Self {
         let name = layout.name(index);
         let dir = work_dir.join(&name);
-        // The harness's `exec-node` subcommand sets up limits and the network namespace, then
-        // executes the node's binary. The pinned path refers to the file that the harness holds
-        // open, so a rebuild does not affect the run.
-        let mut arguments: Vec<OsString> = vec![cli::EXEC_NODE.into(), binary.pinned_path().into()];
         // Stdin is a pipe from the harness, so the node stops if the harness dies.
-        arguments.extend(["node", "start", "--until-stdin-closes"].map(OsString::from));
+        let mut arguments =
+            Vec::from(["node", "start", "--until-stdin-closes"].map(OsString::from));
         for key in config::keys(index, layout, settings, work_dir) {
             arguments.extend(["--set".into(), key.into()]);
         }
@@ -93,6 +105,9 @@ impl Node {
             machine,
             namespace: layout.namespace(index),
             mutant: settings.mutant.clone(),
+            release: binary.initial_release(),
+            old_binary: binary.pinned_path(Release::Old),
+            new_binary: binary.pinned_path(Release::New),
             arguments,
             recorder: recorder.clone(),
             child: None,
@@ -108,15 +123,13 @@ impl Node {
             .append(true)
             .open(&self.log_path);
         let log = log.with_context(|| format!("cannot write {}", self.log_path.display()))?;
-        // Re-execute the running harness, even if a rebuild has replaced the file at its path.
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0("jepsen");
-        // Inherited `QUORATE_` variables would change the configuration of the node.
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("QUORATE_") {
-                command.env_remove(&name);
-            }
-        }
+        // Re-execute the running harness, even if a rebuild has replaced the file at its path. Its
+        // `exec-node` subcommand sets up limits and the network namespace, then executes the node.
+        let mut command = clean_command("/proc/self/exe");
+        command
+            .arg0("jepsen")
+            .arg(cli::EXEC_NODE)
+            .arg(self.binary());
         if let Some(mutant) = &self.mutant {
             command.env("QUORATE_MUTANT", mutant);
         }
@@ -141,6 +154,37 @@ impl Node {
         let node = self.name.clone();
         self.recorder.record(Event::Up { node, pid });
         Ok(())
+    }
+
+    fn binary(&self) -> &Path {
+        match self.release {
+            Release::Old => &self.old_binary,
+            Release::New => &self.new_binary,
+        }
+    }
+
+    /// Runs a `quorate` command on the node's data directory, and returns its output.
+    pub(super) async fn run<const N: usize>(
+        &self,
+        arguments: [&OsStr; N],
+    ) -> anyhow::Result<String> {
+        let mut command = clean_command(self.binary());
+        command
+            .args(arguments)
+            .arg("--dir")
+            .arg(self.machine.data_dir());
+        let output = command
+            .stdin(Stdio::null())
+            .kill_on_drop(true)
+            .output()
+            .await?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            output.status.success(),
+            "{arguments:?} failed on {}: {error}",
+            self.name
+        );
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     pub(crate) const fn is_up(&self) -> bool {

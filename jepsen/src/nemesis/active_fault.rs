@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use quorate_abuse::{Abuse, Attack, Counts, Endpoint};
 use quorate_checkers::history::{Event, FaultEffect, FaultStage};
 use rustix::process::Signal;
@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::impact::{self, Members};
 use super::{DiskFault, FaultKind, PlannedFault, Target, links};
+use crate::binary::Release;
 use crate::client::PASSWORD;
 use crate::cluster::{Cluster, LinkFaults, Node, PacketCounts, Role};
 use crate::recorder::Recorder;
@@ -200,6 +201,16 @@ impl ActiveFault {
                 false => format!("{targets} stopped and its data damaged"),
             },
             FaultKind::Abuse { name, .. } => format!("abusive clients on {targets}: {name}"),
+            FaultKind::Switch {
+                release: Release::New,
+                ..
+            } => format!("{targets} upgraded"),
+            FaultKind::Switch {
+                release: Release::Old,
+                ..
+            } => format!("{targets} rolled back"),
+            FaultKind::Finalize => "upgrade finalized".to_owned(),
+            FaultKind::Restore => "all nodes destroyed after a backup".to_owned(),
             FaultKind::AddCore => "an extra core joins".to_owned(),
             FaultKind::ReplaceReplicant(_) => format!("{targets} removed and wiped"),
         }
@@ -208,9 +219,19 @@ impl ActiveFault {
     async fn apply(&mut self, cluster: &mut Cluster, abuser: Option<&str>) -> anyhow::Result<()> {
         let faulty_links = links::faulty_links(&self.kind, &self.nodes, cluster.nodes.len());
         cluster.set_link_faults(self.id, faulty_links)?;
-        if self.kind == FaultKind::AddCore {
-            let result = cluster.add_spare_core().await;
-            self.record_admin_command("adding a core", result);
+        match self.kind {
+            FaultKind::AddCore => {
+                self.record_admin_command("adding a core", cluster.add_spare_core().await);
+            }
+            FaultKind::Finalize => {
+                let result = cluster
+                    .finalize_upgrade()
+                    .await
+                    .map(|evidence| self.evidence = Some(evidence));
+                self.record_admin_command("finalizing the upgrade", result);
+            }
+            FaultKind::Restore => self.evidence = Some(cluster.back_up_and_destroy().await?),
+            _ => {}
         }
         for index in self.nodes.clone() {
             let node = &mut cluster.nodes[index];
@@ -218,6 +239,10 @@ impl ActiveFault {
                 FaultKind::Kill(_) => node.kill().await?,
                 FaultKind::Pause(_) => node.signal(Signal::STOP)?,
                 FaultKind::Restart(_) => node.stop().await,
+                FaultKind::Switch { release, .. } => {
+                    node.stop().await;
+                    node.release = *release;
+                }
                 FaultKind::Clock { offset_s, .. } => {
                     node.machine.set_clock_offset(offset_s * 1_000)?;
                 }
@@ -283,6 +308,8 @@ impl ActiveFault {
         };
         if let FaultKind::Corrupt { .. } = self.kind {
             self.poll_repair(cluster, since, healthy_since).await;
+        } else if let FaultKind::Switch { .. } | FaultKind::Restore = self.kind {
+            self.poll_restart(cluster, since).await?;
         } else if let Some(attack) = self.attack.take_if(|attack| attack.is_finished()) {
             let problems = attack.finish();
             let result = match problems.is_empty() {
@@ -292,6 +319,37 @@ impl ActiveFault {
             self.record_admin_command(&format!("the check of the {}", self.description), result);
             self.end(Stage::Healed);
         }
+        Ok(())
+    }
+
+    /// Holds back the next fault until the cluster is healthy, as an operator would.
+    async fn poll_restart(&mut self, cluster: &Cluster, since: Instant) -> anyhow::Result<()> {
+        let node = self.nodes.first().copied().unwrap_or_default();
+        let is_healthy = cluster.has_recovered(node).await;
+        if is_healthy && let FaultKind::Switch { .. } = self.kind {
+            let Some(version) = cluster.confirm_release(node).await else {
+                return self.give_up_after_timeout(since);
+            };
+            self.evidence = Some(format!("the cluster lists it with version {version}"));
+            self.try_confirm(cluster).await?;
+        }
+        if !is_healthy {
+            return self.give_up_after_timeout(since);
+        }
+        match self.kind {
+            // The history has the end of a restore already, because nothing later may be lost.
+            FaultKind::Restore => self.stage = Stage::Healed,
+            _ => self.end(Stage::Healed),
+        }
+        Ok(())
+    }
+
+    fn give_up_after_timeout(&self, since: Instant) -> anyhow::Result<()> {
+        ensure!(
+            since.elapsed() < REPAIR_TIMEOUT,
+            "the cluster did not recover after: {}",
+            self.description
+        );
         Ok(())
     }
 
@@ -396,6 +454,8 @@ impl ActiveFault {
             }),
             // `apply` describes the damage that it did.
             FaultKind::Corrupt { .. } => None,
+            // These are confirmed by their own steps.
+            FaultKind::Switch { .. } | FaultKind::Finalize | FaultKind::Restore => None,
             FaultKind::Abuse { .. } => {
                 let counts = self.attack.as_ref().map(Attack::counts);
                 let counts = counts.filter(|counts| *counts != Counts::default());
@@ -453,6 +513,9 @@ impl ActiveFault {
         if self.kind == FaultKind::AddCore {
             let result = cluster.remove_spare_core().await;
             self.record_admin_command("removing a core", result);
+        } else if self.kind == FaultKind::Restore {
+            cluster.restore().await?;
+            self.record_stage(FaultStage::Healed);
         }
         for index in &self.nodes {
             let node = &mut cluster.nodes[*index];
@@ -473,7 +536,10 @@ impl ActiveFault {
             }
         }
         match self.kind {
-            FaultKind::Corrupt { .. } | FaultKind::Abuse { .. } => {
+            FaultKind::Corrupt { .. }
+            | FaultKind::Abuse { .. }
+            | FaultKind::Switch { .. }
+            | FaultKind::Restore => {
                 self.stage = Stage::Ending {
                     since: Instant::now(),
                     healthy_since: None,

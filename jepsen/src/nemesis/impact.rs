@@ -25,7 +25,7 @@ pub(super) fn affected_nodes(
             (targets.to_vec(), FaultEffect::Unreachable)
         }
         FaultKind::Kill(_) => (targets.to_vec(), FaultEffect::Crash),
-        FaultKind::Restart(_) | FaultKind::ReplaceReplicant(_) => {
+        FaultKind::Restart(_) | FaultKind::ReplaceReplicant(_) | FaultKind::Switch { .. } => {
             (targets.to_vec(), FaultEffect::Stop)
         }
         FaultKind::Corrupt { .. } => (targets.to_vec(), FaultEffect::Crash),
@@ -39,6 +39,8 @@ pub(super) fn affected_nodes(
         // A skewed clock or an additional core must have no visible effect, so neither excuses
         // anything.
         FaultKind::Clock { .. } | FaultKind::AddCore => (Vec::new(), FaultEffect::None),
+        FaultKind::Finalize => (Vec::new(), FaultEffect::None),
+        FaultKind::Restore => (members.all.clone(), FaultEffect::Rollback),
         // No client may hurt the others.
         FaultKind::Abuse { .. } => (Vec::new(), FaultEffect::None),
     }

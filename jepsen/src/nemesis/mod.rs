@@ -21,7 +21,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::active_fault::ActiveFault;
 use self::damage::Damage;
-pub(crate) use self::plan::{check_episode, generate_faults};
+pub(crate) use self::plan::{check_episode, check_settings, generate_faults};
+use crate::binary::Release;
 use crate::cluster::LinkFaults;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +81,17 @@ pub(crate) enum FaultKind {
     AddCore,
     /// Removes a replicant and wipes its data. It rejoins as a new member with the same name.
     ReplaceReplicant(Target),
+    /// Shuts the target down gracefully, and restarts it with the binary of `release`. The fault
+    /// lasts until the cluster is healthy again.
+    Switch {
+        target: Target,
+        release: Release,
+    },
+    /// Finalizes an upgrade, and then uses a command that the old release lacks.
+    Finalize,
+    /// Takes a backup, and then kills and wipes all nodes. When the fault ends, the first core
+    /// starts from the backup and the other nodes join it.
+    Restore,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,8 +135,9 @@ impl FaultKind {
             | Self::Disk { target, .. }
             | Self::Corrupt { target, .. }
             | Self::Abuse { target, .. }
+            | Self::Switch { target, .. }
             | Self::ReplaceReplicant(target) => vec![*target],
-            Self::Packet(_) | Self::AddCore => Vec::new(),
+            Self::Packet(_) | Self::AddCore | Self::Finalize | Self::Restore => Vec::new(),
         }
     }
 
@@ -151,7 +164,11 @@ pub(crate) fn value_parser() -> PossibleValuesParser {
     let special = [
         (
             plan::ALL,
-            "kill the leader and a replicant, then inject any fault but abuse",
+            "kill the leader and a replicant, then inject any fault but abuse, restore and upgrade",
+        ),
+        (
+            plan::UPGRADE,
+            "upgrade from --old-binary, roll back, upgrade and finalize, with faults in between",
         ),
         (plan::NONE, "no faults"),
     ];

@@ -9,6 +9,7 @@ use quorate_checkers::rng::Rng;
 
 use super::damage::{Damage, FileKind};
 use super::{DiskFault, FaultKind, PlannedFault, Target};
+use crate::binary::Release;
 use crate::cluster::LinkFaults;
 use crate::plan::Settings;
 use crate::tier::Tier;
@@ -17,6 +18,8 @@ use crate::workload;
 pub(super) const NONE: &str = "none";
 pub(super) const ALL: &str = "all";
 const ABUSE: &str = "abuse";
+pub(super) const UPGRADE: &str = "upgrade";
+const RESTORE: &str = "restore";
 
 /// A value of `--nemesis` and the generator for its faults.
 pub(super) struct Nemesis {
@@ -87,6 +90,11 @@ pub(super) const NEMESES: &[Nemesis] = &[
         generate: Generator::One(corrupt),
     },
     Nemesis {
+        name: RESTORE,
+        help: "take a backup, destroy all nodes and restore it; for the workloads session and fleet",
+        generate: Generator::One(|_, _| FaultKind::Restore),
+    },
+    Nemesis {
         name: ABUSE,
         help: "run abusive clients (see --abuse); meant for a release build",
         generate: Generator::One(abuse),
@@ -117,11 +125,70 @@ const AFTERMATH_MS: u64 = 4_000;
 /// A core can be rebuilt only from a majority of the cores.
 const MIN_CORES_TO_CORRUPT: u32 = 3;
 
+/// In an upgrade: how long a node is down, and the time until the next step.
+const SWITCH_MS: (u64, u64) = (500, 4_000);
+
+/// Rejects a nemesis that cannot work with the other settings.
+pub(crate) fn check_settings(settings: &Settings, faults: &[PlannedFault]) -> anyhow::Result<()> {
+    // The other workloads change subscriptions, rights or retained messages all the time, and their
+    // checkers do not know which of those changes a restore undoes.
+    ensure!(
+        faults.iter().all(|fault| fault.kind != FaultKind::Restore)
+            || ["session", "fleet"].contains(&settings.workload.as_str()),
+        "a restore needs the workload session or fleet"
+    );
+    let needed_s = faults.last().map_or(0, |last| last.end_ms / 1_000) * 5 / 4;
+    ensure!(
+        settings.nemesis != UPGRADE || settings.time >= needed_s,
+        "this upgrade needs --time {needed_s} or more"
+    );
+    Ok(())
+}
+
+/// Switches all nodes to the new release, back, and forth again, each time in another order and
+/// with a fault while the releases are mixed. After finalizing, kills all cores.
+fn upgrade(settings: &Settings, rng: &mut Rng) -> Vec<PlannedFault> {
+    let mut steps = Vec::new();
+    for release in [Release::New, Release::Old, Release::New] {
+        let mut nodes = all_nodes(settings);
+        rng.shuffle(&mut nodes);
+        let fault_at = steps.len() + rng.between(1, nodes.len() as u64 - 1) as usize;
+        steps.extend(
+            nodes
+                .into_iter()
+                .map(|target| FaultKind::Switch { target, release }),
+        );
+        steps.insert(fault_at, outage(any_node(settings, rng), rng));
+    }
+    steps.extend([FaultKind::Finalize, FaultKind::Kill(all_cores(settings))]);
+    let mut next_ms = workload::ramp_up_ms(settings) + FIRST_FAULT_MS;
+    let schedule = |kind| {
+        let (duration_ms, gap_ms) = match kind {
+            FaultKind::Switch { .. } | FaultKind::Finalize => SWITCH_MS,
+            _ => (
+                rng.between(SHORT_FAULT_MS.1, LONG_FAULT_MS.1),
+                RECOVERY_GAP_MS.1,
+            ),
+        };
+        let (start_ms, end_ms) = (next_ms, next_ms + duration_ms);
+        next_ms = end_ms + gap_ms;
+        PlannedFault {
+            start_ms,
+            end_ms,
+            kind,
+        }
+    };
+    steps.into_iter().map(schedule).collect()
+}
+
 pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<PlannedFault> {
+    if settings.nemesis == UPGRADE {
+        return upgrade(settings, rng);
+    }
     let nemeses = NEMESES
         .iter()
         .filter(|nemesis| match settings.nemesis.as_str() {
-            ALL => settings.random || nemesis.name != ABUSE,
+            ALL => nemesis.name != RESTORE && (settings.random || nemesis.name != ABUSE),
             name => nemesis.name == name,
         });
     let nemeses: Vec<&Nemesis> = nemeses.collect();
@@ -152,8 +219,12 @@ pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<Planned
         };
         let kinds = || [&kind].into_iter().chain(&second);
         let min_duration_ms = kinds().map(shortest_duration_ms).max().unwrap_or_default();
-        let has_aftermath =
-            kinds().any(|kind| matches!(kind, FaultKind::Corrupt { .. } | FaultKind::Abuse { .. }));
+        let has_aftermath = kinds().any(|kind| {
+            matches!(
+                kind,
+                FaultKind::Corrupt { .. } | FaultKind::Abuse { .. } | FaultKind::Restore
+            )
+        });
         let end_ms = (start_ms + duration_ms.max(min_duration_ms)).min(deadline_ms);
         // Keep the first fault even if it is cut short, so that every run has one.
         if end_ms < start_ms + min_duration_ms && !faults.is_empty() {
@@ -208,7 +279,12 @@ pub(crate) fn check_episode(episode: &[PlannedFault], settings: &Settings) -> an
         let targets = kind.targets();
         let may_overlap = !matches!(
             kind,
-            FaultKind::AddCore | FaultKind::ReplaceReplicant(_) | FaultKind::Abuse { .. }
+            FaultKind::AddCore
+                | FaultKind::ReplaceReplicant(_)
+                | FaultKind::Abuse { .. }
+                | FaultKind::Switch { .. }
+                | FaultKind::Finalize
+                | FaultKind::Restore
         );
         ensure!(
             may_overlap || episode.len() == 1,

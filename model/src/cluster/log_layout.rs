@@ -128,6 +128,15 @@ impl LogLayout {
         }
     }
 
+    /// The layout of the same shards after `node` has been given the only replica of each.
+    pub(crate) fn moved_to(&self, node: NodeId) -> Self {
+        let mut layout = Self::new(self.shard_count(), self.replication, node);
+        for shard in &mut layout.shards {
+            shard.set(node, Some(ReplicaState::Active));
+        }
+        layout
+    }
+
     pub fn shard_count(&self) -> u8 {
         self.shards.len() as u8
     }

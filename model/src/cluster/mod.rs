@@ -7,11 +7,13 @@
 //! - `hints`: which nodes hold acknowledged messages for an unresponsive node.
 //! - `log_layout`: which cores store each shard of the message log.
 //! - `ban`: MQTT clients, users and addresses that may not connect.
+//! - `config`: the configuration keys that are set for all nodes.
 //! - `rules`: pure decision functions over these types.
 
 pub mod authority;
 pub mod ban;
 pub mod candidate;
+pub mod config;
 pub mod event;
 pub mod hints;
 pub mod log_layout;

@@ -56,6 +56,17 @@ impl ShardState {
         snapshot::restore(chunks)
     }
 
+    /// The state at `revision` of a shard whose messages, all before `end`, follow in `Compact`
+    /// commands.
+    pub fn awaiting_messages(revision: Revision, end: Offset) -> Self {
+        let mut state = Self {
+            next_offset: end,
+            ..Self::default()
+        };
+        state.skip(revision);
+        state
+    }
+
     /// Applies `batch`, the Raft entry at index `revision`. `entry` is its encoded form.
     pub fn apply(&mut self, revision: Revision, batch: &Batch, entry: &[u8]) -> ShardApplied {
         self.progress.advance(revision, entry);

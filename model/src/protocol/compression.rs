@@ -1,4 +1,4 @@
-//! LZ4 compression of encoded frames, used for Raft entries.
+//! LZ4 compression of encoded frames, used for Raft entries and backups.
 //!
 //! The commands in one entry are very similar (common topic prefixes, consecutive client IDs), so
 //! they compress well. The saving is multiplied because every Raft member holds several copies of
@@ -21,7 +21,7 @@ const MIN_COMPRESS_BYTES: usize = 512;
 const MAX_RATIO: usize = 255;
 
 /// Compresses a frame, or returns it unchanged if that would save less than an eighth.
-pub(crate) fn compress(encoded: Vec<u8>) -> Vec<u8> {
+pub fn compress(encoded: Vec<u8>) -> Vec<u8> {
     let Ok(length) = u32::try_from(encoded.len()) else {
         return encoded;
     };
@@ -42,7 +42,7 @@ pub(crate) fn compress(encoded: Vec<u8>) -> Vec<u8> {
 
 /// Reverses [`compress`], producing at most `limit` bytes. Uncompressed frames are returned as they
 /// are.
-pub(crate) fn decompress(bytes: &[u8], limit: usize) -> Result<Cow<'_, [u8]>, FrameError> {
+pub fn decompress(bytes: &[u8], limit: usize) -> Result<Cow<'_, [u8]>, FrameError> {
     if !COMPRESSED.matches_kind(bytes) {
         return Ok(Cow::Borrowed(bytes));
     }

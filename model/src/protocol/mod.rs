@@ -5,7 +5,7 @@
 //! - `control`: RPCs for membership, leases and admin queries.
 //! - `feed`: how nodes outside Raft replicate their part of the cluster state from a Raft member.
 
-pub(crate) mod compression;
+pub mod compression;
 pub mod control;
 pub mod feed;
 pub mod wire;

@@ -7,6 +7,7 @@ use crate::access::command::AccessChange;
 use crate::admin::ApiKey;
 use crate::cluster::Cluster;
 use crate::cluster::ban::{Ban, BanSubject};
+use crate::cluster::config::ConfigOverrides;
 use crate::cluster::hints::Hints;
 use crate::cluster::log_layout::LogLayout;
 use crate::cluster::member::Member;
@@ -70,6 +71,7 @@ pub enum Change {
     ApiKeyRemoved {
         id: ApiKeyId,
     },
+    ConfigSet(ConfigOverrides),
 }
 
 impl Change {

@@ -30,6 +30,7 @@ use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::stored_message::Compaction;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
+use crate::version;
 
 /// One Raft entry. `time` is the leader's wall clock; replicas never read their own.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -321,9 +322,23 @@ pub enum Command {
     FinalizeUpgrade {
         version: u16,
     },
+    /// Replaces the cluster-wide configuration, provided that it was last changed at `expected`.
+    Configure {
+        expected: Revision,
+        values: Vec<(String, String)>,
+    },
 }
 
 impl Command {
+    /// The cluster version from which this command may be proposed. An older release could not even
+    /// decode the entry. `None` if every supported version has the command.
+    pub const fn required_version(&self) -> Option<u16> {
+        match self {
+            Self::Configure { .. } => Some(version::OPERATIONS),
+            _ => None,
+        }
+    }
+
     /// Sets the layout of a new cluster's message log.
     pub fn set_log_layout(layout: &LogLayout) -> Self {
         let (key, value) = (LogLayout::SETTING_KEY.to_owned(), layout.encode());

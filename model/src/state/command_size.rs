@@ -74,6 +74,10 @@ fn heap_bytes(command: &Command) -> usize {
         Command::Ban { subject, ban } => subject_bytes(subject) + ban.reason.len(),
         Command::Unban { subject } => subject_bytes(subject),
         Command::SetSetting { key, value } => key.len() + value.len(),
+        Command::Configure { values, .. } => {
+            let lengths = values.iter().map(|(key, value)| key.len() + value.len());
+            size_of_val(values.as_slice()) + lengths.sum::<usize>()
+        }
         Command::RemoveSetting { key } => key.len(),
         Command::ClaimWithWill { client, will, .. } => client.as_str().len() + will.bytes(),
         Command::Access(command) => {

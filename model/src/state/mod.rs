@@ -19,6 +19,7 @@
 //! - `session_index`, `readers`, `session_scan`: derived data and queries for persistent sessions.
 //! - `client_scan`: searches the owners of clients.
 //! - `snapshot`, `consistency`: snapshots, and the invariants checked on restore.
+//! - `rebuild`: starting over from a backup or from surviving cores.
 
 pub(crate) mod apply;
 pub mod change;
@@ -30,6 +31,7 @@ mod core_tables;
 pub mod notice;
 pub mod permissions;
 mod readers;
+mod rebuild;
 pub mod reply;
 pub(crate) mod schema;
 mod session_index;
@@ -63,6 +65,7 @@ use crate::topic::filter::TopicFilter;
 
 pub use client_scan::OwnersSnapshot;
 pub use core_tables::GroupCursor;
+pub use rebuild::{Rebuild, RebuildKind};
 pub use session_scan::{ReadPosition, SessionsSnapshot};
 pub use snapshot::chunk::ChunkValidator;
 pub(crate) use snapshot::chunk::{ChunkKind, ChunkOrder};

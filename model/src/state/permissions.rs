@@ -58,6 +58,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::UpdatePlacement { .. }
         | Command::Compact(_)
         | Command::FinalizeUpgrade { .. }
+        | Command::Configure { .. }
         | Command::Trim { .. } => false,
     }
 }

@@ -153,6 +153,8 @@ pub enum Rejection {
     Admin(AdminRejection),
     #[error("node {node} does not support cluster version {version}; upgrade it first")]
     NodeTooOld { node: NodeId, version: u16 },
+    #[error("the configuration was changed concurrently; try again")]
+    ConfigChanged,
 }
 
 impl From<Exceeded> for Rejection {

@@ -480,6 +480,7 @@ fn rejection_tag(rejection: &Rejection) -> u64 {
         Rejection::Access(_) => 21,
         Rejection::Admin(_) => 22,
         Rejection::NodeTooOld { .. } => 23,
+        Rejection::ConfigChanged => 24,
     }
 }
 

@@ -12,6 +12,7 @@ use crate::access::tables::AccessTables;
 use crate::admin::{ApiKey, ApiKeys};
 use crate::cluster::Cluster;
 use crate::cluster::ban::{Ban, BanSubject};
+use crate::cluster::config::ConfigOverrides;
 use crate::cluster::hints::{Hints, HintsByNode};
 use crate::cluster::log_layout::LogLayout;
 use crate::cluster::member::Member;
@@ -74,6 +75,7 @@ pub struct ClusterView {
 pub(crate) struct ViewTables {
     /// The cluster's ID and name. `None` until the cluster has been formed.
     pub(crate) cluster: Option<Cluster>,
+    pub(crate) config: ConfigOverrides,
     pub(crate) members: Table<Members>,
     pub(crate) hints: Table<HintsByNode>,
     pub(crate) routes: RouteTable,
@@ -181,6 +183,7 @@ impl ClusterView {
         let tables = &mut self.tables;
         match change.clone() {
             Change::ClusterSet(cluster) => tables.cluster = Some(cluster),
+            Change::ConfigSet(config) => tables.config = config,
             Change::MemberSet(member) => {
                 self.members_version += 1;
                 self.replicant_count += usize::from(!member.roles.is_core());
@@ -282,6 +285,10 @@ impl ClusterView {
     /// See [`crate::version`]. 0 until the cluster has been formed.
     pub fn cluster_version(&self) -> u16 {
         self.cluster().map_or(0, |cluster| cluster.version)
+    }
+
+    pub const fn config(&self) -> &ConfigOverrides {
+        &self.tables.config
     }
 
     pub fn member(&self, node: NodeId) -> Option<&Member> {
@@ -547,6 +554,7 @@ impl ViewTables {
 
     pub(crate) fn digest(&self) -> Digest {
         [
+            self.config.digest(),
             self.members.digest(),
             self.hints.digest(),
             self.routes.digest(),

@@ -12,7 +12,7 @@ use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::cluster::candidate::JoinCredential;
-use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::member::{Member, Roles};
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
     ClusterId, Digest, Epoch, Incarnation, NodeId, Revision, Timestamp, TokenId,
@@ -237,10 +237,52 @@ fn outcomes_v1() {
     }
 }
 
-/// The golden file holds all chunks, each prefixed with its length.
 #[test]
 fn snapshot_v1() {
-    let (state, _) = apply_batch();
+    assert_golden_snapshot("snapshot.v1.bin", &apply_batch().0);
+}
+
+#[test]
+fn cluster_configuration_v2() {
+    let commands = vec![
+        Command::Form {
+            id: ClusterId::new(7),
+            name: ClusterName::new("quorate").unwrap(),
+            founders: vec![Member {
+                max_version: 2,
+                ..member(1, Roles::Both)
+            }],
+        },
+        Command::FinalizeUpgrade { version: 2 },
+        Command::Configure {
+            expected: Revision::default(),
+            values: vec![("log.level".into(), "debug".into())],
+        },
+    ];
+    let batch = Batch {
+        time: Timestamp::new(1_790_000_000_000),
+        requests: vec![request(1, 1, 1, commands)],
+    };
+    let golden = assert_golden("batch.v2.bin", &wire::encode_batch(&batch));
+    let mut state = ClusterState::new(1);
+    state.apply(
+        Revision::new(1),
+        &wire::decode_batch(&golden).unwrap(),
+        &golden,
+    );
+    assert_eq!(
+        (
+            state.view().cluster_version(),
+            state.view().config().values.len()
+        ),
+        (2, 1)
+    );
+    assert_golden_snapshot("snapshot.v2.bin", &state);
+    assert_golden("digests.v2.txt", format!("{}\n", state.digest()).as_bytes());
+}
+
+/// The golden file holds all chunks, each prefixed with its length.
+fn assert_golden_snapshot(name: &str, state: &ClusterState) {
     let mut snapshot = state.snapshot();
     let chunks: Vec<Vec<u8>> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
     let mut file = Vec::new();
@@ -248,7 +290,7 @@ fn snapshot_v1() {
         file.extend_from_slice(&(chunk.len() as u32).to_le_bytes());
         file.extend_from_slice(chunk);
     }
-    assert_golden("snapshot.v1.bin", &file);
+    assert_golden(name, &file);
     let restored = ClusterState::restore(2, &chunks).unwrap();
     restored.validate();
     assert_eq!(restored.digest(), state.digest());

@@ -16,7 +16,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use quorate_admin::api::{AdminRole, Code, Identity, Problem, Secret};
+use quorate_admin::api::{AdminRole, Code, Identity, Problem, RECOVERY_PATH, Secret};
 use quorate_admin::{Backend, LOGIN_PATH, PUBLISH_PATH, Peer, is_open_to_members};
 use quorate_core::{SystemClock, WallClock};
 use quorate_wiring::ClusterHandle;
@@ -43,7 +43,8 @@ const DIAGNOSTIC_PATHS: [&str; 7] = [
 ];
 
 /// The reads of state that only cores have.
-const CORE_READS: [&str; 4] = [
+const CORE_READS: [&str; 5] = [
+    RECOVERY_PATH,
     "/api/v1/audit",
     "/api/v1/cluster/history",
     "/api/v1/operators",
@@ -87,7 +88,8 @@ impl Gateway {
         let contact = match head.method == Method::GET {
             true => quorum.check().await,
             false if quorum.is_current().await => Contact::Current,
-            // No change is accepted without a quorum, whatever the reason.
+            // No change is accepted without a quorum, whatever the reason. That includes a recovery,
+            // with which a revoked key could take over a minority partition.
             false => Contact::Isolated,
         };
         let mut found = None;

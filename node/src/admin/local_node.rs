@@ -8,9 +8,9 @@ use std::time::Duration;
 use axum::extract::{FromRequestParts, State};
 use axum::http::request::Parts;
 use quorate_admin::STALE_HEADER;
-use quorate_admin::api::{AdminRole, Code, ConfigEntry, Problem};
+use quorate_admin::api::{AdminRole, Code, Problem};
 use quorate_broker::{BrokerAdmin, Committed};
-use quorate_conf::{Config, LoadedConfig};
+use quorate_conf::Config;
 use quorate_core::{CoreNode, QueryError};
 use quorate_model::admin::{AdminCommand, AuditRecord};
 use quorate_model::ids::{NodeId, Revision};
@@ -21,16 +21,18 @@ use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
 use quorate_replicant::JoinError;
 use quorate_wiring::ClusterHandle;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use utoipa_axum::router::OpenApiRouter;
 
 use super::access::{confirm, try_again};
 use super::caller::Caller;
-use super::members::Members;
+use super::members::{Members, NodeAction, Query};
 use super::problems;
 use super::quorum::QuorumContact;
 use super::stats_history::StatsHistory;
 use crate::discovery::Discovery;
+use crate::live_config::LiveConfig;
 use crate::mqtt::BrokerMetricsHandle;
 
 /// How long a request waits for its command to be committed.
@@ -47,11 +49,14 @@ pub(super) type HandlerState = State<Arc<LocalNode>>;
 
 pub(crate) struct LocalNode {
     pub(crate) cluster: ClusterHandle,
+    /// As of startup. See `live_config` for the keys that can change.
     pub(crate) config: Config,
     pub(crate) broker: BrokerMetricsHandle,
     /// `None` if the discovery strategy is `manual`.
     pub(crate) discovery: Option<Arc<Discovery>>,
-    pub(super) config_entries: Vec<ConfigEntry>,
+    pub(super) live_config: Arc<LiveConfig>,
+    /// Held while the cluster-wide configuration is being changed.
+    pub(super) config_change: Mutex<()>,
     pub(super) started_at: Instant,
     pub(super) members: Members,
     pub(super) quorum: QuorumContact,
@@ -86,23 +91,19 @@ impl<S: Send + Sync> FromRequestParts<S> for Consistency {
 impl LocalNode {
     pub(crate) fn new(
         cluster: ClusterHandle,
-        loaded: &LoadedConfig,
+        live_config: Arc<LiveConfig>,
         broker: BrokerMetricsHandle,
         discovery: Option<Arc<Discovery>>,
     ) -> Self {
-        let entry = |(key, value): (String, String)| ConfigEntry {
-            origin: loaded.origins.get(&key).to_string(),
-            key,
-            value,
-        };
         Self {
             members: Members::new(cluster.clone()),
             quorum: QuorumContact::new(cluster.clone()),
             cluster,
-            config: loaded.config.clone(),
+            config: live_config.get().config.clone(),
             broker,
             discovery,
-            config_entries: loaded.entries().map(entry).collect(),
+            live_config,
+            config_change: Mutex::default(),
             started_at: Instant::now(),
             stats: StatsHistory::default(),
         }
@@ -262,6 +263,35 @@ impl LocalNode {
         let command = Command::Admin(Box::new(command));
         let (revision, _) = self.commit(caller, action, target, command).await?;
         confirm(self, revision).await.map(drop)
+    }
+
+    /// Fails until the upgrade to cluster version `required` has been finalized.
+    pub(super) fn require_version(&self, required: u16) -> Result<(), Problem> {
+        if self.view(ClusterView::cluster_version)? >= required {
+            return Ok(());
+        }
+        let error = format!("this operation needs cluster version {required}");
+        Err(Problem::new(Code::NotAllowed, error)
+            .with_hint("upgrade all nodes, then run `quorate cluster upgrade finalize`"))
+    }
+
+    /// Audits an operation on this node. A replicant asks a core to write the entry.
+    pub(super) async fn audit_own(&self, caller: &Caller, action: NodeAction) {
+        self.audit(caller, action.name(), self.config.node.name.to_string())
+            .await;
+        if let (ClusterHandle::Replicant(_), Some(core)) =
+            (&self.cluster, self.cluster.cores().first())
+        {
+            let (actor, address) = (caller.identity.actor.clone(), caller.address);
+            let query = Query::Audit {
+                action,
+                actor,
+                address,
+            };
+            if let Err(error) = self.members.ask_once::<()>(*core, &query, AUDIT_WAIT).await {
+                tracing::warn!(action = action.name(), %error, "audit entry may not have been committed");
+            }
+        }
     }
 
     /// Audits a change that is not a single command, after it has happened. It is only logged if

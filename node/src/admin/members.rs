@@ -1,16 +1,20 @@
 //! Queries of other members' own state, such as their sessions and traces.
 //!
 //! A query and its response are JSON, so responses can use the admin API's types. Any member may
-//! send any query: none reveals a secret, or a message that the member could not subscribe to.
+//! send any query that is not *privileged*: none reveals a secret, or a message that the member could
+//! not subscribe to. Only cores may send the privileged ones, which change how a node behaves.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
-use quorate_admin::api::{Code, Problem, PublishRequest, SubscriberQuery, TraceRequest};
+use quorate_admin::api::{
+    Code, DrainRequest, Problem, PublishRequest, SubscriberQuery, TraceRequest,
+};
 use quorate_model::admin::KeyHash;
 use quorate_model::cluster::member::Member;
 use quorate_model::ids::NodeId;
@@ -67,8 +71,51 @@ pub(super) enum Query {
     Publish(PublishRequest),
     /// To a core: `Option<Identity>`
     OutageLogin { key_hash: KeyHash },
+    /// `DrainStatus`
+    DrainStatus,
+    /// Privileged: `DrainStatus`. `None` ends the drain.
+    Drain(Option<DrainRequest>),
+    /// Privileged: `()`. Moves `count` clients at `rate` per second.
+    Shed { count: u64, rate: u32 },
+    /// Privileged: `Result<ConfigCheck, Problem>`
+    CheckConfig(Vec<(String, String)>),
+    /// `()`, once the cluster-wide configuration of this revision is in force
+    AwaitConfig { revision: u64 },
+    /// To a core: `()`. Audits an operation on the sender.
+    Audit {
+        action: NodeAction,
+        actor: String,
+        address: Option<IpAddr>,
+    },
     /// To a core: the response of `node` to `query`
     Relay { node: u64, query: Box<Self> },
+}
+
+impl Query {
+    pub(super) const fn is_privileged(&self) -> bool {
+        matches!(
+            self,
+            Self::Drain(_) | Self::Shed { .. } | Self::CheckConfig(_)
+        )
+    }
+}
+
+/// The operations that a replicant may have audited.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum NodeAction {
+    Drain,
+    Undrain,
+    Reload,
+}
+
+impl NodeAction {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Drain => "node.drain",
+            Self::Undrain => "node.undrain",
+            Self::Reload => "config.reload",
+        }
+    }
 }
 
 /// The responses of several members.
@@ -213,7 +260,8 @@ impl Members {
 
     /// Serves `Query::Relay`.
     pub(super) async fn relay(&self, node: NodeId, query: &Query) -> Bytes {
-        if matches!(query, Query::Relay { .. }) {
+        // The target would take this core for the sender.
+        if query.is_privileged() || matches!(query, Query::Relay { .. } | Query::Audit { .. }) {
             return Bytes::new();
         }
         self.call(node, query, QUERY_TIMEOUT)
@@ -234,7 +282,7 @@ impl Members {
         let mut local_node = None;
         self.cluster.view(|view| local_node = view.local_node());
         let response = match self.local.get().filter(|_| local_node == Some(node)) {
-            Some(handler) => timeout(limit, handler(query)).await.ok(),
+            Some(handler) => timeout(limit, handler(None, query)).await.ok(),
             None => {
                 let transport = self.cluster.transport().ok_or_else(not_in_cluster)?;
                 transport

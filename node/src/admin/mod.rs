@@ -17,12 +17,14 @@ mod access;
 mod acl;
 mod api_keys;
 mod audit;
+mod backup;
 mod ca;
 mod caller;
 mod cluster;
 mod config;
 mod console;
 mod discovery;
+mod drain;
 mod gateway;
 mod import;
 mod key_secret;
@@ -36,6 +38,8 @@ mod operators;
 pub(crate) mod problems;
 mod queries;
 mod quorum;
+mod rebalance;
+mod recovery;
 mod rule_info;
 mod search;
 mod stats_history;
@@ -52,18 +56,21 @@ use quorate_admin::AdminService;
 use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use self::access::blocking;
+pub(crate) use self::config::reload_on_signal;
 use self::gateway::Gateway;
 pub(crate) use self::import::apply_access_file;
 pub(crate) use self::local_node::LocalNode;
 pub(crate) use self::monitoring::stats::collect as collect_stats;
+pub(crate) use self::rebalance::run as run_rebalances;
+pub(crate) use self::recovery::summary;
 use self::tunnel::{QueryHandler, TunnelServer};
 
 /// Builds the node's admin API, and starts to serve the other members.
 pub(crate) fn service(local_node: Arc<LocalNode>) -> AdminService {
     let (cluster, node) = (local_node.cluster.clone(), Arc::clone(&local_node));
-    let answer: Arc<QueryHandler> = Arc::new(move |query| {
+    let answer: Arc<QueryHandler> = Arc::new(move |from, query| {
         let node = Arc::clone(&node);
-        Box::pin(async move { queries::answer(&node, &query).await })
+        Box::pin(async move { queries::answer(&node, from, &query).await })
     });
     local_node.members.set_local_handler(Arc::clone(&answer));
     let gateway = Arc::new(Gateway::new(Arc::clone(&local_node)));
@@ -79,14 +86,18 @@ fn router(local_node: Arc<LocalNode>) -> OpenApiRouter {
         .merge(acl::router())
         .merge(api_keys::router())
         .merge(audit::router())
+        .merge(backup::router())
         .merge(ca::router())
         .merge(cluster::router())
         .merge(config::router())
         .merge(console::router())
         .merge(discovery::router())
+        .merge(drain::router())
         .merge(login::router(Arc::clone(&local_node)))
         .merge(node::router())
         .merge(operators::router())
+        .merge(rebalance::router())
+        .merge(recovery::router())
         .merge(tokens::router())
         .merge(upgrade::router())
         .merge(users::router())

@@ -235,6 +235,7 @@ pub(super) fn from_rejection(rejection: &Rejection) -> Problem {
     match rejection {
         Rejection::Access(rejection) => from_access_rejection(rejection),
         Rejection::Admin(rejection) => from_admin_rejection(rejection),
+        Rejection::ConfigChanged => Problem::new(Code::TryAgain, rejection.to_string()),
         Rejection::NoSuchClient => {
             Problem::new(Code::NotFound, rejection.to_string()).with_hint(UNKNOWN_CLIENT_HINT)
         }
@@ -345,6 +346,9 @@ pub(crate) fn from_node_error(error: &NodeError) -> Problem {
             "keep the data directory, which may be the only copy; if a part of it was moved or is \
              not mounted, put it back; otherwise see docs/guides/replace-a-core.md",
         ),
+        NodeError::RestoreInterrupted => {
+            problem(Code::Configuration).with_hint("run `quorate backup restore` again")
+        }
         NodeError::IdentityLost => problem(Code::Configuration).with_hint(
             "if the file was moved, put it back; otherwise configure discovery, or see \
              docs/guides/replace-a-core.md",

@@ -2,16 +2,20 @@
 
 use bytes::Bytes;
 use quorate_model::ids::NodeId;
+use quorate_transport::KnownPeer;
 
-use super::config;
+use super::caller::Caller;
 use super::local_node::LocalNode;
 use super::members::{Query, encode};
 use super::messaging::{clients, publish, routes, subscribers, trace};
 use super::monitoring::report;
+use super::{config, drain};
 
-/// Returns an empty response for a malformed query.
-pub(super) async fn answer(node: &LocalNode, query: &[u8]) -> Bytes {
-    let Ok(query) = serde_json::from_slice(query) else {
+/// Returns an empty response for a malformed or forbidden query. `from` is `None` for this node.
+pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u8]) -> Bytes {
+    let is_trusted = from.as_ref().is_none_or(|peer| peer.roles.is_core());
+    let query = serde_json::from_slice::<Query>(query).ok();
+    let Some(query) = query.filter(|query| is_trusted || !query.is_privileged()) else {
         return Bytes::new();
     };
     match query {
@@ -38,6 +42,29 @@ pub(super) async fn answer(node: &LocalNode, query: &[u8]) -> Bytes {
         Query::StopTrace { id } => encode(&node.broker().map(|broker| broker.tracer().stop(id))),
         Query::Publish(request) => encode(&publish::publish_locally(node, &request).await),
         Query::OutageLogin { key_hash } => encode(&Ok(node.quorum.outage_login(&key_hash))),
+        Query::DrainStatus => encode(&Ok(drain::local_status(node))),
+        Query::Drain(request) => encode(&drain::change_locally(node, request)),
+        Query::Shed { count, rate } => {
+            node.broker.drainer.shed(count, rate);
+            encode(&Ok(()))
+        }
+        Query::CheckConfig(values) => encode(&Ok(config::check_locally(node, &values))),
+        Query::AwaitConfig { revision } => encode(&config::await_locally(node, revision).await),
+        Query::Audit {
+            action,
+            actor,
+            address,
+        } => {
+            let via = from.map(|peer| peer.name.to_string());
+            let caller = Caller {
+                address,
+                via: via.clone(),
+                ..Caller::local(&actor)
+            };
+            node.audit(&caller, action.name(), via.unwrap_or_default())
+                .await;
+            encode(&Ok(()))
+        }
         Query::Relay {
             node: target,
             query,

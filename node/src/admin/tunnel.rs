@@ -9,6 +9,8 @@
 //!            Chunk -> Chunk -> ... -> last Chunk
 //! ```
 //!
+//! A response of unknown length, which is a backup, is fetched with one `Pull` per chunk.
+//!
 //! The same service carries the queries of `members` between any two nodes.
 //!
 //! A message is a 4-byte length, a JSON header of that length, and a body.
@@ -20,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
 use axum::http::header::{
     ALLOW, AUTHORIZATION, CONTENT_TYPE, HeaderName, RETRY_AFTER, WWW_AUTHENTICATE,
@@ -31,7 +33,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream;
 use parking_lot::Mutex;
-use quorate_admin::api::{Code, Problem};
+use quorate_admin::api::{Code, Problem, RECOVERY_PATH};
 use quorate_admin::{
     AdminService, HttpError, LOGIN_PATH, Peer, STALE_HEADER, discard_body, is_import,
     read_at_least, read_small_body,
@@ -57,6 +59,7 @@ const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long a response waits for the replicant to apply what the core had applied, so that the
@@ -86,6 +89,10 @@ enum Message {
         upload: u64,
         is_last: bool,
     },
+    /// The response is `ACK` and the next chunk of a download. An empty chunk is the end.
+    Pull {
+        download: u64,
+    },
     /// The body is a query.
     Query,
 }
@@ -106,10 +113,14 @@ struct ResponseHead {
     headers: Vec<(String, String)>,
     /// The revision of the core's view after the request.
     revision: u64,
+    /// Set if the body must be pulled with this ID.
+    #[serde(default)]
+    download: Option<u64>,
 }
 
-/// Answers an encoded query.
-pub(super) type QueryHandler = dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync;
+/// Answers an encoded query of a peer, or of this node if there is none.
+pub(super) type QueryHandler =
+    dyn Fn(Option<KnownPeer>, Bytes) -> BoxFuture<'static, Bytes> + Send + Sync;
 
 pub(super) fn encode_query(query: &[u8]) -> Bytes {
     encode(&Message::Query, query)
@@ -152,7 +163,7 @@ impl TunnelClient {
             address,
             upload: None,
         };
-        let response = if is_import(&parts) {
+        let (link, response) = if is_import(&parts) {
             let upload = self.next_upload.fetch_add(1, Ordering::Relaxed);
             head.upload = Some(upload);
             let result = self.send_import(head, upload, &mut body).await;
@@ -171,9 +182,13 @@ impl TunnelClient {
                 self.connect().await?,
                 encode(&Message::Request(head), &body),
             );
-            let response = link.call(message, REQUEST_TIMEOUT).await?;
+            let limit = match parts.uri.path() {
+                RECOVERY_PATH => RECOVERY_TIMEOUT,
+                _ => REQUEST_TIMEOUT,
+            };
+            let response = link.call(message, limit).await?;
             drop(login_permit);
-            response
+            (link, response)
         };
         let invalid = || Problem::new(Code::Unavailable, "invalid response from the core");
         let (head, body) = decode::<ResponseHead>(&response).ok_or_else(invalid)?;
@@ -181,7 +196,10 @@ impl TunnelClient {
         while revision(&self.cluster) < head.revision && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
-        let mut response = Response::new(Body::from(body));
+        let mut response = Response::new(match head.download {
+            Some(download) => link.download(download),
+            None => Body::from(body),
+        });
         *response.status_mut() = StatusCode::from_u16(head.status).map_err(|_| invalid())?;
         *response.headers_mut() = import_headers(&head.headers);
         Ok(response)
@@ -192,15 +210,16 @@ impl TunnelClient {
         head: RequestHead,
         upload: u64,
         body: &mut Body,
-    ) -> Result<Bytes, HttpError> {
+    ) -> Result<(Link, Bytes), HttpError> {
         let link = self.connect().await?;
         let message = encode(&Message::Request(head), &[]);
         // The core may respond before it has read the body, for example to refuse the key.
-        tokio::select! {
+        let response = tokio::select! {
             biased;
-            response = link.call(message, IMPORT_TIMEOUT) => Ok(response?),
-            Err(error) = link.upload(upload, body) => Err(error),
-        }
+            response = link.call(message, IMPORT_TIMEOUT) => response?,
+            Err(error) = link.upload(upload, body) => return Err(error),
+        };
+        Ok((link, response))
     }
 
     async fn connect(&self) -> Result<Link, Problem> {
@@ -231,6 +250,16 @@ impl Link {
         })
     }
 
+    fn download(self, download: u64) -> Body {
+        Body::from_stream(stream::try_unfold(self, move |link| async move {
+            let response = link
+                .call(encode(&Message::Pull { download }, &[]), REQUEST_TIMEOUT)
+                .await?;
+            let chunk = response.strip_prefix(ACK).ok_or_else(no_core)?;
+            Ok::<_, Problem>((!chunk.is_empty()).then(|| (response.slice_ref(chunk), link)))
+        }))
+    }
+
     /// Has no time limit of its own: it is dropped when the request's call ends.
     async fn upload(&self, upload: u64, body: &mut Body) -> Result<(), HttpError> {
         loop {
@@ -253,6 +282,28 @@ impl Link {
 type Chunk = (Bytes, bool);
 type Uploads = Mutex<BTreeMap<(Origin, u64), mpsc::Sender<Chunk>>>;
 
+/// The response bodies that replicants are pulling, each with the time of its last use. Cores limit
+/// the number of running backups, and abandoned bodies are dropped when another is stored.
+#[derive(Default)]
+struct Downloads {
+    bodies: BTreeMap<(Origin, u64), (Body, Instant)>,
+    last_id: u64,
+}
+
+impl Downloads {
+    fn add(&mut self, origin: Origin, body: Body) -> u64 {
+        self.last_id += 1;
+        self.put((origin, self.last_id), body);
+        self.last_id
+    }
+
+    fn put(&mut self, key: (Origin, u64), body: Body) {
+        self.bodies
+            .retain(|_, (_, used)| used.elapsed() < REQUEST_TIMEOUT);
+        self.bodies.insert(key, (body, Instant::now()));
+    }
+}
+
 /// The receiving end. A replicant serves only queries.
 #[derive(Clone)]
 pub(super) struct TunnelServer {
@@ -261,6 +312,7 @@ pub(super) struct TunnelServer {
     queries: Arc<QueryHandler>,
     /// One entry per running request with a chunked body. The transport limits their number.
     uploads: Arc<Uploads>,
+    downloads: Arc<Mutex<Downloads>>,
 }
 
 /// Removes an upload when its request ends or is cancelled.
@@ -283,15 +335,25 @@ impl TunnelServer {
             cluster,
             queries,
             uploads: Arc::default(),
+            downloads: Arc::default(),
         }
     }
 
     async fn handle(&self, from: KnownPeer, message: Bytes) -> Option<Bytes> {
         match decode::<Message>(&message)? {
-            (Message::Query, query) => return Some((self.queries)(query).await),
+            (Message::Query, query) => return Some((self.queries)(Some(from), query).await),
             _ if matches!(self.cluster, ClusterHandle::Replicant(_)) => return None,
             (Message::Ping, _) => {}
             (Message::Request(head), body) => return self.respond(from, head, body).await,
+            (Message::Pull { download }, _) => {
+                let key = (from.origin(), download);
+                let (mut body, _) = self.downloads.lock().bodies.remove(&key)?;
+                let chunk = read_at_least(&mut body, CHUNK_BYTES).await.ok()?;
+                if !chunk.is_empty() {
+                    self.downloads.lock().put(key, body);
+                }
+                return Some([ACK, &chunk].concat().into());
+            }
             (Message::Chunk { upload, is_last }, chunk) => {
                 let sender = self.uploads.lock().get(&(from.origin(), upload)).cloned()?;
                 sender.send((chunk, is_last)).await.ok()?;
@@ -318,11 +380,16 @@ impl TunnelServer {
             address: head.address,
         };
         let (parts, body) = self.service.respond(peer, request).await.into_parts();
-        let head = ResponseHead {
+        let mut head = ResponseHead {
             status: parts.status.as_u16(),
             headers: export_headers(&parts.headers),
             revision: revision(&self.cluster),
+            download: None,
         };
+        if body.size_hint().exact().is_none() {
+            head.download = Some(self.downloads.lock().add(from.origin(), body));
+            return Some(encode(&head, &[]));
+        }
         let body = to_bytes(body, MAX_RESPONSE_BYTES).await.ok()?;
         Some(encode(&head, &body))
     }

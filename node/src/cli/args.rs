@@ -9,6 +9,7 @@ use clap_complete::Shell;
 use super::acl::AclCommand;
 use super::api_keys::ApiKeyCommand;
 use super::audit::AuditCommand;
+use super::backup::BackupCommand;
 use super::bans::BanCommand;
 use super::clients::ClientCommand;
 use super::cluster::ClusterCommand;
@@ -47,7 +48,7 @@ pub(super) struct Cli {
 pub(super) enum Command {
     /// Run a local development cluster until Ctrl-C
     Dev(DevArgs),
-    /// Start a node, check its health, or make it create, join or leave a cluster
+    /// Start, check or drain a node, or make it create, join or leave a cluster
     #[command(subcommand, arg_required_else_help = true)]
     Node(NodeCommand),
     /// Inspect the cluster and manage its membership
@@ -92,7 +93,10 @@ pub(super) enum Command {
     /// Ban client IDs, users and IP addresses
     #[command(subcommand, arg_required_else_help = true)]
     Ban(BanCommand),
-    /// Validate, show and generate configuration
+    /// Back up the cluster, and verify and restore backups
+    #[command(subcommand, arg_required_else_help = true)]
+    Backup(BackupCommand),
+    /// Validate, show, change and generate configuration
     #[command(subcommand, arg_required_else_help = true)]
     Config(ConfigCommand),
     /// Print a shell completion script
@@ -120,7 +124,7 @@ pub(super) enum ConfigCommand {
         /// Show where each value came from
         #[arg(long)]
         origin: bool,
-        /// Show the configuration that a node is running with
+        /// Fail unless a node is running; by default, its values are shown if it is
         #[arg(long, conflicts_with_all = ["config", "set"])]
         running: bool,
         /// With --running, the node to show [default: the responding node]
@@ -128,6 +132,24 @@ pub(super) enum ConfigCommand {
         node: Option<String>,
         #[command(flatten)]
         sources: SourceArgs,
+    },
+    /// Set keys for all nodes of the cluster, without a restart
+    #[command(override_usage = "quorate config set [OPTIONS] <KEY> <VALUE> [<KEY> <VALUE>]...")]
+    Set {
+        /// Keys, such as mqtt.max_inflight, each followed by its value
+        #[arg(required = true, value_name = "KEY VALUE")]
+        pairs: Vec<String>,
+    },
+    /// Remove a cluster-wide value, so that each node uses its own again
+    Unset {
+        /// Key to remove
+        key: String,
+    },
+    /// Make a node read its configuration file again, as SIGHUP does
+    Reload {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Print a password_hash for the access file (auth.file); reads the password from stdin
     HashPassword,

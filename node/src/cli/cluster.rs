@@ -1,5 +1,5 @@
 //! `quorate cluster`: inspects the cluster, removes members and rotates the CA. The larger commands
-//! are in `status`, `watch`, `monitor` and `discovery`.
+//! are in `status`, `watch`, `monitor`, `discovery`, `drain`, `recover` and `upgrade`.
 
 use clap::Subcommand;
 use quorate_admin::AdminClient;
@@ -7,7 +7,9 @@ use quorate_admin::api::HistoryEvent;
 use quorate_model::cluster::node_name::NodeName;
 
 use super::discovery::{self, DiscoveryCommand};
+use super::drain::{self, RebalanceArgs};
 use super::prompt::confirm;
+use super::recover::{self, RecoverArgs};
 use super::upgrade::{self, UpgradeCommand};
 use super::{monitor, status, watch};
 use crate::terminal::{Cell, Failure, Output, Table};
@@ -62,6 +64,10 @@ pub(super) enum ClusterCommand {
     /// Inspect, enable or disable this node's discovery of cores
     #[command(subcommand, arg_required_else_help = true)]
     Discovery(DiscoveryCommand),
+    /// Even out the connections of the nodes, for example after adding one
+    Rebalance(RebalanceArgs),
+    /// Rebuild the cluster from the surviving cores, after a majority is lost for good
+    Recover(RecoverArgs),
     /// Check on a rolling upgrade, and finalize it
     #[command(subcommand, arg_required_else_help = true)]
     Upgrade(UpgradeCommand),
@@ -99,6 +105,8 @@ pub(super) async fn run(
             output.list(json, &events, &table(&events), if_empty)
         }
         ClusterCommand::Discovery(command) => discovery::run(client, command, output).await,
+        ClusterCommand::Rebalance(args) => drain::rebalance(&client, args, output).await,
+        ClusterCommand::Recover(args) => recover::run(&client, args, output).await,
         ClusterCommand::Upgrade(command) => upgrade::run(&client, command, output).await,
         ClusterCommand::RotateCa { finish: false } => {
             client.rotate_ca().await?;

@@ -1,11 +1,11 @@
-//! `quorate config`: validates and shows the configuration, and generates examples and
-//! password hashes. Only `config show --running` needs a running node.
+//! `quorate config`: validates, shows and changes the configuration, and generates examples and
+//! password hashes.
 
 use std::io::{BufRead, Read};
 
 use quorate_admin::AdminClient;
-use quorate_admin::api::Problem;
-use quorate_conf::example;
+use quorate_admin::api::{ClusterConfig, ConfigApplied, NodeConfig, Problem};
+use quorate_conf::{LoadedConfig, example};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::args::{ConfigCommand, ExampleKind};
@@ -13,7 +13,7 @@ use super::global::GlobalArgs;
 use crate::config::load;
 use crate::mqtt;
 use crate::process::block_on;
-use crate::terminal::{Failure, Output, escape_controls};
+use crate::terminal::{Failure, Output, escape_controls, one_line};
 
 pub(super) fn run(
     command: &ConfigCommand,
@@ -31,21 +31,36 @@ pub(super) fn run(
             output.line("configuration ok")
         }
         ConfigCommand::Show {
-            running: true,
             origin,
+            running,
             node,
-            ..
+            sources,
         } => {
             let client = global.client()?;
-            block_on(show_running(&client, node.as_deref(), *origin, output))
+            let has_sources = sources.config.is_some() || !sources.set.is_empty();
+            block_on(async {
+                if !has_sources {
+                    match client.config(node.as_deref()).await {
+                        Ok(config) => return show_running(config, *origin, output),
+                        Err(error) if *running || global.is_remote() => return Err(error.into()),
+                        Err(_) => {}
+                    }
+                }
+                let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
+                output.configuration_warnings(&loaded.warnings);
+                let client = global.client_in(&loaded.config.node.data_dir)?;
+                output.text(&with_cluster_values(loaded, &client).await.show(*origin))
+            })
         }
-        ConfigCommand::Show {
-            origin, sources, ..
-        } => {
-            let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
-            output.configuration_warnings(&loaded.warnings);
-            output.text(&loaded.show(*origin))
-        }
+        ConfigCommand::Set { pairs } => block_on(set(&global.client()?, pairs, output)),
+        ConfigCommand::Unset { key } => block_on(async {
+            report(&global.client()?.unset_config(key).await?, output);
+            output.line(&format!(
+                "{} is no longer set for the cluster",
+                one_line(key)
+            ))
+        }),
+        ConfigCommand::Reload { json } => block_on(reload(&global.client()?, *json, output)),
         ConfigCommand::HashPassword => {
             let hash = quorate_auth::password::hash(read_password(output)?.as_bytes());
             output.line(hash.map_err(Problem::usage)?.reveal())
@@ -54,15 +69,70 @@ pub(super) fn run(
     }
 }
 
+/// Adds the cluster-wide values, if the node is running.
+async fn with_cluster_values(loaded: LoadedConfig, client: &AdminClient) -> LoadedConfig {
+    let values = Vec::from_iter(client.cluster_config().await.unwrap_or_default().values);
+    loaded.with_overrides(&values).unwrap_or(loaded)
+}
+
+async fn set(client: &AdminClient, arguments: &[String], output: &Output) -> Result<(), Failure> {
+    let (pairs, []) = arguments.as_chunks() else {
+        let hint = "use `quorate config set KEY VALUE`, such as `mqtt.max_inflight 64`";
+        return Err(Failure::usage("each key needs a value", hint));
+    };
+    let values = pairs
+        .iter()
+        .map(|[key, value]| (key.clone(), value.clone()));
+    let request = ClusterConfig {
+        values: values.collect(),
+    };
+    report(&client.set_config(&request).await?, output);
+    let mut values = request.values.iter();
+    values.try_for_each(|(key, value)| {
+        output.line(&one_line(&format!("{key} = {value} for the whole cluster")))
+    })
+}
+
+fn report(applied: &ConfigApplied, output: &Output) {
+    for warning in &applied.warnings {
+        output.warning(warning);
+    }
+    if !applied.unconfirmed.is_empty() {
+        output.warning(&format!(
+            "these nodes will apply the change when they are back in contact: {}",
+            applied.unconfirmed.join(", ")
+        ));
+    }
+}
+
+async fn reload(client: &AdminClient, json: bool, output: &Output) -> Result<(), Failure> {
+    let reloaded = client.reload_config().await?;
+    if json {
+        return output.json(&reloaded);
+    }
+    output.line("configuration reloaded")?;
+    let changed = reloaded
+        .changed
+        .iter()
+        .map(|entry| format!("{} = {}", entry.key, entry.value));
+    let overridden = reloaded
+        .overridden
+        .iter()
+        .map(|key| format!("{key} is overridden for the whole cluster"));
+    let pending = reloaded
+        .needs_restart
+        .iter()
+        .map(|key| format!("{key} needs a restart"));
+    changed
+        .chain(overridden)
+        .chain(pending)
+        .try_for_each(|line| output.line(&one_line(&line)))
+}
+
 /// Prints the configuration as TOML with dotted keys.
-async fn show_running(
-    client: &AdminClient,
-    node: Option<&str>,
-    with_origin: bool,
-    output: &Output,
-) -> Result<(), Failure> {
+fn show_running(config: NodeConfig, with_origin: bool, output: &Output) -> Result<(), Failure> {
     let mut text = String::new();
-    for entry in client.config(node).await?.entries {
+    for entry in config.entries {
         text.push_str(&format!("{} = {}", entry.key, entry.value));
         if with_origin {
             text.push_str(&format!("  # {}", entry.origin));

@@ -1,6 +1,6 @@
 //! The options that every command accepts, and the node that they select.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_admin::AdminClient;
@@ -45,10 +45,19 @@ impl GlobalArgs {
         configured.unwrap_or_else(|| PathBuf::from(DEFAULT_DATA_DIR))
     }
 
+    pub(super) const fn is_remote(&self) -> bool {
+        self.admin.is_some()
+    }
+
     pub(super) fn client(&self) -> Result<AdminClient, Problem> {
+        self.client_in(&self.data_dir())
+    }
+
+    /// A client for `--admin`, or else for the node that runs in `dir`.
+    pub(super) fn client_in(&self, dir: &Path) -> Result<AdminClient, Problem> {
         let mut client = match &self.admin {
             Some(url) => AdminClient::http(url).map_err(Problem::usage)?,
-            None => AdminClient::unix(self.data_dir().join(ADMIN_SOCKET_FILE)),
+            None => AdminClient::unix(dir.join(ADMIN_SOCKET_FILE)),
         };
         if let Some(ca) = &self.admin_ca {
             client = client.with_ca(ca);

@@ -9,11 +9,13 @@ mod acl;
 mod api_keys;
 mod args;
 mod audit;
+mod backup;
 mod bans;
 mod clients;
 mod cluster;
 mod config;
 mod discovery;
+mod drain;
 mod duration;
 mod global;
 mod monitor;
@@ -23,6 +25,7 @@ mod page;
 mod progress;
 mod prompt;
 mod pub_sub;
+mod recover;
 mod retained;
 mod routes;
 mod sessions;
@@ -87,6 +90,7 @@ fn execute(cli: Cli, output: &Output) -> Result<(), Failure> {
         Command::User(command) => block_on(users::run(global.client()?, command, output)),
         Command::Acl(command) => block_on(acl::run(global.client()?, command, output)),
         Command::Ban(command) => block_on(bans::run(global.client()?, command, output)),
+        Command::Backup(command) => backup::run(&global, command, output),
         Command::Config(command) => config::run(&command, &global, output),
         Command::Completions { shell } => usage::write_completions(shell, output),
         Command::ManPages { out } => usage::write_man_pages(&out),

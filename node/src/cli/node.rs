@@ -1,4 +1,4 @@
-//! `quorate node`: starts a node, checks its health, or makes it create, join or leave a cluster.
+//! `quorate node`: starts, checks or drains a node, or makes it create, join or leave a cluster.
 
 use std::io::{self, Read};
 
@@ -7,6 +7,7 @@ use quorate_admin::AdminClient;
 use quorate_admin::api::{Code, JoinRequest, Problem, Secret};
 use quorate_conf::CoreAddress;
 
+use super::drain::{self, DrainArgs};
 use super::global::GlobalArgs;
 use super::progress::wait_for_operation;
 use super::status::name_and_id;
@@ -32,6 +33,14 @@ pub(super) enum NodeCommand {
     Join(JoinArgs),
     /// Remove this node from its cluster
     Leave,
+    /// Make a node unready, then move its clients to other nodes
+    Drain(DrainArgs),
+    /// Let a drained node accept clients again
+    Undrain {
+        /// Node to put back into service [default: the responding node]
+        #[arg(long, value_name = "NAME@HOST")]
+        node: Option<String>,
+    },
     /// Show the health checks; exits with an error if the node is not ready
     Health {
         /// Only check that the process responds
@@ -65,6 +74,8 @@ pub(super) fn run(
         NodeCommand::Init => block_on(init(global.client()?, output)),
         NodeCommand::Join(args) => block_on(join(global.client()?, args, output)),
         NodeCommand::Leave => block_on(leave(global.client()?, output)),
+        NodeCommand::Drain(args) => block_on(drain::drain(global.client()?, args, output)),
+        NodeCommand::Undrain { node } => block_on(drain::undrain(global.client()?, node, output)),
         NodeCommand::Health { live } => block_on(health(global.client()?, live, output)),
     }
 }

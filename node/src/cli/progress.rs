@@ -1,11 +1,11 @@
-//! Shows the progress of a slow request, or of a node joining or leaving the cluster.
+//! Shows the progress of a slow request or a long operation, or of a node joining or leaving the cluster.
 //!
 //! A join or leave runs in the node and is polled, so it continues if the command is interrupted.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{DecimalBytes, ProgressBar, ProgressStyle};
 use quorate_admin::api::{Code, Operation, OperationKind, OperationResult, Problem};
 use quorate_admin::{AdminClient, ClientError};
 use tokio::time::{sleep, timeout};
@@ -25,6 +25,7 @@ const ELAPSED_TEMPLATE: &str = "{spinner} {msg} ({elapsed})";
 /// A request that completes within this time shows no progress.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
+const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 /// The label for a change that waits for every serving node.
 pub(super) const APPLYING: &str = "waiting for all nodes to apply the change";
 
@@ -50,6 +51,92 @@ pub(super) async fn with_spinner<T>(
     let result = request.await;
     bar.finish_and_clear();
     result
+}
+
+/// The progress of a long operation, on stderr: a bar on a terminal, and otherwise a note at
+/// intervals. Dropping it removes the bar.
+pub(super) struct Meter<'a> {
+    output: &'a Output,
+    bar: Option<ProgressBar>,
+    next_note: Instant,
+}
+
+impl<'a> Meter<'a> {
+    pub(super) fn new(output: &'a Output) -> Self {
+        let bar = output.is_interactive().then(ProgressBar::no_length);
+        if let Some(bar) = &bar {
+            set_style(bar, SPINNER_TEMPLATE);
+            bar.enable_steady_tick(POLL_INTERVAL);
+        }
+        Self {
+            output,
+            bar,
+            next_note: Instant::now() + QUIET_PERIOD,
+        }
+    }
+
+    /// `share` is the amount done and the total, if the total is known.
+    pub(super) fn show(&mut self, label: String, share: Option<(u64, u64)>) {
+        match (&self.bar, share) {
+            (Some(bar), Some((done, total))) => {
+                if bar.length().is_none() {
+                    set_style(bar, BAR_TEMPLATE);
+                }
+                bar.set_length(total);
+                bar.set_position(done);
+                bar.set_message(label);
+            }
+            (Some(bar), None) => bar.set_message(label),
+            (None, _) if Instant::now() >= self.next_note => {
+                self.next_note = Instant::now() + NOTE_INTERVAL;
+                self.output.note(&label);
+            }
+            (None, _) => {}
+        }
+    }
+}
+
+impl Drop for Meter<'_> {
+    fn drop(&mut self) {
+        if let Some(bar) = &self.bar {
+            bar.finish_and_clear();
+        }
+    }
+}
+
+/// Polls an operation that runs in the cluster, until it `is_finished`. On Ctrl-C, prints
+/// `if_interrupted` and leaves it running.
+pub(super) async fn follow<S>(
+    fetch: impl AsyncFn() -> Result<S, ClientError>,
+    is_finished: impl Fn(&S, &mut Meter<'_>) -> bool,
+    if_interrupted: &str,
+    output: &Output,
+) -> Result<S, Failure> {
+    let poll = async {
+        let (mut meter, mut last_response) = (Meter::new(output), Instant::now());
+        loop {
+            match fetch().await {
+                Ok(status) if is_finished(&status, &mut meter) => return Ok(status),
+                Ok(_) => last_response = Instant::now(),
+                Err(error) if last_response.elapsed() > UNREACHABLE_TIMEOUT => {
+                    return Err(error.into());
+                }
+                Err(_) => {}
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        result = poll => return result,
+        () = interrupted() => {}
+    }
+    output.note(if_interrupted);
+    Err(Failure::AlreadyReported(Code::TryAgain))
+}
+
+/// Formats a number of bytes, such as `12.3 MB`.
+pub(super) fn size(bytes: u64) -> String {
+    DecimalBytes(bytes).to_string()
 }
 
 /// Shows the progress of the node's current operation until it finishes or Ctrl-C is pressed.

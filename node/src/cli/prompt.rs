@@ -44,10 +44,22 @@ pub(super) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     if yes || !io::stdin().is_terminal() {
         return Ok(());
     }
+    ask(question)
+}
+
+/// Asks a yes/no question, even if stdin is not a terminal. No answer means no.
+pub(super) fn ask(question: &str) -> Result<(), Failure> {
     show(&format!("{} [y/N] ", one_line(question)));
     match read_line()?.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(cancelled()),
+        _ if io::stdin().is_terminal() => Err(cancelled()),
+        _ => {
+            show("\n");
+            Err(Failure::usage(
+                "not confirmed; nothing was changed",
+                "pass --yes",
+            ))
+        }
     }
 }
 

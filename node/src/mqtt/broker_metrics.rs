@@ -5,8 +5,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use quorate_admin::HealthCheck;
+use quorate_admin::api::DrainStatus;
 use quorate_broker::{BrokerAdmin, Condition, Metrics};
 use quorate_conf::Config;
+
+use super::drain::Drainer;
+
+/// The problem that a node reports while an operator drains it.
+pub(crate) const DRAINING: &str = "this node is draining";
 
 /// How long a broker thread must be stuck before only a restart is likely to help.
 const DEAD_AFTER_S: u64 = 60;
@@ -19,6 +25,7 @@ pub(crate) struct BrokerMetricsHandle {
     admin: Arc<OnceLock<BrokerAdmin>>,
     /// The broker's start was delayed because no access file had been applied.
     has_awaited_file: Arc<AtomicBool>,
+    pub(crate) drainer: Arc<Drainer>,
 }
 
 impl BrokerMetricsHandle {
@@ -28,6 +35,7 @@ impl BrokerMetricsHandle {
             broker: Arc::default(),
             admin: Arc::default(),
             has_awaited_file: Arc::default(),
+            drainer: Arc::default(),
         }
     }
 
@@ -45,6 +53,15 @@ impl BrokerMetricsHandle {
         self.admin.get()
     }
 
+    pub(crate) const fn has_listeners(&self) -> bool {
+        self.has_listeners
+    }
+
+    /// `None` unless a drain has been started.
+    pub(crate) fn drain_status(&self) -> Option<DrainStatus> {
+        self.drainer.status(self.client_count().unwrap_or(0))
+    }
+
     /// Records why the broker has not started. Returns true the first time.
     pub(super) fn start_awaiting_file(&self) -> bool {
         !self.has_awaited_file.swap(true, Ordering::Relaxed)
@@ -56,12 +73,13 @@ impl BrokerMetricsHandle {
     }
 
     /// Returns the `serving` health check, which fails until the listeners are open and once the
-    /// broker starts to shut down. Returns `None` if the node has no listeners.
+    /// node drains or shuts down. Returns `None` if the node has no listeners.
     fn serving_check(&self) -> Option<HealthCheck> {
         let (ok, detail) = match self.get() {
             Some(broker) if broker.is_draining.load(Ordering::Relaxed) => {
                 (false, "this node is shutting down")
             }
+            _ if self.drain_status().is_some() => (false, DRAINING),
             Some(_) => (true, "the MQTT broker is running"),
             None if self.has_awaited_file.load(Ordering::Relaxed) => {
                 (false, "no core has applied auth.file yet")
@@ -140,6 +158,7 @@ mod tests {
             broker: Arc::default(),
             admin: Arc::default(),
             has_awaited_file: Arc::default(),
+            drainer: Arc::default(),
         };
         assert!(handle(false).health_checks().is_empty());
         let handle = handle(true);

@@ -1,24 +1,27 @@
-//! Runs the node's MQTT broker: starts it once the node holds a lease, and drains it on shutdown.
+//! Runs the node's MQTT broker: starts it once the node holds a lease, and stops it on shutdown.
 //!
 //! `file_reload` reloads certificates, and `broker_metrics` exposes the broker's counters to the
 //! admin API. `monitor` watches the broker's health, with the measurements of `memory`.
-//! `statistics` publishes `$SYS/broker/`.
+//! `statistics` publishes `$SYS/broker/`, and `drain` moves clients to other nodes.
 
 mod broker_metrics;
+mod drain;
 mod file_reload;
 mod memory;
 mod monitor;
 mod statistics;
 
+use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use broker_metrics::BrokerMetricsHandle;
+pub(crate) use broker_metrics::{BrokerMetricsHandle, DRAINING};
 use quorate_admin::api::{Code, Problem};
 use quorate_broker::{Broker, BrokerConfig, ListenerError, Peers, StartError};
 use quorate_conf::Config;
 use quorate_wiring::{ClusterControlPlane, ClusterHandle};
 use tokio::task::JoinError;
 
+use crate::live_config::LiveConfig;
 use crate::platform::random_seed;
 
 const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -27,12 +30,13 @@ const BROKER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Serves MQTT from when the node first holds a lease until `stop` completes. If no listeners are
 /// enabled, it only waits for `stop`.
 pub(crate) async fn serve(
-    config: Config,
+    live_config: Arc<LiveConfig>,
     cluster: ClusterHandle,
     peers: Peers,
     metrics: BrokerMetricsHandle,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Problem> {
+    let config = live_config.get().config.clone();
     if config.listeners.enabled.is_empty() {
         stop.await;
         return Ok(());
@@ -50,7 +54,10 @@ pub(crate) async fn serve(
             () = tokio::time::sleep(FENCE_POLL_INTERVAL) => {}
         }
     }
-    let broker_config = BrokerConfig::new(&config, random_seed());
+    // The first client is already subject to the cluster-wide limits.
+    live_config.sync(&cluster);
+    let mut changes = live_config.subscribe();
+    let broker_config = BrokerConfig::new(&changes.borrow_and_update().config, random_seed());
     let (control_plane, proposer) = ClusterControlPlane::new(cluster.clone());
     let proposer = tokio::spawn(proposer);
     let broker = Broker::start_with_peers(broker_config, control_plane, peers);
@@ -62,11 +69,19 @@ pub(crate) async fn serve(
     for (listener, address) in config.listeners.enabled.iter().zip(broker.addresses()) {
         tracing::info!(listener = %listener.id, %address, "MQTT listener started");
     }
+    let admin = broker.admin();
+    let follow_config = async {
+        while changes.changed().await.is_ok() {
+            admin.set_limits(&changes.borrow_and_update().config);
+        }
+    };
     let statistics = statistics::publish(broker.admin(), &cluster, config.mqtt.sys_interval.get());
     tokio::select! {
             () = stop => {}
             never = file_reload::watch(&config, &broker) => match never {},
-            never = statistics => match never {},
+            never = metrics.drainer.run(&admin) => match never {},
+        () = follow_config => {}
+        never = statistics => match never {},
     () = wait_for_broker_exit(&broker) => {}
         }
     drop(monitor);

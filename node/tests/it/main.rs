@@ -36,6 +36,7 @@
 //! - `admin_handlers`: the admin API endpoints that no other test calls on a real node.
 //! - `monitoring`: the status, readiness and metrics that a node reports.
 //! - `observability`: traces, searches, alarms and client events across the nodes of a cluster.
+//! - `operations`: backup, recovery, drain, rebalancing and live configuration.
 //! - `data_dir`: file permissions in the data directory, and an unwritable log.
 //!
 //! `support` holds the fixtures.
@@ -62,6 +63,7 @@ mod fleet;
 mod message_log;
 mod monitoring;
 mod observability;
+mod operations;
 mod packet_order;
 mod pub_sub;
 mod quic_listener;

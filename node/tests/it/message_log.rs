@@ -1,51 +1,18 @@
 //! Tests of the message log at its limits, and while its shards move between cores.
 
-use std::net::SocketAddr;
-
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, Packet};
-use quorate_mqtt::version::Version;
+use quorate_mqtt::packet::Packet;
 
-use crate::support::client::{Client, connect_v5, message};
+use crate::support::client::{connect_v5, message};
 use crate::support::cluster::Cluster;
-use crate::support::mqtt::connect_with;
+use crate::support::mqtt::{
+    LARGE_PAYLOAD_BYTES, expect_numbers, incompressible_payload, offline_session, resume,
+};
 use crate::support::node::Node;
 use crate::support::wait::{ensure, wait_until};
 
 /// One shard of the smallest permitted size.
 const SMALL_LOG: [&str; 2] = ["sessions.log_shards=1", "sessions.max_log_bytes=64MB"];
-const LARGE_PAYLOAD_BYTES: usize = 500_000;
-
-fn resume(address: SocketAddr, id: &str) -> Client {
-    let mut connect = Connect::new(Version::V3_1_1, id);
-    connect.clean_start = false;
-    connect_with(address, &connect)
-}
-
-/// Creates an offline session that subscribes to the topic with the name of its client ID.
-fn offline_session(address: SocketAddr, id: &str) {
-    let mut client = resume(address, id);
-    client.subscribe_to(id, QoS::AtLeastOnce);
-    client.disconnect();
-}
-
-fn incompressible_payload() -> Vec<u8> {
-    let mut state = 1_u64;
-    let next_byte = |_| {
-        state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
-        (state >> 56) as u8
-    };
-    (0..LARGE_PAYLOAD_BYTES).map(next_byte).collect()
-}
-
-#[track_caller]
-fn expect_numbers(client: &mut Client, count: usize) {
-    for number in 0..count {
-        let received = client.receive();
-        assert_eq!(received.as_publish().payload, number.to_string().as_bytes());
-        client.acknowledge(&received.as_publish());
-    }
-}
 
 #[test]
 fn a_flood_for_one_session_evicts_nothing_of_another() {

@@ -135,6 +135,16 @@ fn half_open_bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 impl LogReader {
+    /// The ID of the last entry, committed or not.
+    pub fn last_log_id(&self) -> Option<LogId> {
+        self.shared.view.lock().last
+    }
+
+    /// Returns the entry at `index`, or `None` if the log does not have it.
+    pub fn entry(&self, index: u64) -> Result<Option<Entry>, StoreError> {
+        Ok(self.shared.read(index, index.saturating_add(1), 0)?.pop())
+    }
+
     /// Returns the index and payload of the entries in `from..to`, skipping blank and membership
     /// entries. Stops at the first entry that has been purged, so the result is empty if entry
     /// `from` has been. Also stops rather than exceed `max_bytes`, but the first entry is read

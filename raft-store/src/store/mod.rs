@@ -3,6 +3,7 @@
 
 pub(crate) mod log;
 mod recovery;
+pub(crate) mod seed;
 pub(crate) mod state_machine;
 
 use std::sync::{Arc, RwLock};

@@ -212,6 +212,8 @@ pub enum FaultStage {
 pub enum FaultEffect {
     /// The process exits and loses its in-memory state.
     Crash,
+    /// A backup begins with the fault. All nodes are then destroyed, and restored from it.
+    Rollback,
     /// The process is asked to stop, and hands its work over first.
     Stop,
     /// The node cannot communicate with other nodes, in one or both directions.

@@ -8,16 +8,14 @@ use libfuzzer_sys::fuzz_target;
 use quorate_model::frame::{self, Format};
 use quorate_model::state::ClusterState;
 
-/// The tag and format version in the header of a snapshot chunk.
-const CHUNK_FORMAT: Format = Format::new(*b"QSNP", 1);
-
 fuzz_target!(|bodies: Vec<Vec<u8>>| {
     // The raw input must not cause a panic.
     let _ = ClusterState::restore(1, &bodies);
     // Give each chunk a header with a valid checksum, which the fuzzer could not guess.
+    let format = Format::new(*b"QSNP", 1 + bodies.len() as u16 % 2);
     let framed: Vec<Vec<u8>> = bodies
         .iter()
-        .map(|body| frame::encode_raw(CHUNK_FORMAT, body))
+        .map(|body| frame::encode_raw(format, body))
         .collect();
     let Ok(state) = ClusterState::restore(1, &framed) else {
         return;

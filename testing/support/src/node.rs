@@ -16,7 +16,7 @@ use quorate_admin::{AdminClient, ClientError};
 use quorate_faults::files::raise_open_file_limit;
 use rustix::process::Signal;
 
-use crate::command::{CommandOutput, quorate, run_to_exit, signal, words};
+use crate::command::{CommandOutput, quorate, quorate_at, run_to_exit, signal, words};
 use crate::ports::free_port;
 use crate::wait::{WAIT_TIMEOUT, block_on_timeout, wait_for_listener, wait_for_text, wait_until};
 
@@ -47,6 +47,8 @@ pub struct Node {
     pub crash_at: Option<&'static str>,
     pub environment: Vec<(&'static str, String)>,
     pub config_file: Option<PathBuf>,
+    /// Another executable than the one under test, for the next start.
+    pub binary: Option<PathBuf>,
     /// Linux network namespace to run in. `None` uses that of the test process.
     pub namespace: Option<String>,
     /// File to which the node's stderr is appended, across restarts.
@@ -70,6 +72,7 @@ impl Node {
             crash_at: None,
             environment: Vec::new(),
             config_file: None,
+            binary: None,
             namespace: None,
             log_path: base_dir.join(format!("{short_name}.log")),
             mqtt_address: None,
@@ -125,6 +128,9 @@ impl Node {
 
     fn command(&self) -> Command {
         let mut command = quorate(&["node", "start", "--dir"]);
+        if let Some(binary) = &self.binary {
+            command = quorate_at(binary, &["node", "start", "--dir"]);
+        }
         if let Some(namespace) = &self.namespace {
             // `ip netns exec` replaces itself with the node, so the child's PID is the node's.
             let node_command = command;
@@ -208,6 +214,10 @@ impl Node {
     /// Resumes the process with SIGCONT.
     pub fn resume(&self) {
         signal(self.pid(), Signal::CONT);
+    }
+
+    pub fn send_sighup(&self) {
+        signal(self.pid(), Signal::HUP);
     }
 
     /// Starts a graceful shutdown without waiting for it.

@@ -6,6 +6,7 @@ use futures::future::BoxFuture;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
+use quorate_model::version;
 
 use crate::pki::session::SessionBinding;
 use crate::rpc::one_way::OneWayReceiver;
@@ -35,6 +36,8 @@ pub enum Service {
     Log = 9,
     /// Admin API requests that a replicant forwards to a core, and queries of a node's own state.
     Admin = 10,
+    /// Copies of the Raft groups' data, for backup and recovery. Cores only.
+    Export = 11,
 }
 
 /// The remote side of a connection.
@@ -80,7 +83,7 @@ pub trait Serve: Send + Sync + 'static {
 }
 
 impl Service {
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Admission,
         Self::Raft,
         Self::Control,
@@ -91,7 +94,13 @@ impl Service {
         Self::Shard,
         Self::Log,
         Self::Admin,
+        Self::Export,
     ];
+
+    /// Whether a peer with this negotiated protocol version offers the service.
+    pub(crate) fn exists_in(self, protocol: u16) -> bool {
+        self != Self::Export || protocol >= version::OPERATIONS
+    }
 
     pub(crate) fn from_u8(number: u8) -> Option<Self> {
         Self::ALL
@@ -100,13 +109,15 @@ impl Service {
     }
 
     /// Whether `caller` may use this service. Unauthenticated callers may use only `Admission`, and
-    /// the Raft services and `Relayed` require a core's certificate.
+    /// the Raft services, `Export` and `Relayed` require a core's certificate.
     pub(crate) const fn is_allowed_for(self, caller: &Caller) -> bool {
         match (self, caller) {
             (Self::Admission, Caller::Unauthenticated(_)) => true,
             (Self::Admission, Caller::Node(_)) | (_, Caller::Unauthenticated(_)) => false,
             // `Relayed` needs a core because the receiver trusts the origin that the relay states.
-            (Self::Raft | Self::Relayed | Self::Shard, Caller::Node(peer)) => peer.roles.is_core(),
+            (Self::Raft | Self::Relayed | Self::Shard | Self::Export, Caller::Node(peer)) => {
+                peer.roles.is_core()
+            }
             (
                 Self::Control | Self::Feed | Self::Messages | Self::Relay | Self::Log | Self::Admin,
                 Caller::Node(_),
@@ -140,6 +151,7 @@ mod tests {
             Service::Raft,
             Service::Relayed,
             Service::Shard,
+            Service::Export,
         ]);
         assert_eq!(allowed(&node(Roles::Replicant)), allowed_for_replicants);
         for roles in [Roles::Core, Roles::Both] {

@@ -24,7 +24,7 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
     check_implicit_plaintext(&config.listeners.enabled, findings);
 }
 
-fn check_mqtt(mqtt: &MqttConfig, findings: &mut Findings<'_>) {
+pub(super) fn check_mqtt(mqtt: &MqttConfig, findings: &mut Findings<'_>) {
     let (v3, max) = (mqtt.session_expiry_v3, mqtt.session_expiry_max);
     if v3 > max {
         findings.reject(

@@ -21,6 +21,13 @@ pub(super) fn run(config: &Config, origins: &Origins) -> (Vec<Problem>, Vec<Prob
     (findings.errors, findings.warnings)
 }
 
+/// Like [`run`], but only for the keys that can change while a node runs.
+pub(super) fn run_live(config: &Config, origins: &Origins) -> (Vec<Problem>, Vec<Problem>) {
+    let mut findings = Findings::new(origins);
+    clients::check_mqtt(&config.mqtt, &mut findings);
+    (findings.errors, findings.warnings)
+}
+
 /// The results of checks, each with the origin of the key that it concerns.
 struct Findings<'a> {
     origins: &'a Origins,

@@ -150,7 +150,7 @@ impl Enforcer<'_> {
             stored_bytes: self.capacity / 2,
             ..Quota::NONE
         };
-        let offline = Quota::offline(&self.log.peers.core().config().sessions);
+        let offline = Quota::offline(&self.log.peers.core().config().sessions());
         let offline_part = offline.unwrap_or(Quota::NONE).divided_by(self.shard_count);
         if !per_shard.is_exceeded_by(live) && !offline_part.is_exceeded_by(live) {
             return Ok(());

@@ -17,7 +17,7 @@ pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The size limit of one shard: `sessions.max_log_bytes`, divided among the shards on a core.
 pub(super) fn shard_capacity(config: &CoreConfig, layout: &LogLayout) -> u64 {
-    config.sessions.max_log_bytes.bytes() / layout.max_shards_per_core() as u64
+    config.sessions().max_log_bytes.bytes() / layout.max_shards_per_core() as u64
 }
 
 /// The least garbage that is worth compacting. The Raft log is purged in steps, so compacting less

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use quorate_conf::HumanDuration;
 use quorate_model::ids::{NodeId, Offset, Revision, SessionId, Timestamp};
 use quorate_model::message_log::{
     BacklogSpan, Compaction, FetchedMessage, LogAlarm, MessageBatchWriter, Record, ShardState,
@@ -115,6 +116,7 @@ struct Step<'a> {
     shard_count: u8,
     /// The shard's part of `sessions.max_log_bytes`.
     capacity: u64,
+    max_age: Option<Duration>,
     is_alarm_raised: bool,
     horizon: Offset,
     /// The shard's `total_bytes` at the horizon.
@@ -146,7 +148,15 @@ impl Collector {
         // subscription that may need one of its messages.
         let read = core.read_with_timeout(READ_TIMEOUT, |cluster| {
             let (view, layout) = (cluster.view(), cluster.view().log_layout()?);
+            if !core.config().has_current_limits(view) {
+                return None;
+            }
             Some(Step {
+                max_age: core
+                    .config()
+                    .sessions()
+                    .max_message_age
+                    .map(HumanDuration::get),
                 log,
                 shard,
                 state,
@@ -190,7 +200,7 @@ impl Collector {
         let is_urgent = may_be_full
             || self.quota_resumes_at.is_some()
             || last.live_bytes > step.capacity / 2
-            || Quota::offline(&step.log.peers.core().config().sessions).is_some();
+            || Quota::offline(&step.log.peers.core().config().sessions()).is_some();
         let factor = if may_be_full {
             ALARM_SURVEY_PAUSE_FACTOR
         } else if is_urgent {
@@ -326,9 +336,9 @@ impl Step<'_> {
     }
 
     fn has_expired(&self, message: &FetchedMessage<'_>) -> bool {
-        let max_age = self.log.peers.core().config().sessions.max_message_age;
         let expires = Record::decode(message.body).and_then(|record| record.expires);
-        max_age.is_some_and(|age| message.time < self.now.minus_millis(millis(age.get())))
+        self.max_age
+            .is_some_and(|age| message.time < self.now.minus_millis(millis(age)))
             || expires.is_some_and(|time| time < self.now.minus_millis(MESSAGE_EXPIRY_GRACE_MS))
     }
 

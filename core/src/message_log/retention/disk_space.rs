@@ -52,7 +52,6 @@ pub(crate) async fn monitor(
     health: Arc<Health>,
 ) {
     let core = peers.core();
-    let min_free_bytes = core.config().sessions.min_free_disk.bytes();
     let full_disk = LogAlarm::full_disk(core.node());
     let mut is_low = false;
     loop {
@@ -60,6 +59,7 @@ pub(crate) async fn monitor(
         let Some(free_bytes) = platform.free_disk_bytes() else {
             continue;
         };
+        let min_free_bytes = core.config().sessions().min_free_disk.bytes();
         // Hysteresis, so that the flag does not flap around the limit.
         let margin = if is_low { min_free_bytes / 4 } else { 0 };
         let was_low = is_low;

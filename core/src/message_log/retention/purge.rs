@@ -10,10 +10,14 @@ use crate::message_log::machine::{self, ShardMachine};
 use crate::raft::group::Group;
 
 /// Triggers a snapshot whenever the purge point advances, then purges the log up to that snapshot.
+///
+/// Purging waits while `holds` has receivers, which are exports. An export that is so slow that the
+/// shard grows by a quarter of `sessions.max_log_bytes` is overridden, and may fail.
 pub(crate) async fn run(
     group: Arc<Group>,
     machine: Arc<RwLock<ShardMachine>>,
     mut applied: watch::Receiver<u64>,
+    holds: watch::Sender<()>,
 ) {
     let stop = group.stop.clone();
     let mut metrics = group.raft.data_metrics();
@@ -21,10 +25,19 @@ pub(crate) async fn run(
     // The snapshot index and purge point when a snapshot was last requested, to avoid repeating the
     // request.
     let mut last_request = None;
+    // The size of the applied entries when the log was last free to be purged.
+    let mut released_at_bytes = 0;
     loop {
         applied.borrow_and_update();
         let snapshot_index = metrics.borrow_and_update().snapshot.map(|id| id.index);
-        if let Some(index) = snapshot_index.filter(|_| snapshot_index > purged_index) {
+        let total_bytes = machine::read(&machine).total_bytes();
+        let is_held = !holds.is_closed()
+            && total_bytes.saturating_sub(released_at_bytes)
+                < group.config.sessions().max_log_bytes.bytes() / 4;
+        if holds.is_closed() {
+            released_at_bytes = total_bytes;
+        }
+        if let Some(index) = snapshot_index.filter(|_| snapshot_index > purged_index && !is_held) {
             // A trigger fails only if openraft has stopped.
             if group.raft.trigger().purge_log(index).await.is_err() {
                 return;
@@ -42,6 +55,7 @@ pub(crate) async fn run(
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
+            () = holds.closed(), if is_held => {}
             changed = metrics.changed() => if changed.is_err() { return },
             changed = applied.changed() => if changed.is_err() { return },
         }

@@ -325,7 +325,10 @@ impl TestMachine {
             // No session reads the message log in these tests, so it must not be trimmed.
             adjust_config: Box::new(move |config| CoreConfig {
                 trims_message_log: false,
-                sessions: sessions.clone(),
+                storage: Arc::new(parking_lot::RwLock::new(crate::StorageLimits {
+                    sessions: sessions.clone(),
+                    ..Default::default()
+                })),
                 hash_seed: 7,
                 ..config
             }),

@@ -47,6 +47,11 @@ pub enum ProposeError {
     TooMany { commands: usize, limit: usize },
     #[error("a request needs at least one command; nothing was changed")]
     NoCommands,
+    #[error(
+        "this needs cluster version {required}; upgrade all nodes, then run \
+         `quorate cluster upgrade finalize`"
+    )]
+    NotFinalized { required: u16 },
     /// The cluster rejected the whole request, so this attempt executed none of its commands. An
     /// earlier attempt may still have been applied if the cluster marked this node down between
     /// retries. In that case the node has lost its clients and routes in the cluster state, and

@@ -167,7 +167,7 @@ async fn rejects_snapshots_that_cannot_be_restored() {
     let valid = snapshot_chunks(9);
     let mut newer_version = valid.clone();
     // A header in version 2 of the snapshot format, which this build does not know.
-    newer_version[0] = frame::encode_raw(Format::new(*b"QSNP", 2), b"unknown");
+    newer_version[0] = frame::encode_raw(Format::new(*b"QSNP", 3), b"unknown");
     let duplicate_header = vec![valid[0].clone(), valid[0].clone()];
     let truncated = vec![valid[0].clone()];
     for (chunks, expected_error) in [

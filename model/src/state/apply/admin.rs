@@ -144,7 +144,7 @@ fn trim_logins(tx: &mut Transaction<'_>, name: &UserName, keep: usize) {
 }
 
 /// Appends to the audit log, dropping the oldest entry if it is full.
-pub(super) fn audit(tx: &mut Transaction<'_>, record: &AuditRecord) {
+pub(in crate::state) fn audit(tx: &mut Transaction<'_>, record: &AuditRecord) {
     let record = AuditRecord {
         actor: truncated(&record.actor),
         address: record.address,

@@ -1,12 +1,14 @@
 //! Command handlers for bans and cluster-wide settings. Both are limited in size and number.
 
 use crate::cluster::ban::{Ban, BanSubject};
+use crate::cluster::config::ConfigOverrides;
+use crate::ids::Revision;
 use crate::limits::{
     MAX_BAN_TEXT_BYTES, MAX_BANS, MAX_SETTING_KEY_BYTES, MAX_SETTING_VALUE_BYTES, MAX_SETTINGS,
 };
 use crate::state::apply::transaction::{CommandResult, Transaction, check_size, too_large};
 use crate::state::change::Change;
-use crate::state::reply::{CommandLimit, Reply};
+use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 pub(super) fn ban(tx: &mut Transaction<'_>, subject: &BanSubject, ban: &Ban) -> CommandResult {
     if !subject.is_within_limits() || ban.reason.len() > MAX_BAN_TEXT_BYTES {
@@ -51,6 +53,24 @@ pub(super) fn set_setting(tx: &mut Transaction<'_>, key: &str, value: &str) -> C
     }
     let (key, value) = (key.to_owned(), value.to_owned());
     tx.emit(Change::SettingSet { key, value });
+    Ok(Reply::Done)
+}
+
+pub(super) fn configure(
+    tx: &mut Transaction<'_>,
+    expected: Revision,
+    values: &[(String, String)],
+) -> CommandResult {
+    if tx.view.config().revision != expected {
+        return Err(Rejection::ConfigChanged);
+    }
+    let size = values
+        .iter()
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
+    check_size(size, CommandLimit::SettingValue, MAX_SETTING_VALUE_BYTES)?;
+    let (revision, values) = (tx.revision, values.to_vec());
+    tx.emit(Change::ConfigSet(ConfigOverrides { revision, values }));
     Ok(Reply::Done)
 }
 

@@ -98,6 +98,9 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::Ban { subject, ban } => bans_and_settings::ban(tx, subject, ban),
         Command::Unban { subject } => bans_and_settings::unban(tx, subject),
         Command::SetSetting { key, value } => bans_and_settings::set_setting(tx, key, value),
+        Command::Configure { expected, values } => {
+            bans_and_settings::configure(tx, *expected, values)
+        }
         Command::RemoveSetting { key } => bans_and_settings::remove_setting(tx, key),
         Command::TakeWill { client, epoch } => clients::take_will(tx, client, *epoch),
         Command::RemoveWill { client, epoch } => clients::remove_will(tx, client, *epoch),

@@ -187,7 +187,7 @@ pub(super) fn expire_lease(
     }
 }
 
-pub(super) fn member_down(
+pub(in crate::state) fn member_down(
     tx: &mut Transaction<'_>,
     node: NodeId,
     incarnation: Incarnation,
@@ -240,7 +240,13 @@ pub(super) fn retire_member(
 pub(super) fn remove_member(tx: &mut Transaction<'_>, node: NodeId) -> CommandResult {
     let member = tx.view.member(node).ok_or(Rejection::NotAMember { node })?;
     check_not_last_core(tx, member)?;
-    let name = member.name.clone();
+    forget(tx, &member.clone());
+    Ok(Reply::Done)
+}
+
+/// Removes a member unconditionally.
+pub(in crate::state) fn forget(tx: &mut Transaction<'_>, member: &Member) {
+    let (node, name) = (member.id, member.name.clone());
     // Record the event first: if a node removes itself, its name must still be resolvable.
     tx.record_event(EventKind::Removed { node, name });
     end_incarnation(tx, node);
@@ -248,7 +254,6 @@ pub(super) fn remove_member(tx: &mut Transaction<'_>, node: NodeId) -> CommandRe
     tx.core.rows.requests.remove(&node);
     tx.core.rows.tombstones.insert(node, tx.revision);
     tx.emit(Change::MemberRemoved { node });
-    Ok(Reply::Done)
 }
 
 /// Cores that are leaving do not count as remaining.

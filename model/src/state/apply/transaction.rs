@@ -31,11 +31,11 @@ pub(in crate::state) struct Transaction<'a> {
     pub(in crate::state) was_previous_accepted: bool,
 }
 
-pub(super) type CommandResult = Result<Reply, Rejection>;
+pub(in crate::state) type CommandResult = Result<Reply, Rejection>;
 
 impl Transaction<'_> {
     /// Applies a change to the view and queues it for streaming to other nodes.
-    pub(super) fn emit(&mut self, change: Change) {
+    pub(in crate::state) fn emit(&mut self, change: Change) {
         self.view.apply_change(&change);
         self.changes.push(change);
     }

@@ -13,6 +13,7 @@ use crate::admin::{ApiKey, AuditEntry, Operator};
 use crate::cluster::Cluster;
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::ban::{Ban, BanSubject};
+use crate::cluster::config::ConfigOverrides;
 use crate::cluster::event::Event;
 use crate::cluster::hints::Hints;
 use crate::cluster::member::Member;
@@ -31,13 +32,17 @@ use crate::state::schema::AppliedRequest;
 use crate::state::snapshot::restore::RestoreError;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
+use crate::version;
 
-pub(in crate::state) const CHUNK_FORMAT: Format = Format::new(*b"QSNP", 1);
+pub(in crate::state) const CHUNK_FORMAT: Format = Format::new(*b"QSNP", 2);
+/// Has a [`HeaderV1`]. Written until the upgrade to cluster version 2 is finalized.
+pub(in crate::state) const CHUNK_FORMAT_V1: Format = Format::new(*b"QSNP", 1);
 
-/// One frame of a snapshot. The variant order is part of the disk and wire format.
+/// One frame of a snapshot, with the header type of its format. The variant order is part of the
+/// disk and wire format.
 #[derive(Debug, Archive, Serialize, Deserialize)]
-pub(in crate::state) enum Chunk {
-    Header(Header),
+pub(in crate::state) enum Chunk<H> {
+    Header(H),
     Members(Vec<(NodeId, Member)>),
     Hints(Vec<(NodeId, Hints)>),
     Routes(Vec<(RouteKey, Incarnation)>),
@@ -84,6 +89,53 @@ pub(in crate::state) struct Header {
     pub cluster: Option<Cluster>,
     pub voters: Vec<NodeId>,
     pub term_start: Revision,
+    pub config: ConfigOverrides,
+}
+
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub(in crate::state) struct HeaderV1 {
+    revision: Revision,
+    chain_hash: Digest,
+    time: Timestamp,
+    cluster: Option<Cluster>,
+    voters: Vec<NodeId>,
+    term_start: Revision,
+}
+
+impl From<HeaderV1> for Header {
+    fn from(header: HeaderV1) -> Self {
+        Self {
+            revision: header.revision,
+            chain_hash: header.chain_hash,
+            time: header.time,
+            cluster: header.cluster,
+            voters: header.voters,
+            term_start: header.term_start,
+            config: ConfigOverrides::default(),
+        }
+    }
+}
+
+impl Header {
+    /// Converts the header to the previous format, unless the cluster has moved on from it.
+    pub(in crate::state) fn into_v1(self) -> Result<HeaderV1, Box<Self>> {
+        let version = self.cluster.as_ref().map(|cluster| cluster.version);
+        if version >= Some(version::OPERATIONS) || self.config != ConfigOverrides::default() {
+            return Err(Box::new(self));
+        }
+        Ok(HeaderV1 {
+            revision: self.revision,
+            chain_hash: self.chain_hash,
+            time: self.time,
+            cluster: self.cluster,
+            voters: self.voters,
+            term_start: self.term_start,
+        })
+    }
+}
+
+pub(in crate::state) fn is_v1(chunk: &[u8]) -> bool {
+    frame::version_of(chunk) == Some(CHUNK_FORMAT_V1.version)
 }
 
 /// Checks the chunks of a snapshot as they arrive, without storing them. It verifies that the
@@ -112,21 +164,31 @@ impl ChunkValidator {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         // Only the header's contents are needed. Later chunks are validated in place, without being
         // deserialised.
-        let kind = if self.order.chunks_seen == 0 {
-            self.read_header(bytes)
-        } else {
-            frame::with_archived::<Chunk, _>(CHUNK_FORMAT, bytes, ArchivedChunk::kind)
+        let kind = match (self.order.chunks_seen, is_v1(bytes)) {
+            (0, true) => frame::decode(CHUNK_FORMAT_V1, bytes)
+                .map(|chunk| self.read_header::<HeaderV1>(chunk)),
+            (0, false) => {
+                frame::decode(CHUNK_FORMAT, bytes).map(|chunk| self.read_header::<Header>(chunk))
+            }
+            (_, true) => frame::with_archived::<Chunk<HeaderV1>, _>(
+                CHUNK_FORMAT_V1,
+                bytes,
+                ArchivedChunk::kind,
+            ),
+            (_, false) => {
+                frame::with_archived::<Chunk<Header>, _>(CHUNK_FORMAT, bytes, ArchivedChunk::kind)
+            }
         };
         self.order
             .push(kind.map_err(|source| self.order.decode_error(source))?)
     }
 
-    fn read_header(&mut self, bytes: &[u8]) -> Result<ChunkKind, FrameError> {
-        let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes)?;
-        if let Chunk::Header(header) = &chunk {
-            self.revision = header.revision;
+    fn read_header<H: Into<Header>>(&mut self, chunk: Chunk<H>) -> ChunkKind {
+        let kind = chunk.kind();
+        if let Chunk::Header(header) = chunk {
+            self.revision = header.into().revision;
         }
-        Ok(chunk.kind())
+        kind
     }
 
     /// Returns the snapshot's revision, or an error if chunks are missing.
@@ -164,7 +226,7 @@ impl ChunkOrder {
     }
 }
 
-impl ArchivedChunk {
+impl<H: Archive> ArchivedChunk<H> {
     fn kind(&self) -> ChunkKind {
         match self {
             Self::Header(_) => ChunkKind::Header,
@@ -174,7 +236,7 @@ impl ArchivedChunk {
     }
 }
 
-impl Chunk {
+impl<H> Chunk<H> {
     pub(in crate::state) fn kind(&self) -> ChunkKind {
         match self {
             Self::Header(_) => ChunkKind::Header,

@@ -10,7 +10,9 @@ use crate::session::client_id::ClientId;
 use crate::state::Progress;
 use crate::state::consistency::find_violation;
 use crate::state::core_tables::{CoreRows, CoreTables};
-use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkOrder, Header};
+use crate::state::snapshot::chunk::{
+    CHUNK_FORMAT, CHUNK_FORMAT_V1, Chunk, ChunkOrder, Header, HeaderV1, is_v1,
+};
 use crate::state::view::{ClusterView, ViewTables, is_held_by};
 use crate::topic::filter::TopicFilter;
 
@@ -63,16 +65,11 @@ impl RestoringView {
     }
 
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        let chunk = self.restorer.decode(bytes)?;
-        if let Chunk::Routes(rows) = &chunk {
-            for (key, _) in rows {
-                if !is_held_by(key.node, self.local_node) {
-                    self.index.insert(&key.filter, key.node);
-                }
+        self.restorer.push(bytes, &mut |route| {
+            if !is_held_by(route.node, self.local_node) {
+                self.index.insert(&route.filter, route.node);
             }
-        }
-        self.restorer.insert(chunk);
-        Ok(())
+        })
     }
 
     /// Checks that the snapshot is complete and matches its digest.
@@ -108,35 +105,42 @@ struct Restorer {
 }
 
 impl Restorer {
-    fn decode(&mut self, bytes: &[u8]) -> Result<Chunk, RestoreError> {
-        let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes);
-        let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
-        self.order.push(chunk.kind())?;
-        Ok(chunk)
+    fn push(
+        &mut self,
+        bytes: &[u8],
+        on_route: &mut dyn FnMut(&RouteKey),
+    ) -> Result<(), RestoreError> {
+        match is_v1(bytes) {
+            true => self.insert::<HeaderV1>(frame::decode(CHUNK_FORMAT_V1, bytes), on_route),
+            false => self.insert::<Header>(frame::decode(CHUNK_FORMAT, bytes), on_route),
+        }
     }
 
-    fn insert(&mut self, chunk: Chunk) {
+    fn set_header(&mut self, header: Header) {
+        self.view.cluster = header.cluster;
+        self.view.config = header.config;
+        self.core.voters = header.voters.into_iter().collect();
+        self.core.term_start = header.term_start;
+        self.progress = Progress {
+            revision: header.revision,
+            chain_hash: header.chain_hash,
+            time: header.time,
+        };
+    }
+
+    fn insert<H: Into<Header>>(
+        &mut self,
+        chunk: Result<Chunk<H>, FrameError>,
+        on_route: &mut dyn FnMut(&RouteKey),
+    ) -> Result<(), RestoreError> {
+        let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
+        self.order.push(chunk.kind())?;
         match chunk {
-            Chunk::Header(Header {
-                revision,
-                chain_hash,
-                time,
-                cluster,
-                voters,
-                term_start,
-            }) => {
-                self.view.cluster = cluster;
-                self.core.voters = voters.into_iter().collect();
-                self.core.term_start = term_start;
-                self.progress = Progress {
-                    revision,
-                    chain_hash,
-                    time,
-                };
-            }
+            Chunk::Header(header) => self.set_header(header.into()),
             Chunk::Members(rows) => self.view.members.extend(rows),
             Chunk::Routes(rows) => {
                 for (key, incarnation) in rows {
+                    on_route(&key);
                     self.view.routes.insert(key, incarnation);
                 }
             }
@@ -174,6 +178,7 @@ impl Restorer {
             Chunk::AuditLog(rows) => self.core.audit_log.extend(rows),
             Chunk::End { digest } => self.digest = digest,
         }
+        Ok(())
     }
 
     /// Returns a subscription key that shares its strings with rows already restored, to save
@@ -213,8 +218,7 @@ pub(in crate::state) fn restore(
 ) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
     let mut restorer = Restorer::default();
     for bytes in chunks {
-        let chunk = restorer.decode(bytes.as_ref())?;
-        restorer.insert(chunk);
+        restorer.push(bytes.as_ref(), &mut |_| {})?;
     }
     restorer.finish(hash_seed)
 }

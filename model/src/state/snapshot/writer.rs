@@ -9,7 +9,7 @@ use crate::frame;
 use crate::ids::{Digest, Revision};
 use crate::state::Progress;
 use crate::state::core_tables::CoreRows;
-use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, Header};
+use crate::state::snapshot::chunk::{CHUNK_FORMAT, CHUNK_FORMAT_V1, Chunk, ChunkKind, Header};
 use crate::state::view::ViewTables;
 use crate::table::{Schema, Table};
 
@@ -21,7 +21,7 @@ const CHUNK_BYTES: usize = 96 * 1024;
 pub struct StateSnapshot {
     revision: Revision,
     digest: Digest,
-    chunks: PendingChunks<Chunk>,
+    chunks: PendingChunks<(ChunkKind, Vec<u8>)>,
     is_finished: bool,
 }
 
@@ -35,58 +35,35 @@ impl<C> fmt::Debug for PendingChunks<C> {
 }
 
 impl StateSnapshot {
-    /// The order of the tables is part of the format. An empty table yields no chunk.
     pub(in crate::state) fn new(
         progress: Progress,
         view: &ViewTables,
         core: &CoreRows,
         digest: Digest,
     ) -> Self {
-        let header = Chunk::Header(Header {
+        let header = Header {
             revision: progress.revision,
             chain_hash: progress.chain_hash,
             time: progress.time,
             cluster: view.cluster.clone(),
             voters: core.voters.iter().copied().collect(),
             term_start: core.term_start,
-        });
-        let routes = view.routes.clone();
-        let routes = paginate(move |last_key| routes.rows_after(last_key, CHUNK_BYTES));
-        let draft = view.access.draft.as_ref();
-        let chunks = iter::once(header)
-            .chain(pages(&view.members).map(Chunk::Members))
-            .chain(routes.map(Chunk::Routes))
-            .chain(pages(&view.retained).map(Chunk::Retained))
-            .chain(pages(&view.bans).map(Chunk::Bans))
-            .chain(pages(&view.settings).map(Chunk::Settings))
-            .chain(view.access.header().map(Chunk::Access))
-            .chain(policy_chunks(&view.access.policy, false))
-            .chain(
-                draft
-                    .map(|(_, draft)| policy_chunks(draft, true))
-                    .into_iter()
-                    .flatten(),
-            )
-            .chain(pages(&view.hints).map(Chunk::Hints))
-            .chain(pages(&view.api_keys).map(Chunk::ApiKeys))
-            .chain(pages(&core.owners).map(Chunk::Owners))
-            .chain(pages(&core.tombstones).map(Chunk::Tombstones))
-            .chain(pages(&core.requests).map(Chunk::Requests))
-            .chain(pages(&core.tokens).map(Chunk::Tokens))
-            .chain(pages(&core.authorities).map(Chunk::Authorities))
-            .chain(pages(&core.events).map(Chunk::Events))
-            .chain(pages(&core.wills).map(Chunk::Wills))
-            .chain(pages(&core.taken_wills).map(Chunk::TakenWills))
-            .chain(pages(&core.sessions).map(Chunk::Sessions))
-            .chain(pages(&core.subscriptions).map(Chunk::Subscriptions))
-            .chain(pages(&core.reactor_cursors).map(Chunk::ReactorCursors))
-            .chain(pages(&core.operators).map(Chunk::Operators))
-            .chain(pages(&core.audit_log).map(Chunk::AuditLog))
-            .chain([Chunk::End { digest }]);
+            config: view.config.clone(),
+        };
+        let chunks: Box<dyn Iterator<Item = _> + Send + Sync> = match header.into_v1() {
+            Ok(header) => {
+                let chunks = chunks(header, view, core, digest);
+                Box::new(chunks.map(|chunk| (chunk.kind(), frame::encode(CHUNK_FORMAT_V1, &chunk))))
+            }
+            Err(header) => {
+                let chunks = chunks(*header, view, core, digest);
+                Box::new(chunks.map(|chunk| (chunk.kind(), frame::encode(CHUNK_FORMAT, &chunk))))
+            }
+        };
         Self {
             revision: progress.revision,
             digest,
-            chunks: PendingChunks(Box::new(chunks)),
+            chunks: PendingChunks(chunks),
             is_finished: false,
         }
     }
@@ -107,13 +84,55 @@ impl StateSnapshot {
 
     /// Encodes the next chunk. Returns `None` after the last one.
     pub fn next_chunk(&mut self) -> Option<Vec<u8>> {
-        let chunk = self.chunks.0.next()?;
-        self.is_finished = matches!(chunk, Chunk::End { .. });
-        Some(frame::encode(CHUNK_FORMAT, &chunk))
+        let (kind, chunk) = self.chunks.0.next()?;
+        self.is_finished = kind == ChunkKind::End;
+        Some(chunk)
     }
 }
 
-fn policy_chunks(policy: &Policy, is_draft: bool) -> impl Iterator<Item = Chunk> + use<> {
+/// The order of the tables is part of the format. An empty table yields no chunk.
+fn chunks<H>(
+    header: H,
+    view: &ViewTables,
+    core: &CoreRows,
+    digest: Digest,
+) -> impl Iterator<Item = Chunk<H>> + use<H> {
+    let routes = view.routes.clone();
+    let routes = paginate(move |last_key| routes.rows_after(last_key, CHUNK_BYTES));
+    let draft = view.access.draft.as_ref();
+    iter::once(Chunk::Header(header))
+        .chain(pages(&view.members).map(Chunk::Members))
+        .chain(routes.map(Chunk::Routes))
+        .chain(pages(&view.retained).map(Chunk::Retained))
+        .chain(pages(&view.bans).map(Chunk::Bans))
+        .chain(pages(&view.settings).map(Chunk::Settings))
+        .chain(view.access.header().map(Chunk::Access))
+        .chain(policy_chunks(&view.access.policy, false))
+        .chain(
+            draft
+                .map(|(_, draft)| policy_chunks(draft, true))
+                .into_iter()
+                .flatten(),
+        )
+        .chain(pages(&view.hints).map(Chunk::Hints))
+        .chain(pages(&view.api_keys).map(Chunk::ApiKeys))
+        .chain(pages(&core.owners).map(Chunk::Owners))
+        .chain(pages(&core.tombstones).map(Chunk::Tombstones))
+        .chain(pages(&core.requests).map(Chunk::Requests))
+        .chain(pages(&core.tokens).map(Chunk::Tokens))
+        .chain(pages(&core.authorities).map(Chunk::Authorities))
+        .chain(pages(&core.events).map(Chunk::Events))
+        .chain(pages(&core.wills).map(Chunk::Wills))
+        .chain(pages(&core.taken_wills).map(Chunk::TakenWills))
+        .chain(pages(&core.sessions).map(Chunk::Sessions))
+        .chain(pages(&core.subscriptions).map(Chunk::Subscriptions))
+        .chain(pages(&core.reactor_cursors).map(Chunk::ReactorCursors))
+        .chain(pages(&core.operators).map(Chunk::Operators))
+        .chain(pages(&core.audit_log).map(Chunk::AuditLog))
+        .chain([Chunk::End { digest }])
+}
+
+fn policy_chunks<H>(policy: &Policy, is_draft: bool) -> impl Iterator<Item = Chunk<H>> + use<H> {
     let users = pages(&policy.users).map(move |rows| Chunk::Users { is_draft, rows });
     let rules = pages(&policy.rules).map(move |rows| {
         let rows = rows.into_iter().map(|(_, rule)| Arc::unwrap_or_clone(rule));

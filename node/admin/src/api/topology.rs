@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::DrainStatus;
 use super::{DiskAlarm, NodeState, Quorum};
 
 /// The state of consensus and replication, as the nodes report it.
@@ -77,6 +78,15 @@ pub struct NodeDetails {
     pub memory_bytes: u64,
     /// Effective value of `node.max_memory`, in bytes; null without a limit or a broker.
     pub memory_limit_bytes: Option<u64>,
+    /// The progress of the node's drain; null unless it is being drained or has been.
+    #[serde(default)]
+    pub drain: Option<DrainStatus>,
+    /// Why cluster-wide values are not in force on this node.
+    #[serde(default)]
+    pub config_problems: Vec<String>,
+    /// The keys that have changed in the node's file, but take effect only after a restart.
+    #[serde(default)]
+    pub needs_restart: Vec<String>,
     /// The node's MQTT broker; null if it runs none.
     pub broker: Option<BrokerDetails>,
 }

@@ -1,6 +1,8 @@
 //! The calls of [`AdminClient`]: one method per endpoint.
 
-use super::{AdminClient, ClientError, escape};
+use hyper::Method;
+
+use super::{AdminClient, ClientError, Sink, WRITE_TIMEOUT, escape};
 use crate::api::*;
 
 #[derive(serde::Serialize)]
@@ -24,6 +26,13 @@ fn with_parameters(path: impl Into<String>, parameters: &[Parameter<'_>]) -> Str
 fn paged(list: &str, page: &PageRequest) -> String {
     let path = format!("{list}?limit={}", page.limit);
     with_parameters(path, &[("from", page.from.as_deref())])
+}
+
+fn drain_path(node: Option<&str>) -> String {
+    match node {
+        Some(node) => format!("/api/v1/cluster/nodes/{}/drain", escape(node)),
+        None => String::from("/api/v1/node/drain"),
+    }
 }
 
 impl AdminClient {
@@ -120,7 +129,6 @@ impl AdminClient {
             .await
     }
 
-    /// Starts replacing the certificate authority (CA) that signs node certificates.
     pub async fn upgrade_status(&self) -> Result<UpgradeStatus, ClientError> {
         self.get("/api/v1/cluster/upgrade").await
     }
@@ -130,6 +138,72 @@ impl AdminClient {
             .await
     }
 
+    /// Passes the consecutive parts of a backup file to `sink`. The caller must check that the file
+    /// is complete.
+    pub async fn backup(&self, sink: Sink<'_>) -> Result<(), ClientError> {
+        self.post_long("/api/v1/backup", &NoParameters {}, Some(sink))
+            .await
+    }
+
+    pub async fn recovery_status(&self) -> Result<RecoveryStatus, ClientError> {
+        self.call(Method::GET, RECOVERY_PATH, Vec::new(), WRITE_TIMEOUT)
+            .await
+    }
+
+    pub async fn recover(&self, request: &RecoveryRequest) -> Result<DataSummary, ClientError> {
+        self.post_long(RECOVERY_PATH, request, None).await
+    }
+
+    /// In this and the next two calls, `node` defaults to the responding node.
+    pub async fn drain(
+        &self,
+        node: Option<&str>,
+        request: &DrainRequest,
+    ) -> Result<DrainStatus, ClientError> {
+        self.post(&drain_path(node), request).await
+    }
+
+    pub async fn drain_status(&self, node: Option<&str>) -> Result<DrainStatus, ClientError> {
+        self.get(&drain_path(node)).await
+    }
+
+    pub async fn undrain(&self, node: Option<&str>) -> Result<DrainStatus, ClientError> {
+        self.delete(&drain_path(node)).await
+    }
+
+    pub async fn rebalance(
+        &self,
+        request: &RebalanceRequest,
+    ) -> Result<RebalanceStatus, ClientError> {
+        self.post("/api/v1/cluster/rebalance", request).await
+    }
+
+    pub async fn rebalance_status(&self) -> Result<RebalanceStatus, ClientError> {
+        self.get("/api/v1/cluster/rebalance").await
+    }
+
+    pub async fn cancel_rebalance(&self) -> Result<RebalanceStatus, ClientError> {
+        self.delete("/api/v1/cluster/rebalance").await
+    }
+
+    pub async fn cluster_config(&self) -> Result<ClusterConfig, ClientError> {
+        self.get("/api/v1/cluster/config").await
+    }
+
+    pub async fn set_config(&self, values: &ClusterConfig) -> Result<ConfigApplied, ClientError> {
+        self.post("/api/v1/cluster/config", values).await
+    }
+
+    pub async fn unset_config(&self, key: &str) -> Result<ConfigApplied, ClientError> {
+        self.delete(&format!("/api/v1/cluster/config/{}", escape(key)))
+            .await
+    }
+
+    pub async fn reload_config(&self) -> Result<ConfigReloaded, ClientError> {
+        self.post("/api/v1/node/reload", &NoParameters {}).await
+    }
+
+    /// Starts replacing the certificate authority (CA) that signs node certificates.
     pub async fn rotate_ca(&self) -> Result<(), ClientError> {
         self.post_empty("/api/v1/cluster/ca/rotate").await
     }

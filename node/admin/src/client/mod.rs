@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER};
 use hyper::{Method, Request, StatusCode};
@@ -45,7 +45,14 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for imports, which hash passwords and commit many Raft entries.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// Timeout for a backup or recovery, which copies all data.
+const COPY_TIMEOUT: Duration = Duration::from_secs(12 * 60 * 60);
+/// The longest pause in a download.
+const STALL_TIMEOUT: Duration = Duration::from_secs(150);
 const JSON: &str = "application/json";
+
+/// Receives the body of a download, part by part.
+pub(crate) type Sink<'a> = &'a mut (dyn FnMut(&[u8]) -> Result<(), Problem> + Send);
 
 /// A client for one node's admin API.
 ///
@@ -122,6 +129,22 @@ impl AdminClient {
         self.call(Method::POST, path, body, WRITE_TIMEOUT).await
     }
 
+    /// Sends a request that copies all data. The body of a successful response goes to `sink`, if
+    /// there is one.
+    async fn post_long<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        request: &impl Serialize,
+        sink: Option<Sink<'_>>,
+    ) -> Result<T, ClientError> {
+        let body = serde_json::to_vec(request).map_err(|error| self.invalid_response(error))?;
+        self.decode(
+            &self
+                .exchange(Method::POST, path, JSON, body, COPY_TIMEOUT, sink)
+                .await?,
+        )
+    }
+
     /// Sends a file to a path that ends in `/import`.
     async fn post_text<T: DeserializeOwned>(
         &self,
@@ -129,7 +152,7 @@ impl AdminClient {
         body: String,
     ) -> Result<T, ClientError> {
         let body = body.into_bytes();
-        let exchange = self.exchange(Method::POST, path, "text/plain", body, IMPORT_TIMEOUT);
+        let exchange = self.exchange(Method::POST, path, "text/plain", body, IMPORT_TIMEOUT, None);
         self.decode(&exchange.await?)
     }
 
@@ -146,7 +169,7 @@ impl AdminClient {
     /// Calls a health probe. Returns whether the status is 2xx, and the body in either case.
     async fn probe(&self, path: &str) -> Result<(bool, String), ClientError> {
         let response = self
-            .exchange(Method::GET, path, JSON, Vec::new(), READ_TIMEOUT)
+            .exchange(Method::GET, path, JSON, Vec::new(), READ_TIMEOUT, None)
             .await?;
         let text = String::from_utf8_lossy(&response.body).into_owned();
         Ok((response.status.is_success(), text))
@@ -159,7 +182,11 @@ impl AdminClient {
         body: Vec<u8>,
         time_limit: Duration,
     ) -> Result<T, ClientError> {
-        self.decode(&self.exchange(method, path, JSON, body, time_limit).await?)
+        self.decode(
+            &self
+                .exchange(method, path, JSON, body, time_limit, None)
+                .await?,
+        )
     }
 
     /// Decodes a JSON response. A non-2xx status becomes an error.
@@ -183,6 +210,7 @@ impl AdminClient {
         content_type: &str,
         body: Vec<u8>,
         time_limit: Duration,
+        sink: Option<Sink<'_>>,
     ) -> Result<RawResponse, ClientError> {
         let host = match &self.target {
             Target::Unix(_) => "localhost".to_owned(),
@@ -199,26 +227,30 @@ impl AdminClient {
             request.headers_mut().insert(AUTHORIZATION, bearer(key)?);
         }
         // Boxed, because the state of a TLS connection is large.
-        let response = timeout(time_limit, Box::pin(self.send(request))).await;
+        let response = timeout(time_limit, Box::pin(self.send(request, sink))).await;
         response.map_err(|_| ClientError::TimedOut {
             target: self.address(),
             after: time_limit,
         })?
     }
 
-    async fn send(&self, request: Request<Full<Bytes>>) -> Result<RawResponse, ClientError> {
+    async fn send(
+        &self,
+        request: Request<Full<Bytes>>,
+        sink: Option<Sink<'_>>,
+    ) -> Result<RawResponse, ClientError> {
         match &self.target {
             Target::Unix(path) => {
                 socket_path::check_length(path)?;
                 let stream = UnixStream::connect(path).await;
                 let stream = stream.map_err(|error| self.target.connect_error(error))?;
-                self.send_over(stream, request).await
+                self.send_over(stream, request, sink).await
             }
             Target::Tcp(url) => {
                 let stream = TcpStream::connect(url.authority()).await;
                 let stream = stream.map_err(|error| self.target.connect_error(error))?;
                 if !url.is_https {
-                    return self.send_over(stream, request).await;
+                    return self.send_over(stream, request, sink).await;
                 }
                 let config = tls::client_config(self.ca.as_deref()).map_err(usage_error)?;
                 let host = url.host.trim_matches(['[', ']']).to_owned();
@@ -228,7 +260,7 @@ impl AdminClient {
                     target: self.address(),
                     source,
                 })?;
-                self.send_over(Box::new(stream), request).await
+                self.send_over(Box::new(stream), request, sink).await
             }
         }
     }
@@ -237,6 +269,7 @@ impl AdminClient {
         &self,
         stream: S,
         request: Request<Full<Bytes>>,
+        sink: Option<Sink<'_>>,
     ) -> Result<RawResponse, ClientError>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -249,7 +282,10 @@ impl AdminClient {
                 .send_request(request)
                 .await
                 .map_err(|error| self.invalid_response(error))?;
-            let (head, body) = response.into_parts();
+            let (head, mut body) = response.into_parts();
+            if let Some(sink) = sink.filter(|_| head.status.is_success()) {
+                self.download(&mut body, sink).await?;
+            }
             let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
             Ok(RawResponse {
                 status: head.status,
@@ -268,6 +304,26 @@ impl AdminClient {
         tokio::select! {
             result = read_response => result,
             () = drive_connection => Err(self.invalid_response("connection closed")),
+        }
+    }
+
+    async fn download(&self, body: &mut Incoming, sink: Sink<'_>) -> Result<(), ClientError> {
+        loop {
+            let frame =
+                timeout(STALL_TIMEOUT, body.frame())
+                    .await
+                    .map_err(|_| ClientError::TimedOut {
+                        target: self.address(),
+                        after: STALL_TIMEOUT,
+                    })?;
+            let Some(frame) = frame else {
+                return Ok(());
+            };
+            let frame = frame.map_err(|error| ClientError::Unreachable {
+                target: self.address(),
+                source: io::Error::other(error),
+            })?;
+            sink(frame.data_ref().map_or(&[], |data| data)).map_err(ClientError::Problem)?;
         }
     }
 

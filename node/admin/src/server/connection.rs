@@ -26,8 +26,8 @@ const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time, a connection takes no further requests.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(300);
 
-/// Time that the last request of an authenticated connection has to finish. It may be an import.
-const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time that the last request of an authenticated connection has to finish. It may be a backup.
+const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// The same for any other connection, and for all of them when the server shuts down.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

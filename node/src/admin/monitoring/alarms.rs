@@ -9,6 +9,7 @@ use quorate_admin::api::{
 };
 
 use super::report::Report;
+use crate::mqtt::DRAINING;
 
 /// In revisions. Reports are not taken at the same instant, so some lag is normal under load.
 const MAX_LAG: u64 = 2_000;
@@ -85,7 +86,8 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
             Critical,
             format!("No quorum: {alive} of {voters} cores respond, and {needed} are needed"),
             "Restart the cores that are down, or restore the network between them. Until then, \
-             clients cannot connect or subscribe, and no message is acknowledged.",
+             clients cannot connect or subscribe, and no message is acknowledged. If the \
+             cores are lost for good, run `quorate cluster recover`.",
         ));
     } else if topology.leader.is_none() {
         alarms.push(alarm(
@@ -137,7 +139,7 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
                 "Nodes run different versions: {}",
                 Vec::from_iter(versions).join(", ")
             ),
-            "Upgrade the remaining nodes.",
+            "Upgrade the remaining nodes, then run `quorate cluster upgrade finalize`.",
         ));
     }
     alarms
@@ -181,7 +183,41 @@ fn node_alarms(node: &TopologyNode, is_stale: bool) -> Vec<Alarm> {
             "This is normal after a restart. If it lasts, check the node's CPU, disk and network.",
         ));
     }
-    for problem in &details.problems {
+    alarms.extend(details.drain.map(|drain| {
+        alarm(
+            "node_draining",
+            Warning,
+            format!(
+                "The node is being drained, and has {} clients left",
+                drain.clients
+            ),
+            "Stop the node, or run `quorate node undrain` to put it back into service.",
+        )
+    }));
+    for problem in &details.config_problems {
+        alarms.push(alarm(
+            "config_conflict",
+            Warning,
+            format!("A cluster-wide value is not in force: {problem}"),
+            "Correct the node's file and reload it, or change the cluster-wide value.",
+        ));
+    }
+    if !details.needs_restart.is_empty() {
+        alarms.push(alarm(
+            "restart_pending",
+            Warning,
+            format!(
+                "Changes to {} need a restart",
+                details.needs_restart.join(", ")
+            ),
+            "Drain and restart the node, or undo the changes in its file and reload it.",
+        ));
+    }
+    for problem in details
+        .problems
+        .iter()
+        .filter(|problem| *problem != DRAINING)
+    {
         alarms.push(alarm(
             "broker_unhealthy",
             Critical,

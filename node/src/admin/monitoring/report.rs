@@ -32,6 +32,14 @@ pub(in crate::admin) struct Report {
     pub(super) core: Option<CoreReport>,
 }
 
+impl Report {
+    /// The number of connected clients, if the node is fit to take more.
+    pub(in crate::admin) fn clients_if_ready(&self) -> Option<u64> {
+        let is_ready = self.details.lease_left_ms > 0 && self.details.problems.is_empty();
+        Some(self.details.broker.as_ref().filter(|_| is_ready)?.clients)
+    }
+}
+
 /// Totals since the process started.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Activity {
@@ -93,6 +101,9 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
             cpu_seconds: usage.cpu_seconds,
             memory_bytes: usage.resident_bytes,
             memory_limit_bytes: memory.map(|memory| memory.limit),
+            drain: node.broker.drain_status(),
+            config_problems: node.live_config.problems(),
+            needs_restart: node.live_config.needs_restart(),
             broker: broker.map(|broker| broker_details(node, broker)),
         },
         activity: broker.map(broker_activity).unwrap_or_default(),

@@ -1,9 +1,11 @@
 //! Tests that keep the book in `docs/` in step with the binary.
 //!
-//! `reference` generates the reference pages, and `getting_started` runs the tutorial.
+//! `reference` generates the reference pages, `getting_started` runs the tutorial, and `runbooks`
+//! runs the commands of the guides to operations.
 
 mod getting_started;
 mod reference;
+mod runbooks;
 
 use std::path::{Path, PathBuf};
 

@@ -1,12 +1,15 @@
 //! Sequences of MQTT packets that many of the node's tests need.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, LastWill, Packet, Publish};
+use quorate_mqtt::version::Version;
 
 use crate::support::client::{Client, connect_v5, message, to_packet_id};
 
+pub(crate) const LARGE_PAYLOAD_BYTES: usize = 500_000;
 pub(crate) const ALL_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 #[track_caller]
@@ -56,4 +59,49 @@ pub(crate) fn receive_payload(client: &mut Client) -> Vec<u8> {
     let publish = received.as_publish();
     client.acknowledge(&publish);
     publish.payload.to_vec()
+}
+
+/// Connects to a persistent session, with MQTT 3.1.1.
+pub(crate) fn resume(address: SocketAddr, id: &str) -> Client {
+    let mut connect = Connect::new(Version::V3_1_1, id);
+    connect.clean_start = false;
+    connect_with(address, &connect)
+}
+
+/// Creates an offline session that subscribes to the topic with the name of its client ID.
+pub(crate) fn offline_session(address: SocketAddr, id: &str) {
+    let mut client = resume(address, id);
+    client.subscribe_to(id, QoS::AtLeastOnce);
+    client.disconnect();
+}
+
+pub(crate) fn incompressible_payload() -> Vec<u8> {
+    let mut state = 1_u64;
+    let next_byte = |_| {
+        state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
+        (state >> 56) as u8
+    };
+    (0..LARGE_PAYLOAD_BYTES).map(next_byte).collect()
+}
+
+#[track_caller]
+pub(crate) fn expect_numbers(client: &mut Client, count: usize) {
+    for number in 0..count {
+        let received = client.receive();
+        assert_eq!(received.as_publish().payload, number.to_string().as_bytes());
+        client.acknowledge(&received.as_publish());
+    }
+}
+
+/// Publishes each of `numbers` as text, with QoS 1.
+pub(crate) fn publish_numbers(address: SocketAddr, topic: &str, numbers: Range<usize>) {
+    let mut publisher = connect_v5(address, "numbers");
+    for number in numbers {
+        publisher.publish(&message(
+            topic,
+            QoS::AtLeastOnce,
+            number.to_string().as_bytes(),
+        ));
+    }
+    publisher.disconnect();
 }

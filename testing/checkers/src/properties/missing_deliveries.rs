@@ -47,7 +47,9 @@ pub(super) fn check(
                     continue;
                 };
                 let allowed = allowed_period(history, sent, session);
-                if sent.sent_at < allowed.start {
+                if sent.sent_at < allowed.start
+                    || tolerance.is_rolled_back(required_at, required_at)
+                {
                     continue;
                 }
                 let owed = Owed {

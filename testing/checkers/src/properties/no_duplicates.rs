@@ -34,7 +34,14 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
                     received,
                     received_at: previous_at.max(*received_at),
                 };
-                sent.is_will || may_be_duplicate(history, tolerance, delivery)
+                // A backup lacks the latest progress of sessions, and their QoS 2 exchanges.
+                let (first_at, second_at) = (previous_at.min(*received_at), delivery.received_at);
+                let is_restored = tolerance
+                    .is_rolled_back(first_at, second_at.min(first_at + tolerance.drain()))
+                    || sent
+                        .retransmitted_at
+                        .is_some_and(|at| tolerance.is_rolled_back(sent.sent_at, at));
+                sent.is_will || is_restored || may_be_duplicate(history, tolerance, delivery)
             });
             let is_marked_duplicate = received.duplicate && received.qos == 1;
             // `session.received` is ordered by connection, not by time. If the previous copy has

@@ -39,6 +39,8 @@ pub struct Tolerance {
     pub(super) noise: Micros,
     /// Ordered by start.
     pub(super) outages: Vec<Outage>,
+    /// The periods that a restore has undone, each from the start of its backup.
+    rollbacks: Vec<Range<Micros>>,
 }
 
 impl Tolerance {
@@ -94,7 +96,16 @@ impl Tolerance {
             span,
         }));
         outages.sort_by_key(|outage| outage.span.start);
-        Self { noise, outages }
+        let rollbacks = history
+            .faults
+            .iter()
+            .filter(|fault| fault.effect == FaultEffect::Rollback);
+        let rollbacks = rollbacks.map(|fault| fault.span.clone()).collect();
+        Self {
+            noise,
+            outages,
+            rollbacks,
+        }
     }
 
     pub(super) const fn drain(&self) -> Micros {
@@ -108,6 +119,13 @@ impl Tolerance {
 
     pub(super) fn has_fault(&self, from: Micros, to: Micros) -> bool {
         self.during(from, to).next().is_some()
+    }
+
+    /// Whether a restore may have undone something that happened in the period.
+    pub(super) fn is_rolled_back(&self, from: Micros, to: Micros) -> bool {
+        self.rollbacks
+            .iter()
+            .any(|span| span.start <= to && from < span.end)
     }
 
     pub(super) fn has_row(&self, row: Row, from: Micros, to: Micros) -> bool {
@@ -201,9 +219,10 @@ fn effective(fault: &Fault, all: &[Fault]) -> FaultEffect {
             && fault.span.start <= other.span.end + DRAIN
     });
     // The fault overlaps itself.
-    match fault.effect == FaultEffect::Stop && overlapping.count() > 1 {
-        true => FaultEffect::Crash,
-        false => fault.effect,
+    match fault.effect {
+        FaultEffect::Stop if overlapping.count() > 1 => FaultEffect::Crash,
+        FaultEffect::Rollback => FaultEffect::Crash,
+        effect => effect,
     }
 }
 

@@ -94,6 +94,7 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         }
         Change::RoutesDropped { node } => Some(Effect::RoutesDropped(node.get())),
         Change::ClusterSet(_)
+        | Change::ConfigSet(_)
         | Change::MemberSet(_)
         | Change::MemberRemoved { .. }
         | Change::Access(_)

@@ -260,6 +260,7 @@ fn failure_effect(error: ProposeError) -> FailureEffect {
         | ProposeError::Overloaded
         | ProposeError::TooLarge { .. }
         | ProposeError::TooMany { .. }
+        | ProposeError::NotFinalized { .. }
         | ProposeError::NoCommands => FailureEffect::None,
         // Unlike `Reply::Rejected`, the answer to one command, this `Rejected` refuses a whole
         // request. The request may have been a retry of one that was already applied.

@@ -1,0 +1,114 @@
+//! Streams a backup of the running cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_model::message_log::ReplicaState;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+use crate::backup::export::{ExportService, Purpose, RaftGroup};
+use crate::backup::file::{BackupHeader, Encoder};
+use crate::backup::source::Source;
+use crate::local::context::NodeContext;
+use crate::state::core::Core;
+
+/// How long a shard may be without a leader.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// A reader that takes nothing for this long is abandoned.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const QUEUED_PARTS: usize = 4;
+
+/// The consecutive parts of a backup file. Dropping the receiver cancels the backup.
+pub type BackupStream = mpsc::Receiver<Bytes>;
+
+/// Sends the stream to `started` once the contents of the backup are fixed, and then fills it.
+pub(crate) async fn run(
+    context: Arc<NodeContext>,
+    exports: Arc<ExportService>,
+    started: oneshot::Sender<Result<BackupStream, String>>,
+) {
+    let core = exports.peers.core().clone();
+    let source = Source::new(exports, context.platform.random() as u64, Purpose::Backup);
+    let work = async {
+        match open(&context, &core, &source).await {
+            Ok(header) => {
+                let (sender, receiver) = mpsc::channel(QUEUED_PARTS);
+                let _ = started.send(Ok(receiver));
+                stream(&header, &source, &sender).await;
+            }
+            Err(error) => drop(started.send(Err(error))),
+        }
+    };
+    source.keep_alive(work).await;
+    source.close().await;
+}
+
+async fn open(context: &NodeContext, core: &Core, source: &Source) -> Result<BackupHeader, String> {
+    let started = core.entry_time();
+    let read = core.read(|state| {
+        let view = state.view();
+        Some((view.cluster()?.clone(), view.log_layout()?.shard_count()))
+    });
+    let read = read.await.map_err(|error| error.to_string())?;
+    let (cluster, shards) = read.value.ok_or("the cluster is not formed yet")?;
+    for shard in 0..shards {
+        let opened = open_shard(core, source, shard).await;
+        opened.map_err(|error| format!("cannot copy shard {shard}: {error}"))?;
+    }
+    // The sessions are copied last, so they need no message that a shard had already dropped.
+    source.open(RaftGroup::Metadata, core.node()).await?;
+    Ok(BackupHeader {
+        cluster: cluster.id,
+        cluster_name: cluster.name,
+        cluster_version: core.read_local(|state| state.view().cluster_version()),
+        release: context.settings.version.clone(),
+        started,
+    })
+}
+
+/// Prefers this core's replica, which no other node's failure can interrupt.
+async fn open_shard(core: &Core, source: &Source, shard: u8) -> Result<(), String> {
+    let deadline = Instant::now() + OPEN_TIMEOUT;
+    let mut error = String::from("no core stores it");
+    while Instant::now() < deadline {
+        let replicas = core.read_local(|state| {
+            let placement = state.view().log_layout()?.shard(shard)?;
+            Some(placement.nodes(ReplicaState::has_data).collect::<Vec<_>>())
+        });
+        let mut replicas = replicas.unwrap_or_default();
+        replicas.sort_by_key(|replica| *replica != core.node());
+        for replica in replicas {
+            match source.open(RaftGroup::Shard(shard), replica).await {
+                Ok(()) => return Ok(()),
+                Err(reason) => error = reason,
+            }
+        }
+        sleep(RETRY_DELAY).await;
+    }
+    Err(error)
+}
+
+/// Returns `None` if the reader has gone or stalled.
+async fn stream(
+    header: &BackupHeader,
+    source: &Source,
+    sender: &mpsc::Sender<Bytes>,
+) -> Option<()> {
+    let send = async |part: Vec<u8>| sender.send_timeout(part.into(), STALL_TIMEOUT).await.ok();
+    let mut encoder = Encoder::default();
+    send(encoder.start(header)).await?;
+    let result = loop {
+        match source.next().await {
+            Ok(Some(record)) => send(encoder.record(record)).await?,
+            end => break end.map(drop),
+        }
+    };
+    match &result {
+        Ok(()) => tracing::info!("backup finished"),
+        Err(error) => tracing::warn!(%error, "backup failed"),
+    }
+    send(encoder.finish(result)).await
+}

@@ -1,0 +1,334 @@
+//! Serves point-in-time copies of this core's replicas to the core that runs a backup or recovery.
+//!
+//! The copies belong to a *session*, which that core must keep renewing. If it fails, the session
+//! expires and releases what it held.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_model::ids::{NodeId, Revision, Timestamp};
+use quorate_model::protocol::frame::{self, Format};
+use quorate_model::protocol::wire;
+use quorate_model::state::{ClusterState, StateSnapshot};
+use quorate_raft_store::LogReader;
+use quorate_raft_store::types::EntryPayload;
+use quorate_transport::Service;
+use rkyv::{Archive, Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::backup::file::Record;
+use crate::message_log::export::ShardExport;
+use crate::message_log::shards::Shards;
+use crate::peers::client::Peers;
+use crate::raft::replica::Replica;
+
+const REQUEST_FORMAT: Format = Format::new(*b"QXRQ", 1);
+const RESPONSE_FORMAT: Format = Format::new(*b"QXRS", 1);
+
+pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_SESSIONS: usize = 8;
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Allows for copying a large cluster state.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A Raft group of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub enum RaftGroup {
+    Metadata,
+    Shard(u8),
+}
+
+/// What an export is for, which decides the entries that it includes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// All that the group has committed. This needs a quorum.
+    Backup,
+    /// All that the replica has, since the last ones may have been committed without its knowledge.
+    /// The core takes no part in Raft while the session lasts, so that nothing more is committed.
+    Recovery,
+}
+
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub(crate) enum Request {
+    Survey,
+    /// Starts or renews a session.
+    Hold {
+        session: u64,
+        purpose: Purpose,
+    },
+    Open {
+        session: u64,
+        group: RaftGroup,
+    },
+    Next {
+        session: u64,
+        group: RaftGroup,
+    },
+    Close {
+        session: u64,
+    },
+}
+
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub(crate) enum Response {
+    Done,
+    Replicas(Vec<ReplicaPosition>),
+    Record(Record),
+}
+
+/// How far one replica has come.
+#[derive(Clone, Debug, Archive, Serialize, Deserialize)]
+pub(crate) struct ReplicaPosition {
+    pub(crate) group: RaftGroup,
+    /// The term and index of the last entry. As in an election, the greatest is the most complete.
+    pub(crate) last_entry: (u64, u64),
+    /// When the last applied entry was written.
+    pub(crate) time: Timestamp,
+    pub(crate) voters: Vec<NodeId>,
+}
+
+enum Export {
+    State(StateSnapshot),
+    Shard(u8, Box<ShardExport>),
+}
+
+struct Session {
+    purpose: Purpose,
+    expires: Instant,
+    exports: BTreeMap<RaftGroup, Export>,
+}
+
+pub(crate) struct ExportService {
+    pub(crate) peers: Peers,
+    shards: Arc<Shards>,
+    sessions: Mutex<BTreeMap<u64, Session>>,
+    session_started: Notify,
+}
+
+impl ExportService {
+    pub(crate) fn new(peers: Peers, shards: Arc<Shards>) -> Self {
+        Self {
+            peers,
+            shards,
+            sessions: Mutex::default(),
+            session_started: Notify::new(),
+        }
+    }
+
+    /// Whether a recovery is copying this core's replicas, so that it must refuse Raft's requests.
+    pub(crate) fn is_frozen(&self) -> bool {
+        let sessions = self.sessions.lock();
+        sessions
+            .values()
+            .any(|session| session.purpose == Purpose::Recovery)
+    }
+
+    pub(crate) async fn expire_sessions(self: Arc<Self>) {
+        loop {
+            self.session_started.notified().await;
+            while !self.sessions.lock().is_empty() {
+                sleep(Duration::from_secs(1)).await;
+                self.sessions
+                    .lock()
+                    .retain(|_, session| session.expires > Instant::now());
+            }
+        }
+    }
+
+    pub(crate) async fn handle(&self, request: &[u8]) -> Bytes {
+        let response = match frame::decode(REQUEST_FORMAT, request) {
+            Ok(request) => self.serve(request).await,
+            Err(error) => Err(error.to_string()),
+        };
+        frame::encode(RESPONSE_FORMAT, &response).into()
+    }
+
+    /// Sends `request` to a core, which may be this one.
+    pub(crate) async fn call(
+        &self,
+        to: NodeId,
+        request: Request,
+        limit: Duration,
+    ) -> Result<Response, String> {
+        if to == self.peers.core().node() {
+            return self.serve(request).await;
+        }
+        let request = frame::encode(REQUEST_FORMAT, &request).into();
+        let call = self
+            .peers
+            .transport()
+            .call(to, Service::Export, request, limit);
+        let response = call.await.map_err(|error| error.to_string())?;
+        frame::decode(RESPONSE_FORMAT, &response).map_err(|error| error.to_string())?
+    }
+
+    async fn serve(&self, request: Request) -> Result<Response, String> {
+        match request {
+            Request::Survey => return self.survey().map(Response::Replicas),
+            Request::Hold { session, purpose } => self.hold(session, purpose)?,
+            Request::Open { session, group } => {
+                let purpose = self.with_session(session, |session| session.purpose)?;
+                let export = self.open(group, purpose).await?;
+                self.with_session(session, |session| session.exports.insert(group, export))?;
+            }
+            Request::Next { session, group } => {
+                // A cancelled request drops the export, so that no record can be skipped.
+                let export =
+                    self.with_session(session, |session| session.exports.remove(&group))?;
+                let mut export = export.ok_or("the export was interrupted")?;
+                if let Some(record) = export.next().await? {
+                    self.with_session(session, |session| session.exports.insert(group, export))?;
+                    return Ok(Response::Record(record));
+                }
+            }
+            Request::Close { session } => drop(self.sessions.lock().remove(&session)),
+        }
+        Ok(Response::Done)
+    }
+
+    fn hold(&self, id: u64, purpose: Purpose) -> Result<(), String> {
+        let (mut sessions, expires) = (self.sessions.lock(), Instant::now() + SESSION_TIMEOUT);
+        if sessions.len() >= MAX_SESSIONS && !sessions.contains_key(&id) {
+            return Err(String::from("too many backups are running"));
+        }
+        // Two recoveries would each make their own core the only voter.
+        let is_rival = |(other, session): (&u64, &Session)| {
+            *other != id && session.purpose == Purpose::Recovery
+        };
+        if purpose == Purpose::Recovery && sessions.iter().any(is_rival) {
+            return Err(String::from("another recovery is running"));
+        }
+        let session = sessions.entry(id).or_insert_with(|| Session {
+            purpose,
+            expires,
+            exports: BTreeMap::new(),
+        });
+        session.expires = expires;
+        self.session_started.notify_one();
+        Ok(())
+    }
+
+    fn with_session<T>(
+        &self,
+        id: u64,
+        update: impl FnOnce(&mut Session) -> T,
+    ) -> Result<T, String> {
+        let result = self.sessions.lock().get_mut(&id).map(update);
+        result.ok_or_else(|| String::from("the export has expired"))
+    }
+
+    fn survey(&self) -> Result<Vec<ReplicaPosition>, String> {
+        let core = self.peers.core();
+        if !self.shards.are_stored_ones_open(core) {
+            return Err(String::from("it is still opening its message log"));
+        }
+        let time = core.read_local(ClusterState::time);
+        let metadata = position(RaftGroup::Metadata, core.replica(), time);
+        let shards = self.shards.all().into_iter().map(|shard| {
+            position(
+                RaftGroup::Shard(shard.number),
+                &shard.replica,
+                shard.state().time(),
+            )
+        });
+        std::iter::once(metadata).chain(shards).collect()
+    }
+
+    async fn open(&self, group: RaftGroup, purpose: Purpose) -> Result<Export, String> {
+        let RaftGroup::Shard(number) = group else {
+            return self.open_state(purpose).await.map(Export::State);
+        };
+        let shard = self
+            .shards
+            .get(number)
+            .ok_or("this core does not store the shard")?;
+        let last_entry = match purpose {
+            Purpose::Backup => {
+                let caught_up = timeout(CATCH_UP_TIMEOUT, shard.replica.catch_up()).await;
+                let caught_up =
+                    caught_up.map_err(|_| "this core lags behind the shard's leader")?;
+                caught_up.map_err(|_| "the shard has no leader")?;
+                None
+            }
+            Purpose::Recovery => {
+                let log = shard.replica.log().map_err(|error| error.to_string())?;
+                log.last_log_id().map(|last| Revision::new(last.index))
+            }
+        };
+        Ok(Export::Shard(
+            number,
+            Box::new(ShardExport::new(shard, last_entry)),
+        ))
+    }
+
+    async fn open_state(&self, purpose: Purpose) -> Result<StateSnapshot, String> {
+        let core = self.peers.core();
+        if purpose == Purpose::Backup {
+            let read = core.read(ClusterState::backup_snapshot).await;
+            return read
+                .map(|read| read.value)
+                .map_err(|error| error.to_string());
+        }
+        let log = core.replica().log().map_err(|error| error.to_string())?;
+        let applied = core.read_local(ClusterState::snapshot);
+        let task = tokio::task::spawn_blocking(move || apply_remaining_entries(applied, &log));
+        task.await.map_err(|error| error.to_string())?
+    }
+}
+
+impl Export {
+    async fn next(&mut self) -> Result<Option<Record>, String> {
+        match self {
+            Self::State(snapshot) => Ok(snapshot.next_chunk().map(Record::State)),
+            Self::Shard(shard, export) => {
+                let (shard, batch) = (*shard, export.next().await?);
+                Ok(batch.map(|batch| Record::Messages { shard, batch }))
+            }
+        }
+    }
+}
+
+fn position(
+    group: RaftGroup,
+    replica: &Replica,
+    time: Timestamp,
+) -> Result<ReplicaPosition, String> {
+    let last = replica
+        .log()
+        .map_err(|error| error.to_string())?
+        .last_log_id();
+    Ok(ReplicaPosition {
+        group,
+        last_entry: last.map_or((0, 0), |last| (last.leader_id.term, last.index)),
+        time,
+        voters: replica.metrics().voters.into_iter().collect(),
+    })
+}
+
+/// Applies the entries after `applied` to a copy of that state.
+fn apply_remaining_entries(
+    mut applied: StateSnapshot,
+    log: &LogReader,
+) -> Result<StateSnapshot, String> {
+    let chunks = std::iter::from_fn(|| applied.next_chunk());
+    let mut state = ClusterState::restore(0, chunks).map_err(|error| error.to_string())?;
+    let last = log.last_log_id().map_or(0, |last| last.index);
+    for index in state.revision().get() + 1..=last {
+        let entry = log.entry(index).map_err(|error| error.to_string())?;
+        match entry
+            .ok_or("the Raft log changed while it was copied")?
+            .payload
+        {
+            EntryPayload::Normal(payload) => {
+                let batch = wire::decode_batch(&payload.0).map_err(|error| error.to_string())?;
+                state.apply(Revision::new(index), &batch, &payload.0);
+            }
+            _ => state.skip(Revision::new(index)),
+        }
+    }
+    Ok(state.snapshot())
+}

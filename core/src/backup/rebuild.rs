@@ -1,0 +1,184 @@
+//! Validates a stream of records, and writes it as the stores of a core that is the only voter of
+//! every Raft group. Only the cluster state is held in memory; messages pass through.
+
+use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp};
+use quorate_model::limits::MAX_ENTRY_BYTES;
+use quorate_model::message_log::{Compaction, LogLayout, MessageBatch, ShardState};
+use quorate_model::protocol::wire;
+use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::state::{ClusterState, Rebuild};
+use quorate_raft_store::{Seeder, StoreError};
+
+use crate::backup::file::{BackupError, Record};
+use crate::local::platform::Platform;
+
+/// New messages get offsets this far beyond the copied ones. Sessions and replicants may have read
+/// messages that the copy lacks, and would skip any new ones with the same offsets.
+const OFFSET_JUMP: u64 = 1 << 32;
+/// No real shard gets this far, and adding to it cannot overflow.
+const MAX_OFFSET: Offset = Offset::new(1 << 62);
+const SHARD_SNAPSHOT_INDEX: u64 = 1;
+
+/// How much data a backup holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    pub users: u64,
+    pub rules: u64,
+    pub retained: u64,
+    pub sessions: u64,
+    pub messages: u64,
+}
+
+/// Returns the next record, or `None` at the end of a complete stream.
+pub(crate) type NextRecord<'a> = &'a mut dyn FnMut() -> Result<Option<Record>, BackupError>;
+
+/// Splits a stream of records into the state and the shards.
+struct Reader<'a> {
+    next: NextRecord<'a>,
+    /// The first record of the next part.
+    peeked: Option<Record>,
+    contents: Contents,
+}
+
+impl<'a> Reader<'a> {
+    fn start(next: NextRecord<'a>) -> Result<(Self, ClusterState), BackupError> {
+        let mut after_state = Ok(None);
+        let chunks = std::iter::from_fn(|| match next() {
+            Ok(Some(Record::State(chunk))) => Some(chunk),
+            other => {
+                after_state = other;
+                None
+            }
+        });
+        let state = ClusterState::restore(0, chunks);
+        // A failure to read explains why the snapshot is incomplete.
+        let (peeked, state) = (after_state?, state?);
+        let (view, policy) = (state.view(), state.view().policy());
+        let contents = Contents {
+            users: policy.user_count() as u64,
+            rules: policy.rule_count() as u64,
+            retained: view.retained_count() as u64,
+            sessions: state.session_count() as u64,
+            messages: 0,
+        };
+        Ok((
+            Self {
+                next,
+                peeked,
+                contents,
+            },
+            state,
+        ))
+    }
+
+    /// Passes each batch of `number` to `write`, with the offset at which its range starts. Returns
+    /// the end of the shard.
+    fn read_shard(
+        &mut self,
+        number: u8,
+        mut write: impl FnMut(Offset, MessageBatch) -> Result<(), BackupError>,
+    ) -> Result<Offset, BackupError> {
+        let is_own = |record: &mut Record| matches!(record, Record::Messages { shard, .. } if *shard == number);
+        let mut from = Offset::default();
+        while let Some(Record::Messages { batch, .. }) = self.peeked.take_if(is_own) {
+            let offsets: Vec<Offset> = batch.messages().map(|message| message.offset).collect();
+            let is_valid = offsets.len() == batch.count()
+                && offsets.is_sorted_by(|a, b| a < b)
+                && offsets
+                    .iter()
+                    .all(|offset| (from..batch.next).contains(offset))
+                && (from..MAX_OFFSET).contains(&batch.next)
+                && batch.bytes() < MAX_ENTRY_BYTES;
+            if !is_valid {
+                return Err(BackupError::Damaged(format!(
+                    "shard {number} has invalid messages"
+                )));
+            }
+            self.contents.messages += offsets.len() as u64;
+            write(std::mem::replace(&mut from, batch.next), batch)?;
+            self.peeked = (self.next)()?;
+        }
+        Ok(from)
+    }
+
+    fn finish(self) -> Result<Contents, BackupError> {
+        match self.peeked {
+            None => Ok(self.contents),
+            Some(_) => Err(BackupError::Damaged(String::from(
+                "its records are out of order",
+            ))),
+        }
+    }
+}
+
+fn shard_count(state: &ClusterState) -> u8 {
+    state.view().log_layout().map_or(0, LogLayout::shard_count)
+}
+
+/// Makes the checks of [`write_stores`] without writing anything.
+pub(crate) fn check(next: NextRecord<'_>) -> Result<Contents, BackupError> {
+    let (mut reader, state) = Reader::start(next)?;
+    for shard in 0..shard_count(&state) {
+        reader.read_shard(shard, |_, _| Ok(()))?;
+    }
+    reader.finish()
+}
+
+/// Creates the stores for `plan.node` under the node ID `store`, which must have none yet.
+pub(crate) fn write_stores(
+    platform: &dyn Platform,
+    store: NodeId,
+    next: NextRecord<'_>,
+    plan: &Rebuild,
+) -> Result<Contents, BackupError> {
+    let (mut reader, state) = Reader::start(next)?;
+    let metadata = platform.open_store(store)?;
+    for shard in 0..shard_count(&state) {
+        let engine = platform
+            .open_shard(store, shard, true)?
+            .ok_or(StoreError::Stopped)?;
+        let (mut seeder, mut sequence) = (
+            Seeder::new(&*engine, SHARD_SNAPSHOT_INDEX),
+            Sequence::default(),
+        );
+        let mut write = |from, kept| {
+            sequence = sequence.next();
+            Ok(seeder.append(encode_entry(plan.node, sequence, Compaction { from, kept }))?)
+        };
+        let copied_end = reader.read_shard(shard, &mut write)?;
+        let seen_end = copied_end.max(state.highest_cursor(shard)).min(MAX_OFFSET);
+        let end = Offset::new(seen_end.get() + OFFSET_JUMP);
+        write(copied_end, MessageBatch::empty(end))?;
+        let initial = ShardState::awaiting_messages(Revision::new(SHARD_SNAPSHOT_INDEX), end);
+        let mut snapshot = initial.snapshot();
+        seeder.finish(
+            plan.node.get(),
+            std::iter::from_fn(|| snapshot.next_chunk()),
+        )?;
+    }
+    let contents = reader.finish()?;
+    let mut snapshot = state.rebuild(plan)?;
+    let seeder = Seeder::new(&*metadata, snapshot.revision().get());
+    seeder.finish(
+        plan.node.get(),
+        std::iter::from_fn(|| snapshot.next_chunk()),
+    )?;
+    Ok(contents)
+}
+
+/// A compaction stores messages under the offsets that they already have.
+fn encode_entry(node: NodeId, sequence: Sequence, compaction: Compaction) -> Vec<u8> {
+    let request = Request {
+        // Precedes every real incarnation, so no later request is mistaken for a retry.
+        origin: Origin {
+            node,
+            incarnation: Incarnation::default(),
+        },
+        sequence,
+        commands: vec![Command::Compact(Box::new(compaction))],
+    };
+    wire::compress_batch(wire::encode_batch(&Batch {
+        time: Timestamp::default(),
+        requests: vec![request],
+    }))
+}

@@ -1,0 +1,73 @@
+//! Verifies a backup file, and restores it into a data directory while no node runs there.
+
+use std::io::Read;
+
+use quorate_model::admin::{AuditRecord, SOCKET_ACTOR};
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::ids::{Incarnation, NodeId, Timestamp};
+use quorate_model::state::{Rebuild, RebuildKind};
+
+use crate::backup::file::{BackupError, BackupHeader, Decoder};
+use crate::backup::rebuild::{self, Contents};
+use crate::local::identity::{MembershipState, NodeIdentity};
+use crate::local::platform::Platform;
+
+/// Checks that a backup is complete and undamaged, in constant memory.
+pub fn check_backup_integrity(file: impl Read) -> Result<BackupHeader, BackupError> {
+    let (header, mut decoder) = Decoder::open(file)?;
+    while decoder.next_record()?.is_some() {}
+    Ok(header)
+}
+
+/// Reads a whole backup, and checks that this build can restore it.
+pub fn verify_backup(file: impl Read) -> Result<(BackupHeader, Contents), BackupError> {
+    let (header, mut decoder) = Decoder::open(file)?;
+    Ok((header, rebuild::check(&mut || decoder.next_record())?))
+}
+
+/// Writes a backup's data, from which the first core that starts on `platform` forms a new cluster.
+/// That core's name replaces `placeholder`.
+///
+/// Fails if there is any data, other than that of an interrupted restore.
+pub fn restore_backup(
+    platform: &dyn Platform,
+    file: impl Read,
+    placeholder: &NodeName,
+    now: Timestamp,
+) -> Result<(), BackupError> {
+    let is_empty = match platform.load_identity()?.map(|identity| identity.state) {
+        None => !platform.has_earlier_data(),
+        Some(MembershipState::Restoring) => true,
+        Some(_) => false,
+    };
+    if !is_empty {
+        return Err(BackupError::NotEmpty);
+    }
+    let (header, mut decoder) = Decoder::open(file)?;
+    let save = |state| {
+        platform.save_identity(&NodeIdentity {
+            name: placeholder.clone(),
+            incarnation: Incarnation::default(),
+            state,
+            pending_join: None,
+            damage: None,
+        })
+    };
+    save(MembershipState::Restoring)?;
+    platform.discard_stores_except(None)?;
+    let node = NodeId::from_random(platform.random() as u64);
+    let plan = Rebuild {
+        node,
+        kind: RebuildKind::Restore,
+        time: now,
+        audit: AuditRecord {
+            actor: SOCKET_ACTOR.to_owned(),
+            address: None,
+            node: node.to_string(),
+            action: String::from("backup.restore"),
+            target: format!("{} as of {}", header.cluster_name, header.started.rfc3339()),
+        },
+    };
+    rebuild::write_stores(platform, node, &mut || decoder.next_record(), &plan)?;
+    Ok(save(MembershipState::Restored { node })?)
+}

@@ -1,0 +1,317 @@
+//! Recovers from the permanent loss of a majority, by making this core the only voter.
+//!
+//! The most complete surviving replica of each Raft group is copied into new stores, which then
+//! replace this core's in one atomic step. A crash before that step changes nothing. The lost cores
+//! are removed, so they are refused if they return; the other survivors rebuild themselves.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use quorate_model::admin::AuditRecord;
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::message_log::LogLayout;
+use quorate_model::state::{Rebuild, RebuildKind};
+use tokio::sync::mpsc;
+
+use crate::backup::export::{Purpose, RaftGroup, ReplicaPosition, Request, Response};
+use crate::backup::file::{BackupError, Record};
+use crate::backup::rebuild::{self, Contents};
+use crate::backup::source::Source;
+use crate::lifecycle::active_member::ActiveMember;
+use crate::lifecycle::driver::Lifecycle;
+use crate::local::context::NodeContext;
+use crate::local::error::NodeError;
+use crate::local::identity_store::IdentityStore;
+use crate::local::platform::{FaultPoint, run_blocking};
+
+/// A core counts as lost after this many unanswered requests.
+const PROBE_ATTEMPTS: usize = 4;
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
+const QUEUED_RECORDS: usize = 4;
+
+/// What a recovery would keep and lose.
+#[derive(Clone, Debug)]
+pub struct RecoveryPlan {
+    pub survivors: BTreeMap<NodeId, NodeName>,
+    pub lost: BTreeMap<NodeId, NodeName>,
+    pub groups: Vec<GroupPlan>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct GroupPlan {
+    pub group: RaftGroup,
+    /// Whether a majority of its voters has survived, so that it has lost nothing.
+    pub has_quorum: bool,
+    /// The survivor with the most complete replica, and the time of its last applied entry.
+    pub source: Option<(NodeId, Timestamp)>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    #[error("this node is not in a cluster")]
+    NotInCluster,
+    #[error("every Raft group has a majority, so there is nothing to recover")]
+    HasQuorum,
+    #[error("the set of unreachable cores has changed; nothing was changed")]
+    PlanChanged,
+    #[error("cannot copy the data of {core}: {reason}; nothing was changed")]
+    Survivor { core: NodeName, reason: String },
+    #[error("cannot rebuild the data: {0}; nothing was changed")]
+    Rebuild(#[from] BackupError),
+    #[error(transparent)]
+    Node(#[from] NodeError),
+}
+
+pub(crate) struct Recovery {
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) identity: Arc<IdentityStore>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    /// The bytes copied so far, while a recovery runs.
+    pub(crate) progress: Mutex<Option<u64>>,
+}
+
+impl RecoveryPlan {
+    pub fn is_needed(&self) -> bool {
+        self.groups.iter().any(|group| !group.has_quorum)
+    }
+
+    fn check(&self, confirmed_lost: &BTreeSet<NodeName>) -> Result<(), RecoveryError> {
+        if !self.is_needed() {
+            return Err(RecoveryError::HasQuorum);
+        }
+        let lost: BTreeSet<NodeName> = self.lost.values().cloned().collect();
+        (lost == *confirmed_lost)
+            .then_some(())
+            .ok_or(RecoveryError::PlanChanged)
+    }
+
+    fn survivor_error(&self, core: NodeId) -> impl Fn(String) -> RecoveryError {
+        move |reason| RecoveryError::Survivor {
+            core: self.survivors[&core].clone(),
+            reason,
+        }
+    }
+}
+
+/// Asks all cores what they have. Changes nothing.
+pub(crate) async fn plan(active: &ActiveMember) -> Result<RecoveryPlan, RecoveryError> {
+    let (cores, shards) = active.core().read_local(|state| {
+        let cores = state
+            .view()
+            .members()
+            .filter(|member| member.roles.is_core());
+        let cores: Vec<_> = cores.map(|core| (core.id, core.name.clone())).collect();
+        (
+            cores,
+            state.view().log_layout().map_or(0, LogLayout::shard_count),
+        )
+    });
+    if cores.iter().all(|(core, _)| *core != active.node()) {
+        return Err(RecoveryError::NotInCluster);
+    }
+    let surveys = join_all(cores.iter().map(|(core, _)| survey(active, *core))).await;
+    let (mut survivors, mut lost, mut replicas) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    for ((node, core), survey) in cores.into_iter().zip(surveys) {
+        match survey {
+            None => drop(lost.insert(node, core)),
+            Some(Err(reason)) => return Err(RecoveryError::Survivor { core, reason }),
+            Some(Ok(positions)) => {
+                survivors.insert(node, core);
+                replicas.extend(positions.into_iter().map(|position| (node, position)));
+            }
+        }
+    }
+    let groups = std::iter::once(RaftGroup::Metadata).chain((0..shards).map(RaftGroup::Shard));
+    let groups = groups.map(|group| plan_group(group, &replicas, active.node()));
+    Ok(RecoveryPlan {
+        survivors,
+        lost,
+        groups: groups.collect(),
+    })
+}
+
+/// Returns `None` if the core is lost.
+async fn survey(
+    active: &ActiveMember,
+    core: NodeId,
+) -> Option<Result<Vec<ReplicaPosition>, String>> {
+    for _ in 0..PROBE_ATTEMPTS {
+        if active.peers.is_reachable(core).await {
+            let response = active
+                .exports
+                .call(core, Request::Survey, SURVEY_TIMEOUT)
+                .await;
+            return Some(response.and_then(|response| match response {
+                Response::Replicas(positions) => Ok(positions),
+                _ => Err(String::from("it sent an unexpected response")),
+            }));
+        }
+        tokio::time::sleep(PROBE_INTERVAL).await;
+    }
+    None
+}
+
+fn plan_group(
+    group: RaftGroup,
+    replicas: &[(NodeId, ReplicaPosition)],
+    local: NodeId,
+) -> GroupPlan {
+    let replicas = replicas
+        .iter()
+        .filter(|(_, position)| position.group == group);
+    let best = replicas
+        .clone()
+        .max_by_key(|(node, position)| (position.last_entry, *node == local));
+    let voters = best.map_or(&[][..], |(_, position)| &position.voters);
+    let surviving_voters = replicas.filter(|(node, _)| voters.contains(node)).count();
+    GroupPlan {
+        group,
+        has_quorum: 2 * surviving_voters > voters.len(),
+        source: best.map(|(node, position)| (*node, position.time)),
+    }
+}
+
+impl Recovery {
+    /// Recovers, provided that exactly the cores in `lost` are unreachable.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        lost: BTreeSet<NodeName>,
+        audit: AuditRecord,
+    ) -> Result<Contents, RecoveryError> {
+        let _membership_guard = self.lifecycle.lock_membership().await;
+        let active = self
+            .lifecycle
+            .active_member()
+            .ok_or(RecoveryError::NotInCluster)?;
+        let first_plan = plan(&active).await?;
+        first_plan.check(&lost)?;
+        tracing::warn!(?lost, "recovering the cluster without its lost cores");
+
+        *self.progress.lock() = Some(0);
+        let (session, scratch) = (
+            self.context.platform.random() as u64,
+            self.context.new_node_id(),
+        );
+        let source = Source::new(Arc::clone(&active.exports), session, Purpose::Recovery);
+        let copy = self.copy(&active, &source, &first_plan, scratch, audit);
+        let mut result = source.keep_alive(copy).await;
+        match result {
+            // The session stays open, so the other survivors are frozen until they learn of this.
+            Ok(_) => {
+                result = self
+                    .switch(active.node(), scratch)
+                    .await
+                    .map_err(Into::into)
+                    .and(result);
+            }
+            Err(_) => source.close().await,
+        }
+        *self.progress.lock() = None;
+        if let Err(error) = self.lifecycle.discard_old_stores().await {
+            self.context.fail(error);
+        }
+        result
+    }
+
+    /// Writes the new stores under the node ID `scratch`.
+    async fn copy(
+        &self,
+        active: &ActiveMember,
+        source: &Source,
+        first_plan: &RecoveryPlan,
+        scratch: NodeId,
+        audit: AuditRecord,
+    ) -> Result<Contents, RecoveryError> {
+        let lost = first_plan.lost.values().cloned().collect();
+        for core in first_plan.survivors.keys() {
+            source
+                .hold(*core)
+                .await
+                .map_err(first_plan.survivor_error(*core))?;
+        }
+        // A shard with a single voter still commits, so wait until the leases have expired.
+        if first_plan.groups[0].has_quorum {
+            tokio::time::sleep(self.context.settings.timing.lease_expiry).await;
+        }
+        // Only now that nothing is committed can the most complete replicas be chosen.
+        let frozen = plan(active).await?;
+        frozen.check(&lost)?;
+        for group in &frozen.groups {
+            if let Some((core, _)) = group.source {
+                source
+                    .open(group.group, core)
+                    .await
+                    .map_err(frozen.survivor_error(core))?;
+            }
+        }
+        let rebuild = Rebuild {
+            node: active.node(),
+            kind: RebuildKind::Recover {
+                survivors: frozen.survivors.into_keys().collect(),
+            },
+            time: self.context.clock.now(),
+            audit,
+        };
+        let contents = self.write_stores(source, scratch, rebuild).await?;
+        // Cores that have returned in the meantime may hold later writes.
+        plan(active).await?.check(&lost)?;
+        Ok(contents)
+    }
+
+    async fn write_stores(
+        &self,
+        source: &Source,
+        scratch: NodeId,
+        rebuild: Rebuild,
+    ) -> Result<Contents, BackupError> {
+        let (sender, mut receiver) = mpsc::channel(QUEUED_RECORDS);
+        let read = async move {
+            loop {
+                let next = source.next().await.map_err(BackupError::Aborted);
+                let bytes = match &next {
+                    Ok(Some(Record::State(chunk))) => Some(chunk.len()),
+                    Ok(Some(Record::Messages { batch, .. })) => Some(batch.bytes()),
+                    Ok(None) | Err(_) => None,
+                };
+                let (Ok(()), Some(bytes)) = (sender.send(next).await, bytes) else {
+                    return;
+                };
+                *self.progress.lock().get_or_insert(0) += bytes as u64;
+            }
+        };
+        let write = run_blocking(&self.context.platform, move |platform| {
+            let mut next = || {
+                receiver
+                    .blocking_recv()
+                    .unwrap_or(Err(BackupError::Truncated))
+            };
+            rebuild::write_stores(platform, scratch, &mut next, &rebuild)
+        });
+        tokio::join!(read, write).1
+    }
+
+    /// Restarts on the new stores, or on the old ones if they cannot be replaced.
+    async fn switch(&self, node: NodeId, scratch: NodeId) -> Result<(), NodeError> {
+        self.context.fault_point(FaultPoint::RecoveryCopied);
+        self.lifecycle.stop_incarnation().await;
+        let swap = move |platform: &dyn crate::Platform| platform.swap_stores(node, scratch);
+        let swapped = run_blocking(&self.context.platform, swap).await;
+        self.context.fault_point(FaultPoint::RecoverySwapped);
+        let restart = async {
+            let update = self
+                .identity
+                .update(|identity| identity.incarnation = identity.incarnation.next());
+            update.await?;
+            self.lifecycle.start_incarnation().await
+        };
+        restart
+            .await
+            .inspect_err(|error| self.context.fail(error))?;
+        Ok(swapped?)
+    }
+}

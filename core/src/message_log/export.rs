@@ -1,0 +1,148 @@
+//! Reads all messages that a shard held at one instant, in offset order, while the shard goes on
+//! being appended to, trimmed and compacted.
+//!
+//! The compacted messages are read from their runs. The others get their offsets by replaying the
+//! Raft log from the purge point, which also works for entries that are not known to be committed.
+
+use std::collections::VecDeque;
+use std::mem;
+
+use bytes::Bytes;
+use quorate_model::ids::{Offset, Revision};
+use quorate_model::message_log::{MessageBatch, MessageBatchWriter, Run, ShardState};
+use quorate_model::protocol::wire;
+use quorate_raft_store::types::EntryPayload;
+use tokio::sync::watch;
+
+use crate::message_log::shard::EntryRange;
+use crate::message_log::topic_index::MAX_BLOCK_MESSAGES;
+use crate::message_log::{Shard, machine};
+
+/// The size limit of a batch with more than one message. Each is restored as one run.
+const BATCH_BYTES: usize = 256 * 1024;
+
+pub(crate) struct ShardExport {
+    shard: Shard,
+    /// The state when the export began.
+    cut: ShardState,
+    /// The end of the runs that have been read.
+    runs_read_to: Offset,
+    /// The state at the last entry that has been replayed.
+    replay: ShardState,
+    /// Runs in earlier entries were purged, which happens only on a replica that is catching up.
+    first_entry: Revision,
+    last_entry: Revision,
+    /// `None` once the last batch has been closed.
+    open_batch: Option<MessageBatchWriter>,
+    closed_batches: VecDeque<MessageBatch>,
+    _purge_hold: watch::Receiver<()>,
+}
+
+impl ShardExport {
+    /// Exports the applied entries, and any later ones up to `last_entry`.
+    pub(crate) fn new(shard: Shard, last_entry: Option<Revision>) -> Self {
+        // Taken first: from then on, nothing after the purge point that is read below is purged.
+        let purge_hold = shard.purge_holds.subscribe();
+        let (cut, replay) = {
+            let machine = machine::read(&shard.machine);
+            (machine.state().clone(), machine.oldest_state().clone())
+        };
+        Self {
+            shard,
+            runs_read_to: cut.trim_offset(),
+            first_entry: replay.revision().next(),
+            last_entry: cut.revision().max(last_entry.unwrap_or_default()),
+            cut,
+            replay,
+            open_batch: Some(MessageBatchWriter::default()),
+            closed_batches: VecDeque::new(),
+            _purge_hold: purge_hold,
+        }
+    }
+
+    /// Returns the next messages. The last batch, which may be empty, extends to the shard's end.
+    pub(crate) async fn next(&mut self) -> Result<Option<MessageBatch>, String> {
+        while self.closed_batches.is_empty() && self.open_batch.is_some() {
+            let run = self.cut.runs_after(self.runs_read_to).next();
+            if let Some(run) = run {
+                self.read_run(run)?;
+            } else if self.replay.revision() < self.last_entry {
+                self.replay_entry()?;
+            } else {
+                let end = self.replay.next_offset();
+                let last = self.open_batch.take().map(|batch| batch.finish(end));
+                self.closed_batches.extend(last);
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(self.closed_batches.pop_front())
+    }
+
+    fn read_run(&mut self, run: Run) -> Result<(), String> {
+        self.runs_read_to = run.end;
+        let entry = run.source.entry;
+        if entry < self.first_entry {
+            return Ok(());
+        }
+        self.add(&EntryRange {
+            first_offset: run.start,
+            from: run.start,
+            discarded: Vec::new(),
+            entries: vec![(entry.get(), self.payload(entry)?.unwrap_or_default())],
+            run: Some(run),
+        })
+    }
+
+    fn replay_entry(&mut self) -> Result<(), String> {
+        let entry = self.replay.revision().next();
+        let Some(payload) = self.payload(entry)? else {
+            self.replay.skip(entry);
+            return Ok(());
+        };
+        let batch = wire::decode_batch(&payload).map_err(|error| error.to_string())?;
+        // The replayed state's chain hash is never used, so the entry is not hashed.
+        let applied = self.replay.apply(entry, &batch, &[]);
+        self.add(&EntryRange {
+            first_offset: applied.first_offset,
+            from: self.cut.compacted_to(),
+            discarded: applied.discarded,
+            entries: vec![(entry.get(), payload)],
+            run: None,
+        })
+    }
+
+    /// Returns `None` for a blank or membership entry.
+    fn payload(&self, entry: Revision) -> Result<Option<Bytes>, String> {
+        let found = self
+            .shard
+            .replica
+            .log()
+            .and_then(|log| log.entry(entry.get()));
+        match found
+            .map_err(|error| error.to_string())?
+            .map(|entry| entry.payload)
+        {
+            Some(EntryPayload::Normal(payload)) => Ok(Some(payload.0)),
+            Some(_) => Ok(None),
+            None => Err(format!(
+                "shard {} has reclaimed the space of messages that were not copied yet",
+                self.shard.number
+            )),
+        }
+    }
+
+    fn add(&mut self, entries: &EntryRange) -> Result<(), String> {
+        let batch = self.open_batch.get_or_insert_default();
+        let visited = entries.visit(Revision::new(u64::MAX), |message| {
+            let is_full = batch.len() + message.encoded_len() > BATCH_BYTES
+                || batch.count() >= MAX_BLOCK_MESSAGES as usize;
+            if is_full && !batch.is_empty() {
+                self.closed_batches
+                    .push_back(mem::take(batch).finish(message.offset));
+            }
+            batch.add(&message);
+            true
+        });
+        visited.map(drop).map_err(|error| error.to_string())
+    }
+}

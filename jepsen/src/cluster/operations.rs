@@ -1,0 +1,81 @@
+//! Backs up, restores and upgrades the test cluster, with the commands that an operator would use.
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+
+use anyhow::ensure;
+use quorate_admin::api::UpgradeState;
+
+use super::{Cluster, Role};
+
+impl Cluster {
+    fn backup_file(&self) -> PathBuf {
+        self.work_dir.path().join("backup")
+    }
+
+    /// Takes a backup through the last core, then kills and wipes every node. Returns a description
+    /// of the backup.
+    pub(crate) async fn back_up_and_destroy(&mut self) -> anyhow::Result<String> {
+        let (file, cores) = (self.backup_file(), self.members_with_role(Role::Core));
+        let core = &self.nodes[cores[cores.len() - 1]];
+        core.run(["backup".as_ref(), "create".as_ref(), file.as_os_str()])
+            .await?;
+        for member in self.members() {
+            self.nodes[member].kill().await?;
+        }
+        for member in self.members() {
+            self.nodes[member].machine.remove_data()?;
+        }
+        let summary = self
+            .first_core()
+            .run(["backup".as_ref(), "verify".as_ref(), file.as_os_str()])
+            .await?;
+        Ok(format!(
+            "the backup has {}",
+            summary.lines().last().unwrap_or_default()
+        ))
+    }
+
+    /// Restores the backup on the first core, and starts all nodes.
+    pub(crate) async fn restore(&mut self) -> anyhow::Result<()> {
+        let file = self.backup_file();
+        self.first_core()
+            .run(["backup".as_ref(), "restore".as_ref(), file.as_os_str()])
+            .await?;
+        std::fs::remove_file(file)?;
+        self.members()
+            .into_iter()
+            .try_for_each(|member| self.nodes[member].start())
+    }
+
+    /// Returns the version with which the cluster lists `node`, if that is the one of its binary.
+    pub(crate) async fn confirm_release(&self, node: usize) -> Option<String> {
+        let node = &self.nodes[node];
+        let status = node.admin_client().upgrade_status().await.ok()?;
+        let entry = status
+            .nodes
+            .into_iter()
+            .find(|entry| entry.name == node.full_name)?;
+        let version = node.run([OsStr::new("--version")]).await.ok()?;
+        version
+            .split_whitespace()
+            .any(|word| word == entry.version)
+            .then_some(entry.version)
+    }
+
+    /// Finalizes the upgrade, and changes the cluster-wide configuration to a default value.
+    pub(crate) async fn finalize_upgrade(&self) -> anyhow::Result<String> {
+        let core = self.first_core();
+        let before = core.admin_client().upgrade_status().await?;
+        ensure!(
+            before.state == UpgradeState::ReadyToFinalize,
+            "nothing to finalize: {before:?}"
+        );
+        core.run(["cluster", "upgrade", "finalize", "--yes"].map(OsStr::new))
+            .await?;
+        core.run(["config", "set", "mqtt.max_qos", "2"].map(OsStr::new))
+            .await?;
+        let (from, to) = (before.cluster_version, before.target_version);
+        Ok(format!("the cluster version went from {from} to {to}"))
+    }
+}

@@ -1,0 +1,164 @@
+//! Turns the state of a cluster that has failed into the initial state of a cluster with one voter.
+//! This happens outside Raft, when a backup is restored or a lost quorum is recovered.
+//!
+//! The source may lack the latest entries, whose effects other nodes and clients have seen. So no
+//! revision, epoch or incarnation that it could have issued is used again.
+
+use std::collections::BTreeSet;
+
+use crate::admin::AuditRecord;
+use crate::cluster::log_layout::LogLayout;
+use crate::cluster::member::Member;
+use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Timestamp};
+use crate::quota;
+use crate::session::client_id::ClientId;
+use crate::state::apply::transaction::Transaction;
+use crate::state::apply::{admin, membership};
+use crate::state::change::Change;
+use crate::state::core_tables::CoreRows;
+use crate::state::{ClusterState, RestoreError, StateSnapshot, consistency};
+use crate::table::Table;
+
+/// More than the number of entries or restarts that the source can have missed.
+const JUMP: u64 = 1_000_000_000;
+
+/// What to rebuild a state for.
+#[derive(Clone, Debug)]
+pub struct Rebuild {
+    /// The only voter, which also holds every shard of the message log.
+    pub node: NodeId,
+    pub kind: RebuildKind,
+    pub time: Timestamp,
+    pub audit: AuditRecord,
+}
+
+#[derive(Clone, Debug)]
+pub enum RebuildKind {
+    /// Keeps only the data. The node then forms a new cluster, with a new ID and CA.
+    Restore,
+    /// Keeps the cluster's identity and its replicants, and removes all cores but `survivors`.
+    Recover { survivors: BTreeSet<NodeId> },
+}
+
+impl ClusterState {
+    /// Like [`Self::snapshot`], but without the CA keys and join tokens, which a restore replaces.
+    pub fn backup_snapshot(&self) -> StateSnapshot {
+        let core = CoreRows {
+            authorities: Table::default(),
+            tokens: Table::default(),
+            ..self.core.rows.clone()
+        };
+        let digest = self.view.digest().with(core.digest());
+        StateSnapshot::new(self.progress, &self.view.tables, &core, digest)
+    }
+
+    /// The furthest offset in `shard` that any session has reached.
+    pub fn highest_cursor(&self, shard: u8) -> Offset {
+        let rows = &self.core.rows;
+        let sessions = rows.sessions.iter();
+        let positions = sessions.map(|(_, session)| rows.reactor_cursors.position(session, shard));
+        positions.max().unwrap_or_default()
+    }
+
+    pub fn rebuild(mut self, plan: &Rebuild) -> Result<StateSnapshot, RestoreError> {
+        let inconsistent = |detail: &str| RestoreError::Inconsistent {
+            detail: detail.to_owned(),
+        };
+        let layout = self.view.log_layout();
+        let layout = layout.ok_or_else(|| inconsistent("it has no message log"))?;
+        let layout = layout.moved_to(plan.node);
+        let revision = Revision::new(self.progress.revision.get().saturating_add(JUMP));
+        self.skip(revision);
+        self.progress.time = self.progress.time.max(plan.time);
+        self.core.rows.voters = BTreeSet::from([plan.node]);
+
+        let mut tx = Transaction {
+            view: &mut self.view,
+            core: &mut self.core,
+            changes: &mut Vec::new(),
+            notices: &mut Vec::new(),
+            origin: Origin {
+                node: plan.node,
+                incarnation: Incarnation::default(),
+            },
+            revision,
+            time: self.progress.time,
+            claimed_bytes: 0,
+            sessions_created: &mut 0,
+            was_previous_accepted: false,
+        };
+        end_members(&mut tx, plan);
+        reset_sessions(&mut tx);
+        reset_settings(&mut tx, &layout);
+        admin::audit(&mut tx, &plan.audit);
+
+        let (view, core) = (&mut self.view.tables, &mut self.core.rows);
+        match plan.kind {
+            RebuildKind::Restore => {
+                view.cluster = None;
+                (core.authorities, core.tokens, core.events) = Default::default();
+            }
+            RebuildKind::Recover { .. } if !view.members.contains(&plan.node) => {
+                return Err(inconsistent("this core is no longer a member"));
+            }
+            RebuildKind::Recover { .. } => {}
+        }
+        match consistency::find_violation(&self.progress, view, core) {
+            Some(detail) => Err(inconsistent(&detail)),
+            None => Ok(self.snapshot()),
+        }
+    }
+}
+
+/// Marks all members down, and removes those that must not return.
+fn end_members(tx: &mut Transaction<'_>, plan: &Rebuild) {
+    let members: Vec<Member> = tx.view.members().cloned().collect();
+    for member in members {
+        let (node, is_core) = (member.id, member.roles.is_core());
+        // This cannot fail: the node is a member, in this incarnation.
+        let _ = membership::member_down(tx, node, member.incarnation);
+        match &plan.kind {
+            RebuildKind::Recover { .. } if !is_core => {}
+            RebuildKind::Recover { survivors } if survivors.contains(&node) => {
+                let Some(mut member) = tx.view.member(node).cloned() else {
+                    continue;
+                };
+                member.retiring = false;
+                // The other survivors still have the old log. Finding themselves superseded makes
+                // them discard it and join again.
+                if node != plan.node {
+                    let incarnation = member.incarnation.get().saturating_add(JUMP);
+                    member.incarnation = Incarnation::new(incarnation);
+                }
+                tx.emit(Change::MemberSet(member));
+            }
+            RebuildKind::Recover { .. } | RebuildKind::Restore => membership::forget(tx, &member),
+        }
+    }
+}
+
+/// A new epoch invalidates the copies of sessions that nodes hold in memory. The IDs of unreleased
+/// QoS 2 messages are dropped, because their clients may be using them for other messages by now,
+/// which would be discarded as duplicates.
+fn reset_sessions(tx: &mut Transaction<'_>) {
+    let epoch = Epoch::new(tx.revision);
+    let sessions = tx.core.rows.sessions.iter();
+    let clients: Vec<ClientId> = sessions.map(|(client, _)| client.clone()).collect();
+    for client in clients {
+        tx.core.update_session(&client, |session| {
+            (session.epoch, session.dedup_since) = (epoch, epoch);
+            session.awaiting_rel = Box::default();
+        });
+    }
+}
+
+/// Keeps only the quotas. The other settings, such as alarms, describe the former nodes.
+fn reset_settings(tx: &mut Transaction<'_>, layout: &LogLayout) {
+    let keys = tx.view.setting_suffixes("").map(str::to_owned);
+    let keys: Vec<String> = keys.filter(|key| key != quota::SETTING_KEY).collect();
+    for key in keys {
+        tx.emit(Change::SettingRemoved { key });
+    }
+    let (key, value) = (LogLayout::SETTING_KEY.to_owned(), layout.encode());
+    tx.emit(Change::SettingSet { key, value });
+}

@@ -1,0 +1,56 @@
+//! Online backups: `/api/v1/backup`.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use quorate_admin::api::{Code, Problem};
+use utoipa_axum::routes;
+
+use super::caller::Caller;
+use super::local_node::{HandlerState, Router};
+
+/// Keeps a part with a very large message within what the tunnel to a replicant carries at once.
+const MAX_PART_BYTES: usize = 1 << 20;
+
+pub(super) fn router() -> Router {
+    Router::new().routes(routes!(create_backup))
+}
+
+/// Download a backup of everything that was acknowledged before this request. The download can
+/// still fail after the status line, so check the file with `quorate backup verify`.
+#[utoipa::path(
+    post, path = "/api/v1/backup", tag = "cluster",
+    responses(
+        (status = OK, description = "The backup file", content_type = "application/octet-stream"),
+        Problem
+    )
+)]
+async fn create_backup(State(node): HandlerState, caller: Caller) -> Result<Response, Problem> {
+    let parts = node.core()?.backup().await.map_err(|error| {
+        Problem::new(Code::TryAgain, format!("cannot start the backup: {error}"))
+            .with_hint("run `quorate cluster alarms` to see what is wrong")
+    })?;
+    node.audit(
+        &caller,
+        "backup.create",
+        node.config.cluster.name.to_string(),
+    )
+    .await;
+    let body = stream::unfold((parts, Bytes::new()), |(mut parts, mut rest)| async move {
+        if rest.is_empty() {
+            rest = parts.recv().await?;
+        }
+        let part = rest.split_to(rest.len().min(MAX_PART_BYTES));
+        Some((Ok::<_, Infallible>(part), (parts, rest)))
+    });
+    Ok((
+        [(CONTENT_TYPE, "application/octet-stream")],
+        Body::from_stream(body.fuse()),
+    )
+        .into_response())
+}

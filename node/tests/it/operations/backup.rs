@@ -1,0 +1,229 @@
+//! `quorate backup`, and what happens to the nodes of the original cluster.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use quorate_model::retained::QoS;
+
+use super::{cli_with_key, wait_serving};
+use crate::support::client::{connect_v5, message};
+use crate::support::cluster::Cluster;
+use crate::support::command::{CommandOutput, quorate, run, run_to_exit};
+use crate::support::mqtt::{
+    LARGE_PAYLOAD_BYTES, expect_numbers, incompressible_payload, offline_session, publish_numbers,
+    resume, retained_message, subscribed,
+};
+use crate::support::node::Node;
+use crate::support::wait::{ensure, wait_until};
+
+fn back_up(node: &Node, file: &Path) {
+    node.run_cli(&["backup", "create", file.to_str().unwrap()])
+        .expect_success();
+}
+
+fn restore(node: &Node, file: &Path) -> CommandOutput {
+    node.run_cli(&["backup", "restore", file.to_str().unwrap()])
+}
+
+/// Restores `file` as a node with both roles, and starts it.
+fn start_restored(base_dir: &Path, name: &str, file: &Path) -> Node {
+    restore(&Node::new(base_dir, name), file).expect_success();
+    let node = Node::start_serving(base_dir, name, Vec::new());
+    wait_serving(&node);
+    node
+}
+
+#[test]
+fn restored_cluster_has_all_data_and_accepts_new_members() {
+    let directory = tempfile::tempdir().unwrap();
+    let (base_dir, file) = (directory.path(), directory.path().join("backup"));
+    let old = Cluster::start(base_dir, 3, 1);
+    offline_session(old.address(0), "device");
+    publish_numbers(old.address(0), "device", 0..200);
+    connect_v5(old.address(0), "sensor").publish(&retained_message("state", b"on"));
+    let mut add_user = quorate(&["user", "add", "alice", "--password-stdin", "--dir"]);
+    add_user.arg(&old.cores[0].dir);
+    run_to_exit(add_user, "secret\n").expect_success();
+    for line in [
+        "acl add allow --action all --topic #",
+        "config set mqtt.max_inflight 7",
+    ] {
+        old.cores[0].cli(line).expect_success();
+    }
+    // Through a replicant, which has to fetch it from a core.
+    let create = format!("backup create {}", file.display());
+    cli_with_key(&old.replicants[0], &old.cores[0], &create).expect_success();
+    let verified = run(&["backup", "verify", file.to_str().unwrap()]);
+    let summary = "1 users, 1 rules, 1 retained messages, 1 sessions, 200 queued messages";
+    assert!(
+        verified.expect_success().contains(summary),
+        "{}",
+        verified.stdout
+    );
+    let old_id = old.cores[0].status().unwrap().cluster_id;
+    drop(old);
+
+    let first = Node::new(base_dir, "new1");
+    restore(&first, &file).expect_success();
+    let mut new = Cluster::new(vec![first.started()]);
+    assert_ne!(new.cores[0].status().unwrap().cluster_id, old_id);
+    for name in ["new2", "new3"] {
+        new.add(Node::start_standalone(base_dir, name));
+    }
+    new.add_replicant(
+        new.new_replicant(base_dir, "new4")
+            .with(["auth.allow_anonymous=true"]),
+    );
+    // The joined cores must have received everything.
+    new.cores[0].cli("node leave").expect_success();
+    drop(new.remove(0));
+    publish_numbers(new.address(0), "device", 200..210);
+    expect_numbers(&mut resume(new.address(0), "device"), 210);
+    subscribed(new.address(0), "reader", "state").expect_message("state", b"on");
+    let output = |line| new.cores[0].cli(line).expect_success().to_owned();
+    assert!(output("user list").contains("alice"));
+    assert!(output("audit list").contains("backup.restore"));
+    assert!(output("config show --origin").contains("mqtt.max_inflight = 7  # cluster"));
+}
+
+#[test]
+fn damaged_backups_and_used_directories_are_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let (base_dir, file) = (directory.path(), directory.path().join("backup"));
+    let mut node = Node::start_serving(base_dir, "one", Vec::new());
+    offline_session(node.mqtt_address(), "device");
+    publish_numbers(node.mqtt_address(), "device", 0..10);
+    back_up(&node, &file);
+    let again = node.run_cli(&["backup", "create", file.to_str().unwrap()]);
+    assert!(again.expect_failure(64).contains("already exists"));
+
+    let (intact, damaged) = (fs::read(&file).unwrap(), base_dir.join("damaged"));
+    let mut flipped = intact.clone();
+    flipped[intact.len() / 2] ^= 1;
+    let target = Node::new(base_dir, "target");
+    for bytes in [&flipped, &intact[..intact.len() - 1], b"text"] {
+        fs::write(&damaged, bytes).unwrap();
+        restore(&target, &damaged).expect_failure(64);
+        assert!(!target.dir.exists());
+    }
+
+    assert!(restore(&node, &file).expect_failure(75).contains("in use"));
+    node.terminate();
+    assert!(
+        restore(&node, &file)
+            .expect_failure(78)
+            .contains("not empty")
+    );
+    node.start();
+    wait_serving(&node);
+    expect_numbers(&mut resume(node.mqtt_address(), "device"), 10);
+}
+
+#[test]
+fn replicant_of_the_original_cluster_cannot_join_the_restored_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let (base_dir, file) = (directory.path(), directory.path().join("backup"));
+    let mut cluster = Cluster::start(base_dir, 1, 1);
+    let (core, replicant) = (&mut cluster.cores[0], &mut cluster.replicants[0]);
+    back_up(core, &file);
+    core.kill();
+    fs::remove_dir_all(&core.dir).unwrap();
+    restore(core, &file).expect_success();
+    core.start_as_member();
+    replicant.wait_for_http("/readyz", &["not ready"]);
+    replicant.kill();
+    replicant.start();
+    replicant.wait_for_detail(&["cluster"]);
+    assert_eq!(core.member_count(), Ok(1));
+}
+
+#[test]
+fn replicant_does_not_stay_ready_when_its_cores_are_rolled_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let (base_dir, copy) = (directory.path(), directory.path().join("copy"));
+    let mut cluster = Cluster::start(base_dir, 1, 1);
+    let address = cluster.address(0);
+    let (core, replicant) = (&mut cluster.cores[0], &mut cluster.replicants[0]);
+    core.kill();
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .arg(&core.dir)
+            .arg(&copy)
+            .status()
+            .unwrap()
+            .success()
+    );
+    core.start_as_member();
+    wait_serving(replicant);
+    let mut sensor = connect_v5(address, "sensor");
+    for _ in 0..100 {
+        sensor.publish(&retained_message("state", b"lost"));
+    }
+    core.kill();
+    fs::remove_dir_all(&core.dir).unwrap();
+    fs::rename(&copy, &core.dir).unwrap();
+    core.start_as_member();
+    replicant.wait_for_exit();
+    replicant.wait_for_log("have lost history");
+    replicant.start();
+    wait_serving(replicant);
+    subscribed(address, "reader", "state").expect_nothing_pending();
+}
+
+#[test]
+fn large_log_is_backed_up_and_restored_in_bounded_memory() {
+    const MESSAGES: usize = 400;
+    let directory = tempfile::tempdir().unwrap();
+    let (base_dir, file) = (directory.path(), directory.path().join("backup"));
+    let node = Node::start_serving(base_dir, "one", Vec::new());
+    offline_session(node.mqtt_address(), "device");
+    let (mut publisher, payload) = (
+        connect_v5(node.mqtt_address(), "publisher"),
+        incompressible_payload(),
+    );
+    for _ in 0..MESSAGES {
+        publisher.publish(&message("device", QoS::AtLeastOnce, &payload));
+    }
+    node.reset_peak_rss();
+    let (before_kb, limit_kb) = (
+        node.rss_kb(),
+        (MESSAGES * LARGE_PAYLOAD_BYTES / 4_000) as u64,
+    );
+    back_up(&node, &file);
+    assert!(
+        node.peak_rss_kb() < before_kb + limit_kb,
+        "{before_kb} to {}",
+        node.peak_rss_kb()
+    );
+
+    let limited = Node::new(base_dir, "limited");
+    let mut restore = quorate(&["backup", "restore"]);
+    let mut restore = restore
+        .arg(&file)
+        .arg("--dir")
+        .arg(&limited.dir)
+        .spawn()
+        .unwrap();
+    let mut peak_kb = 0;
+    wait_until("the restore has ended", || {
+        let status = fs::read_to_string(format!("/proc/{}/status", restore.id())).unwrap();
+        let anonymous = status
+            .lines()
+            .find_map(|line| line.strip_prefix("RssAnon:"));
+        let kb = anonymous.and_then(|text| text.split_whitespace().next()?.parse().ok());
+        peak_kb = peak_kb.max(kb.unwrap_or(0));
+        ensure(restore.try_wait().unwrap().is_some(), "running")
+    });
+    assert!(
+        restore.wait().unwrap().success() && peak_kb < limit_kb,
+        "{peak_kb}"
+    );
+
+    let restored = start_restored(base_dir, "two", &file);
+    let mut device = resume(restored.mqtt_address(), "device");
+    for _ in 0..MESSAGES {
+        device.expect_and_ack("device", &payload);
+    }
+}

@@ -1,0 +1,133 @@
+//! `quorate config set`, `unset` and `reload`, and SIGHUP.
+
+use std::fs;
+
+use quorate_mqtt::packet::Connect;
+use quorate_mqtt::version::Version;
+
+use super::wait_serving;
+use crate::support::client::Client;
+use crate::support::cluster::Cluster;
+use crate::support::node::Node;
+use crate::support::wait::{wait_for_text, wait_for_value};
+
+/// The Receive Maximum that the node announces to a new client.
+fn receive_maximum(node: &Node) -> Option<u16> {
+    let connack =
+        Client::open(node.mqtt_address(), Version::V5).connect(&Connect::new(Version::V5, "probe"));
+    connack
+        .as_connack()
+        .capabilities
+        .receive_maximum
+        .map(Into::into)
+}
+
+#[test]
+fn cluster_values_reach_running_and_restarted_nodes() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(directory.path(), 1, 2);
+    cluster.replicants[1].terminate();
+    let core = &mut cluster.cores[0];
+    let set = core
+        .cli("config set mqtt.receive_maximum 5 quotas.max_retained_bytes 123MB log.level debug");
+    set.expect_success();
+    assert!(
+        set.stderr.contains("back in contact: rep2@"),
+        "{}",
+        set.stderr
+    );
+    wait_for_value("the limit", Some(5), || {
+        receive_maximum(&cluster.replicants[0])
+    });
+    cluster.replicants[0].wait_for_log("DEBUG");
+    core.wait_for_http("/metrics", &[&(123 << 20).to_string()]);
+
+    core.kill();
+    core.start_as_member();
+    let node = &mut cluster.replicants[1];
+    node.start();
+    wait_serving(node);
+    assert_eq!(receive_maximum(node), Some(5));
+    assert!(
+        node.cli("config show --origin")
+            .stdout
+            .contains("mqtt.receive_maximum = 5  # cluster")
+    );
+    core.cli("config unset mqtt.receive_maximum")
+        .expect_success();
+    wait_for_value("the limit", Some(1024), || receive_maximum(node));
+}
+
+#[test]
+fn invalid_change_is_rejected_whole() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(directory.path(), 1, 0);
+    cluster.add_replicant(
+        cluster
+            .new_replicant(directory.path(), "rep1")
+            .with(["mqtt.session_expiry_v3=2d"]),
+    );
+    let core = &cluster.cores[0];
+    for (rest, error) in [
+        ("mqtt.max_qos 3", "mqtt.max_qos"),
+        (
+            "broker.threads 2",
+            "broker.threads: changing this key needs a restart",
+        ),
+        ("mqtt.nonsense 1", "unknown key"),
+        (
+            "mqtt.session_expiry_max 1d",
+            "on rep1@127.0.0.1: mqtt.session_expiry_v3",
+        ),
+        (
+            "listeners.tcp.defualt.max_connections 5",
+            "no running node has this listener",
+        ),
+        ("mqtt.max_qos", "needs a value"),
+    ] {
+        let output = core.cli(&format!("config set mqtt.max_inflight 3 {rest}"));
+        assert!(
+            output.expect_failure(64).contains(error),
+            "{}",
+            output.stderr
+        );
+    }
+    assert!(
+        !core
+            .cli("config show --origin")
+            .expect_success()
+            .contains("# cluster")
+    );
+    core.cli("config unset mqtt.max_inflight")
+        .expect_failure(64);
+}
+
+#[test]
+fn sighup_reloads_the_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("quorate.toml");
+    fs::write(&file, "").unwrap();
+    let mut node = Node::new(directory.path(), "one");
+    (node.config_file, node.settings) = (Some(file.clone()), Vec::new());
+    node.listen_mqtt();
+    node.start();
+    wait_serving(&node);
+
+    fs::write(&file, "mqtt.receive_maximum = 9\nbroker.threads = 3\n").unwrap();
+    node.send_sighup();
+    wait_for_value("the limit", Some(9), || receive_maximum(&node));
+    wait_for_text(&["Changes to broker.threads need a restart"], || {
+        Ok(node.cli("cluster alarms").stdout)
+    });
+
+    fs::write(&file, "mqtt.receive_maximum = 8\nmqtt.max_qos = 3\n").unwrap();
+    node.send_sighup();
+    node.wait_for_log("configuration not reloaded");
+    assert!(
+        node.cli("config reload")
+            .expect_failure(78)
+            .contains("quorate.toml:2")
+    );
+    assert_eq!(receive_maximum(&node), Some(9));
+    assert!(node.cli("audit list").stdout.contains("SIGHUP"));
+}

@@ -1,0 +1,146 @@
+//! `quorate cluster recover`.
+
+use std::path::Path;
+
+use quorate_admin::api::{NodeState, Phase, RecoveryPlan, ShardInfo, Topology};
+
+use super::wait_serving;
+use crate::support::cluster::Cluster;
+use crate::support::mqtt::{expect_numbers, offline_session, publish_numbers, resume};
+use crate::support::node::Node;
+use crate::support::wait::{ensure, wait_for_value, wait_until};
+
+/// A cluster with one replicant, in which the session `device` has 100 queued messages.
+fn cluster_with_backlog(base_dir: &Path, cores: usize) -> Cluster {
+    let cluster = Cluster::start(base_dir, cores, 1);
+    wait_until("every shard has three replicas", || {
+        let output = cluster.cores[0].cli("cluster topology --json");
+        let topology: Topology =
+            serde_json::from_str(&output.stdout).map_err(|error| error.to_string())?;
+        let is_complete = |shard: &ShardInfo| {
+            let voters = shard
+                .replicas
+                .iter()
+                .filter(|replica| matches!(replica.state, NodeState::Leader | NodeState::Follower));
+            voters.count() == 3 && shard.replicas.len() == 3
+        };
+        ensure(topology.shards.iter().all(is_complete), topology)
+    });
+    offline_session(cluster.address(0), "device");
+    publish_numbers(cluster.address(0), "device", 0..100);
+    // A backup completes only if its core has caught up with every group of which it is a member.
+    for (index, core) in cluster.cores.iter().enumerate() {
+        core.cli(&format!("backup create {}/{index}", base_dir.display()))
+            .expect_success();
+    }
+    cluster
+}
+
+fn lose(cluster: &mut Cluster, count: usize) -> Vec<Node> {
+    let mut lost: Vec<Node> = (0..count).map(|_| cluster.remove(0)).collect();
+    lost.iter_mut().for_each(Node::kill);
+    lost
+}
+
+#[track_caller]
+fn expect_backlog_and_new_messages(cluster: &Cluster) {
+    wait_until("the replicant has followed the recovery", || {
+        let status = cluster.replicants[0].status()?;
+        ensure(
+            !status.stale && status.nodes.len() == cluster.cores.len() + 1,
+            status,
+        )
+    });
+    wait_serving(&cluster.replicants[0]);
+    publish_numbers(cluster.address(0), "device", 100..110);
+    expect_numbers(&mut resume(cluster.address(0), "device"), 110);
+}
+
+#[test]
+fn one_survivor_of_three_recovers_and_shuts_out_the_others() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = cluster_with_backlog(directory.path(), 3);
+    let refused = cluster.cores[0].cli("cluster recover --yes");
+    assert!(refused.expect_failure(77).contains("nothing to recover"));
+
+    let mut lost = lose(&mut cluster, 2);
+    let unconfirmed = cluster.cores[0].cli("cluster recover");
+    assert_eq!(unconfirmed.code, 64);
+    assert!(
+        unconfirmed
+            .stdout
+            .contains("lost cores: core1@127.0.0.1, core2@127.0.0.1")
+    );
+    assert!(unconfirmed.stdout.contains("writes after"));
+    cluster.cores[0]
+        .cli("cluster recover --yes")
+        .expect_success();
+    cluster.wait_healthy();
+
+    // Together, these two were a majority.
+    lost.iter_mut().for_each(Node::start);
+    for core in &lost {
+        wait_for_value("the phase", Ok(Phase::Removed), || core.phase());
+    }
+    expect_backlog_and_new_messages(&cluster);
+    cluster.add(Node::start_standalone(directory.path(), "core4"));
+    assert!(
+        cluster.cores[1]
+            .cli("audit list")
+            .expect_success()
+            .contains("cluster.recover")
+    );
+}
+
+#[test]
+fn two_survivors_of_five_both_remain_members() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = cluster_with_backlog(directory.path(), 5);
+    let _lost = lose(&mut cluster, 3);
+    let output = cluster.cores[0].cli("cluster recover --dry-run --json");
+    let plan: RecoveryPlan = serde_json::from_str(output.expect_success()).unwrap();
+    assert_eq!((plan.survivors.len(), plan.lost.len()), (2, 3));
+    cluster.cores[0]
+        .cli("cluster recover --yes")
+        .expect_success();
+    wait_until("the other survivor has rejoined", || {
+        let status = cluster.cores[1].status()?;
+        ensure(
+            !status.stale && (status.quorum.alive, status.quorum.voters) == (2, 2),
+            status,
+        )
+    });
+    // The three lost cores may have held all replicas of a shard.
+    if plan.groups.iter().all(|group| group.source.is_some()) {
+        expect_backlog_and_new_messages(&cluster);
+    }
+}
+
+#[test]
+fn crash_during_recovery_leaves_either_the_old_or_the_new_state() {
+    for (point, has_recovered) in [("RecoveryCopied", false), ("RecoverySwapped", true)] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut cluster = cluster_with_backlog(directory.path(), 3);
+        let _lost = lose(&mut cluster, 2);
+        let core = &mut cluster.cores[0];
+        core.kill();
+        core.crash_at = Some(point);
+        core.start();
+        let recover = |core: &Node| core.cli("cluster recover --yes");
+        wait_until("the core crashes", || {
+            let output = recover(core);
+            ensure(!core.is_running(), output.stderr)
+        });
+        core.wait_for_exit();
+        core.crash_at = None;
+        core.start();
+        if !has_recovered {
+            wait_until("the recovery succeeds", || {
+                let output = recover(core);
+                ensure(output.code == 0, output.stderr)
+            });
+        }
+        cluster.wait_healthy();
+        expect_backlog_and_new_messages(&cluster);
+    }
+}
