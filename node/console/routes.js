@@ -12,6 +12,7 @@ import { groupsPage } from './pages/groups.js';
 import { historyPage } from './pages/history.js';
 import { nodePage } from './pages/node.js';
 import { notFoundPage } from './pages/not-found.js';
+import { operationsPage } from './pages/operations.js';
 import { operatorsPage } from './pages/operators.js';
 import { overviewPage } from './pages/overview.js';
 import { publishPage } from './pages/publish.js';
@@ -48,6 +49,7 @@ export const NAVIGATION = [
     title: 'Cluster',
     routes: [
       { path: '/cluster', title: 'Topology', icon: 'network', page: clusterPage },
+      { path: '/operations', title: 'Operations', icon: 'server', page: operationsPage },
       { path: '/shards', title: 'Message log', icon: 'database', page: shardsPage },
       { path: '/history', title: 'Membership history', icon: 'history', page: historyPage },
       { path: '/tokens', title: 'Join tokens', icon: 'ticket', page: tokensPage },

@@ -79,6 +79,7 @@ describe('a lost quorum', () => {
     cluster.kill('core1');
     cluster.kill('core2');
     await tab.sees('No quorum: the data may be stale', banner(tab));
+    await tab.sees('quorate cluster recover', banner(tab));
     await tab.sees('No quorum: 1 of 3', tab.region('Alarms'));
     await tab.checkAccessibility();
 

@@ -59,9 +59,11 @@ test('an API key logs in until it is revoked', async (tab) => {
 test("a viewer's actions are disabled, and the API refuses them", async (tab) => {
   const user = { name: 'plant', password: 'secret' };
   const rule = { permission: 'allow', action: 'all', topic: '#' };
+  const config = { values: { 'mqtt.max_inflight': '64' } };
   await cluster.post('users', user);
   await cluster.post('bans', { subject: 'client:banned' });
   await cluster.post('publish', { topic: 'kept', payload: 'x', qos: 1, retain: true });
+  await cluster.post('cluster/config', config);
   const { id: ruleId } = await cluster.post('acl', rule);
   const { id: tokenId } = await cluster.post('tokens', { role: 'core', ttl_s: 600 });
   const { key_id: keyId } = await cluster.get('whoami');
@@ -84,6 +86,8 @@ test("a viewer's actions are disabled, and the API refuses them", async (tab) =>
     await tab.sees('This needs the admin role', tab.page);
   }
   for (const [title, labels] of Object.entries({
+    Operations: ['Drain', 'Rebalance', 'Finalize'],
+    Configuration: ['Set cluster-wide value', 'Unset'],
     'Join tokens': ['Create token', 'Revoke'],
     Sessions: ['Drop'],
     'Retained messages': ['Delete by filter', 'Delete'],
@@ -122,6 +126,14 @@ test("a viewer's actions are disabled, and the API refuses them", async (tab) =>
     ['POST', 'tokens', { role: 'core', ttl_s: 600 }],
     ['DELETE', `tokens/${tokenId}`],
     ['POST', 'cluster/force-leave', { name: cluster.node('rep2').name }],
+    ['POST', `cluster/nodes/${cluster.node('rep2').name}/drain`, {}],
+    ['DELETE', `cluster/nodes/${cluster.node('rep2').name}/drain`],
+    ['POST', 'cluster/rebalance', {}],
+    ['DELETE', 'cluster/rebalance'],
+    ['POST', 'cluster/config', config],
+    ['DELETE', 'cluster/config/mqtt.max_inflight'],
+    ['POST', 'cluster/upgrade/finalize'],
+    ['POST', 'backup'],
     ['POST', 'publish', { topic: 'kept', payload: '', retain: true }],
     ['POST', 'trace', { topic: '#' }],
   ]) {

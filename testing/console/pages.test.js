@@ -18,6 +18,7 @@ const PAGES = {
     await tab.main.getByRole('img', { name: 'Message rate over time' }).waitFor();
   },
   Topology: row('Nodes', 'Leader'),
+  Operations: row('Releases', 'core1@'),
   'Message log': row('Shards', 'Available', 'Leader'),
   'Membership history': row('Membership history', 'core2@127.0.0.1 joined'),
   'Join tokens': row('Join tokens', 'core2@'),

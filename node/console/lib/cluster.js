@@ -12,6 +12,9 @@ import { filterField } from './table.js';
 
 const POLL_INTERVAL_MS = 2_000;
 
+/** The health check that a drain fails on purpose. It is shown as a state, not as a problem. */
+const DRAINING = 'this node is draining';
+
 const STATE_TONES = {
   leader: 'info',
   follower: 'good',
@@ -47,11 +50,11 @@ export function stateBadge(state) {
   return status(humanise(state), stateTone(state));
 }
 
-/** Returns what a node reports to be wrong with it, other than its links. */
+/** Returns what a node reports to be wrong with it, other than its links and its drain. */
 export function nodeProblems({ details }) {
   if (!details) return [];
   const disk = { low: 'the disk is almost full', slow: 'the disk is slow' }[details.disk_alarm];
-  return disk ? [...details.problems, disk] : details.problems;
+  return [...details.problems, disk].filter((problem) => problem && problem !== DRAINING);
 }
 
 /** Summarises the cluster's state as a label and a tone. */
@@ -61,6 +64,7 @@ export function health(cluster) {
   const isImpaired = (node) =>
     ['warn', 'bad'].includes(stateTone(node.state)) ||
     nodeProblems(node).length > 0 ||
+    node.details?.drain ||
     node.details?.degraded_links.length > 0;
   return cluster.nodes.some(isImpaired) || cluster.shards.some((shard) => !shard.leader)
     ? { label: 'Degraded', tone: 'warn' }

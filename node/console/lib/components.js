@@ -20,7 +20,9 @@ export function mono(text) {
 
 /** Shows a sentence from the API, which has commands in backquotes and may quote clients. */
 export function prose(text) {
-  const parts = capitalise(printable(text, 600)).split('`');
+  const sentence = printable(text, 600);
+  const startsWithConfigKey = /^\w+\.\w/.test(sentence);
+  const parts = (startsWithConfigKey ? sentence : capitalise(sentence)).split('`');
   return h(
     'bdi',
     { dir: 'ltr' },

@@ -1,9 +1,10 @@
 /** The live topology diagram: SVG links between nodes that are ordinary hyperlinks. */
 
 import { isCore, isDown, nodeProblems, stateBadge, stateTone, topology } from './cluster.js';
-import { untrusted } from './components.js';
+import { status, untrusted } from './components.js';
 import { layOut } from './diagram-layout.js';
 import { h, onResize, patch } from './dom.js';
+import { drainLabel, drainProgress } from './drain.js';
 import { compact, count, humanise, plural, printable } from './format.js';
 import { icon } from './icons.js';
 import { resourceView } from './resource.js';
@@ -76,10 +77,12 @@ function nodeBox(box, label) {
   const { node, isChip } = box;
   const clients = node.details?.broker?.clients;
   const problems = nodeProblems(node);
-  const tone = problems.length > 0 ? 'warn' : stateTone(node.state);
+  const drain = node.details?.drain;
+  const tone = problems.length > 0 || drain ? 'warn' : stateTone(node.state);
   const summary = [
     printable(node.name),
     humanise(node.state),
+    drain && `${drainLabel(node)} (${drainProgress(drain)})`,
     node.details?.follows &&
       node.state !== 'leader' &&
       `follows ${printable(node.details.follows)}`,
@@ -116,7 +119,7 @@ function cardContent(node, label) {
   return [
     h('span.node-icon', icon(nodeProblems(node).length > 0 ? 'warn' : roleIcon)),
     h('span.node-name', untrusted(label)),
-    stateBadge(node.state),
+    details?.drain ? status(drainLabel(node), 'warn') : stateBadge(node.state),
     h('span.node-metrics', isDown(node) ? 'Not responding' : metrics),
   ];
 }

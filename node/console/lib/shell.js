@@ -126,7 +126,8 @@ function clusterWarning({ data, error, loadedAt }) {
       'bad',
       'No quorum: the data may be stale',
       `Only ${alive} of ${voters} voting cores can be reached; ${needed} are required. `,
-      'You see what this node last knew, and changes fail until the quorum returns.',
+      'You see what this node last knew, and changes fail until the quorum returns. ',
+      prose('If the cores are lost for good, run `quorate cluster recover` on one that is left.'),
     );
   }
   if (data.stale || sawStaleResponse()) {

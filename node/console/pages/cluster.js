@@ -10,6 +10,7 @@ import {
 import { badge, card, inline, nodeLink } from '../lib/components.js';
 import { createDiagram } from '../lib/diagram.js';
 import { h, patch } from '../lib/dom.js';
+import { drainStatus } from '../lib/drain.js';
 import { bytes, capitalise, count, duration, plural } from '../lib/format.js';
 import { live } from '../lib/resource.js';
 import { actionsColumn, column, countColumn, table } from '../lib/table.js';
@@ -21,7 +22,7 @@ const NODES = {
   columns: [
     column('Node', (node) => nodeLink(node.name)),
     column('Roles', (node) => capitalise(node.roles.join(', '))),
-    column('State', (node) => inline(stateBadge(node.state), warnings(node))),
+    column('State', (node) => inline(stateBadge(node.state), drainStatus(node), warnings(node))),
     column('Follows', (node) => nodeLink(node.state !== 'leader' && node.details?.follows)),
     countColumn('Revision', (node) => node.details?.revision),
     countColumn('Lag', (node) => node.lag),

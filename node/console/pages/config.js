@@ -1,41 +1,76 @@
 import { nodeFilter } from '../lib/cluster.js';
-import { badge, mono, muted, untrusted } from '../lib/components.js';
+import {
+  badge,
+  card,
+  mono,
+  muted,
+  nodeLinks,
+  notice,
+  prose,
+  untrusted,
+} from '../lib/components.js';
+import { confirmDialog, formDialog, openDialog } from '../lib/dialog.js';
 import { h } from '../lib/dom.js';
-import { field } from '../lib/form.js';
+import { addButton, button, field, removeButton } from '../lib/form.js';
 import { printable } from '../lib/format.js';
+import { Resource, live } from '../lib/resource.js';
 import { param } from '../lib/router.js';
 import { api } from '../lib/session.js';
-import { column, list, searchField } from '../lib/table.js';
+import { actionsColumn, column, list, searchField, table } from '../lib/table.js';
+import { toast } from '../lib/toast.js';
 
 const isDefault = (entry) => entry.origin === 'default';
 
+const CLUSTER_VALUES = {
+  label: 'Cluster-wide values',
+  key: ([key]) => key,
+  empty: ['None is set', null, 'sliders'],
+  columns: [
+    column('Key', ([key]) => mono(key)),
+    column('Value', ([, value]) => mono(value)),
+    actionsColumn(([key]) => removeButton('Unset', () => unsetKey(key))),
+  ],
+};
+
 export function configPage(signal) {
+  const cluster = new Resource(signal, (request) => api.get('cluster/config', {}, request));
   return {
     description:
       'The values that a node is running with, and where each comes from. Secrets are redacted.',
-    content: list(signal, {
-      label: 'Configuration',
-      load: loadEntries,
-      items: 'entries',
-      key: (entry) => entry.key,
-      filters: [
-        searchField('Key or value'),
-        nodeFilter(signal, 'This node'),
-        field('changed', 'Only non-default values', {
-          type: 'checkbox',
-          checked: param('changed') !== '',
-        }),
-      ],
-      empty: ['No configuration'],
-      columns: [
-        column('Key', (entry) => mono(entry.key)),
-        column('Value', (entry) => h('bdi.mono', printable(entry.value, 2000)), 'wrap'),
-        column('Origin', (entry) =>
-          isDefault(entry) ? muted('Default') : badge(untrusted(entry.origin), 'info'),
-        ),
-      ],
-    }),
+    actions: addButton('Set cluster-wide value', setKey),
+    content: [
+      card(
+        { title: 'Cluster-wide values', note: "They take precedence over each node's own." },
+        live(cluster, signal, ({ values }) => table(CLUSTER_VALUES, Object.entries(values))),
+      ),
+      nodeValues(signal),
+    ],
   };
+}
+
+function nodeValues(signal) {
+  return list(signal, {
+    label: 'Configuration',
+    load: loadEntries,
+    items: 'entries',
+    key: (entry) => entry.key,
+    filters: [
+      searchField('Key or value'),
+      nodeFilter(signal, 'This node'),
+      field('changed', 'Only non-default values', {
+        type: 'checkbox',
+        checked: param('changed') !== '',
+      }),
+    ],
+    empty: ['No configuration'],
+    columns: [
+      column('Key', (entry) => mono(entry.key)),
+      column('Value', (entry) => h('bdi.mono', printable(entry.value, 2000)), 'wrap'),
+      column('Origin', (entry) =>
+        isDefault(entry) ? muted('Default') : badge(untrusted(entry.origin), 'info'),
+      ),
+    ],
+  });
 }
 
 async function loadEntries({ node, search, changed }, request) {
@@ -43,4 +78,46 @@ async function loadEntries({ node, search, changed }, request) {
   const matches = ({ key, value }) =>
     `${key} ${value}`.toLowerCase().includes(search.toLowerCase());
   return { entries: entries.filter((entry) => matches(entry) && !(changed && isDefault(entry))) };
+}
+
+function setKey() {
+  const hint = 'Limits, quotas and the log level can change without a restart.';
+  formDialog({
+    title: 'Set cluster-wide value',
+    text: ['A lower limit in ', mono('sessions.*'), ' drops the queued messages that exceed it.'],
+    fields: [
+      field('key', 'Key', { required: true, placeholder: 'mqtt.max_inflight', hint }),
+      field('value', 'Value', { hint: prose('Written as for `--set`, such as `64` or `20GB`.') }),
+    ],
+    action: 'Set',
+    submit: ({ key, value }) => api.post('cluster/config', { values: { [key.trim()]: value } }),
+    done: (outcome) => showOutcome('Value set', outcome),
+  });
+}
+
+function unsetKey(key) {
+  confirmDialog({
+    title: 'Unset cluster-wide value',
+    text: ['Unset ', mono(key), '? Each node uses its own value again.'],
+    action: 'Unset',
+    submit: () => api.delete(`cluster/config/${encodeURIComponent(key)}`),
+    done: (outcome) => showOutcome('Value unset', outcome),
+  });
+}
+
+function showOutcome(title, { warnings, unconfirmed }) {
+  if (warnings.length + unconfirmed.length === 0) return toast(title);
+  openDialog(title, (close) =>
+    h(
+      'div.form',
+      warnings.map((warning) => notice('warn', prose(warning))),
+      unconfirmed.length > 0 &&
+        notice(
+          'warn',
+          ['Not confirmed by ', nodeLinks(unconfirmed)],
+          'A node applies the change when it is back in contact.',
+        ),
+      h('div.buttons', button('Done', close, { kind: 'primary' })),
+    ),
+  );
 }

@@ -3,6 +3,7 @@ import {
   card,
   emptyState,
   facts,
+  inline,
   linkButton,
   mono,
   muted,
@@ -13,6 +14,7 @@ import {
   untrusted,
 } from '../lib/components.js';
 import { h, patch } from '../lib/dom.js';
+import { drainButtons, drainLabel, drainProgress } from '../lib/drain.js';
 import { bytes, capitalise, count, duration, humanise, milliseconds } from '../lib/format.js';
 import { describeDisconnect } from '../lib/mqtt.js';
 import { live } from '../lib/resource.js';
@@ -50,6 +52,7 @@ function nodeActions(node) {
   return [
     node.details?.broker && linkButton('Show clients', 'chip', '/clients', { node: node.name }),
     node.details && linkButton('Show configuration', 'sliders', '/config', { node: node.name }),
+    drainButtons(node),
     forceLeaveButton(node, 'danger'),
   ];
 }
@@ -62,7 +65,9 @@ function nodeView(node) {
   }
   const { broker } = details;
   return [
+    details.drain && notice('warn', drainLabel(node), drainProgress(details.drain)),
     nodeProblems(node).map((problem) => notice('warn', prose(problem))),
+    configNotices(details),
     details.degraded_links.map(linkNotice),
     broker && brokerFigures(broker),
     h('div.columns', membership(node), processCard(node)),
@@ -73,6 +78,15 @@ function nodeView(node) {
         counters('Disconnects', broker.disconnects, (reason) => describeDisconnect(reason).label),
         counters('Dropped messages', broker.dropped, humanise),
       ),
+  ];
+}
+
+function configNotices({ config_problems: problems, needs_restart: keys }) {
+  return [
+    problems.map((problem) =>
+      notice('warn', 'A cluster-wide value is not in force', prose(problem)),
+    ),
+    keys.length > 0 && notice('warn', 'Changes to its file need a restart', inline(keys.map(mono))),
   ];
 }
 
