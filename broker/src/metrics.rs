@@ -19,9 +19,9 @@ pub struct Metrics {
     /// Sessions in this node's memory, whether or not their client is connected.
     pub sessions: AtomicUsize,
     /// The broker is shutting down: it refuses new clients and disconnects the existing ones.
-    pub is_draining: AtomicBool,
+    pub is_shutting_down: AtomicBool,
     /// An operator is moving the clients to other nodes, so new ones are refused.
-    pub is_redirecting: AtomicBool,
+    pub refuses_new_clients: AtomicBool,
     /// Reactor (event loop) threads that are still running.
     pub(crate) reactors: AtomicUsize,
     pub health: Health,

@@ -16,7 +16,7 @@ pub const NEWEST: u16 = 2;
 
 /// Version 2 adds cluster-wide configuration, with a new snapshot header, and the requests that
 /// backup, recovery, drain and rebalancing send between nodes.
-pub const OPERATIONS: u16 = 2;
+pub const V2: u16 = 2;
 
 /// The cluster has been upgraded beyond this build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -12,7 +12,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use quorate_core::{DiskError, NodeIdentity};
@@ -206,6 +206,24 @@ impl DataDir {
     fn identity_file(&self) -> PathBuf {
         self.path.join("identity")
     }
+}
+
+/// The user and group that own `path` or, if it does not exist, its closest existing ancestor.
+pub(crate) fn inherited_owner(path: &Path) -> Option<(u32, u32)> {
+    let path = std::path::absolute(path).ok()?;
+    let metadata = path.ancestors().find_map(|dir| fs::metadata(dir).ok())?;
+    Some((metadata.uid(), metadata.gid()))
+}
+
+/// Changes the owner of `path` and of all that is below it, without following links. A directory is
+/// changed after its contents, so that the new owner cannot interfere.
+pub(crate) fn change_owner(path: &Path, (user, group): (u32, u32)) -> io::Result<()> {
+    if path.symlink_metadata()?.is_dir() {
+        for entry in fs::read_dir(path)? {
+            change_owner(&entry?.path(), (user, group))?;
+        }
+    }
+    lchown(path, Some(user), Some(group))
 }
 
 /// Creates `path` and any missing ancestors, syncing each parent so that the new directory entries

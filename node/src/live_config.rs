@@ -18,7 +18,8 @@ use crate::logging::SetLevel;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct LiveConfig {
-    sources: Sources,
+    /// Locked during a reload, so that an older reading cannot replace a newer one.
+    sources: Mutex<Sources>,
     state: Mutex<State>,
     effective: watch::Sender<Arc<LoadedConfig>>,
     set_log_level: SetLevel,
@@ -44,7 +45,7 @@ impl LiveConfig {
             needs_restart: Vec::new(),
         };
         Self {
-            sources,
+            sources: Mutex::new(sources),
             storage: Arc::new(RwLock::new(storage_limits(&loaded, &state.overrides))),
             state: Mutex::new(state),
             effective: watch::Sender::new(Arc::new(loaded)),
@@ -102,9 +103,12 @@ impl LiveConfig {
 
     /// Reads the sources again, which blocks. Changes nothing if the result is invalid.
     pub(crate) fn reload(&self) -> Result<ConfigReloaded, ConfigError> {
-        let new = quorate_conf::load(&self.sources)?;
+        let sources = self.sources.lock();
+        let new = quorate_conf::load(&sources)?;
         let mut state = self.state.lock();
         let (local, needs_restart) = state.local.reloaded(&new)?;
+        // Reject a file that newly conflicts with the cluster's values, but do not let an existing
+        // conflict block reloads.
         if state.problems.is_empty() {
             local.with_overrides(&state.overrides.values)?;
         }
@@ -154,7 +158,15 @@ fn overlay(local: &LoadedConfig, overrides: &[(String, String)]) -> (LoadedConfi
         return (effective, Vec::new());
     }
     let (mut effective, mut problems) = (local.clone(), Vec::new());
+    // A value may be valid only after a later one, so those that fail get a second attempt.
+    let mut rejected = Vec::new();
     for one in overrides.chunks(1) {
+        match effective.with_overrides(one) {
+            Ok(next) => effective = next,
+            Err(_) => rejected.push(one),
+        }
+    }
+    for one in rejected {
         match effective.with_overrides(one) {
             Ok(next) => effective = next,
             Err(error) => problems.extend(error.problems().iter().map(ToString::to_string)),
@@ -172,7 +184,7 @@ pub(crate) fn entries(config: &LoadedConfig) -> Vec<ConfigEntry> {
     config.entries().map(entry).collect()
 }
 
-/// The entries of `new` that `old` lacks. A key that has lost its value gets an empty one.
+/// The keys that were added, changed or removed. A removed key gets the value `""`.
 fn changed_entries(old: &LoadedConfig, new: &LoadedConfig) -> Vec<ConfigEntry> {
     let (mut removed, mut changed) = (BTreeSet::from_iter(old.entries()), entries(new));
     changed.retain(|entry| !removed.remove(&(entry.key.clone(), entry.value.clone())));

@@ -2,12 +2,13 @@
 //! *resync*). When the view shows that the leader has marked the node down, registers again under a
 //! new incarnation.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use quorate_model::ids::{Incarnation, Origin};
+use quorate_model::ids::{Incarnation, Origin, Revision};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply, RequestRejection};
 use quorate_transport::{Backoff, Transport};
@@ -58,9 +59,9 @@ impl Registration {
         // snapshot can take a long time.
         self.view.wait_until(|| !self.view.needs_snapshot()).await;
         loop {
-            self.register(transport).await?;
+            let registered_at = self.register(transport).await?;
             self.status.advance(StageEvent::MarkedUp);
-            self.resync_until_marked_down().await;
+            self.resync_until_marked_down(registered_at).await;
             if self.is_deregistering.load(Relaxed) {
                 return std::future::pending().await;
             }
@@ -86,28 +87,29 @@ impl Registration {
 
     /// A snapshot skips changes that the broker would have acted on, so each one requires another
     /// resync.
-    async fn resync_until_marked_down(&self) {
-        while !self.is_marked_down() {
+    async fn resync_until_marked_down(&self, registered_at: Revision) {
+        while !self.is_marked_down(registered_at) {
             let snapshots = self.view.snapshots();
             let has_new_snapshot = || self.view.snapshots() != snapshots;
             tokio::select! {
                 () = self.settings.observer.resync() => {}
                 // The cluster rejects requests from an incarnation that is down, so the resync
                 // cannot finish.
-                () = self.view.wait_until(|| self.is_marked_down()) => return,
+                () = self.view.wait_until(|| self.is_marked_down(registered_at)) => return,
             }
             if !has_new_snapshot() {
                 self.status.advance(StageEvent::Resynced);
                 self.status.update_readiness();
             }
             self.view
-                .wait_until(|| self.is_marked_down() || has_new_snapshot())
+                .wait_until(|| self.is_marked_down(registered_at) || has_new_snapshot())
                 .await;
         }
     }
 
     /// Proposes `MemberUp` until it is accepted, moving to a higher incarnation if necessary.
-    async fn register(&self, transport: &Transport) -> Result<(), DiskError> {
+    /// Returns the revision at which it was.
+    async fn register(&self, transport: &Transport) -> Result<Revision, DiskError> {
         let mut backoff = Backoff::default();
         loop {
             let up = Command::MemberUp {
@@ -126,7 +128,7 @@ impl Registration {
                         tracing::error!(%rejection, "registration rejected by the cluster; retrying");
                         None
                     }
-                    _ => return Ok(()),
+                    _ => return Ok(committed.revision),
                 },
                 Err(ProposeError::Rejected(
                     RequestRejection::Down {
@@ -163,12 +165,18 @@ impl Registration {
         Ok(())
     }
 
-    /// Whether the view shows the current incarnation of this node as down.
-    fn is_marked_down(&self) -> bool {
+    /// Whether the view shows the current incarnation of this node as down. After a recovery from a
+    /// core that had missed the registration, it shows an earlier incarnation instead.
+    fn is_marked_down(&self, registered_at: Revision) -> bool {
         let origin = self.identity.origin();
         let is_down = self.view.read(|view| {
-            let member = view.member(origin.node);
-            member.is_some_and(|member| !member.is_up() && member.incarnation == origin.incarnation)
+            view.member(origin.node).is_some_and(|member| {
+                match member.incarnation.cmp(&origin.incarnation) {
+                    Ordering::Less => view.revision() >= registered_at,
+                    Ordering::Equal => !member.is_up(),
+                    Ordering::Greater => false,
+                }
+            })
         });
         is_down == Some(true)
     }

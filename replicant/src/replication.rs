@@ -215,8 +215,8 @@ impl Replication<'_> {
                 }
                 Err(interruption) => return Some(interruption),
             };
-            // A core obtains a lease only after applying all that was committed before the poll. The
-            // first sequence number may be shared with an earlier poll of another core.
+            // A core obtains a lease only after applying all that was committed before the poll.
+            // The first sequence number may be shared with an earlier poll of another core.
             first_poll_seq = first_poll_seq.or(poll_seq);
             let is_confirmed = first_poll_seq.is_some() && update.leased_poll_seq > first_poll_seq;
             if is_confirmed && update.core_revision < poll.after {

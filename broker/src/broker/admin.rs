@@ -225,7 +225,7 @@ impl BrokerAdmin {
             return Err(ReasonCode::RetainNotSupported);
         } else if shared.mailboxes.is_any_congested()
             || shared.metrics.health.is_refusing()
-            || shared.metrics.is_draining.load(Ordering::Relaxed)
+            || shared.metrics.is_shutting_down.load(Ordering::Relaxed)
         {
             return Err(ReasonCode::ServerUnavailable);
         }

@@ -219,7 +219,9 @@ impl Broker {
 
     /// Disconnects all clients, flushes pending work and waits for all threads to exit.
     pub fn drain(self) -> io::Result<()> {
-        self.metrics().is_draining.store(true, Ordering::Relaxed);
+        self.metrics()
+            .is_shutting_down
+            .store(true, Ordering::Relaxed);
         for (_, quic) in &self.quic_listeners {
             quic.stop_accepting();
         }

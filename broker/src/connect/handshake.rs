@@ -121,7 +121,12 @@ impl HandshakeHandler<'_> {
             // This node's lease may have expired, so it cannot own clients. Another node can.
             return refuse(self, ReasonCode::ServerUnavailable);
         }
-        if self.shared.metrics.is_redirecting.load(Ordering::Relaxed) {
+        if self
+            .shared
+            .metrics
+            .refuses_new_clients
+            .load(Ordering::Relaxed)
+        {
             return refuse(self, ReasonCode::UseAnotherServer);
         }
         if self.shared.metrics.health.is_refusing() {

@@ -1399,7 +1399,8 @@ impl Reactor {
         }
     }
 
-    /// Disconnects clients that are to continue on another node, after handling their queued packets.
+    /// Disconnects clients that are to continue on another node, after handling their queued
+    /// packets.
     fn send_away(&mut self, sessions: Vec<SessionHandle>, reason: ReasonCode) {
         let server_reference = self.shared.limits.key(|mqtt| mqtt.server_reference.clone());
         let disconnect = DisconnectReason {

@@ -191,7 +191,11 @@ section! {
 
         /// Server Reference sent to MQTT 5 clients when the node disconnects all of them, naming
         /// other servers to use. By default, none is sent.
-        #[key(string(server_reference).optional(), example = "broker2.example.org:1883", live = true)]
+        #[key(
+            string(server_reference).optional(),
+            example = "broker2.example.org:1883",
+            live = true
+        )]
         pub server_reference: Option<String>,
     }
 }

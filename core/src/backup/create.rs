@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_model::ids::NodeId;
 use quorate_model::message_log::ReplicaState;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -14,7 +15,7 @@ use crate::backup::source::Source;
 use crate::local::context::NodeContext;
 use crate::state::core::Core;
 
-/// How long a shard may be without a leader.
+/// How long to keep trying a shard's replicas, for example while it has no leader.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A reader that takes nothing for this long is abandoned.
@@ -37,7 +38,9 @@ pub(crate) async fn run(
             Ok(header) => {
                 let (sender, receiver) = mpsc::channel(QUEUED_PARTS);
                 let _ = started.send(Ok(receiver));
-                stream(&header, &source, &sender).await;
+                if stream(&header, &source, &sender).await.is_none() {
+                    tracing::warn!("backup abandoned: its reader has left or stalled");
+                }
             }
             Err(error) => drop(started.send(Err(error))),
         }
@@ -58,8 +61,9 @@ async fn open(context: &NodeContext, core: &Core, source: &Source) -> Result<Bac
         let opened = open_shard(core, source, shard).await;
         opened.map_err(|error| format!("cannot copy shard {shard}: {error}"))?;
     }
-    // The sessions are copied last, so they need no message that a shard had already dropped.
-    source.open(RaftGroup::Metadata, core.node()).await?;
+    // Copy the metadata after the shards. Otherwise a shard could trim messages in between that the
+    // older copy of a session still needs.
+    start_and_open(source, RaftGroup::Metadata, core.node()).await?;
     Ok(BackupHeader {
         cluster: cluster.id,
         cluster_name: cluster.name,
@@ -67,6 +71,11 @@ async fn open(context: &NodeContext, core: &Core, source: &Source) -> Result<Bac
         release: context.settings.version.clone(),
         started,
     })
+}
+
+async fn start_and_open(source: &Source, group: RaftGroup, core: NodeId) -> Result<(), String> {
+    source.start(core).await?;
+    source.open(group, core).await
 }
 
 /// Prefers this core's replica, which no other node's failure can interrupt.
@@ -81,7 +90,7 @@ async fn open_shard(core: &Core, source: &Source, shard: u8) -> Result<(), Strin
         let mut replicas = replicas.unwrap_or_default();
         replicas.sort_by_key(|replica| *replica != core.node());
         for replica in replicas {
-            match source.open(RaftGroup::Shard(shard), replica).await {
+            match start_and_open(source, RaftGroup::Shard(shard), replica).await {
                 Ok(()) => return Ok(()),
                 Err(reason) => error = reason,
             }

@@ -1,6 +1,6 @@
 //! Serves point-in-time copies of this core's replicas to the core that runs a backup or recovery.
 //!
-//! The copies belong to a *session*, which that core must keep renewing. If it fails, the session
+//! The copies belong to a *job*, which that core must keep renewing. If it fails, the job
 //! expires and releases what it held.
 
 use std::collections::BTreeMap;
@@ -21,6 +21,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backup::file::Record;
+use crate::backup::rebuild::HASH_SEED;
 use crate::message_log::export::ShardExport;
 use crate::message_log::shards::Shards;
 use crate::peers::client::Peers;
@@ -29,8 +30,8 @@ use crate::raft::replica::Replica;
 const REQUEST_FORMAT: Format = Format::new(*b"QXRQ", 1);
 const RESPONSE_FORMAT: Format = Format::new(*b"QXRS", 1);
 
-pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(15);
-const MAX_SESSIONS: usize = 8;
+pub(super) const JOB_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_JOBS: usize = 8;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Allows for copying a large cluster state.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(120);
@@ -47,29 +48,33 @@ pub enum RaftGroup {
 pub(crate) enum Purpose {
     /// All that the group has committed. This needs a quorum.
     Backup,
-    /// All that the replica has, since the last ones may have been committed without its knowledge.
-    /// The core takes no part in Raft while the session lasts, so that nothing more is committed.
+    /// Every entry in the replica's log, since the last ones may be committed without its
+    /// knowledge. Meanwhile the core refuses incoming Raft requests, which stops every group that
+    /// has more than one voter.
     Recovery,
 }
 
 #[derive(Debug, Archive, Serialize, Deserialize)]
 pub(crate) enum Request {
-    Survey,
-    /// Starts or renews a session.
-    Hold {
-        session: u64,
+    ListReplicas,
+    Start {
+        job: u64,
         purpose: Purpose,
     },
+    /// Fails if the job has expired, or the core has restarted.
+    Renew {
+        job: u64,
+    },
     Open {
-        session: u64,
+        job: u64,
         group: RaftGroup,
     },
     Next {
-        session: u64,
+        job: u64,
         group: RaftGroup,
     },
     Close {
-        session: u64,
+        job: u64,
     },
 }
 
@@ -78,15 +83,18 @@ pub(crate) enum Response {
     Done,
     Replicas(Vec<ReplicaPosition>),
     Record(Record),
+    /// The export has no more records.
+    End,
 }
 
-/// How far one replica has come.
+/// The end of one replica's log, from which the most complete survivor is chosen.
 #[derive(Clone, Debug, Archive, Serialize, Deserialize)]
 pub(crate) struct ReplicaPosition {
     pub(crate) group: RaftGroup,
     /// The term and index of the last entry. As in an election, the greatest is the most complete.
     pub(crate) last_entry: (u64, u64),
-    /// When the last applied entry was written.
+    /// When the last applied entry was written. Zero if there is none, or if the replica lacks
+    /// older messages.
     pub(crate) time: Timestamp,
     pub(crate) voters: Vec<NodeId>,
 }
@@ -96,7 +104,7 @@ enum Export {
     Shard(u8, Box<ShardExport>),
 }
 
-struct Session {
+struct Job {
     purpose: Purpose,
     expires: Instant,
     exports: BTreeMap<RaftGroup, Export>,
@@ -105,8 +113,8 @@ struct Session {
 pub(crate) struct ExportService {
     pub(crate) peers: Peers,
     shards: Arc<Shards>,
-    sessions: Mutex<BTreeMap<u64, Session>>,
-    session_started: Notify,
+    jobs: Mutex<BTreeMap<u64, Job>>,
+    job_started: Notify,
 }
 
 impl ExportService {
@@ -114,27 +122,25 @@ impl ExportService {
         Self {
             peers,
             shards,
-            sessions: Mutex::default(),
-            session_started: Notify::new(),
+            jobs: Mutex::default(),
+            job_started: Notify::new(),
         }
     }
 
     /// Whether a recovery is copying this core's replicas, so that it must refuse Raft's requests.
     pub(crate) fn is_frozen(&self) -> bool {
-        let sessions = self.sessions.lock();
-        sessions
-            .values()
-            .any(|session| session.purpose == Purpose::Recovery)
+        let jobs = self.jobs.lock();
+        jobs.values().any(|job| job.purpose == Purpose::Recovery)
     }
 
-    pub(crate) async fn expire_sessions(self: Arc<Self>) {
+    pub(crate) async fn expire_jobs(self: Arc<Self>) {
         loop {
-            self.session_started.notified().await;
-            while !self.sessions.lock().is_empty() {
+            self.job_started.notified().await;
+            while !self.jobs.lock().is_empty() {
                 sleep(Duration::from_secs(1)).await;
-                self.sessions
+                self.jobs
                     .lock()
-                    .retain(|_, session| session.expires > Instant::now());
+                    .retain(|_, job| job.expires > Instant::now());
             }
         }
     }
@@ -168,60 +174,58 @@ impl ExportService {
 
     async fn serve(&self, request: Request) -> Result<Response, String> {
         match request {
-            Request::Survey => return self.survey().map(Response::Replicas),
-            Request::Hold { session, purpose } => self.hold(session, purpose)?,
-            Request::Open { session, group } => {
-                let purpose = self.with_session(session, |session| session.purpose)?;
-                let export = self.open(group, purpose).await?;
-                self.with_session(session, |session| session.exports.insert(group, export))?;
+            Request::ListReplicas => return self.list_replicas().map(Response::Replicas),
+            Request::Start { job, purpose } => self.start(job, purpose)?,
+            Request::Renew { job } => {
+                self.with_job(job, |job| job.expires = Instant::now() + JOB_TIMEOUT)?;
             }
-            Request::Next { session, group } => {
+            Request::Open { job, group } => {
+                let purpose = self.with_job(job, |job| job.purpose)?;
+                let export = self.open(group, purpose).await?;
+                self.with_job(job, |job| job.exports.insert(group, export))?;
+            }
+            Request::Next { job, group } => {
                 // A cancelled request drops the export, so that no record can be skipped.
-                let export =
-                    self.with_session(session, |session| session.exports.remove(&group))?;
+                let export = self.with_job(job, |job| job.exports.remove(&group))?;
                 let mut export = export.ok_or("the export was interrupted")?;
                 if let Some(record) = export.next().await? {
-                    self.with_session(session, |session| session.exports.insert(group, export))?;
+                    self.with_job(job, |job| job.exports.insert(group, export))?;
                     return Ok(Response::Record(record));
                 }
+                return Ok(Response::End);
             }
-            Request::Close { session } => drop(self.sessions.lock().remove(&session)),
+            Request::Close { job } => drop(self.jobs.lock().remove(&job)),
         }
         Ok(Response::Done)
     }
 
-    fn hold(&self, id: u64, purpose: Purpose) -> Result<(), String> {
-        let (mut sessions, expires) = (self.sessions.lock(), Instant::now() + SESSION_TIMEOUT);
-        if sessions.len() >= MAX_SESSIONS && !sessions.contains_key(&id) {
+    fn start(&self, id: u64, purpose: Purpose) -> Result<(), String> {
+        let (mut jobs, expires) = (self.jobs.lock(), Instant::now() + JOB_TIMEOUT);
+        if jobs.len() >= MAX_JOBS && !jobs.contains_key(&id) {
             return Err(String::from("too many backups are running"));
         }
         // Two recoveries would each make their own core the only voter.
-        let is_rival = |(other, session): (&u64, &Session)| {
-            *other != id && session.purpose == Purpose::Recovery
-        };
-        if purpose == Purpose::Recovery && sessions.iter().any(is_rival) {
+        let is_rival =
+            |(other, job): (&u64, &Job)| *other != id && job.purpose == Purpose::Recovery;
+        if purpose == Purpose::Recovery && jobs.iter().any(is_rival) {
             return Err(String::from("another recovery is running"));
         }
-        let session = sessions.entry(id).or_insert_with(|| Session {
+        let job = jobs.entry(id).or_insert_with(|| Job {
             purpose,
             expires,
             exports: BTreeMap::new(),
         });
-        session.expires = expires;
-        self.session_started.notify_one();
+        job.expires = expires;
+        self.job_started.notify_one();
         Ok(())
     }
 
-    fn with_session<T>(
-        &self,
-        id: u64,
-        update: impl FnOnce(&mut Session) -> T,
-    ) -> Result<T, String> {
-        let result = self.sessions.lock().get_mut(&id).map(update);
+    fn with_job<T>(&self, id: u64, update: impl FnOnce(&mut Job) -> T) -> Result<T, String> {
+        let result = self.jobs.lock().get_mut(&id).map(update);
         result.ok_or_else(|| String::from("the export has expired"))
     }
 
-    fn survey(&self) -> Result<Vec<ReplicaPosition>, String> {
+    fn list_replicas(&self) -> Result<Vec<ReplicaPosition>, String> {
         let core = self.peers.core();
         if !self.shards.are_stored_ones_open(core) {
             return Err(String::from("it is still opening its message log"));
@@ -232,7 +236,7 @@ impl ExportService {
             position(
                 RaftGroup::Shard(shard.number),
                 &shard.replica,
-                shard.state().time(),
+                shard.complete_until(),
             )
         });
         std::iter::once(metadata).chain(shards).collect()
@@ -315,7 +319,7 @@ fn apply_remaining_entries(
     log: &LogReader,
 ) -> Result<StateSnapshot, String> {
     let chunks = std::iter::from_fn(|| applied.next_chunk());
-    let mut state = ClusterState::restore(0, chunks).map_err(|error| error.to_string())?;
+    let mut state = ClusterState::restore(HASH_SEED, chunks).map_err(|error| error.to_string())?;
     let last = log.last_log_id().map_or(0, |last| last.index);
     for index in state.revision().get() + 1..=last {
         let entry = log.entry(index).map_err(|error| error.to_string())?;

@@ -1,11 +1,12 @@
 //! The format of a backup file.
 //!
 //! ```text
-//! magic | header | State* | Messages* of shard 0 | Messages* of shard 1 | ... | End
+//! magic | header | State* | Messages* of shard 0 | Messages* of shard 1 | ... | End or Aborted
 //! ```
 //!
 //! Everything after the magic is a checksummed frame, preceded by its length (`u32`,
-//! little-endian). `End` holds a hash of all earlier frames, which detects missing ones.
+//! little-endian). Frames after the header may be compressed. `End` holds a hash of all earlier
+//! frames as stored, which detects missing ones.
 
 use std::io::{self, Read};
 

@@ -12,12 +12,11 @@ use quorate_raft_store::{Seeder, StoreError};
 use crate::backup::file::{BackupError, Record};
 use crate::local::platform::Platform;
 
-/// New messages get offsets this far beyond the copied ones. Sessions and replicants may have read
-/// messages that the copy lacks, and would skip any new ones with the same offsets.
-const OFFSET_JUMP: u64 = 1 << 32;
 /// No real shard gets this far, and adding to it cannot overflow.
 const MAX_OFFSET: Offset = Offset::new(1 << 62);
 const SHARD_SNAPSHOT_INDEX: u64 = 1;
+/// For the hash tables of a temporary copy of the state. It has no effect on snapshots.
+pub(super) const HASH_SEED: u64 = 0;
 
 /// How much data a backup holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,7 +49,7 @@ impl<'a> Reader<'a> {
                 None
             }
         });
-        let state = ClusterState::restore(0, chunks);
+        let state = ClusterState::restore(HASH_SEED, chunks);
         // A failure to read explains why the snapshot is incomplete.
         let (peeked, state) = (after_state?, state?);
         let (view, policy) = (state.view(), state.view().policy());
@@ -78,7 +77,10 @@ impl<'a> Reader<'a> {
         number: u8,
         mut write: impl FnMut(Offset, MessageBatch) -> Result<(), BackupError>,
     ) -> Result<Offset, BackupError> {
-        let is_own = |record: &mut Record| matches!(record, Record::Messages { shard, .. } if *shard == number);
+        let is_own = |record: &mut Record| match record {
+            Record::Messages { shard, .. } => *shard == number,
+            Record::State(_) => false,
+        };
         let mut from = Offset::default();
         while let Some(Record::Messages { batch, .. }) = self.peeked.take_if(is_own) {
             let offsets: Vec<Offset> = batch.messages().map(|message| message.offset).collect();
@@ -147,7 +149,9 @@ pub(crate) fn write_stores(
         };
         let copied_end = reader.read_shard(shard, &mut write)?;
         let seen_end = copied_end.max(state.highest_cursor(shard)).min(MAX_OFFSET);
-        let end = Offset::new(seen_end.get() + OFFSET_JUMP);
+        // Sessions and replicants may have read messages that the copy lacks, and would skip any
+        // new ones with the same offsets.
+        let end = Offset::new(plan.beyond(seen_end.get()));
         write(copied_end, MessageBatch::empty(end))?;
         let initial = ShardState::awaiting_messages(Revision::new(SHARD_SNAPSHOT_INDEX), end);
         let mut snapshot = initial.snapshot();

@@ -1,4 +1,4 @@
-//! Reads one copy of each Raft group through an export session on each core involved.
+//! Reads one copy of each Raft group through an export job on each core involved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -10,66 +10,74 @@ use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
 
 use crate::backup::export::{
-    CALL_TIMEOUT, ExportService, Purpose, RaftGroup, Request, Response, SESSION_TIMEOUT,
+    CALL_TIMEOUT, ExportService, JOB_TIMEOUT, Purpose, RaftGroup, Request, Response,
 };
 use crate::backup::file::Record;
 
-const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct Source {
     exports: Arc<ExportService>,
-    session: u64,
+    job: u64,
     purpose: Purpose,
-    /// The cores on which the session exists.
+    /// The cores on which the job exists.
     cores: Mutex<BTreeSet<NodeId>>,
     /// The core that exports each group that has not been read to its end.
     unread: Mutex<BTreeMap<RaftGroup, NodeId>>,
 }
 
 impl Source {
-    pub(crate) fn new(exports: Arc<ExportService>, session: u64, purpose: Purpose) -> Self {
+    pub(crate) fn new(exports: Arc<ExportService>, job: u64, purpose: Purpose) -> Self {
         Self {
             exports,
-            session,
+            job,
             purpose,
             cores: Mutex::default(),
             unread: Mutex::default(),
         }
     }
 
-    /// Runs `work` while renewing the session.
+    /// Runs `work` while renewing the job.
     pub(crate) async fn keep_alive<T>(&self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             result = work => result,
-            never = self.renew() => match never {},
+            never = self.renew_regularly() => match never {},
         }
     }
 
-    async fn renew(&self) -> Infallible {
+    async fn renew_regularly(&self) -> Infallible {
         loop {
-            tokio::time::sleep(SESSION_TIMEOUT / 5).await;
-            let cores = self.cores.lock().clone();
-            // A session that has expired fails the next read.
-            join_all(cores.into_iter().map(|core| self.hold(core))).await;
+            tokio::time::sleep(JOB_TIMEOUT / 5).await;
+            // A later read or renewal fails if the job has expired.
+            let _ = self.renew().await;
         }
     }
 
-    /// Starts or renews the session on `core`.
-    pub(crate) async fn hold(&self, core: NodeId) -> Result<(), String> {
-        let (session, purpose) = (self.session, self.purpose);
+    /// Succeeds only if the job has existed without a gap on every core where it was started.
+    pub(crate) async fn renew(&self) -> Result<(), String> {
+        let (job, cores) = (self.job, self.cores.lock().clone());
+        let renew = |core| {
+            self.exports
+                .call(core, Request::Renew { job }, CONTROL_TIMEOUT)
+        };
+        let mut results = join_all(cores.into_iter().map(renew)).await.into_iter();
+        results.try_for_each(|result| result.map(drop))
+    }
+
+    pub(crate) async fn start(&self, core: NodeId) -> Result<(), String> {
+        let (job, purpose) = (self.job, self.purpose);
         self.exports
-            .call(core, Request::Hold { session, purpose }, HOLD_TIMEOUT)
+            .call(core, Request::Start { job, purpose }, CONTROL_TIMEOUT)
             .await?;
         self.cores.lock().insert(core);
         Ok(())
     }
 
-    /// Has `core` take its copy of `group` now.
+    /// Has `core` take its copy of `group` now. The job must have been started there.
     pub(crate) async fn open(&self, group: RaftGroup, core: NodeId) -> Result<(), String> {
-        self.hold(core).await?;
-        let session = self.session;
+        let job = self.job;
         self.exports
-            .call(core, Request::Open { session, group }, CALL_TIMEOUT)
+            .call(core, Request::Open { job, group }, CALL_TIMEOUT)
             .await?;
         self.unread.lock().insert(group, core);
         Ok(())
@@ -86,24 +94,25 @@ impl Source {
             let Some((group, core)) = first else {
                 return Ok(None);
             };
-            let session = self.session;
+            let job = self.job;
             match self
                 .exports
-                .call(core, Request::Next { session, group }, CALL_TIMEOUT)
+                .call(core, Request::Next { job, group }, CALL_TIMEOUT)
                 .await?
             {
                 Response::Record(record) => return Ok(Some(record)),
-                _ => drop(self.unread.lock().remove(&group)),
+                Response::End => drop(self.unread.lock().remove(&group)),
+                _ => return Err(String::from("a core sent an unexpected response")),
             }
         }
     }
 
-    /// Ends the session at once, instead of letting it expire.
+    /// Ends the job at once, instead of letting it expire.
     pub(crate) async fn close(self) {
-        let (session, cores) = (self.session, self.cores.into_inner());
+        let (job, cores) = (self.job, self.cores.into_inner());
         let close = |core| {
             self.exports
-                .call(core, Request::Close { session }, HOLD_TIMEOUT)
+                .call(core, Request::Close { job }, CONTROL_TIMEOUT)
         };
         join_all(cores.into_iter().map(close)).await;
     }

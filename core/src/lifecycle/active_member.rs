@@ -287,7 +287,7 @@ impl ActiveMember {
                 let _ = damage_slot.set(damage);
             }
         });
-        tasks.spawn(Arc::clone(&exports).expire_sessions());
+        tasks.spawn(Arc::clone(&exports).expire_jobs());
         tasks.spawn(leader_logging::run(core.clone()));
         tasks.spawn(certificates.run(transport.clone()));
         tasks.spawn(persist_peer_hints(

@@ -31,7 +31,7 @@ use crate::local::platform::{FaultPoint, run_blocking};
 /// A core counts as lost after this many unanswered requests.
 const PROBE_ATTEMPTS: usize = 4;
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 const QUEUED_RECORDS: usize = 4;
 
 /// What a recovery would keep and lose.
@@ -114,10 +114,10 @@ pub(crate) async fn plan(active: &ActiveMember) -> Result<RecoveryPlan, Recovery
     if cores.iter().all(|(core, _)| *core != active.node()) {
         return Err(RecoveryError::NotInCluster);
     }
-    let surveys = join_all(cores.iter().map(|(core, _)| survey(active, *core))).await;
+    let lists = join_all(cores.iter().map(|(core, _)| list_replicas(active, *core))).await;
     let (mut survivors, mut lost, mut replicas) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-    for ((node, core), survey) in cores.into_iter().zip(surveys) {
-        match survey {
+    for ((node, core), list) in cores.into_iter().zip(lists) {
+        match list {
             None => drop(lost.insert(node, core)),
             Some(Err(reason)) => return Err(RecoveryError::Survivor { core, reason }),
             Some(Ok(positions)) => {
@@ -136,7 +136,7 @@ pub(crate) async fn plan(active: &ActiveMember) -> Result<RecoveryPlan, Recovery
 }
 
 /// Returns `None` if the core is lost.
-async fn survey(
+async fn list_replicas(
     active: &ActiveMember,
     core: NodeId,
 ) -> Option<Result<Vec<ReplicaPosition>, String>> {
@@ -144,7 +144,7 @@ async fn survey(
         if active.peers.is_reachable(core).await {
             let response = active
                 .exports
-                .call(core, Request::Survey, SURVEY_TIMEOUT)
+                .call(core, Request::ListReplicas, LIST_TIMEOUT)
                 .await;
             return Some(response.and_then(|response| match response {
                 Response::Replicas(positions) => Ok(positions),
@@ -166,7 +166,7 @@ fn plan_group(
         .filter(|(_, position)| position.group == group);
     let best = replicas
         .clone()
-        .max_by_key(|(node, position)| (position.last_entry, *node == local));
+        .max_by_key(|(node, position)| (position.last_entry, position.time, *node == local));
     let voters = best.map_or(&[][..], |(_, position)| &position.voters);
     let surviving_voters = replicas.filter(|(node, _)| voters.contains(node)).count();
     GroupPlan {
@@ -193,15 +193,15 @@ impl Recovery {
         tracing::warn!(?lost, "recovering the cluster without its lost cores");
 
         *self.progress.lock() = Some(0);
-        let (session, scratch) = (
+        let (job, scratch) = (
             self.context.platform.random() as u64,
             self.context.new_node_id(),
         );
-        let source = Source::new(Arc::clone(&active.exports), session, Purpose::Recovery);
+        let source = Source::new(Arc::clone(&active.exports), job, Purpose::Recovery);
         let copy = self.copy(&active, &source, &first_plan, scratch, audit);
         let mut result = source.keep_alive(copy).await;
         match result {
-            // The session stays open, so the other survivors are frozen until they learn of this.
+            // The job is left to expire, which keeps the other survivors frozen during the switch.
             Ok(_) => {
                 result = self
                     .switch(active.node(), scratch)
@@ -230,7 +230,7 @@ impl Recovery {
         let lost = first_plan.lost.values().cloned().collect();
         for core in first_plan.survivors.keys() {
             source
-                .hold(*core)
+                .start(*core)
                 .await
                 .map_err(first_plan.survivor_error(*core))?;
         }
@@ -260,6 +260,8 @@ impl Recovery {
         let contents = self.write_stores(source, scratch, rebuild).await?;
         // Cores that have returned in the meantime may hold later writes.
         plan(active).await?.check(&lost)?;
+        // So may a survivor that was not frozen throughout.
+        source.renew().await.map_err(BackupError::Aborted)?;
         Ok(contents)
     }
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::mem;
 
 use bytes::Bytes;
-use quorate_model::ids::{Offset, Revision};
+use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{MessageBatch, MessageBatchWriter, Run, ShardState};
 use quorate_model::protocol::wire;
 use quorate_raft_store::types::EntryPayload;
@@ -23,8 +23,7 @@ const BATCH_BYTES: usize = 256 * 1024;
 
 pub(crate) struct ShardExport {
     shard: Shard,
-    /// The state when the export began.
-    cut: ShardState,
+    state_at_start: ShardState,
     /// The end of the runs that have been read.
     runs_read_to: Offset,
     /// The state at the last entry that has been replayed.
@@ -38,21 +37,35 @@ pub(crate) struct ShardExport {
     _purge_hold: watch::Receiver<()>,
 }
 
+impl Shard {
+    /// The time up to which an export would have all messages. Zero if this replica has installed a
+    /// snapshot, and has yet to receive the older messages.
+    pub(crate) fn complete_until(&self) -> Timestamp {
+        let machine = machine::read(&self.machine);
+        match machine.is_readable(machine.state().trim_offset()) {
+            true => machine.state().time(),
+            false => Timestamp::default(),
+        }
+    }
+}
+
 impl ShardExport {
     /// Exports the applied entries, and any later ones up to `last_entry`.
     pub(crate) fn new(shard: Shard, last_entry: Option<Revision>) -> Self {
-        // Taken first: from then on, nothing after the purge point that is read below is purged.
+        // Take the hold before reading the purge point, so that the later entries stay in the log.
         let purge_hold = shard.purge_holds.subscribe();
-        let (cut, replay) = {
+        let (state_at_start, replay) = {
             let machine = machine::read(&shard.machine);
             (machine.state().clone(), machine.oldest_state().clone())
         };
         Self {
             shard,
-            runs_read_to: cut.trim_offset(),
+            runs_read_to: state_at_start.trim_offset(),
             first_entry: replay.revision().next(),
-            last_entry: cut.revision().max(last_entry.unwrap_or_default()),
-            cut,
+            last_entry: state_at_start
+                .revision()
+                .max(last_entry.unwrap_or_default()),
+            state_at_start,
             replay,
             open_batch: Some(MessageBatchWriter::default()),
             closed_batches: VecDeque::new(),
@@ -63,7 +76,7 @@ impl ShardExport {
     /// Returns the next messages. The last batch, which may be empty, extends to the shard's end.
     pub(crate) async fn next(&mut self) -> Result<Option<MessageBatch>, String> {
         while self.closed_batches.is_empty() && self.open_batch.is_some() {
-            let run = self.cut.runs_after(self.runs_read_to).next();
+            let run = self.state_at_start.runs_after(self.runs_read_to).next();
             if let Some(run) = run {
                 self.read_run(run)?;
             } else if self.replay.revision() < self.last_entry {
@@ -104,7 +117,7 @@ impl ShardExport {
         let applied = self.replay.apply(entry, &batch, &[]);
         self.add(&EntryRange {
             first_offset: applied.first_offset,
-            from: self.cut.compacted_to(),
+            from: self.state_at_start.compacted_to(),
             discarded: applied.discarded,
             entries: vec![(entry.get(), payload)],
             run: None,

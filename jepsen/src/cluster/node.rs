@@ -63,7 +63,8 @@ pub(crate) struct Node {
     child: Option<Child>,
 }
 
-/// Inherited `QUORATE_` variables would change the configuration of a node or the target of a command.
+/// Inherited `QUORATE_` variables would change the configuration of a node or the target of a
+/// command.
 fn clean_command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {

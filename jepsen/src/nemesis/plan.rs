@@ -91,7 +91,7 @@ pub(super) const NEMESES: &[Nemesis] = &[
     },
     Nemesis {
         name: RESTORE,
-        help: "take a backup, destroy all nodes and restore it; for the workloads session and fleet",
+        help: "back up, destroy all nodes and restore; for the workloads session and fleet",
         generate: Generator::One(|_, _| FaultKind::Restore),
     },
     Nemesis {

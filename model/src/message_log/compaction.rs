@@ -24,6 +24,7 @@ pub struct RunSource {
     pub command: u32,
 }
 
+/// A range of offsets whose remaining messages are stored in one `Compact` command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Run {
     pub start: Offset,

@@ -334,7 +334,7 @@ impl Command {
     /// decode the entry. `None` if every supported version has the command.
     pub const fn required_version(&self) -> Option<u16> {
         match self {
-            Self::Configure { .. } => Some(version::OPERATIONS),
+            Self::Configure { .. } => Some(version::V2),
             _ => None,
         }
     }

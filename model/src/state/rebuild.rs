@@ -19,7 +19,7 @@ use crate::state::core_tables::CoreRows;
 use crate::state::{ClusterState, RestoreError, StateSnapshot, consistency};
 use crate::table::Table;
 
-/// More than the number of entries or restarts that the source can have missed.
+/// More than the number of entries, messages or restarts that the source can have missed.
 const JUMP: u64 = 1_000_000_000;
 
 /// What to rebuild a state for.
@@ -30,6 +30,17 @@ pub struct Rebuild {
     pub kind: RebuildKind,
     pub time: Timestamp,
     pub audit: AuditRecord,
+}
+
+impl Rebuild {
+    /// Returns a revision or offset that the failed cluster cannot have reached from `last_known`.
+    /// It is at least the time in microseconds, which also exceeds all numbers that an earlier
+    /// rebuild from another copy has issued.
+    pub fn beyond(&self, last_known: u64) -> u64 {
+        last_known
+            .saturating_add(JUMP)
+            .max(self.time.get().saturating_mul(1_000))
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -67,7 +78,7 @@ impl ClusterState {
         let layout = self.view.log_layout();
         let layout = layout.ok_or_else(|| inconsistent("it has no message log"))?;
         let layout = layout.moved_to(plan.node);
-        let revision = Revision::new(self.progress.revision.get().saturating_add(JUMP));
+        let revision = Revision::new(plan.beyond(self.progress.revision.get()));
         self.skip(revision);
         self.progress.time = self.progress.time.max(plan.time);
         self.core.rows.voters = BTreeSet::from([plan.node]);

@@ -139,7 +139,7 @@ async fn change(
     // Concurrent changes through this core take turns. Those through others fail the commit.
     let _turn = node.config_change.lock().await;
     let current = node.read(|state| state.view().config().clone()).await?;
-    node.require_version(version::OPERATIONS)?;
+    node.require_version(version::V2)?;
     let before = BTreeMap::from_iter(current.values);
     let mut values = before.clone();
     edit(&mut values)?;

@@ -5,15 +5,16 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{
-    DEFAULT_DRAIN_DELAY_MS, DEFAULT_MOVE_RATE, DrainRequest, DrainState, DrainStatus,
+    Code, DEFAULT_DRAIN_DELAY_MS, DEFAULT_MOVE_RATE, DrainRequest, DrainState, DrainStatus,
     MAX_MOVE_RATE, Problem,
 };
 use quorate_admin::{JsonBody, PathParam};
+use quorate_model::version;
 use utoipa_axum::routes;
 
 use super::caller::Caller;
 use super::local_node::{HandlerState, LocalNode, Router};
-use super::members::{NodeAction, Query};
+use super::members::{DrainAction, NodeAction, Query};
 
 type Response = Result<Json<DrainStatus>, Problem>;
 
@@ -33,7 +34,7 @@ async fn own_drain_status(State(node): HandlerState) -> Json<DrainStatus> {
 }
 
 /// Make this node unready, and then move its clients to other nodes. It stays drained until it is
-/// undrained or restarted.
+/// undrained or restarted. A node without listeners responds `drained`, and does not change.
 #[utoipa::path(
     post, path = "/api/v1/node/drain", tag = "node",
     request_body = DrainRequest,
@@ -44,7 +45,7 @@ async fn drain_self(
     caller: Caller,
     JsonBody(request): JsonBody<DrainRequest>,
 ) -> Response {
-    let status = change_locally(&node, Some(request))?;
+    let status = change_locally(&node, DrainAction::Start(request))?;
     node.audit_own(&caller, NodeAction::Drain).await;
     Ok(Json(status))
 }
@@ -55,7 +56,7 @@ async fn drain_self(
     responses((status = OK, body = DrainStatus), Problem)
 )]
 async fn undrain_self(State(node): HandlerState, caller: Caller) -> Response {
-    let status = change_locally(&node, None)?;
+    let status = change_locally(&node, DrainAction::Stop)?;
     node.audit_own(&caller, NodeAction::Undrain).await;
     Ok(Json(status))
 }
@@ -87,7 +88,7 @@ async fn drain_node(
     PathParam(name): PathParam<String>,
     JsonBody(request): JsonBody<DrainRequest>,
 ) -> Response {
-    change_member(&node, &caller, name, Some(request)).await
+    change_member(&node, &caller, name, DrainAction::Start(request)).await
 }
 
 /// Let a node accept clients again.
@@ -101,42 +102,51 @@ async fn undrain_node(
     caller: Caller,
     PathParam(name): PathParam<String>,
 ) -> Response {
-    change_member(&node, &caller, name, None).await
+    change_member(&node, &caller, name, DrainAction::Stop).await
 }
 
 async fn change_member(
     node: &LocalNode,
     caller: &Caller,
     name: String,
-    request: Option<DrainRequest>,
+    action: DrainAction,
 ) -> Response {
     let member = node.members.find(&name)?;
-    let status = node.members.ask(member.id, &Query::Drain(request)).await?;
-    let action = request.map_or(NodeAction::Undrain, |_| NodeAction::Drain);
+    if member.max_version < version::V2 {
+        let error = format!(
+            "{name} runs release {}, which cannot be drained",
+            member.version
+        );
+        return Err(Problem::new(Code::NotAllowed, error).with_hint("stop it without a drain"));
+    }
+    let status = node.members.ask(member.id, &Query::Drain(action)).await?;
+    let action = match action {
+        DrainAction::Start(_) => NodeAction::Drain,
+        DrainAction::Stop => NodeAction::Undrain,
+    };
     node.audit(caller, action.name(), name).await;
     Ok(Json(status))
 }
 
-/// Starts a drain, or ends it if there is no request. A node without listeners has nothing to move.
 pub(super) fn change_locally(
     node: &LocalNode,
-    request: Option<DrainRequest>,
+    action: DrainAction,
 ) -> Result<DrainStatus, Problem> {
-    match request {
-        Some(request) if node.broker.has_listeners() => {
+    match action {
+        DrainAction::Start(request) => {
+            check_rate(request.rate)?;
+            if !node.broker.has_listeners() {
+                return Ok(DrainStatus {
+                    state: DrainState::Drained,
+                    ..local_status(node)
+                });
+            }
             let delay = request.delay_ms.unwrap_or(DEFAULT_DRAIN_DELAY_MS);
-            node.broker.drainer.drain(
-                check_rate(request.rate)?,
-                Duration::from_millis(delay.into()),
-            );
+            node.broker
+                .drainer
+                .drain(request.rate, Duration::from_millis(delay.into()));
         }
-        Some(_) => {
-            return Ok(DrainStatus {
-                state: DrainState::Drained,
-                ..local_status(node)
-            });
-        }
-        None => node.broker.drainer.undrain(),
+        DrainAction::Stop => node.broker.drainer.undrain(),
     }
     Ok(local_status(node))
 }

@@ -88,8 +88,8 @@ impl Gateway {
         let contact = match head.method == Method::GET {
             true => quorum.check().await,
             false if quorum.is_current().await => Contact::Current,
-            // No change is accepted without a quorum, whatever the reason. That includes a recovery,
-            // with which a revoked key could take over a minority partition.
+            // No change is accepted without a quorum, whatever the reason. That includes a
+            // recovery, with which a revoked key could take over a minority partition.
             false => Contact::Isolated,
         };
         let mut found = None;

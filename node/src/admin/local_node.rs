@@ -289,7 +289,8 @@ impl LocalNode {
                 address,
             };
             if let Err(error) = self.members.ask_once::<()>(*core, &query, AUDIT_WAIT).await {
-                tracing::warn!(action = action.name(), %error, "audit entry may not have been committed");
+                let action = action.name();
+                tracing::warn!(action, %error, "audit entry may not have been committed");
             }
         }
     }

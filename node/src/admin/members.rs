@@ -1,8 +1,9 @@
 //! Queries of other members' own state, such as their sessions and traces.
 //!
 //! A query and its response are JSON, so responses can use the admin API's types. Any member may
-//! send any query that is not *privileged*: none reveals a secret, or a message that the member could
-//! not subscribe to. Only cores may send the privileged ones, which change how a node behaves.
+//! send any query that is not *privileged*: none reveals a secret, or a message that the member
+//! could not subscribe to. Only cores may send the privileged ones, which change how a node
+//! behaves.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -73,10 +74,10 @@ pub(super) enum Query {
     OutageLogin { key_hash: KeyHash },
     /// `DrainStatus`
     DrainStatus,
-    /// Privileged: `DrainStatus`. `None` ends the drain.
-    Drain(Option<DrainRequest>),
+    /// Privileged: `DrainStatus`
+    Drain(DrainAction),
     /// Privileged: `()`. Moves `count` clients at `rate` per second.
-    Shed { count: u64, rate: u32 },
+    MoveClients { count: u64, rate: u32 },
     /// Privileged: `Result<ConfigCheck, Problem>`
     CheckConfig(Vec<(String, String)>),
     /// `()`, once the cluster-wide configuration of this revision is in force
@@ -95,9 +96,15 @@ impl Query {
     pub(super) const fn is_privileged(&self) -> bool {
         matches!(
             self,
-            Self::Drain(_) | Self::Shed { .. } | Self::CheckConfig(_)
+            Self::Drain(_) | Self::MoveClients { .. } | Self::CheckConfig(_)
         )
     }
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum DrainAction {
+    Start(DrainRequest),
+    Stop,
 }
 
 /// The operations that a replicant may have audited.

@@ -43,9 +43,9 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
         Query::Publish(request) => encode(&publish::publish_locally(node, &request).await),
         Query::OutageLogin { key_hash } => encode(&Ok(node.quorum.outage_login(&key_hash))),
         Query::DrainStatus => encode(&Ok(drain::local_status(node))),
-        Query::Drain(request) => encode(&drain::change_locally(node, request)),
-        Query::Shed { count, rate } => {
-            node.broker.drainer.shed(count, rate);
+        Query::Drain(action) => encode(&drain::change_locally(node, action)),
+        Query::MoveClients { count, rate } => {
+            node.broker.drainer.move_clients(count, rate);
             encode(&Ok(()))
         }
         Query::CheckConfig(values) => encode(&Ok(config::check_locally(node, &values))),

@@ -83,7 +83,7 @@ async fn start_rebalance(
     caller: Caller,
     JsonBody(request): JsonBody<RebalanceRequest>,
 ) -> Result<Json<RebalanceStatus>, Problem> {
-    node.require_version(version::OPERATIONS)?;
+    node.require_version(version::V2)?;
     let (id, rate) = (SystemClock.now().get(), check_rate(request.rate)?);
     let (target, command) = (
         format!("{rate} clients/s"),
@@ -217,7 +217,11 @@ async fn run_round(node: &LocalNode, job: Job, mut progress: Progress) {
     let calls = donors.map(|((member, _), &count)| async move {
         let rate = count.div_ceil(ROUND_SECONDS) as u32;
         node.members
-            .ask_once::<()>(member.id, &Query::Shed { count, rate }, ORDER_TIMEOUT)
+            .ask_once::<()>(
+                member.id,
+                &Query::MoveClients { count, rate },
+                ORDER_TIMEOUT,
+            )
             .await
     });
     join_all(calls).await;

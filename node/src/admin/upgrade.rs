@@ -25,7 +25,8 @@ async fn upgrade_status(State(node): HandlerState) -> Result<Json<UpgradeStatus>
     node.view(status).map(Json)
 }
 
-/// Raise the cluster version once all members support a newer one. This cannot be undone.
+/// Raise the cluster version once all cores and running replicants support a newer one. This cannot
+/// be undone.
 #[utoipa::path(
     post, path = "/api/v1/cluster/upgrade/finalize", tag = "cluster",
     responses((status = OK, body = UpgradeStatus), Problem)

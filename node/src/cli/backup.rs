@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::global::GlobalArgs;
 use super::progress::{Meter, size};
 use crate::admin::{problems, summary};
-use crate::data_dir::{DataDir, set_private_umask};
+use crate::data_dir::{DataDir, change_owner, inherited_owner, set_private_umask};
 use crate::platform::OsPlatform;
 use crate::process::{block_on, interrupted};
 use crate::terminal::{Failure, Output, one_line};
@@ -144,7 +144,8 @@ pub(super) fn describe_data(data: &DataSummary) -> String {
         messages,
     } = data;
     format!(
-        "{users} users, {rules} rules, {retained} retained messages, {sessions} sessions, {messages} queued messages"
+        "{users} users, {rules} rules, {retained} retained messages, {sessions} sessions, \
+         {messages} queued messages"
     )
 }
 
@@ -166,7 +167,9 @@ async fn create(client: &AdminClient, path: &Path, output: &Output) -> Result<Ba
     let mut partial = partial.map_err(failed)?;
     let info = tokio::select! {
         info = download(client, path, partial.as_file_mut(), output) => info?,
-        () = interrupted() => return Err(Problem::new(Code::TryAgain, "interrupted; no file was written").into()),
+        () = interrupted() => {
+            return Err(Problem::new(Code::TryAgain, "interrupted; no file was written").into());
+        }
     };
     partial.as_file().sync_all().map_err(failed)?;
     partial
@@ -239,6 +242,8 @@ fn restore(path: &Path, dir: &Path, output: &Output) -> Result<BackupInfo, Probl
     file.rewind()
         .map_err(|error| to_problem(path, &BackupError::Read(error)))?;
     set_private_umask();
+    // Root restores on behalf of the user that runs the node.
+    let owner = inherited_owner(dir).filter(|_| rustix::process::geteuid().is_root());
     let data_dir = DataDir::open(dir).map_err(|error| problems::from_data_dir_error(&error))?;
     // A restore opens no socket.
     let platform = OsPlatform::new(data_dir, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
@@ -259,6 +264,13 @@ fn restore(path: &Path, dir: &Path, output: &Output) -> Result<BackupInfo, Probl
         )
         .with_hint("pass a new directory with --dir, on a disk with enough space"),
         error => to_problem(path, &error),
+    })?;
+    let changed = owner.map_or(Ok(()), |owner| change_owner(platform.dir().path(), owner));
+    changed.map_err(|error| {
+        Problem::new(
+            Code::Configuration,
+            format!("cannot set the owner of {}: {error}", dir.display()),
+        )
     })?;
     Ok(info)
 }

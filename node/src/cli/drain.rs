@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use quorate_admin::AdminClient;
 use quorate_admin::api::{
-    Code, DEFAULT_MOVE_RATE, DrainRequest, DrainState, DrainStatus, MAX_MOVE_RATE, Problem,
-    RebalanceRequest, RebalanceState, RebalanceStatus,
+    Code, DrainRequest, DrainState, DrainStatus, MAX_MOVE_RATE, Problem, RebalanceRequest,
+    RebalanceState, RebalanceStatus,
 };
 use quorate_conf::HumanDurationError;
 
@@ -17,10 +17,10 @@ use crate::terminal::{Failure, Output, Table};
 
 #[derive(Debug, Args)]
 pub(super) struct MoveArgs {
-    /// Clients to disconnect per second
-    #[arg(long, value_name = "N", default_value_t = DEFAULT_MOVE_RATE)]
+    /// Clients to disconnect per second [default: 500]
+    #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_MOVE_RATE)))]
-    rate: u32,
+    rate: Option<u32>,
     /// Return once it has started
     #[arg(long)]
     no_wait: bool,
@@ -67,7 +67,7 @@ pub(super) async fn drain(
 ) -> Result<(), Failure> {
     let (node, common) = (args.node.as_deref(), args.common);
     let request = DrainRequest {
-        rate: Some(common.rate),
+        rate: common.rate,
         delay_ms: args
             .delay
             .map(|delay| u32::try_from(delay.as_millis()).unwrap_or(u32::MAX)),
@@ -128,7 +128,7 @@ pub(super) async fn rebalance(
     } else if args.cancel {
         client.cancel_rebalance().await?
     } else {
-        let rate = Some(args.common.rate);
+        let rate = args.common.rate;
         client.rebalance(&RebalanceRequest { rate }).await?
     };
     if waits {
@@ -153,6 +153,9 @@ pub(super) async fn rebalance(
         output.table(&table.right("CLIENTS", |node| node.clients))?;
     }
     match status.state {
+        RebalanceState::Stalled if waits && status.nodes.is_empty() => {
+            Err(Problem::new(Code::Unavailable, "no node is ready to serve clients").into())
+        }
         RebalanceState::Stalled if waits => Err(Problem::new(
             Code::Configuration,
             "the clients did not spread out",

@@ -1,4 +1,5 @@
-//! Shows the progress of a slow request or a long operation, or of a node joining or leaving the cluster.
+//! Shows the progress of a slow request or a long operation, or of a node joining or leaving the
+//! cluster.
 //!
 //! A join or leave runs in the node and is polled, so it continues if the command is interrupted.
 

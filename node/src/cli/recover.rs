@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(super) struct RecoverArgs {
-    /// Only show which cores are lost, and which data may be
+    /// Only show the lost cores, and the data that may be lost
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
     /// With --dry-run, print JSON
@@ -45,19 +45,20 @@ pub(super) async fn run(
     if args.json {
         return output.json(&plan);
     }
-    if plan.is_needed {
-        show_plan(&plan, output)?;
+    if !plan.is_needed {
+        let text = "the cluster has a quorum; there is nothing to recover";
+        let hint = "remove a lost core with `quorate cluster force-leave`";
+        return match args.dry_run {
+            true => output.line(text),
+            false => Err(Problem::new(Code::NotAllowed, text).with_hint(hint).into()),
+        };
     }
-    match (plan.is_needed, args.dry_run) {
-        (true, true) => return Ok(()),
-        (false, true) => {
-            return output.line("the cluster has a quorum; there is nothing to recover");
-        }
-        (true, false) if !args.yes => {
-            ask("Remove the lost cores for good, and continue without them?")?;
-        }
-        // If the cluster has a quorum, it refuses the request and says why.
-        _ => {}
+    show_plan(&plan, output)?;
+    if args.dry_run {
+        return Ok(());
+    }
+    if !args.yes {
+        ask("Remove the lost cores for good, and continue without them?")?;
     }
     let request = RecoveryRequest { lost: plan.lost };
     let data = tokio::select! {
@@ -79,12 +80,12 @@ fn show_plan(plan: &RecoveryPlan, output: &Output) -> Result<(), Failure> {
     let table = Table::new(&plan.groups)
         .left("DATA", |group| match group.shard {
             Some(shard) => format!("queued messages, shard {shard}"),
-            None => String::from("sessions, users, retained"),
+            None => String::from("sessions, credentials, retained"),
         })
         .left("COPY FROM", |group| Cell::optional(group.source.as_deref()))
         .left("MAY BE LOST", possible_loss);
     output.table(&table)?;
-    output.warning("the lost cores must be stopped for good: if they still run elsewhere, they remain a separate cluster");
+    output.warning("lost cores that still run elsewhere remain a separate cluster; stop them");
     Ok(())
 }
 
@@ -92,6 +93,9 @@ fn possible_loss(group: &RecoveryGroup) -> String {
     match &group.complete_until {
         _ if group.has_quorum => String::from("nothing"),
         Some(time) => format!("writes after {time}"),
+        None if group.source.is_some() => {
+            String::from("any writes (this copy is empty or partial)")
+        }
         None => String::from("everything"),
     }
 }

@@ -40,13 +40,15 @@ pub(super) async fn run(
             output.table(&table)
         }
         UpgradeCommand::Finalize { yes } => {
-            if status.state == UpgradeState::ReadyToFinalize {
-                let question = format!(
-                    "Raise the cluster version to {}? The previous release can then no longer run.",
-                    status.target_version
-                );
-                confirm(&question, yes)?;
+            if status.state == UpgradeState::Current {
+                return output.line(&summary(&status));
             }
+            // Ask even if some nodes seem not to be upgraded, because that can change at any time.
+            let question = format!(
+                "Raise the cluster version to {}? The previous release can then no longer run.",
+                status.target_version
+            );
+            confirm(&question, yes)?;
             output.line(&summary(&client.finalize_upgrade().await?))
         }
     }

@@ -76,7 +76,7 @@ impl BrokerMetricsHandle {
     /// node drains or shuts down. Returns `None` if the node has no listeners.
     fn serving_check(&self) -> Option<HealthCheck> {
         let (ok, detail) = match self.get() {
-            Some(broker) if broker.is_draining.load(Ordering::Relaxed) => {
+            Some(broker) if broker.is_shutting_down.load(Ordering::Relaxed) => {
                 (false, "this node is shutting down")
             }
             _ if self.drain_status().is_some() => (false, DRAINING),

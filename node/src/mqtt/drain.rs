@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_admin::api::{DrainState, DrainStatus};
+use quorate_admin::api::{DEFAULT_MOVE_RATE, DrainState, DrainStatus};
 use quorate_broker::BrokerAdmin;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -29,22 +29,26 @@ struct Task {
 #[derive(Clone, Copy)]
 enum Kind {
     Drain { starts_at: Instant, moved: u64 },
-    Shed { remaining: u64 },
+    Rebalance { remaining: u64 },
 }
 
 impl Drainer {
     /// Makes the node unready now, and moves its clients after `delay`. A running drain only
-    /// changes its rate.
-    pub(crate) fn drain(&self, rate: u32, delay: Duration) {
+    /// changes its rate, if one is given.
+    pub(crate) fn drain(&self, rate: Option<u32>, delay: Duration) {
+        let new = Task {
+            rate: DEFAULT_MOVE_RATE,
+            kind: Kind::Drain {
+                starts_at: Instant::now() + delay,
+                moved: 0,
+            },
+        };
         self.update(|task| {
-            let kind = match task.map(|task| task.kind) {
-                Some(kind @ Kind::Drain { .. }) => kind,
-                _ => Kind::Drain {
-                    starts_at: Instant::now() + delay,
-                    moved: 0,
-                },
-            };
-            Some(Task { rate, kind })
+            let task = task.filter(Task::is_drain).unwrap_or(new);
+            Some(Task {
+                rate: rate.unwrap_or(task.rate),
+                ..task
+            })
         });
     }
 
@@ -52,9 +56,9 @@ impl Drainer {
         self.update(|_| None);
     }
 
-    /// Moves `count` clients, instead of any that an earlier call has left. A drain takes precedence.
-    pub(crate) fn shed(&self, count: u64, rate: u32) {
-        let kind = Kind::Shed { remaining: count };
+    /// Moves `count` clients, replacing any unfinished request. Ignored during a drain.
+    pub(crate) fn move_clients(&self, count: u64, rate: u32) {
+        let kind = Kind::Rebalance { remaining: count };
         self.update(|task| task.filter(Task::is_drain).or(Some(Task { rate, kind })));
     }
 
@@ -84,12 +88,16 @@ impl Drainer {
     pub(super) async fn run(&self, broker: &BrokerAdmin) -> Infallible {
         let mut ticks = interval(Duration::from_secs(1) / TICKS_PER_SECOND);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // The fraction of a client that is due, times `TICKS_PER_SECOND`.
+        // Carries the remainder of `rate / TICKS_PER_SECOND` to the next tick, so that low rates
+        // work.
         let mut credit = 0;
         loop {
             let task = *self.task.lock();
             let is_refusing = task.is_some_and(|task| task.is_drain() && task.limit() > 0);
-            broker.metrics().is_redirecting.store(is_refusing, Relaxed);
+            broker
+                .metrics()
+                .refuses_new_clients
+                .store(is_refusing, Relaxed);
             let Some(task) = task else {
                 self.task_changed.notified().await;
                 continue;
@@ -113,8 +121,9 @@ impl Drainer {
         let mut task = self.task.lock();
         match task.as_mut().map(|task| &mut task.kind) {
             Some(Kind::Drain { moved, .. }) => *moved += redirected,
-            Some(Kind::Shed { remaining }) if *remaining > due => *remaining -= due,
-            Some(Kind::Shed { .. }) | None => *task = None,
+            // Count attempts, so that the task ends even if the clients have left.
+            Some(Kind::Rebalance { remaining }) if *remaining > due => *remaining -= due,
+            Some(Kind::Rebalance { .. }) | None => *task = None,
         }
     }
 }
@@ -129,7 +138,7 @@ impl Task {
         match self.kind {
             Kind::Drain { starts_at, .. } if Instant::now() < starts_at => 0,
             Kind::Drain { .. } => u64::MAX,
-            Kind::Shed { remaining } => remaining,
+            Kind::Rebalance { remaining } => remaining,
         }
     }
 }

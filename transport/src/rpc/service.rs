@@ -99,7 +99,7 @@ impl Service {
 
     /// Whether a peer with this negotiated protocol version offers the service.
     pub(crate) fn exists_in(self, protocol: u16) -> bool {
-        self != Self::Export || protocol >= version::OPERATIONS
+        self != Self::Export || protocol >= version::V2
     }
 
     pub(crate) fn from_u8(number: u8) -> Option<Self> {

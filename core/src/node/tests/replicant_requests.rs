@@ -117,7 +117,7 @@ fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
         incarnation: Incarnation::new(incarnation),
         addresses: vec![free_address().to_string()],
-        max_version: 1,
+        max_version: quorate_model::version::NEWEST,
         version: String::from("test"),
     }
 }

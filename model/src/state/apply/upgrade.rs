@@ -1,4 +1,4 @@
-//! Raises the cluster version, and keeps out the nodes and commands that do not match it.
+//! Raises the cluster version, and rejects nodes that are too old for it.
 
 use crate::cluster::Cluster;
 use crate::cluster::event::EventKind;
@@ -6,7 +6,7 @@ use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::change::Change;
 use crate::state::reply::{Rejection, Reply};
 
-/// Repeating the command succeeds, because the version never goes back.
+/// Does nothing if the cluster is at `version` or later.
 pub(super) fn finalize(tx: &mut Transaction<'_>, version: u16) -> CommandResult {
     let Some(cluster) = tx
         .view

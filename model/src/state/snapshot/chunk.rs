@@ -120,7 +120,7 @@ impl Header {
     /// Converts the header to the previous format, unless the cluster has moved on from it.
     pub(in crate::state) fn into_v1(self) -> Result<HeaderV1, Box<Self>> {
         let version = self.cluster.as_ref().map(|cluster| cluster.version);
-        if version >= Some(version::OPERATIONS) || self.config != ConfigOverrides::default() {
+        if version >= Some(version::V2) || self.config != ConfigOverrides::default() {
             return Err(Box::new(self));
         }
         Ok(HeaderV1 {

@@ -1,4 +1,4 @@
-//! Tests of the cluster version: it rises only once every member supports it.
+//! Tests of the cluster version: it rises only once all cores and running replicants support it.
 
 use super::*;
 

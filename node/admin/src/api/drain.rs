@@ -13,7 +13,7 @@ pub const DEFAULT_DRAIN_DELAY_MS: u32 = 5_000;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrainRequest {
-    /// Clients to disconnect per second (default: 500).
+    /// Clients to disconnect per second (default: 500, or the rate of the running drain).
     #[schema(minimum = 1, maximum = 100_000)]
     pub rate: Option<u32>,
     /// Milliseconds between turning unready and the first disconnect (default: 5000).

@@ -108,7 +108,8 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
                 Critical,
                 format!("Shard {} of the message log has no leader", shard.shard),
                 "Messages for persistent sessions wait until one is elected. If this lasts, check \
-                 the disks and logs of the cores.",
+                 the disks and logs of the cores. If most of its replicas are lost for good, run \
+                 `quorate cluster recover`.",
             ));
         }
     }

@@ -1,8 +1,8 @@
 //! Runs the commands of the runbooks on real nodes, and compares the output with the page.
 //!
 //! In a `console` block, a line such as `core1$ quorate cluster status` names the machine and the
-//! command. The lines after it must appear in the output, apart from their numbers. The commands
-//! that manage the service are carried out on the test's processes.
+//! command. The lines after it must appear in the output, in any order and with any numbers. The
+//! commands that manage the service are carried out on the test's processes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -64,7 +64,18 @@ impl Machines {
             .unwrap_or_else(|| panic!("no machine is called {name}"))
     }
 
-    fn follow(&mut self, page: &str) {
+    /// Runs the commands of `page`, and checks that a session's queued messages survive them.
+    fn follow(&mut self, page: &str, prepare: impl FnOnce(&mut Self)) {
+        let [first, second] = REPLICANTS.map(|name| self.node(name).mqtt_address());
+        offline_session(first, "device");
+        publish_numbers(first, "device", 0..10);
+        prepare(self);
+        self.run_page(page);
+        wait_healthy(self.node("rep2"));
+        expect_numbers(&mut resume(second, "device"), 10);
+    }
+
+    fn run_page(&mut self, page: &str) {
         let text = fs::read_to_string(page_path(page)).unwrap();
         let blocks = text
             .split("```console\n")
@@ -95,7 +106,7 @@ impl Machines {
             ["systemctl", "stop", "quorate"] => assert!(node.terminate().success()),
             ["systemctl", "reload", "quorate"] => node.send_sighup(),
             ["systemctl", "restart", "quorate"] => restart(node),
-            ["rm", "-r", DATA_DIR] => fs::remove_dir_all(&node.dir).unwrap(),
+            ["mv", DATA_DIR, _] => fs::rename(&node.dir, node.dir.with_extension("old")).unwrap(),
             ["apt", "install", .., package] => {
                 node.binary = (!package.contains(env!("CARGO_PKG_VERSION"))).then(previous_release);
             }
@@ -166,21 +177,23 @@ fn without_numbers(line: &str) -> String {
 
 #[test]
 fn back_up_and_restore() {
-    Machines::start(None).follow("guides/backup.md");
+    Machines::start(None).follow("guides/backup.md", |_| {});
 }
 
 #[test]
 fn recover() {
-    let mut machines = Machines::start(None);
-    for core in ["core2", "core3"] {
-        machines.node(core).kill();
-    }
-    machines.follow("guides/recover.md");
+    Machines::start(None).follow("guides/recover.md", |machines| {
+        // A backup makes the survivor catch up, so that the recovery loses nothing.
+        machines.run("core1", "quorate backup create last.qbak", &[]);
+        for core in ["core2", "core3"] {
+            machines.node(core).kill();
+        }
+    });
 }
 
 #[test]
 fn drain_and_rebalance() {
-    Machines::start(None).follow("guides/drain.md");
+    Machines::start(None).follow("guides/drain.md", |_| {});
 }
 
 #[test]
@@ -188,20 +201,14 @@ fn change_the_configuration() {
     let mut machines = Machines::start(None);
     let file = machines.node("rep1").config_file.clone().unwrap();
     fs::write(file, "mqtt.max_subscriptions = 500\nbroker.threads = 8\n").unwrap();
-    machines.follow("guides/live-configuration.md");
+    machines.follow("guides/live-configuration.md", |_| {});
 }
 
 #[test]
 #[ignore = "needs the previous release in TEST_QUORATE_OLD_BINARY"]
 fn upgrade() {
     let mut machines = Machines::start(Some(&previous_release()));
-    offline_session(machines.node("rep1").mqtt_address(), "device");
-    publish_numbers(machines.node("rep1").mqtt_address(), "device", 0..10);
-    machines.follow("guides/upgrade.md");
-    expect_numbers(
-        &mut resume(machines.node("rep2").mqtt_address(), "device"),
-        10,
-    );
+    machines.follow("guides/upgrade.md", |_| {});
     // The previous release can no longer read a core's data, nor take part as a replicant.
     for name in ["core3", "rep2"] {
         let node = machines.node(name);

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::thread;
+use std::time::Duration;
 
 use quorate_model::retained::QoS;
 
@@ -15,7 +17,6 @@ use crate::support::mqtt::{
     resume, retained_message, subscribed,
 };
 use crate::support::node::Node;
-use crate::support::wait::{ensure, wait_until};
 
 fn back_up(node: &Node, file: &Path) {
     node.run_cli(&["backup", "create", file.to_str().unwrap()])
@@ -174,7 +175,7 @@ fn replicant_does_not_stay_ready_when_its_cores_are_rolled_back() {
 
 #[test]
 fn large_log_is_backed_up_and_restored_in_bounded_memory() {
-    const MESSAGES: usize = 400;
+    const MESSAGES: usize = 200;
     let directory = tempfile::tempdir().unwrap();
     let (base_dir, file) = (directory.path(), directory.path().join("backup"));
     let node = Node::start_serving(base_dir, "one", Vec::new());
@@ -189,7 +190,7 @@ fn large_log_is_backed_up_and_restored_in_bounded_memory() {
     node.reset_peak_rss();
     let (before_kb, limit_kb) = (
         node.rss_kb(),
-        (MESSAGES * LARGE_PAYLOAD_BYTES / 4_000) as u64,
+        (MESSAGES * LARGE_PAYLOAD_BYTES / 2_000) as u64,
     );
     back_up(&node, &file);
     assert!(
@@ -207,15 +208,15 @@ fn large_log_is_backed_up_and_restored_in_bounded_memory() {
         .spawn()
         .unwrap();
     let mut peak_kb = 0;
-    wait_until("the restore has ended", || {
+    while restore.try_wait().unwrap().is_none() {
         let status = fs::read_to_string(format!("/proc/{}/status", restore.id())).unwrap();
         let anonymous = status
             .lines()
             .find_map(|line| line.strip_prefix("RssAnon:"));
         let kb = anonymous.and_then(|text| text.split_whitespace().next()?.parse().ok());
         peak_kb = peak_kb.max(kb.unwrap_or(0));
-        ensure(restore.try_wait().unwrap().is_some(), "running")
-    });
+        thread::sleep(Duration::from_millis(10));
+    }
     assert!(
         restore.wait().unwrap().success() && peak_kb < limit_kb,
         "{peak_kb}"

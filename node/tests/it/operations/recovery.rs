@@ -28,12 +28,35 @@ fn cluster_with_backlog(base_dir: &Path, cores: usize) -> Cluster {
     });
     offline_session(cluster.address(0), "device");
     publish_numbers(cluster.address(0), "device", 0..100);
-    // A backup completes only if its core has caught up with every group of which it is a member.
-    for (index, core) in cluster.cores.iter().enumerate() {
-        core.cli(&format!("backup create {}/{index}", base_dir.display()))
-            .expect_success();
-    }
+    catch_up(&cluster, base_dir, "backlog");
     cluster
+}
+
+/// A backup completes only once its core has caught up with every group of which it is a member.
+fn catch_up(cluster: &Cluster, base_dir: &Path, name: &str) {
+    for (index, core) in cluster.cores.iter().enumerate() {
+        core.cli(&format!(
+            "backup create {}/{name}{index}",
+            base_dir.display()
+        ))
+        .expect_success();
+    }
+}
+
+/// Retries while the core is starting.
+fn recover(core: &Node) {
+    wait_until("the recovery succeeds", || {
+        let output = core.cli("cluster recover --yes");
+        ensure(output.code == 0, output.stderr)
+    });
+}
+
+fn revision(core: &Node) -> u64 {
+    wait_until("the core reports its revision", || {
+        let mut nodes = core.status()?.nodes.into_iter();
+        let own = nodes.find(|node| node.name == core.name);
+        own.and_then(|node| node.revision).ok_or_else(String::new)
+    })
 }
 
 fn lose(cluster: &mut Cluster, count: usize) -> Vec<Node> {
@@ -47,11 +70,11 @@ fn expect_backlog_and_new_messages(cluster: &Cluster) {
     wait_until("the replicant has followed the recovery", || {
         let status = cluster.replicants[0].status()?;
         ensure(
-            !status.stale && status.nodes.len() == cluster.cores.len() + 1,
+            !status.stale && status.nodes.len() == cluster.cores.len() + cluster.replicants.len(),
             status,
         )
     });
-    wait_serving(&cluster.replicants[0]);
+    cluster.replicants.iter().for_each(wait_serving);
     publish_numbers(cluster.address(0), "device", 100..110);
     expect_numbers(&mut resume(cluster.address(0), "device"), 110);
 }
@@ -117,6 +140,39 @@ fn two_survivors_of_five_both_remain_members() {
 }
 
 #[test]
+fn replicants_rejoin_although_the_survivor_missed_their_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = cluster_with_backlog(directory.path(), 3);
+    let late = cluster.new_replicant(directory.path(), "late");
+    catch_up(&cluster, directory.path(), "token");
+    cluster.cores[2].kill();
+    cluster.add_replicant(late);
+    cluster.replicants[0].kill();
+    cluster.replicants[0].start();
+    wait_serving(&cluster.replicants[0]);
+    let mut lost = lose(&mut cluster, 2);
+    cluster.cores[0].start();
+    recover(&cluster.cores[0]);
+    expect_backlog_and_new_messages(&cluster);
+
+    // The recovered core is lost too, and another one returns. It has none of those 10 messages.
+    let first_revision = revision(&cluster.cores[0]);
+    drop(cluster.remove(0));
+    lost[0].start();
+    recover(&lost[0]);
+    assert!(revision(&lost[0]) > first_revision);
+    cluster.cores.push(lost.remove(0));
+    wait_until("the replicant has followed the second recovery", || {
+        let status = cluster.replicants[0].status()?;
+        ensure(
+            status.leader.as_ref() == Some(&cluster.cores[0].name),
+            status,
+        )
+    });
+    expect_backlog_and_new_messages(&cluster);
+}
+
+#[test]
 fn crash_during_recovery_leaves_either_the_old_or_the_new_state() {
     for (point, has_recovered) in [("RecoveryCopied", false), ("RecoverySwapped", true)] {
         let directory = tempfile::tempdir().unwrap();
@@ -126,19 +182,15 @@ fn crash_during_recovery_leaves_either_the_old_or_the_new_state() {
         core.kill();
         core.crash_at = Some(point);
         core.start();
-        let recover = |core: &Node| core.cli("cluster recover --yes");
         wait_until("the core crashes", || {
-            let output = recover(core);
+            let output = core.cli("cluster recover --yes");
             ensure(!core.is_running(), output.stderr)
         });
         core.wait_for_exit();
         core.crash_at = None;
         core.start();
         if !has_recovered {
-            wait_until("the recovery succeeds", || {
-                let output = recover(core);
-                ensure(output.code == 0, output.stderr)
-            });
+            recover(core);
         }
         cluster.wait_healthy();
         expect_backlog_and_new_messages(&cluster);

@@ -90,7 +90,7 @@ fn replicant_with_wrong_token_or_cluster_name_is_rejected() {
 #[test]
 fn replicant_with_incompatible_protocol_is_rejected() {
     const VERSION_ERROR: &str =
-        "it speaks protocols 7 to 7, this build 1 to 2; upgrade the older one";
+        "it speaks protocols 7 to 7, this build 2 to 2; upgrade the older one";
     let dir = tempfile::tempdir().unwrap();
     let core = Node::start_standalone(dir.path(), "core1");
     let new_replicant = |name| replicant_for(dir.path(), name, &core, &replicant_token(&core));

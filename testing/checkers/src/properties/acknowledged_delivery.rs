@@ -33,6 +33,31 @@ mod tests {
     }
 
     #[test]
+    fn restore_excuses_only_messages_acknowledged_since_its_backup_began() {
+        let send = |script: Script| {
+            script
+                .wait(SECOND)
+                .publish(2, "m1", "t", 1)
+                .acknowledge("m1")
+                .wait(SECOND)
+        };
+        let back_up = |script: Script| {
+            script.inject_fault("restore", &["rep1", "rep2"], FaultEffect::Rollback)
+        };
+        let script = Script::new()
+            .connect_persistent(1, "subscriber", "rep1")
+            .subscribe(1, "t", 1)
+            .connect(2, "publisher", "rep2");
+        for (script, expected) in [
+            (back_up(send(script.clone())).heal(), 1),
+            (send(back_up(script.clone())).heal(), 0),
+            (send(back_up(script).heal()), 1),
+        ] {
+            assert_eq!(script.finish().violations(check), expected);
+        }
+    }
+
+    #[test]
     fn gap_before_last_received_message_is_a_violation_despite_disconnect() {
         // The subscriber's connection ends early, which excuses missing messages unless a later one
         // has arrived: receiving `m3` shows that `m2` was lost.

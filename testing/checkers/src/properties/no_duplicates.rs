@@ -101,6 +101,21 @@ mod tests {
     use crate::script::Script;
 
     #[test]
+    fn restore_excuses_only_the_repetition_of_recent_deliveries() {
+        for (age, expected) in [(0, 0), (10 * SECOND, 1)] {
+            let script = Script::new()
+                .connect_persistent(1, "subscriber", "rep1")
+                .subscribe(1, "t", 2)
+                .publish(1, "m1", "t", 2)
+                .receive(1, "m1")
+                .wait(age)
+                .inject_fault("restore", &["rep1"], FaultEffect::Rollback)
+                .heal();
+            assert_eq!(script.receive(1, "m1").violations(check), expected);
+        }
+    }
+
+    #[test]
     fn duplicate_is_a_violation_unless_redelivery_is_allowed() {
         for (qos, has_dup_flag, expected) in
             [(2, false, 1), (1, false, 1), (1, true, 0), (2, true, 1)]
