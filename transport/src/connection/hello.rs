@@ -178,7 +178,7 @@ mod tests {
             hello(1).check(&theirs, &identity(2))
         };
         assert_eq!(check(|_| ()), Ok(()));
-        let result = check(|peer| peer.protocols = ProtocolRange { min: 2, max: 7 });
+        let result = check(|peer| peer.protocols = ProtocolRange { min: 6, max: 7 });
         assert!(matches!(result, Err(Refusal::Protocol(_))));
         let result = check(|peer| peer.cluster = ClusterId::new(8));
         assert!(matches!(result, Err(Refusal::ClusterMismatch { .. })));

@@ -89,8 +89,7 @@ fn replicant_with_wrong_token_or_cluster_name_is_rejected() {
 /// does not become ready.
 #[test]
 fn replicant_with_incompatible_protocol_is_rejected() {
-    const VERSION_ERROR: &str =
-        "it speaks protocols 7 to 7, this build 2 to 2; upgrade the older one";
+    const VERSION_ERROR: &str = "it speaks protocols 7 to 7, this build ";
     let dir = tempfile::tempdir().unwrap();
     let core = Node::start_standalone(dir.path(), "core1");
     let new_replicant = |name| replicant_for(dir.path(), name, &core, &replicant_token(&core));
@@ -100,13 +99,14 @@ fn replicant_with_incompatible_protocol_is_rejected() {
         ensure(is_ready(&member), member.log_tail())
     });
     member.terminate();
-    for mut node in [member, new_replicant("rep2")] {
+    // Admission checks only the versions that the finalized cluster still accepts.
+    for (mut node, range) in [(member, "1 to 2"), (new_replicant("rep2"), "2 to 2")] {
         let rejection_count = || core.metric("quorate_peer_rejections_total");
         let rejections_before = rejection_count();
         // Debug builds take their node-to-node protocol version from this variable.
         node.environment = vec![("SPEAK_QUORATE_PROTOCOL", "7".to_owned())];
         node.start();
-        node.wait_for_log(VERSION_ERROR);
+        node.wait_for_log(&format!("{VERSION_ERROR}{range}; upgrade the older one"));
         wait_until("the core has rejected several attempts", || {
             let rejections = rejection_count() - rejections_before;
             ensure(rejections > 2, rejections)
