@@ -158,7 +158,7 @@ fn overlay(local: &LoadedConfig, overrides: &[(String, String)]) -> (LoadedConfi
         return (effective, Vec::new());
     }
     let (mut effective, mut problems) = (local.clone(), Vec::new());
-    // A value may be valid only after a later one, so those that fail get a second attempt.
+    // A value can depend on a later key in the list, so rejected values are tried a second time.
     let mut rejected = Vec::new();
     for one in overrides.chunks(1) {
         match effective.with_overrides(one) {

@@ -445,7 +445,7 @@ impl CoreNode {
     }
 
     /// Makes this core the only voter, provided that exactly the cores in `lost` are unreachable.
-    /// Continues even if the caller is cancelled.
+    /// The recovery continues even if the returned future is dropped.
     pub async fn recover(
         &self,
         lost: BTreeSet<NodeName>,

@@ -125,7 +125,7 @@ const AFTERMATH_MS: u64 = 4_000;
 /// A core can be rebuilt only from a majority of the cores.
 const MIN_CORES_TO_CORRUPT: u32 = 3;
 
-/// In an upgrade: how long a node is down, and the time until the next step.
+/// The duration of one step of an upgrade, and the gap before the next step.
 const SWITCH_MS: (u64, u64) = (500, 4_000);
 
 /// Rejects a nemesis that cannot work with the other settings.

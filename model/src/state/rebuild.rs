@@ -121,7 +121,7 @@ impl ClusterState {
     }
 }
 
-/// Marks all members down, and removes those that must not return.
+/// Marks all members down. A restore then removes every member, and a recovery the lost cores.
 fn end_members(tx: &mut Transaction<'_>, plan: &Rebuild) {
     let members: Vec<Member> = tx.view.members().cloned().collect();
     for member in members {

@@ -44,7 +44,7 @@ async fn finalize_upgrade(
             let names: Vec<&str> = blocking.map(|node| node.name.as_str()).collect();
             let error = format!("these nodes have not been upgraded: {}", names.join(", "));
             return Err(Problem::new(Code::Conflict, error).with_hint(
-                "upgrade them, or remove those that are gone with `quorate cluster force-leave`",
+                "upgrade each node, or remove a lost one with `quorate cluster force-leave`",
             ));
         }
         UpgradeState::ReadyToFinalize => {

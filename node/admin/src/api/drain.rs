@@ -58,7 +58,7 @@ pub struct RebalanceStatus {
     pub state: RebalanceState,
     /// Number of clients that it has told to reconnect.
     pub moved: u64,
-    /// The nodes that take part: those that are healthy, serve clients and are not draining.
+    /// The healthy nodes that serve clients. A draining node is left out.
     pub nodes: Vec<NodeClients>,
 }
 

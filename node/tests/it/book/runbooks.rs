@@ -164,7 +164,7 @@ fn check_output(output: &CommandOutput, dir: &Path, expected: &[&str]) -> Result
     }
 }
 
-/// Drops the digits, sizes and padding of a line.
+/// Removes digits, size units and whitespace, which differ between the page and a real run.
 fn without_numbers(line: &str) -> String {
     let words = line
         .split_whitespace()
