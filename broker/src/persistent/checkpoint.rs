@@ -290,7 +290,7 @@ impl CheckpointHandler<'_> {
 
 /// Proposes a checkpoint if the session's state has changed since the last one. Returns whether
 /// deliveries are unfinished, so that another checkpoint will be needed.
-pub(super) fn checkpoint(
+pub(crate) fn checkpoint(
     session: SessionKey,
     sessions: &mut Sessions,
     dispatched: &[Offset],

@@ -1478,9 +1478,16 @@ impl Reactor {
     }
 
     fn subscribe_handler(&mut self) -> SubscribeHandler<'_> {
-        handler!(self => SubscribeHandler {
-            shared, turn, connections, sessions, delivery, replays, subscriptions
-        })
+        SubscribeHandler {
+            shared: &self.shared,
+            turn: &mut self.turn,
+            connections: &mut self.connections,
+            sessions: &mut self.sessions,
+            delivery: &mut self.delivery,
+            replays: &mut self.replays,
+            dispatched: self.log_reader.dispatched(),
+            subscriptions: &mut self.subscriptions,
+        }
     }
 
     fn lifecycle_handler(&mut self) -> LifecycleHandler<'_> {

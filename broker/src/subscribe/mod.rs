@@ -33,7 +33,7 @@ use pending::{
     OpenRequests, PendingFilter, PendingSubscribe, PendingSubscribes, PendingUnsubscribe, Stage,
     Wait,
 };
-use quorate_model::ids::Revision;
+use quorate_model::ids::{Offset, Revision};
 use quorate_model::retained::QoS;
 use quorate_model::session::SubscriptionRequest;
 use quorate_model::state::command::Command;
@@ -55,6 +55,7 @@ use crate::control_plane::BRIEF_VISIBILITY_WAIT;
 use crate::delivery::LocalDelivery;
 use crate::ids::{ConnectionKey, SessionHandle, SessionKey};
 use crate::mailbox::ReactorEvent;
+use crate::persistent;
 use crate::proposals::{Continuation, FilterSlot, Unsubscription};
 use crate::retained::{ReplayHandler, Replays};
 use crate::routing::Subscriber;
@@ -62,7 +63,7 @@ use crate::session::Sessions;
 use crate::session::trace_packet;
 use crate::shared::Shared;
 use crate::trace::TraceKind;
-use crate::turn::{Effect, Timer, Turn};
+use crate::turn::{Timer, Turn};
 use crate::util::{Slab, handler};
 
 /// The subscription changes of one reactor that the cluster has yet to confirm.
@@ -116,6 +117,8 @@ pub(crate) struct SubscribeHandler<'a> {
     pub(crate) sessions: &'a mut Sessions,
     pub(crate) delivery: &'a mut LocalDelivery,
     pub(crate) replays: &'a mut Replays,
+    /// The offsets up to which the message log has been read, for checkpoints.
+    pub(crate) dispatched: &'a [Offset],
     pub(crate) subscriptions: &'a mut Subscriptions,
 }
 
@@ -684,7 +687,6 @@ impl SubscribeHandler<'_> {
         entry.access.forget_suspended(filter);
         remove_from_router(session, filter.clone(), self.shared, self.turn);
         if entry.persistent.is_some() {
-            self.checkpoint_deliveries(session);
             self.propose_unsubscribe(Unsubscription {
                 session: self.sessions.handle(session),
                 filter: filter.clone(),
@@ -695,22 +697,25 @@ impl SubscribeHandler<'_> {
     }
 
     /// Records the unfinished deliveries of a persistent session whose subscription changes,
-    /// because another node could not derive them from the remaining subscriptions.
+    /// because another node could not derive them from the remaining subscriptions. Call this
+    /// before proposing the change: once the change has committed, the client may move.
     fn checkpoint_deliveries(&mut self, session: SessionKey) {
-        if self.sessions[session].session.on_subscription_changed() {
-            self.turn
-                .emit(Effect::Checkpoint(self.sessions.handle(session)));
+        let unfinished = self.sessions[session].session.on_subscription_changed();
+        if unfinished > 0 {
+            self.turn.add_work(unfinished);
+            persistent::checkpoint(session, self.sessions, self.dispatched, self.turn);
         }
     }
 
     /// Removes the subscription from the cluster state, unless the session has ended or subscribed
     /// again.
     fn propose_unsubscribe(&mut self, unsubscription: Unsubscription) {
-        let entry = self.sessions.resolve_mut(unsubscription.session);
-        let entry = entry.filter(|entry| !entry.filters.contains(&unsubscription.filter));
-        let Some(entry) = entry else {
+        let entry = self.sessions.resolve(unsubscription.session);
+        if entry.is_none_or(|entry| entry.filters.contains(&unsubscription.filter)) {
             return self.on_unsubscribe_done(unsubscription.unsubscribe_slot);
-        };
+        }
+        self.checkpoint_deliveries(unsubscription.session.key);
+        let entry = &mut self.sessions[unsubscription.session.key];
         let command = Command::Unsubscribe {
             client: entry.session.client_id().clone(),
             epoch: entry.epoch,
@@ -777,4 +782,48 @@ impl SubscribeHandler<'_> {
 fn reason_codes(codes: &[u8]) -> ReasonCodes<'_> {
     ReasonCodes::new(codes)
         .unwrap_or_else(|| panic!("broker produced invalid reason codes: {codes:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_mqtt::packet_id::PacketId;
+    use quorate_mqtt::session::LogPosition;
+
+    use super::*;
+    use crate::fixture::Fixture;
+    use crate::ids::ReactorNumber;
+
+    #[test]
+    fn unfinished_qos_2_delivery_is_checkpointed_before_the_unsubscribe() {
+        let mut fixture = Fixture::new();
+        let session = fixture.persistent_session("a");
+        let (filter, offset) = (TopicFilter::new("t").unwrap(), Offset::default());
+        let entry = &mut fixture.sessions[session];
+        entry.filters.insert(filter.clone());
+        entry.session.restore_unconfirmed(LogPosition {
+            shard: 0,
+            offset,
+            packet_id: PacketId::for_log_message(0, 1, offset),
+        });
+        SubscribeHandler {
+            shared: &fixture.shared,
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+            delivery: &mut LocalDelivery::new(ReactorNumber::new(0), 1),
+            replays: &mut Replays::default(),
+            dispatched: &[offset],
+            subscriptions: &mut Subscriptions::default(),
+        }
+        .remove_subscription(session, &filter, None);
+        let proposed = fixture.proposed();
+        let [
+            Command::CommitCursors { checkpoint, .. },
+            Command::Unsubscribe { .. },
+        ] = &proposed[..]
+        else {
+            panic!("{proposed:?}");
+        };
+        assert_eq!(checkpoint.cursors[0].unconfirmed, [offset]);
+    }
 }

@@ -80,6 +80,10 @@ impl LogProgress {
         self.maybe_committed.insert(position);
     }
 
+    pub(super) fn unconfirmed_count(&self) -> usize {
+        self.unconfirmed.len()
+    }
+
     pub(super) fn is_unconfirmed(&self, position: LogPosition) -> bool {
         self.unconfirmed.contains(&position)
     }

@@ -196,15 +196,10 @@ impl Session {
     }
 
     /// Must be called when a subscription of a persistent session is removed or replaced. Returns
-    /// whether the session has unfinished deliveries, which a checkpoint must then record.
-    pub fn on_subscription_changed(&mut self) -> bool {
-        match &mut self.outbound {
-            Some(outbound) if !outbound.is_empty() => {
-                outbound.may_have_stale_queue = true;
-                true
-            }
-            _ => false,
-        }
+    /// the number of unfinished QoS 2 deliveries, which a checkpoint must record before the change.
+    pub fn on_subscription_changed(&mut self) -> usize {
+        let outbound = self.outbound.as_mut();
+        outbound.map_or(0, |outbound| outbound.on_subscription_changed())
     }
 
     /// Packet IDs of inbound QoS 2 messages that have been routed and await PUBREL.

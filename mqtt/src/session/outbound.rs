@@ -42,9 +42,6 @@ pub(super) struct Outbound {
     log_progress: LogProgress,
     /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
-    /// The subscriptions have changed since the last checkpoint, so the queued messages may no
-    /// longer match them.
-    pub(super) may_have_stale_queue: bool,
     pub(super) late_drops: LateDrops,
 }
 
@@ -56,7 +53,6 @@ impl Outbound {
             aliases: OutboundAliases::default(),
             log_progress: LogProgress::default(),
             has_deferred: false,
-            may_have_stale_queue: false,
             late_drops: LateDrops::default(),
         }
     }
@@ -283,17 +279,16 @@ impl Outbound {
         self.log_progress.restore_unconfirmed(position);
     }
 
-    pub(super) fn checkpoint(&mut self, seq: u32, end_offsets: &[Offset]) -> Vec<Cursor> {
-        if std::mem::take(&mut self.may_have_stale_queue) {
-            // These may be sent before the next checkpoint, and another node would not find them.
-            for position in self
-                .queue
-                .iter()
-                .filter_map(OutboundMessage::qos2_log_position)
-            {
-                self.log_progress.add_unconfirmed(position);
-            }
+    pub(super) fn on_subscription_changed(&mut self) -> usize {
+        // These may be sent before the next checkpoint, and another node would not find them.
+        let queued = self.queue.iter();
+        for position in queued.filter_map(OutboundMessage::qos2_log_position) {
+            self.log_progress.add_unconfirmed(position);
         }
+        self.log_progress.unconfirmed_count()
+    }
+
+    pub(super) fn checkpoint(&mut self, seq: u32, end_offsets: &[Offset]) -> Vec<Cursor> {
         // The PUBRELs are sent when this checkpoint commits, at the latest.
         for position in self.log_progress.abandoned(end_offsets) {
             self.release_unsent(position);

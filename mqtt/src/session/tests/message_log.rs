@@ -194,7 +194,7 @@ fn checkpoint_lists_queued_qos_2_messages_only_after_a_subscription_change() {
     let session = client.session_mut();
     let (_, cursors) = session.checkpoint(&[Offset::new(10)]);
     assert_eq!(cursors[0].unconfirmed, [7].map(Offset::new));
-    assert!(session.on_subscription_changed());
+    assert_eq!(session.on_subscription_changed(), 2);
     let (_, cursors) = session.checkpoint(&[Offset::new(10)]);
     assert_eq!(cursors[0].unconfirmed, [7, 8].map(Offset::new));
 }
