@@ -157,6 +157,9 @@ impl Certificates {
     /// Issues new credentials to a replicant, or returns `None` if its current ones are up to date.
     /// The new certificate comes from the CA that signed this core's own certificate, so a
     /// replicant switches CA after its core has.
+    ///
+    /// Fails for a node that is not a member, even if its certificate is valid. That makes the node
+    /// request admission again, as it must if a recovery has lost the record of its admission.
     pub(crate) fn renew_for_replicant(
         &self,
         node: NodeId,
@@ -164,6 +167,12 @@ impl Certificates {
     ) -> Result<Option<IssuedCredentials>, String> {
         let (now, signer) = (self.context.clock.now(), self.signing_ca_serial());
         let issue = |state: &ClusterState| {
+            let view = state.view();
+            let (Some(cluster), Some(member)) = (view.cluster(), view.member(node)) else {
+                return Err(format!(
+                    "node {node} is not in this core's cluster state yet"
+                ));
+            };
             let cluster_cas = trusted_authorities(state);
             let mut trusted = current.trusted.clone();
             trusted.sort_unstable();
@@ -171,12 +180,6 @@ impl Certificates {
             if is_trust_current && current.signer == signer && !needs_renewal(current.issued, now) {
                 return Ok(None);
             }
-            let view = state.view();
-            let (Some(cluster), Some(member)) = (view.cluster(), view.member(node)) else {
-                return Err(format!(
-                    "node {node} is not in this core's cluster state yet"
-                ));
-            };
             let authority = load_authority(cluster.id, state, signer);
             let authority =
                 authority.ok_or("this core's signing CA is not in its cluster state yet")?;

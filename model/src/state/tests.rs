@@ -11,6 +11,7 @@ mod hints;
 mod isolation;
 mod membership;
 mod quotas;
+mod rebuild;
 mod security;
 mod session_cursors;
 mod sessions;

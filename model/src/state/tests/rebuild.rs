@@ -1,0 +1,71 @@
+//! Tests of the state that a restore or a recovery starts from.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::admin::AuditRecord;
+use crate::cluster::log_layout::LogLayout;
+use crate::state::rebuild::{Rebuild, RebuildKind};
+
+/// Cores 1 and 2, with a retained message and a session that node 2 owns.
+fn failed_cluster() -> TestCluster {
+    let mut cluster = TestCluster::formed();
+    let layout = LogLayout::new(2, 3, NodeId::new(2));
+    cluster.accepts(Command::set_log_layout(&layout));
+    cluster.run(retain_bytes("t", 1));
+    cluster.grant(2, "device", local_session(None));
+    cluster
+}
+
+fn rebuild(kind: RebuildKind, time: u64) -> ClusterState {
+    let plan = Rebuild {
+        node: NodeId::new(1),
+        kind,
+        time: Timestamp::new(time),
+        audit: AuditRecord {
+            actor: "admin.sock".to_owned(),
+            address: None,
+            node: "core1@h".to_owned(),
+            action: "test".to_owned(),
+            target: String::new(),
+        },
+    };
+    let mut snapshot = failed_cluster().state.rebuild(&plan).unwrap();
+    let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
+    let state = ClusterState::restore(3, &chunks).unwrap();
+    state.validate();
+    state
+}
+
+fn recover(time: u64) -> ClusterState {
+    let survivors = BTreeSet::from([NodeId::new(1)]);
+    rebuild(RebuildKind::Recover { survivors }, time)
+}
+
+#[test]
+fn restore_keeps_the_data_but_no_member() {
+    let state = rebuild(RebuildKind::Restore, 2_000);
+    assert!(state.view().cluster().is_none());
+    assert_eq!(state.view().members().count(), 0);
+    assert_eq!(state.view.tables.retained.len(), 1);
+    assert_eq!(state.core.rows.sessions.len(), 1);
+}
+
+#[test]
+fn recovery_keeps_the_cluster_and_moves_all_shards_to_the_survivor() {
+    let (state, survivor) = (recover(2_000), NodeId::new(1));
+    let view = state.view();
+    assert_eq!(view.cluster(), failed_cluster().state.view().cluster());
+    assert!(view.members().map(|member| member.id).eq([survivor]));
+    for (_, placement) in view.log_layout().unwrap().shards() {
+        assert!(placement.nodes(|_| true).eq([survivor]));
+    }
+}
+
+#[test]
+fn later_recovery_from_the_same_copy_reuses_no_revision() {
+    const NOW_MS: u64 = 1_800_000_000_000;
+    let (first, second) = (recover(NOW_MS), recover(NOW_MS + 60_000));
+    assert!(first.revision().get() > failed_cluster().state.revision().get() + 1_000_000);
+    assert!(second.revision().get() > first.revision().get() + 1_000_000);
+}
