@@ -8,6 +8,7 @@ use quorate_model::protocol::feed::{self, FeedPoll, ResyncReason};
 use quorate_model::state::reply::Applied;
 use quorate_model::state::{ClusterState, StateSnapshot};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::ring::{FeedPosition, Ring, RingEntry, RingRange};
 use crate::state::observer::ApplyObserver;
@@ -94,6 +95,7 @@ impl FeedLog {
         } else if let Some(ring) = &mut *ring {
             ring.push(RingEntry {
                 position: position_of(state),
+                applied_at: Instant::now(),
                 changes: match applied {
                     Some(applied) if !applied.changes.is_empty() => {
                         feed::encode_changes(&applied.changes)

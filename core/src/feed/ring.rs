@@ -1,7 +1,8 @@
-//! A size-limited buffer of the view changes and notices of the most recent Raft entries. A
-//! replicant that cannot continue from the ring gets a `ResyncReason` and must load a snapshot.
+//! A buffer of the view changes and notices of the most recent Raft entries, limited by size and
+//! age. A replicant that cannot continue from the ring gets a `ResyncReason` and must load a snapshot.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use quorate_model::ids::{Digest, NodeId, Revision};
 use quorate_model::protocol::feed::ResyncReason;
@@ -24,6 +25,7 @@ pub(crate) struct FeedPosition {
 #[derive(Debug, Clone)]
 pub(crate) struct RingEntry {
     pub(crate) position: FeedPosition,
+    pub(crate) applied_at: Instant,
     /// The encoded view changes; empty if there are none.
     pub(crate) changes: Vec<u8>,
     pub(crate) notices: Vec<(NodeId, Notice)>,
@@ -44,10 +46,14 @@ pub(crate) struct RingRange {
 /// Entries that a replicant still needs (see `Ring::pin`) may grow the ring to this multiple of its
 /// limit.
 const PINNED_GROWTH: usize = 8;
+/// Older entries are evicted unless they are pinned. A replicant that is this far behind was marked
+/// down long ago.
+const MAX_AGE: Duration = Duration::from_secs(300);
+
 /// Approximate memory used by an entry, excluding its changes and notices.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// Holds consecutive entries and evicts the oldest when they exceed `max_bytes`.
+/// Holds consecutive entries and evicts the oldest when they exceed `max_bytes` or `MAX_AGE`.
 #[derive(Debug)]
 pub(crate) struct Ring {
     /// The position immediately before the oldest entry.
@@ -112,6 +118,7 @@ impl Ring {
             // A pin at `base` means that a replicant still needs the oldest entry.
             let limit = match self.pins.lowest(base, now) == Some(base) {
                 true => self.max_bytes.saturating_mul(PINNED_GROWTH),
+                false if now - self.entries[0].applied_at > MAX_AGE => 0,
                 false => self.max_bytes,
             };
             if self.bytes <= limit {
@@ -227,6 +234,7 @@ mod tests {
     fn entry(revision: u64, changes: &[u8], notices: Vec<(NodeId, Notice)>) -> RingEntry {
         RingEntry {
             position: position(revision),
+            applied_at: Instant::now(),
             changes: changes.to_vec(),
             notices,
         }
@@ -381,6 +389,17 @@ mod tests {
         assert_eq!(read_all(&ring, 10).end, position(60));
         ring.pin(NODE, Revision::new(60));
         assert_eq!(ring.bytes, ring.max_bytes);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn old_entries_are_evicted_unless_pinned() {
+        let mut ring = ring(20, UNLIMITED);
+        tokio::time::advance(MAX_AGE * 2).await;
+        ring.pin(NODE, Revision::new(15));
+        append(&mut ring, 2, &[]);
+        assert_eq!(ring.base, position(15));
+        ring.pin(NODE, Revision::new(22));
+        assert_eq!(ring.base, position(20));
     }
 
     #[tokio::test(start_paused = true)]
