@@ -138,6 +138,24 @@ fn disk_usage_is_bounded_when_old_entries_are_removed() {
 /// The file of an obsolete segment is reused for a new one. A concurrent reader of an old value
 /// must never see the data that overwrites it.
 #[test]
+fn segments_stay_small_while_the_log_is_short() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = SegmentOptions {
+        initial_segment_bytes: 16 << 10,
+        max_segment_bytes: 64 << 20,
+    };
+    let engine = SegmentEngine::open_with(directory.path(), options).unwrap();
+    for key in 1..300 {
+        let batch = vec![put(Tree::Log, key, 3_000), remove(Tree::Log, key - 1)];
+        engine.write(batch).unwrap();
+        engine.sync().unwrap();
+    }
+    for entry in std::fs::read_dir(directory.path()).unwrap() {
+        assert!(entry.unwrap().metadata().unwrap().len() <= 16 << 10);
+    }
+}
+
+#[test]
 fn reads_are_correct_during_segment_reuse() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path());

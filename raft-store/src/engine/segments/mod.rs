@@ -38,9 +38,9 @@ const STAGING_EXTENSION: &str = "unfinished";
 /// Sizes of the segment files.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentOptions {
-    /// Size of the first segment. Each later one is twice as large as its predecessor.
+    /// Size of the first segment. Later ones grow with the length of the log.
     pub initial_segment_bytes: u32,
-    /// Size at which segments stop doubling.
+    /// Size at which segments stop growing.
     pub max_segment_bytes: u32,
 }
 

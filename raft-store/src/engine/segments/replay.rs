@@ -80,7 +80,7 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
     // anything relies on it.
     file.sync()?;
     let bytes = file.read(0, file.size)?;
-    state.push_replayed_segment(segment);
+    state.push_segment(segment);
     // The first block holds the segment header, and each frame starts on a block boundary.
     let (mut offset, mut next_frame) = (BLOCK_BYTES, header.first_frame);
     let corrupt = |detail: String| StoreError::corrupt(file.path.display(), detail);

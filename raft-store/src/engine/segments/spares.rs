@@ -11,7 +11,7 @@ use crate::StoreError;
 use crate::engine::disk::{io_error, list_directory, remove_file, rename};
 use crate::engine::segments::SegmentOptions;
 use crate::engine::segments::file::SegmentFile;
-use crate::engine::segments::frame::SegmentHeader;
+use crate::engine::segments::frame::{BLOCK_BYTES, SegmentHeader};
 
 const SPARE_EXTENSION: &str = "spare";
 const SEGMENT_EXTENSION: &str = "segment";
@@ -22,7 +22,7 @@ const SEGMENT_EXTENSION: &str = "segment";
 pub(crate) struct SpareSegments {
     directory: PathBuf,
     options: SegmentOptions,
-    /// Size in bytes of the next file to create. Segments start small and double up to a maximum.
+    /// Size in bytes of the next file to create. See [`Self::grow_with`].
     next_size: usize,
     /// An obsolete segment file that is kept as the spare. Never set together with `preallocation`.
     recycled: Option<PathBuf>,
@@ -41,19 +41,21 @@ impl SpareSegments {
         Ok(Self {
             directory: directory.to_owned(),
             options,
-            next_size: options.initial_segment_bytes as usize,
+            next_size: BLOCK_BYTES.max(options.initial_segment_bytes as usize),
             recycled: None,
             preallocation: None,
             name_counter: 0,
         })
     }
 
-    /// Raises the size of the next file to twice `bytes`, the size of an existing segment, but not
-    /// beyond the maximum segment size.
-    pub(crate) fn grow_from(&mut self, bytes: usize) {
-        let doubled = bytes.saturating_mul(2);
+    /// Doubles the size of the next file, up to the maximum, until it exceeds a quarter of
+    /// `total_bytes`, the size of all segments. Disk use thus follows the length of the log, not
+    /// the amount ever written. The size never shrinks, so that old files can be recycled.
+    pub(crate) fn grow_with(&mut self, total_bytes: usize) {
         let limit = self.options.max_segment_bytes as usize;
-        self.next_size = self.next_size.max(doubled).min(limit);
+        while self.next_size < limit && self.next_size <= total_bytes / 4 {
+            self.next_size = limit.min(self.next_size * 2);
+        }
     }
 
     /// Starts zero-filling a file in the background, unless there already is a spare.
@@ -96,7 +98,6 @@ impl SpareSegments {
         spare.write(0, &header.encode())?;
         let path = self.directory.join(segment_file_name(header.number));
         rename(&spare.path, &path)?;
-        self.grow_from(spare.size);
         SegmentFile::open(&path)
     }
 

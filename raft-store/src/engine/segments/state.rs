@@ -118,11 +118,11 @@ impl State {
         }
     }
 
-    /// Registers an existing segment as the newest, before its frames are replayed.
-    pub(crate) fn push_replayed_segment(&mut self, segment: Segment) {
-        // Segment files double in size up to a maximum, so continue from the size of this one.
-        self.spares.grow_from(segment.file.size);
+    /// Registers a segment as the newest, before its frames are written or replayed.
+    pub(crate) fn push_segment(&mut self, segment: Segment) {
         self.segments.push_back(segment);
+        let sizes = self.segments.iter().map(|segment| segment.file.size);
+        self.spares.grow_with(sizes.sum());
     }
 
     /// Called during replay, to make writing resume after the last intact frame.
@@ -278,7 +278,7 @@ impl State {
         // The first block holds the segment header.
         let min_bytes = BLOCK_BYTES + round_up_to_block(length);
         let file = self.spares.create_segment(header, min_bytes)?;
-        self.segments.push_back(Segment::new(header, file));
+        self.push_segment(Segment::new(header, file));
         self.write_offset = BLOCK_BYTES;
         Ok(())
     }
