@@ -12,9 +12,6 @@ import { filterField } from './table.js';
 
 const POLL_INTERVAL_MS = 2_000;
 
-/** The health check that a drain fails on purpose. It is shown as a state, not as a problem. */
-const DRAINING = 'this node is draining';
-
 const STATE_TONES = {
   leader: 'info',
   follower: 'good',
@@ -50,11 +47,11 @@ export function stateBadge(state) {
   return status(humanise(state), stateTone(state));
 }
 
-/** Returns what a node reports to be wrong with it, other than its links and its drain. */
+/** Returns what a node reports to be wrong with it, other than its links. */
 export function nodeProblems({ details }) {
   if (!details) return [];
   const disk = { low: 'the disk is almost full', slow: 'the disk is slow' }[details.disk_alarm];
-  return [...details.problems, disk].filter((problem) => problem && problem !== DRAINING);
+  return [...details.problems, disk].filter(Boolean);
 }
 
 /** Summarises the cluster's state as a label and a tone. */

@@ -9,7 +9,6 @@ use quorate_admin::api::{
 };
 
 use super::report::Report;
-use crate::mqtt::DRAINING;
 
 /// In revisions. Reports are not taken at the same instant, so some lag is normal under load.
 const MAX_LAG: u64 = 2_000;
@@ -214,11 +213,7 @@ fn node_alarms(node: &TopologyNode, is_stale: bool) -> Vec<Alarm> {
             "Drain and restart the node, or undo the changes in its file and reload it.",
         ));
     }
-    for problem in details
-        .problems
-        .iter()
-        .filter(|problem| *problem != DRAINING)
-    {
+    for problem in &details.problems {
         alarms.push(alarm(
             "broker_unhealthy",
             Critical,

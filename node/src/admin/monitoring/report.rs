@@ -20,6 +20,7 @@ use crate::admin::cluster::{disk_alarm, node_state};
 use crate::admin::local_node::LocalNode;
 use crate::admin::problems::not_in_cluster;
 use crate::admin::stats_history::Findings;
+use crate::mqtt::DRAINING;
 use crate::process::ResourceUsage;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,8 +36,10 @@ pub(in crate::admin) struct Report {
 impl Report {
     /// The number of connected clients, if the node is fit to take more.
     pub(in crate::admin) fn clients_if_ready(&self) -> Option<u64> {
-        let is_ready = self.details.lease_left_ms > 0 && self.details.problems.is_empty();
-        Some(self.details.broker.as_ref().filter(|_| is_ready)?.clients)
+        let details = &self.details;
+        let is_ready =
+            details.lease_left_ms > 0 && details.problems.is_empty() && details.drain.is_none();
+        Some(details.broker.as_ref().filter(|_| is_ready)?.clients)
     }
 }
 
@@ -87,6 +90,9 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
         ClusterHandle::Core(_) => status.leader.filter(|leader| *leader != status.node),
         ClusterHandle::Replicant(replicant) => replicant.upstream().map(|(core, _)| core),
     };
+    // A drain fails the health check on purpose, and has a field of its own.
+    let mut problems = status.broker_problems;
+    problems.retain(|problem| problem != DRAINING);
     let mut report = Report {
         state: node_state(status.role),
         details: NodeDetails {
@@ -95,7 +101,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
             follows: follows.map(&name),
             degraded_links: links.into_iter().map(link).collect(),
             lease_left_ms: status.lease_left_ms,
-            problems: status.broker_problems,
+            problems,
             disk_alarm: status.disk.and_then(disk_alarm),
             uptime_s: uptime.as_secs(),
             cpu_seconds: usage.cpu_seconds,
