@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, Write};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
@@ -34,7 +35,7 @@ pub(super) enum BackupCommand {
     },
     /// Check that a backup can be restored, and show what it holds
     Verify {
-        /// Backup file
+        /// Backup file; `-` reads from stdin
         file: PathBuf,
         /// Print JSON
         #[arg(long)]
@@ -220,8 +221,11 @@ async fn download(
 }
 
 fn open(path: &Path) -> Result<File, Problem> {
-    File::open(path)
-        .map_err(|error| Problem::usage(format!("cannot read {}: {error}", path.display())))
+    let file = match path == Path::new("-") {
+        true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
+        false => File::open(path),
+    };
+    file.map_err(|error| Problem::usage(format!("cannot read {}: {error}", path.display())))
 }
 
 fn verify(path: &Path, file: &File, output: &Output) -> Result<BackupInfo, Problem> {
@@ -237,10 +241,16 @@ fn verify(path: &Path, file: &File, output: &Output) -> Result<BackupInfo, Probl
 
 /// Reads the file twice, so that nothing is written unless all of it is intact.
 fn restore(path: &Path, dir: &Path, output: &Output) -> Result<BackupInfo, Problem> {
-    let mut file = open(path)?;
+    let file = open(path)?;
+    let rewind = || {
+        (&file).rewind().map_err(|error| {
+            Problem::usage(format!("cannot read {} twice: {error}", path.display()))
+                .with_hint("save the backup to a file, and restore from that")
+        })
+    };
+    rewind()?;
     let info = verify(path, &file, output)?;
-    file.rewind()
-        .map_err(|error| to_problem(path, &BackupError::Read(error)))?;
+    rewind()?;
     set_private_umask();
     // Root restores on behalf of the user that runs the node.
     let owner = inherited_owner(dir).filter(|_| rustix::process::geteuid().is_root());
@@ -309,13 +319,10 @@ impl Read for MeteredFile<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(buffer)?;
         self.done += count as u64;
-        let label = format!(
-            "{}: {} of {}",
-            self.action,
-            size(self.done),
-            size(self.total)
-        );
-        self.meter.show(label, Some((self.done, self.total)));
+        let label = format!("{}: {}", self.action, size(self.done));
+        // The length of a pipe is 0.
+        let share = (self.total > 0).then_some((self.done, self.total));
+        self.meter.show(label, share);
         Ok(count)
     }
 }

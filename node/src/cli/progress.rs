@@ -80,14 +80,15 @@ impl<'a> Meter<'a> {
     pub(super) fn show(&mut self, label: String, share: Option<(u64, u64)>) {
         match (&self.bar, share) {
             (Some(bar), Some((done, total))) => {
-                if bar.length().is_none() {
-                    set_style(bar, BAR_TEMPLATE);
-                }
+                set_style(bar, BAR_TEMPLATE);
                 bar.set_length(total);
                 bar.set_position(done);
                 bar.set_message(label);
             }
-            (Some(bar), None) => bar.set_message(label),
+            (Some(bar), None) => {
+                set_style(bar, SPINNER_TEMPLATE);
+                bar.set_message(label);
+            }
             (None, _) if Instant::now() >= self.next_note => {
                 self.next_note = Instant::now() + NOTE_INTERVAL;
                 self.output.note(&label);
@@ -147,12 +148,10 @@ pub(super) async fn wait_for_operation(
     kind: &str,
     output: &Output,
 ) -> Result<(), Failure> {
-    let mut display = ProgressDisplay::new(output);
     let result = tokio::select! {
-        result = poll(client, kind, &mut display) => Some(result),
+        result = poll(client, kind, output) => Some(result),
         () = interrupted() => None,
     };
-    display.clear();
     let Some(result) = result else {
         output.note(&format!(
             "the {kind} continues in the background; check it with `quorate cluster status`"
@@ -162,15 +161,17 @@ pub(super) async fn wait_for_operation(
     output.line(&one_line(&result?.into_result()?))
 }
 
+/// Shows a progress bar on a terminal, and otherwise one line each time the step changes.
 async fn poll(
     client: &AdminClient,
     kind: &str,
-    display: &mut ProgressDisplay<'_>,
+    output: &Output,
 ) -> Result<OperationResult, Failure> {
     let lost = |error: String| {
         let problem = Problem::new(Code::TryAgain, error);
         Failure::from(problem.with_hint("run `quorate cluster status` to see the node's state"))
     };
+    let (mut meter, mut last_step) = (Meter::new(output), String::new());
     let mut last_response = Instant::now();
     loop {
         match client.operation().await {
@@ -184,7 +185,13 @@ async fn poll(
                 if let Some(result) = operation.finished {
                     return Ok(result);
                 }
-                display.show(&operation)?;
+                let step = describe_step(&operation);
+                if output.is_interactive() {
+                    meter.show(label(&operation), operation.done.zip(operation.total));
+                } else if step != last_step {
+                    output.line(&step)?;
+                    last_step = step;
+                }
             }
             Ok(None) => {
                 let error = format!("the node has no record of the {kind}; it may have restarted");
@@ -201,65 +208,6 @@ async fn poll(
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// A progress bar on a terminal; otherwise one line each time the step changes.
-enum ProgressDisplay<'a> {
-    Bar(ProgressBar),
-    Lines {
-        output: &'a Output,
-        last_line: Option<String>,
-    },
-}
-
-impl<'a> ProgressDisplay<'a> {
-    fn new(output: &'a Output) -> Self {
-        if output.is_interactive() {
-            let bar = ProgressBar::no_length();
-            set_style(&bar, SPINNER_TEMPLATE);
-            bar.enable_steady_tick(POLL_INTERVAL);
-            Self::Bar(bar)
-        } else {
-            Self::Lines {
-                output,
-                last_line: None,
-            }
-        }
-    }
-
-    fn show(&mut self, operation: &Operation) -> Result<(), Failure> {
-        match self {
-            Self::Bar(bar) => draw(bar, operation),
-            Self::Lines { output, last_line } => {
-                let line = describe_step(operation);
-                if last_line.as_ref() != Some(&line) {
-                    output.line(&line)?;
-                    *last_line = Some(line);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn clear(&self) {
-        if let Self::Bar(bar) = self {
-            bar.finish_and_clear();
-        }
-    }
-}
-
-fn draw(bar: &ProgressBar, operation: &Operation) {
-    bar.set_message(label(operation));
-    bar.set_length(operation.total.unwrap_or(0));
-    bar.set_position(operation.done.unwrap_or(0));
-    set_style(
-        bar,
-        if operation.total.is_some() {
-            BAR_TEMPLATE
-        } else {
-            SPINNER_TEMPLATE
-        },
-    );
 }
 
 fn set_style(bar: &ProgressBar, template: &str) {

@@ -62,6 +62,11 @@ fn restored_cluster_has_all_data_and_accepts_new_members() {
         "{}",
         verified.stdout
     );
+    let mut from_stdin = quorate(&["backup", "verify", "-"]);
+    let status = from_stdin.stdin(fs::File::open(&file).unwrap()).output();
+    assert!(status.unwrap().status.success());
+    let from_pipe = run(&["backup", "restore", "-"]);
+    assert!(from_pipe.expect_failure(64).contains("cannot read - twice"));
     let old_id = old.cores[0].status().unwrap().cluster_id;
     drop(old);
 
