@@ -499,7 +499,8 @@ async fn tail(
             .read(shard, core, from)
             .await
             .map_err(FeedRefusal::unavailable)?;
-        let next = batch.next.max(from);
+        // If all messages have been trimmed, the read finds no entry and does not advance.
+        let next = batch.next.max(from).max(shard.trim_offset());
         if !batch.is_empty() {
             return Ok(batch);
         }

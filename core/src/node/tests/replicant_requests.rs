@@ -246,6 +246,46 @@ fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
     }
 }
 
+fn append(topics: &[&str]) -> Command {
+    let mut messages = MessageWriter::default();
+    for topic in topics {
+        messages.add(&StoredMessage {
+            id: None,
+            topic,
+            body: b"body",
+        });
+    }
+    Command::Append {
+        view_revision: Revision::new(1),
+        messages: messages.into_bytes(),
+    }
+}
+
+/// A resumed session releases an abandoned QoS 2 message only once it has read past its offset.
+#[tokio::test(flavor = "multi_thread")]
+async fn read_of_an_idle_shard_moves_past_trimmed_messages() {
+    let fixture = Fixture::start().await;
+    fixture.commit(1, member_up(1)).await;
+    let core = &fixture.member;
+    wait_until("the message log is open", || core.is_message_log_open()).await;
+    let trim = Command::Trim {
+        before: Offset::new(1),
+        removed_nodes: Vec::new(),
+        ended_sessions: Vec::new(),
+    };
+    core.write_log(0, vec![append(&["t"]), trim]).await.unwrap();
+    let read = LogRequest::Read(LogRead {
+        shard: 0,
+        from: Offset::new(0),
+        min_revision: Revision::new(1),
+        sessions: Vec::new(),
+        no_wait: true,
+    });
+    let expected = LogResponse::Messages(MessageBatch::empty(Offset::new(1)));
+    assert_eq!(fixture.call_log(read).await, expected);
+    fixture.stop().await;
+}
+
 /// A replicant may append its own messages and read those that its clients subscribe to. It may not
 /// trim the log, write as another node or read for sessions that it does not own.
 #[tokio::test(flavor = "multi_thread")]
@@ -264,20 +304,6 @@ async fn replicant_has_limited_access_to_the_message_log() {
         let request = request(node, 1, sequence, command);
         let proposal = LogRequest::Propose { shard: 0, request };
         fixture.call_log(proposal).await
-    };
-    let append = |topics: &[&str]| {
-        let mut messages = MessageWriter::default();
-        for topic in topics {
-            messages.add(&StoredMessage {
-                id: None,
-                topic,
-                body: b"body",
-            });
-        }
-        Command::Append {
-            view_revision: Revision::new(1),
-            messages: messages.into_bytes(),
-        }
     };
     // Retry until the message log is open.
     let append_command = append(&["wanted/1", "unwanted", "wanted/2"]);
