@@ -137,6 +137,18 @@ fn disk_usage_is_bounded_when_old_entries_are_removed() {
 
 /// The file of an obsolete segment is reused for a new one. A concurrent reader of an old value
 /// must never see the data that overwrites it.
+/// Each of these segments holds one frame, so moving the value always starts another.
+#[test]
+fn reclamation_ends_although_it_adds_segments() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path());
+    for key in 0..3 {
+        engine.write(vec![put(Tree::Meta, key, 100)]).unwrap();
+        engine.sync().unwrap();
+    }
+    assert_eq!(contents(&engine).len(), 3);
+}
+
 #[test]
 fn segments_stay_small_while_the_log_is_short() {
     let directory = tempfile::tempdir().unwrap();

@@ -21,7 +21,7 @@ use crate::{StoreError, Tree, Write};
 const MAX_FRAME_BYTES: usize = 4 << 20;
 
 /// A segment is reclaimed only if its live values take at most `1 / RECLAIM_LIVE_DIVISOR` of it.
-/// Rewriting them then costs less space than it frees, so reclamation terminates.
+/// Rewriting them then costs less space than it frees.
 const RECLAIM_LIVE_DIVISOR: usize = 4;
 
 pub(crate) struct State {
@@ -286,8 +286,10 @@ impl State {
     /// Reclaims segments, oldest first. The order matters: if a segment that records a removal were
     /// reclaimed before the older one that holds the value, recovery would bring the value back.
     fn reclaim_oldest_segments(&mut self) -> Result<(), StoreError> {
+        // Moving values can add segments, which are left for the next sync so that this loop ends.
+        let newest = self.newest().map_or(0, |newest| newest.header.number);
         while let Some(oldest) = self.segments.front()
-            && self.segments.len() > 1
+            && oldest.header.number < newest
             && oldest.is_reclaimable()
         {
             let (number, file) = (oldest.header.number, Arc::clone(&oldest.file));
