@@ -1,7 +1,7 @@
 //! Validates a stream of records, and writes it as the stores of a core that is the only voter of
 //! every Raft group. Only the cluster state is held in memory; messages pass through.
 
-use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp};
+use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::limits::MAX_ENTRY_BYTES;
 use quorate_model::message_log::{Compaction, LogLayout, MessageBatch, ShardState};
 use quorate_model::protocol::wire;
@@ -145,7 +145,7 @@ pub(crate) fn write_stores(
         );
         let mut write = |from, kept| {
             sequence = sequence.next();
-            Ok(seeder.append(encode_entry(plan.node, sequence, Compaction { from, kept }))?)
+            Ok(seeder.append(encode_entry(plan, sequence, Compaction { from, kept }))?)
         };
         let copied_end = reader.read_shard(shard, &mut write)?;
         let seen_end = copied_end.max(state.highest_cursor(shard)).min(MAX_OFFSET);
@@ -171,18 +171,18 @@ pub(crate) fn write_stores(
 }
 
 /// A compaction stores messages under the offsets that they already have.
-fn encode_entry(node: NodeId, sequence: Sequence, compaction: Compaction) -> Vec<u8> {
+fn encode_entry(plan: &Rebuild, sequence: Sequence, compaction: Compaction) -> Vec<u8> {
     let request = Request {
         // Precedes every real incarnation, so no later request is mistaken for a retry.
         origin: Origin {
-            node,
+            node: plan.node,
             incarnation: Incarnation::default(),
         },
         sequence,
         commands: vec![Command::Compact(Box::new(compaction))],
     };
     wire::compress_batch(wire::encode_batch(&Batch {
-        time: Timestamp::default(),
+        time: plan.time,
         requests: vec![request],
     }))
 }
