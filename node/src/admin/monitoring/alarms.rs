@@ -163,9 +163,12 @@ fn node_alarms(node: &TopologyNode, is_stale: bool) -> Vec<Alarm> {
                 "A replicant is down, and its clients must use other nodes",
             ),
         };
-        let action = format!(
-            "Restart it. If it is gone for good, run `quorate cluster force-leave {name}`."
-        );
+        let action = match is_stale {
+            true => String::from("Restart it. It cannot be removed without a quorum."),
+            false => format!(
+                "Restart it. If it is gone for good, run `quorate cluster force-leave {name}`."
+            ),
+        };
         return vec![alarm("node_down", severity, summary, action)];
     };
     if node.state == NodeState::Fenced && !is_stale {
