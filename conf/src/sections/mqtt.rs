@@ -189,8 +189,8 @@ section! {
         #[key(string(response_prefix).optional(), example = "response/", live = true)]
         pub response_prefix: Option<String>,
 
-        /// Server Reference sent to MQTT 5 clients when the node disconnects all of them, naming
-        /// other servers to use. By default, none is sent.
+        /// Server Reference sent to MQTT 5 clients that the node sends away, as in a drain,
+        /// naming other servers to use. By default, none is sent.
         #[key(
             string(server_reference).optional(),
             example = "broker2.example.org:1883",

@@ -101,12 +101,15 @@ impl Machines {
     fn run(&mut self, machine: &str, command: &str, expected: &[&str]) {
         let base_dir = self.base_dir.path().to_owned();
         let node = self.node(machine);
+        let command = &command.replace("rep2@10.0.1.2", "rep2@127.0.0.1");
         match Vec::from_iter(command.split_whitespace()).as_slice() {
             ["systemctl", "start", "quorate"] => node.start(),
             ["systemctl", "stop", "quorate"] => assert!(node.terminate().success()),
             ["systemctl", "reload", "quorate"] => node.send_sighup(),
             ["systemctl", "restart", "quorate"] => restart(node),
-            ["mv", DATA_DIR, _] => fs::rename(&node.dir, node.dir.with_extension("old")).unwrap(),
+            ["mv", "-T", DATA_DIR, _] => {
+                fs::rename(&node.dir, node.dir.with_extension("old")).unwrap()
+            }
             ["apt", "install", .., package] => {
                 node.binary = (!package.contains(env!("CARGO_PKG_VERSION"))).then(previous_release);
             }
