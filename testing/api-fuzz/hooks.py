@@ -2,6 +2,7 @@
 
 import os
 
+import requests
 import schemathesis
 
 
@@ -16,3 +17,12 @@ def before_call(_context, case, _kwargs):
         for name, value in case.path_parameters.items():
             if str(value) == os.environ["FUZZ_KEY_ID"]:
                 case.path_parameters[name] = "0"
+
+
+@schemathesis.hook
+def after_call(_context, case, response):
+    # A draining node fails its readiness probe on purpose, so end each drain at once.
+    is_drain = case.method.upper() == "POST" and case.path.endswith("/drain")
+    if is_drain and response.status_code < 300:
+        authorization = {"Authorization": response.request.headers["Authorization"]}
+        requests.delete(response.request.url, headers=authorization, timeout=30).raise_for_status()
