@@ -108,7 +108,7 @@ impl Machines {
             ["systemctl", "reload", "quorate"] => node.send_sighup(),
             ["systemctl", "restart", "quorate"] => restart(node),
             ["mv", "-T", DATA_DIR, _] => {
-                fs::rename(&node.dir, node.dir.with_extension("old")).unwrap()
+                fs::rename(&node.dir, node.dir.with_extension("old")).unwrap();
             }
             ["apt", "install", .., package] => {
                 node.binary = (!package.contains(env!("CARGO_PKG_VERSION"))).then(previous_release);
