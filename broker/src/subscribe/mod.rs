@@ -117,7 +117,7 @@ pub(crate) struct SubscribeHandler<'a> {
     pub(crate) sessions: &'a mut Sessions,
     pub(crate) delivery: &'a mut LocalDelivery,
     pub(crate) replays: &'a mut Replays,
-    /// The offsets up to which the message log has been read, for checkpoints.
+    /// How far this reactor has delivered each shard of the message log. Checkpoints record it.
     pub(crate) dispatched: &'a [Offset],
     pub(crate) subscriptions: &'a mut Subscriptions,
 }

@@ -1,5 +1,6 @@
 //! A buffer of the view changes and notices of the most recent Raft entries, limited by size and
-//! age. A replicant that cannot continue from the ring gets a `ResyncReason` and must load a snapshot.
+//! age. A replicant that cannot continue from the ring gets a `ResyncReason` and must load a
+//! snapshot.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -46,8 +47,8 @@ pub(crate) struct RingRange {
 /// Entries that a replicant still needs (see `Ring::pin`) may grow the ring to this multiple of its
 /// limit.
 const PINNED_GROWTH: usize = 8;
-/// Older entries are evicted unless they are pinned. A replicant that is this far behind was marked
-/// down long ago.
+/// Entries older than this are evicted, unless a replicant has pinned them. That keeps the ring
+/// small in a cluster with few changes.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// Approximate memory used by an entry, excluding its changes and notices.

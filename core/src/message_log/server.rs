@@ -499,7 +499,7 @@ async fn tail(
             .read(shard, core, from)
             .await
             .map_err(FeedRefusal::unavailable)?;
-        // If all messages have been trimmed, the read finds no entry and does not advance.
+        // Skip trimmed offsets here, because a read of a fully trimmed shard does not advance.
         let next = batch.next.max(from).max(shard.trim_offset());
         if !batch.is_empty() {
             return Ok(batch);

@@ -280,7 +280,8 @@ impl Outbound {
     }
 
     pub(super) fn on_subscription_changed(&mut self) -> usize {
-        // These may be sent before the next checkpoint, and another node would not find them.
+        // Queued messages count too: they may be sent before the next checkpoint, and no longer
+        // match a subscription by which another node could find them.
         let queued = self.queue.iter();
         for position in queued.filter_map(OutboundMessage::qos2_log_position) {
             self.log_progress.add_unconfirmed(position);

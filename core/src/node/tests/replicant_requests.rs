@@ -261,7 +261,8 @@ fn append(topics: &[&str]) -> Command {
     }
 }
 
-/// A resumed session releases an abandoned QoS 2 message only once it has read past its offset.
+/// A resumed session sends the PUBREL for a QoS 2 message that it cannot resend only after reading
+/// past that message, so a read that stays behind would block the exchange.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_of_an_idle_shard_moves_past_trimmed_messages() {
     let fixture = Fixture::start().await;

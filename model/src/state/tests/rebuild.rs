@@ -7,7 +7,7 @@ use crate::admin::AuditRecord;
 use crate::cluster::log_layout::LogLayout;
 use crate::state::rebuild::{Rebuild, RebuildKind};
 
-/// Cores 1 and 2, with a retained message and a session that node 2 owns.
+/// Returns a cluster of cores 1 and 2, with a retained message and a session that node 2 owns.
 fn failed_cluster() -> TestCluster {
     let mut cluster = TestCluster::formed();
     let layout = LogLayout::new(2, 3, NodeId::new(2));

@@ -90,7 +90,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
         ClusterHandle::Core(_) => status.leader.filter(|leader| *leader != status.node),
         ClusterHandle::Replicant(replicant) => replicant.upstream().map(|(core, _)| core),
     };
-    // A drain fails the health check on purpose, and has a field of its own.
+    // Draining is deliberate, so it is reported in `NodeDetails::drain` and not as a problem.
     let mut problems = status.broker_problems;
     problems.retain(|problem| problem != DRAINING);
     let mut report = Report {
