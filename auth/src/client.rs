@@ -3,7 +3,6 @@
 use std::error::Error;
 use std::iter;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,7 +39,7 @@ impl HttpClient {
             true => load_roots(ca).map_err(|reason| SetupError::new(ca_key, reason))?,
             false => RootCertStore::empty(),
         };
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = quorate_crypto::provider();
         let tls = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| SetupError::new(ca_key, error))?

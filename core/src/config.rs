@@ -209,8 +209,8 @@ impl CoreConfig {
             election_timeout_min: lease - millis(self.heartbeat_interval),
             election_timeout_max: lease,
             enable_pre_vote: Some(true),
-            // The commit index on disk may be lower than what a leader acknowledged before it
-            // restarted. If it resumed its term, it could serve stale reads.
+            // A restarted leader would campaign at once and without a pre-vote, which could depose
+            // its successor.
             enable_leader_restore: Some(false),
             max_payload_entries: self.limits.append_entries,
             snapshot_policy: SnapshotPolicy::Never,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quorate_conf::{ListenerTls, TlsVersion, Verify};
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{Ticketer, default_provider};
+use rustls::crypto::ring::Ticketer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::{TLS12, TLS13};
@@ -32,7 +32,7 @@ pub(crate) fn load(
 ) -> Result<Arc<ServerConfig>, CertificateError> {
     let chain = read_certificates(&config.cert)?;
     let key = read_private_key(&config.key)?;
-    let provider = Arc::new(default_provider());
+    let provider = quorate_crypto::provider();
     let versions = match config.min_version {
         TlsVersion::V1_2 => TLS_1_2_AND_1_3,
         TlsVersion::V1_3 => TLS_1_3_ONLY,

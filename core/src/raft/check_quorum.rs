@@ -2,8 +2,8 @@
 //!
 //! In openraft a leader that has lost its quorum stays in place although it cannot commit. If only
 //! its inbound traffic is lost, the followers still hear from it and never elect a replacement.
-//! openraft's own `quorum_loss_probe_interval` does not help while an entry is uncommitted, because
-//! it suppresses heartbeats but not the retries of that entry.
+//! openraft's own `quorum_loss_probe_interval` acts only once the leader lease has expired, which is
+//! too late for a failover within 1.5 s.
 //!
 //! A leader that has not heard from a quorum lately therefore sends pings instead of appends. A
 //! ping does not reset the follower's election timer, and its response does not wait for a disk. If
@@ -68,11 +68,11 @@ impl QuorumGate {
         if self.hears_quorum() {
             return Ok(());
         }
-        // The ping gets its own task, because openraft drops a heartbeat's future after one
-        // interval, and a later response must still count.
+        // openraft sends the next heartbeat only once this call has returned, so wait for at most
+        // one interval. The ping gets its own task, because a later response must still count.
         let ping = runtime::spawn(self.clone().ping(peer.clone()));
-        match ping.await {
-            Ok(()) if self.hears_quorum() => Ok(()),
+        match tokio::time::timeout(self.0.heartbeat_interval, ping).await {
+            Ok(Ok(())) if self.hears_quorum() => Ok(()),
             _ => Err(QuorumLost),
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
-use openraft::{ChangeMembers, EmptyNode, Precondition};
+use openraft::{ChangeMembers, EmptyNode};
 use quorate_model::ids::NodeId;
 use tokio::time::Instant;
 
@@ -60,7 +60,10 @@ pub(crate) async fn form(group: &Group, members: &BTreeSet<NodeId>) -> Result<()
     match group.raft.initialize(ids).await {
         Ok(()) => Ok(()),
         Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(FormError::AlreadyFormed),
-        Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
+        // A plain set of voters is invalid only if it is empty.
+        Err(RaftError::APIError(
+            InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_),
+        )) => {
             let node = group.node();
             Err(FormError::NotAMember { node })
         }
@@ -78,7 +81,7 @@ pub(crate) async fn add_learner(group: &Group, node: NodeId) -> Result<(), Membe
             return Ok(Attempt::Done);
         }
         let change = ChangeMembers::AddNodes(BTreeMap::from([(node.get(), EmptyNode::new())]));
-        propose_change(group, &metrics, change).await
+        propose_change(group, change).await
     })
     .await
 }
@@ -105,7 +108,7 @@ pub(crate) async fn change_voters(
         check_caught_up(&metrics, voters)?;
         // Demoted voters stay as learners: they keep receiving the log until they are removed, and
         // can be promoted again.
-        propose_change(group, &metrics, ChangeMembers::ReplaceAllVoters(target)).await
+        propose_change(group, ChangeMembers::ReplaceAllVoters(target)).await
     })
     .await
 }
@@ -125,7 +128,7 @@ pub(crate) async fn remove(group: &Group, node: NodeId) -> Result<(), Membership
             return Err(MembershipError::StillVoter { node });
         }
         let change = ChangeMembers::RemoveNodes(BTreeSet::from([node.get()]));
-        propose_change(group, &metrics, change).await
+        propose_change(group, change).await
     })
     .await
 }
@@ -157,23 +160,10 @@ where
 /// Submits `change` to openraft and waits for it to be committed.
 async fn propose_change(
     group: &Group,
-    metrics: &RaftMetrics,
     change: ChangeMembers<u64, EmptyNode>,
 ) -> Result<Attempt, MembershipError> {
-    // A leader must commit an entry of its own term first. Otherwise two leaders could leave a joint
-    // configuration in opposite directions, with disjoint quorums. openraft does not check this.
-    let Some(last_applied) = metrics.last_applied else {
-        return Ok(Attempt::Retry);
-    };
-    let leads_applied_term = Precondition::CommittedLeaderId {
-        committed_leader_id: last_applied.leader_id,
-    };
     // `true` is openraft's `retain`: a demoted voter stays in the group as a learner.
-    match group
-        .raft
-        .change_membership_if(change, true, [leads_applied_term])
-        .await
-    {
+    match group.raft.change_membership(change, true).await {
         // The change counts as done only once the metrics show it, which the next attempt checks.
         Ok(_) => Ok(Attempt::Retry),
         Err(RaftError::APIError(
@@ -189,7 +179,7 @@ async fn propose_change(
                 let node = NodeId::new(error.node_id);
                 Err(MembershipError::UnknownNode { node })
             }
-            // Another change has yet to commit.
+            // Another change, or the first entry of this leader's term, has yet to commit.
             _ => Ok(Attempt::Retry),
         },
         Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => Ok(Attempt::Retry),

@@ -1,6 +1,5 @@
 //! openraft's network layer: sends Raft's RPCs to the other members of the group.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +10,10 @@ use futures::{Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
-use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
 use quorate_raft_store::SnapshotFile;
 use quorate_transport::Link;
@@ -100,10 +98,7 @@ impl EncodedAppend {
 }
 
 impl PeerNetwork {
-    async fn append(
-        &self,
-        append: &EncodedAppend,
-    ) -> CallResult<AppendEntriesResponse<TypeConfig>> {
+    async fn append(&self, append: &EncodedAppend) -> CallResult<AppendResult<TypeConfig>> {
         let admitted = self.quorum_gate.admit(&self.peer).await;
         admitted.map_err(|lost| Unreachable::new(&lost))?;
         let timeout = if append.request.len() > LARGE_APPEND_BYTES {
@@ -118,12 +113,12 @@ impl PeerNetwork {
             .acknowledged_by(self.peer.node, append.vote);
         let response = self.peer.call_encoded(request, timeout).await?;
         self.quorum_gate.record_response(self.peer.node);
-        match response {
-            PeerResponse::Appended => Ok(AppendEntriesResponse::Success),
+        match (response, append.prev_log_id) {
+            (PeerResponse::Appended, _) => Ok(Ok(append.last_log_id)),
             // An append to the start of the log cannot conflict; openraft would panic.
-            PeerResponse::Conflict if append.prev_log_id.is_some() => {
-                if append.prev_log_id > acknowledged {
-                    return Ok(AppendEntriesResponse::Conflict);
+            (PeerResponse::Conflict, Some(log_id)) => {
+                if Some(log_id) > acknowledged {
+                    return Ok(Err(AppendError::Conflict { log_id, hint: None }));
                 }
                 // The follower has lost data, and perhaps votes too, so it must rebuild itself. If
                 // this call fails, the next heartbeat repeats it.
@@ -132,8 +127,8 @@ impl PeerNetwork {
                 self.peer.call(&reverted, timeout).await?;
                 Err(self.peer.unexpected_response().into())
             }
-            PeerResponse::HigherVote(vote) if Vote::from(vote) > append.vote => {
-                Ok(AppendEntriesResponse::HigherVote(vote.into()))
+            (PeerResponse::HigherVote(vote), _) if Vote::from(vote) > append.vote => {
+                Ok(Err(AppendError::HigherVote(vote.into())))
             }
             _ => Err(self.peer.unexpected_response().into()),
         }
@@ -144,13 +139,9 @@ impl PeerNetwork {
     fn pipeline(
         &self,
         appends: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send,
-    ) -> impl Stream<Item = CallResult<StreamAppendResult<TypeConfig>>> + Send {
-        // The last log ID of each append whose response has not been yielded yet.
-        let unanswered = Arc::new(Mutex::new(VecDeque::new()));
-        let record = Arc::clone(&unanswered);
+    ) -> impl Stream<Item = CallResult<AppendResult<TypeConfig>>> + Send {
         let responses = appends.map(move |rpc| {
             let append = EncodedAppend::new(&rpc);
-            record.lock().push_back(append.last_log_id);
             async move {
                 let bytes = append.request.len().min(PIPELINE_BYTES as usize) as u32;
                 let _permits = self.window.acquire_many(bytes).await;
@@ -159,22 +150,13 @@ impl PeerNetwork {
             }
         });
         let responses = responses.buffered(PIPELINE_DEPTH).enumerate();
-        let results = responses.then(move |(position, (append, response))| async move {
-            let response = match response? {
+        responses.then(move |(position, (append, response))| async move {
+            match response? {
                 // A link may reorder calls, so this append may have overtaken the previous one,
                 // which has since succeeded. openraft would take the conflict for a lost log.
-                AppendEntriesResponse::Conflict if position > 0 => self.append(&append).await?,
-                response => response,
-            };
-            Ok(response.into_stream_result(append.prev_log_id, append.last_log_id))
-        });
-        // openraft takes a success to acknowledge every append with that last log ID, including a
-        // later, empty one, and would confirm reads with it. Leave it to the later response.
-        results.filter(move |result| {
-            let mut unanswered = unanswered.lock();
-            let last_log_id = unanswered.pop_front();
-            let is_ambiguous = unanswered.front() == last_log_id.as_ref();
-            future::ready(!(is_ambiguous && matches!(result, Ok(Ok(_)))))
+                Err(AppendError::Conflict { .. }) if position > 0 => self.append(&append).await,
+                result => Ok(result),
+            }
         })
     }
 
@@ -207,7 +189,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> CallResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> CallResult<AppendResult<TypeConfig>> {
         self.append(&EncodedAppend::new(&rpc)).await
     }
 
@@ -215,7 +197,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &'s mut self,
         appends: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, CallResult<BoxStream<'s, CallResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, CallResult<BoxStream<'s, CallResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {

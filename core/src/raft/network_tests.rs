@@ -1,5 +1,5 @@
-//! Tests of the Raft RPC client against peers that respond with a higher vote or receive appends
-//! out of order.
+//! Tests of the Raft RPC client against peers that respond with a higher vote, respond late or
+//! receive appends out of order.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -11,17 +11,22 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
-use openraft::{EmptyNode, RaftNetworkFactory};
+use openraft::{EmptyNode, RaftNetworkFactory, ReadPolicy};
+use parking_lot::Mutex;
 use quorate_model::ids::{Incarnation, NodeId};
-use quorate_raft_store::MemoryEngine;
+use quorate_model::protocol::wire;
+use quorate_model::state::command::Batch;
 use quorate_raft_store::types::{Entry, EntryPayload};
+use quorate_raft_store::{MemoryEngine, Payload};
 use quorate_transport::{Link, LinkError};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
 
 use super::{PeerNetwork, PeerNetworkFactory};
 use crate::raft::check_quorum::QuorumGate;
 use crate::raft::io_mode::IoMode;
-use crate::raft::types::{LogId, Vote};
-use crate::raft::wire::message::{PeerRequest, PeerResponse};
+use crate::raft::types::{LogId, Raft, Vote};
+use crate::raft::wire::message::{Append, PeerRequest, PeerResponse};
 use crate::raft::wire::raft::WireVote;
 use crate::state::core::Core;
 use crate::{CoreConfig, NoObserver, Role, SystemClock};
@@ -88,7 +93,7 @@ impl Link for ReorderingLink {
             Arc::clone(&self.last_index),
         );
         async move {
-            tokio::time::sleep(Duration::from_millis(100 - 10 * previous)).await;
+            sleep(Duration::from_millis(100 - 10 * previous)).await;
             if last_index.load(Ordering::Relaxed) < previous {
                 return Ok(PeerResponse::Conflict.encode());
             }
@@ -135,32 +140,143 @@ async fn leader_adopts_higher_vote_without_failing() {
     core.form(BTreeSet::from([LEADER])).await.unwrap();
     let term_adopted = async {
         while core.metrics().role != Role::Leader {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            sleep(Duration::from_millis(5)).await;
         }
         // The new learner responds to its first append with the higher vote.
         let leader = core.clone();
         let add_learner_task = tokio::spawn(async move { leader.add_learner(PEER).await });
         while core.metrics().term < 99 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            sleep(Duration::from_millis(5)).await;
         }
         add_learner_task.abort();
     };
-    tokio::time::timeout(TIMEOUT, term_adopted).await.unwrap();
+    timeout(TIMEOUT, term_adopted).await.unwrap();
     assert_eq!(core.failed().now_or_never(), None);
     core.shutdown().await;
 }
 
+/// The only other voter of a group. It grants every vote, and acknowledges appends at once unless
+/// the test has it hold them.
+#[derive(Default)]
+struct ScriptedFollower {
+    /// Selects the appends that get no response until the test sends one.
+    holds: Mutex<Option<fn(&Append) -> bool>>,
+    held: Mutex<Vec<(Append, oneshot::Sender<PeerResponse>)>>,
+}
+
+impl ScriptedFollower {
+    fn hold(&self, holds: fn(&Append) -> bool) {
+        *self.holds.lock() = Some(holds);
+    }
+
+    /// Acknowledges the oldest held append that has entries.
+    fn acknowledge_entries(&self) {
+        let mut held = self.held.lock();
+        let has_entries = |(append, _): &(Append, _)| !append.entries.is_empty();
+        let position = held.iter().position(has_entries).unwrap();
+        let (_, response) = held.remove(position);
+        response.send(PeerResponse::Appended).unwrap();
+    }
+}
+
+impl Link for ScriptedFollower {
+    fn call(
+        &self,
+        _: NodeId,
+        request: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
+        let response = match PeerRequest::decode(&request, usize::MAX).unwrap() {
+            PeerRequest::Vote(request) | PeerRequest::PreVote(request) => PeerResponse::Voted {
+                vote: request.vote,
+                granted: true,
+                last_log_id: None,
+            },
+            PeerRequest::Append(append) if self.holds.lock().is_some_and(|hold| hold(&append)) => {
+                let (sender, response) = oneshot::channel();
+                self.held.lock().push((append, sender));
+                return async move { Ok(response.await.unwrap().encode()) }.boxed();
+            }
+            PeerRequest::Append(_) => PeerResponse::Appended,
+            _ => PeerResponse::Pong,
+        };
+        async move {
+            sleep(Duration::from_millis(1)).await;
+            Ok(response.encode())
+        }
+        .boxed()
+    }
+}
+
+/// Starts the leader of a group of two voters, and waits until it has applied its first entry.
+async fn start_leader(follower: Arc<ScriptedFollower>) -> Core {
+    let config = CoreConfig::new(LEADER, Incarnation::new(1));
+    let engine = Arc::new(MemoryEngine::new());
+    let io = IoMode::Paced(Box::new(|| Box::pin(std::future::ready(()))));
+    let clock = Arc::new(SystemClock);
+    let starting = Core::start(config, engine, io, follower, clock, Arc::new(NoObserver));
+    let core = starting.await.unwrap();
+    core.form(BTreeSet::from([LEADER, PEER])).await.unwrap();
+    let wait = raft(&core).wait(Some(TIMEOUT));
+    wait.applied_index(Some(1), "elected").await.unwrap();
+    core
+}
+
+fn raft(core: &Core) -> &Raft {
+    &core.replica().group().raft
+}
+
 /// A response proves leadership only as of the time at which its own append was sent.
 #[tokio::test(start_paused = true)]
-async fn success_is_withheld_until_a_later_append_with_the_same_end_has_succeeded() {
-    let last_log_id = Some(LogId::new_term_index(1, 1));
-    let appends = stream::repeat_with(move || AppendEntriesRequest {
-        vote: Vote::new_committed(1, LEADER.get()),
-        prev_log_id: last_log_id,
+async fn response_to_an_earlier_append_does_not_confirm_a_read() {
+    const STEP: Duration = Duration::from_millis(5);
+    let follower = Arc::new(ScriptedFollower::default());
+    let core = start_leader(Arc::clone(&follower)).await;
+    let raft = raft(&core);
+    follower.hold(|_| true);
+    for _ in 0..2 {
+        let batch = Batch {
+            time: core.entry_time(),
+            requests: Vec::new(),
+        };
+        let entry = Payload::new(wire::compress_batch(wire::encode_batch(&batch)));
+        raft.client_write_ff(entry, None).await.unwrap();
+        sleep(STEP).await;
+    }
+
+    let mut read = std::pin::pin!(raft.get_read_log_id(ReadPolicy::ReadIndex));
+    assert!(timeout(STEP, &mut read).await.is_err());
+    // The leader announces the first commit in an empty append, which ends at the second entry.
+    follower.acknowledge_entries();
+    sleep(STEP).await;
+    follower.acknowledge_entries();
+    let confirmed = timeout(STEP, &mut read).await;
+    assert!(confirmed.is_err(), "{confirmed:?}");
+    assert_eq!(core.metrics().applied, core.metrics().last_log);
+}
+
+/// Otherwise two leaders could leave a joint configuration in opposite directions, with disjoint
+/// quorums.
+#[tokio::test(start_paused = true)]
+async fn leader_changes_no_membership_before_it_has_committed_in_its_term() {
+    let follower = Arc::new(ScriptedFollower::default());
+    let core = start_leader(Arc::clone(&follower)).await;
+    let first_term = core.metrics().term;
+    follower.hold(|append| !append.entries.is_empty());
+    let other_leader = AppendEntriesRequest {
+        vote: Vote::new_committed(first_term + 1, PEER.get()),
+        prev_log_id: None,
         entries: Vec::new(),
-        leader_commit: last_log_id,
-    });
-    let network = peer_network(Arc::new(FixedResponseLink(PeerResponse::Appended))).await;
-    let results: Vec<_> = network.pipeline(appends.take(2)).collect().await;
-    assert_eq!(results, [Ok(Ok(last_log_id))]);
+        leader_commit: None,
+    };
+    let result = raft(&core).append_entries(other_leader).await;
+    assert_eq!(result, Ok(Ok(None)));
+    let wait = raft(&core).wait(Some(TIMEOUT));
+    wait.log_index(Some(2), "elected again").await.unwrap();
+
+    let learner = NodeId::new(3);
+    let attempt = timeout(Duration::from_secs(1), core.add_learner(learner)).await;
+    assert!(attempt.is_err(), "{attempt:?}");
+    assert_eq!(core.metrics().role, Role::Leader);
+    assert_eq!(core.metrics().learners, BTreeSet::new());
 }

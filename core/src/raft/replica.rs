@@ -311,7 +311,7 @@ impl Replica {
             snapshot: raft.snapshot.map(revision),
             purged: raft.purged.map(revision),
             voters: membership.voter_ids().map(NodeId::new).collect(),
-            learners: membership.learner_ids().map(NodeId::new).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId::new).collect(),
             is_joint: membership.get_joint_config().len() > 1,
             millis_since_quorum: self.group.since_quorum_ack().map(millis),
             matched: matched

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::RaftError;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
@@ -125,40 +125,13 @@ impl PeerServer {
             entries: entries.collect(),
             leader_commit: append.leader_commit.map(LogId::from),
         };
-        let (vote, prev_log_id) = (request.vote, request.prev_log_id);
-        let is_heartbeat = request.entries.is_empty();
-        let _shared = self.installer.hold_off().await;
-        let response = tokio::select! {
-            biased;
-            response = self.group.raft.append_entries(request) => response,
-            () = self.confirm_heartbeat(vote, prev_log_id), if is_heartbeat => {
-                return Ok(PeerResponse::Appended);
-            }
-        };
-        match response {
-            Ok(AppendEntriesResponse::Success) => Ok(PeerResponse::Appended),
-            Ok(AppendEntriesResponse::Conflict) => Ok(PeerResponse::Conflict),
-            Ok(AppendEntriesResponse::HigherVote(vote)) => {
+        let result = self.group.raft.append_entries(request).await;
+        match result.map_err(|_| Refusal::Stopped)? {
+            Ok(_) => Ok(PeerResponse::Appended),
+            Err(AppendError::Conflict { .. }) => Ok(PeerResponse::Conflict),
+            Err(AppendError::HigherVote(vote)) => {
                 Ok(PeerResponse::HigherVote(WireVote::from(&vote)))
             }
-            // openraft never returns `PartialSuccess` here: a follower appends all entries or none.
-            Ok(AppendEntriesResponse::PartialSuccess(_)) | Err(_) => Err(Refusal::Stopped),
-        }
-    }
-
-    /// Completes if a heartbeat that openraft has not responded to promptly can be acknowledged
-    /// anyway. openraft first syncs all entries received so far, so slow disks would stall
-    /// linearizable reads and with them every lease renewal. A heartbeat confirms only that this
-    /// node still follows `vote` and has stored `prev_log_id`.
-    async fn confirm_heartbeat(&self, vote: Vote, prev_log_id: Option<LogId>) {
-        tokio::time::sleep(self.group.config.heartbeat_interval / 5).await;
-        let raft = &self.group.raft;
-        let synced = raft.watch_log_progress().get();
-        let is_stored =
-            synced.is_some_and(|synced| synced.vote == vote && synced.last_log_id >= prev_log_id);
-        let follows = raft.with_raft_state(move |state| *state.vote_ref() == vote);
-        if !is_stored || !matches!(follows.await, Ok(true)) {
-            std::future::pending::<()>().await;
         }
     }
 

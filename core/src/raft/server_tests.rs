@@ -7,6 +7,8 @@ use std::time::Duration;
 use quorate_model::ids::Incarnation;
 use quorate_model::state::ClusterState;
 use quorate_raft_store::{ChunkHasher, Engine as _, MemoryEngine, Tree};
+use tokio::sync::RwLock;
+use tokio::time::timeout;
 
 use super::*;
 use crate::raft::io_mode::IoMode;
@@ -34,13 +36,21 @@ async fn start_follower() -> Core {
 }
 
 async fn start_follower_on(engine: Arc<MemoryEngine>) -> Core {
+    start_follower_with_disk(engine, Arc::default()).await
+}
+
+/// The follower's syncs wait while the test holds the write lock of `disk`.
+async fn start_follower_with_disk(engine: Arc<MemoryEngine>, disk: Arc<RwLock<()>>) -> Core {
     let node = NodeId::new(1);
     let mut config = CoreConfig::new(node, Incarnation::new(1));
     config.store.snapshot_sync_bytes = 1;
     let link = MemoryNetwork::default().link(node);
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
     // Disk I/O runs in a task instead of a thread, so that tests can pause the clock.
-    let io = IoMode::Paced(Box::new(|| Box::pin(std::future::ready(()))));
+    let io = IoMode::Paced(Box::new(move || {
+        let disk = Arc::clone(&disk);
+        Box::pin(async move { drop(disk.read().await) })
+    }));
     let starting = Core::start(config, engine, io, link, clock, observer);
     starting.await.unwrap()
 }
@@ -163,7 +173,7 @@ async fn late_vote_request_from_a_finished_election_starts_no_campaign() {
             ..vote(6)
         },
         last_log_id: None,
-        is_leader_transfer: false,
+        transfer_from: None,
     });
     let response = call(&core, late_request).await;
     assert!(matches!(
@@ -207,5 +217,53 @@ async fn snapshot_that_ends_within_the_received_log_is_accepted() {
         call(&core, PeerRequest::Append(heartbeat)).await,
         PeerResponse::Appended
     );
+    core.shutdown().await;
+}
+
+/// Sends three entries to a follower whose disk is stalled, and gives up on the response.
+async fn append_without_sync(core: &Core) {
+    let entry = |index| WireEntry {
+        id: WireLogId { term: 5, index },
+        body: WireBody::Blank,
+    };
+    let append = PeerRequest::Append(Append {
+        vote: vote(5),
+        prev_log_id: None,
+        entries: (0..3).map(entry).collect(),
+        leader_commit: None,
+    });
+    let response = timeout(Duration::from_millis(50), call(core, append)).await;
+    assert!(response.is_err(), "acknowledged before the sync");
+}
+
+/// Otherwise a slow disk would stall linearizable reads, and with them every lease renewal.
+#[tokio::test(start_paused = true)]
+async fn heartbeat_does_not_wait_for_pending_log_writes() {
+    let disk = Arc::new(RwLock::new(()));
+    let core = start_follower_with_disk(Arc::new(MemoryEngine::new()), Arc::clone(&disk)).await;
+    assert_eq!(call(&core, heartbeat(5)).await, PeerResponse::Appended);
+
+    let stall = disk.write().await;
+    append_without_sync(&core).await;
+    let response = timeout(Duration::from_millis(1), call(&core, heartbeat(5))).await;
+    assert_eq!(response, Ok(PeerResponse::Appended));
+    drop(stall);
+    core.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_is_installed_while_log_writes_are_pending() {
+    let disk = Arc::new(RwLock::new(()));
+    let core = start_follower_with_disk(Arc::new(MemoryEngine::new()), Arc::clone(&disk)).await;
+    assert_eq!(call(&core, heartbeat(5)).await, PeerResponse::Appended);
+    send_snapshot_without_finish(&core).await;
+
+    let stall = disk.write().await;
+    append_without_sync(&core).await;
+    assert_eq!(call(&core, FINISH).await, PeerResponse::SnapshotInstalling);
+    drop(stall);
+    let installed = PeerResponse::SnapshotFinished { vote: vote(5) };
+    assert_eq!(call(&core, FINISH).await, installed);
+    assert_eq!(call(&core, heartbeat(5)).await, PeerResponse::Appended);
     core.shutdown().await;
 }

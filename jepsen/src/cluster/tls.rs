@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rcgen::generate_simple_self_signed;
-use rustls::crypto::ring::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::layout::Layout;
@@ -21,7 +20,7 @@ pub(super) fn issue(layout: &Layout, work_dir: &WorkDir) -> anyhow::Result<Arc<C
     work_dir.write_private(KEY_FILE, &issued.signing_key.serialize_pem())?;
     let mut roots = RootCertStore::empty();
     roots.add(issued.cert.der().clone())?;
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = ClientConfig::builder_with_provider(quorate_crypto::provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_no_client_auth();

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_admin::api::{Code, Problem};
-use rustls::crypto::ring::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -69,7 +68,7 @@ pub(crate) fn tls_config(
         Some(ca) => read_certificates(ca)?,
         None => rustls_native_certs::load_native_certs().certs,
     });
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let builder = ClientConfig::builder_with_provider(quorate_crypto::provider())
         .with_safe_default_protocol_versions()
         .map_err(unusable)?
         .with_root_certificates(roots);

@@ -13,11 +13,11 @@ pub(crate) type Term = leader_id_std::CommittedLeaderId<u64>;
 
 pub type LogId = openraft::LogId<Term>;
 pub type Vote = openraft::Vote<LeaderId>;
-pub type EntryPayload = openraft::EntryPayload<Payload, u64, EmptyNode>;
+pub type EntryPayload = openraft::EntryPayload<Payload, Membership>;
 pub type Entry = openraft::Entry<Term, EntryPayload>;
 pub type Membership = openraft::Membership<u64, EmptyNode>;
-pub type StoredMembership = openraft::StoredMembership<Term, u64, EmptyNode>;
-pub type SnapshotMeta = openraft::SnapshotMeta<Term, u64, EmptyNode>;
+pub type StoredMembership = openraft::StoredMembership<Term, Membership>;
+pub type SnapshotMeta = openraft::SnapshotMeta<Term, Membership>;
 
 /// The payload of a log entry: one encoded batch of commands, opaque to the store.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -63,6 +63,7 @@ pub trait StoreTypes:
         Term = u64,
         LeaderId = LeaderId,
         Vote = Vote,
+        Membership = Membership,
         Payload = EntryPayload,
         Entry = Entry,
     >
@@ -77,6 +78,7 @@ impl<T> StoreTypes for T where
             Term = u64,
             LeaderId = LeaderId,
             Vote = Vote,
+            Membership = Membership,
             Payload = EntryPayload,
             Entry = Entry,
         >

@@ -3,15 +3,14 @@
 use std::fmt;
 use std::sync::Arc;
 
-use openraft::EmptyNode;
 use quorate_model::protocol::frame;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::format::types::Term;
+use crate::format::types::{Membership, Term};
 use crate::format::{keys, parts, record};
 use crate::{Engine, Offload, StoreError, StoreHealth, Tree};
 
-pub type Snapshot = openraft::Snapshot<Term, u64, EmptyNode, SnapshotFile>;
+pub type Snapshot = openraft::Snapshot<Term, Membership, SnapshotFile>;
 
 /// The contents of a Raft snapshot: an ordered list of durable chunks, which are read on demand.
 /// They are not deleted while a `SnapshotFile` refers to them.

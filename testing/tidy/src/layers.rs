@@ -9,6 +9,7 @@ use crate::{FILES, WORKSPACE, assert_none, relative};
 pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("model", ""),
     ("sync", ""),
+    ("crypto", ""),
     ("mqtt", "model"),
     ("raft-store", "model"),
     ("transport", "model"),
@@ -44,6 +45,9 @@ const TOOLS: &[(&str, &str)] = &[
     ),
 ];
 
+/// Any crate that is not pure may use these.
+const FOR_ALL: &str = "crypto";
+
 /// Any crate may have these as dev-dependencies.
 const FOR_TESTS: &str = "checkers faults test-support";
 
@@ -67,6 +71,7 @@ fn may_use(name: &str, dependency: &str, is_dev: bool) -> bool {
     if let Some(target) = dependency.strip_prefix("quorate-") {
         let mut layers = PRODUCTION.iter().chain(TOOLS);
         return layers.any(|&(layer, allowed)| layer == name && contains(allowed, target))
+            || (contains(FOR_ALL, target) && !contains(PURE, name))
             || (is_dev && contains(FOR_TESTS, target));
     }
     let is_confined = CONFINED

@@ -8,7 +8,6 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quorate_model::ids::Timestamp;
 use ring::hmac;
 use rustls::client::{Resumption, WantsClientCert};
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::time_provider::TimeProvider;
@@ -107,7 +106,7 @@ impl Credentials {
         &self,
         time: Arc<dyn TimeProvider>,
     ) -> Result<Arc<QuicServerConfig>, CredentialsError> {
-        let provider = provider();
+        let provider = quorate_crypto::provider();
         let roots = Arc::new(self.roots()?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
             .allow_unauthenticated()
@@ -170,7 +169,7 @@ fn client_builder(
     roots: Roots,
     time: Arc<dyn TimeProvider>,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, CredentialsError> {
-    let provider = provider();
+    let provider = quorate_crypto::provider();
     let algorithms = provider.signature_verification_algorithms;
     Ok(ClientConfig::builder_with_details(provider, time)
         .with_protocol_versions(&[&TLS13])
@@ -184,10 +183,6 @@ fn into_quic_config(mut config: ClientConfig) -> Result<Arc<QuicClientConfig>, C
     config.enable_sni = false;
     let config = QuicClientConfig::try_from(config).map_err(tls_error)?;
     Ok(Arc::new(config))
-}
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 fn tls_error(error: impl fmt::Display) -> CredentialsError {

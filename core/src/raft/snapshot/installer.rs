@@ -7,10 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::LogIdOptionExt as _;
-use openraft::raft::AppendEntriesRequest;
 use quorate_model::ids::NodeId;
 use quorate_raft_store::SnapshotStore;
-use tokio::sync::{RwLock, RwLockReadGuard, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::WINDOW_CHUNKS;
@@ -40,7 +39,6 @@ struct Call {
 /// Passes requests to the [`Installer`]. Callers wait while its queue is full.
 pub(crate) struct InstallerHandle {
     calls: mpsc::Sender<Call>,
-    log_access: Arc<RwLock<()>>,
 }
 
 pub(crate) struct Installer {
@@ -48,8 +46,6 @@ pub(crate) struct Installer {
     store: Arc<SnapshotStore<TypeConfig>>,
     receiver: SnapshotReceiver,
     calls: mpsc::Receiver<Call>,
-    /// Shared by appends, and held exclusively while a snapshot is installed.
-    log_access: Arc<RwLock<()>>,
 }
 
 impl InstallerHandle {
@@ -79,11 +75,6 @@ impl InstallerHandle {
         result.unwrap_or(Ok(PeerResponse::SnapshotInstalling))
     }
 
-    /// Waits for an installation in progress, and holds off the next until the guard is dropped.
-    pub(crate) async fn hold_off(&self) -> RwLockReadGuard<'_, ()> {
-        self.log_access.read().await
-    }
-
     async fn call(&self, from: NodeId, request: Request) -> Result<PeerResponse, Refusal> {
         let (reply, response) = oneshot::channel();
         let call = Call {
@@ -103,17 +94,12 @@ impl Installer {
         new_validator: ValidatorFactory,
     ) -> (InstallerHandle, Self) {
         let (sender, calls) = mpsc::channel(WINDOW_CHUNKS);
-        let log_access = Arc::new(RwLock::new(()));
-        let handle = InstallerHandle {
-            calls: sender,
-            log_access: Arc::clone(&log_access),
-        };
+        let handle = InstallerHandle { calls: sender };
         let installer = Self {
             group,
             receiver: SnapshotReceiver::new(Arc::clone(&store), new_validator),
             store,
             calls,
-            log_access,
         };
         (handle, installer)
     }
@@ -164,7 +150,6 @@ impl Installer {
 
     async fn finish(&mut self, from: NodeId, transfer_id: u64) -> Result<PeerResponse, Refusal> {
         let (sender_vote, snapshot) = self.receiver.finish(from, transfer_id).await?;
-        let _exclusive = self.log_access.write().await;
         let own_vote = install(&self.group.raft, sender_vote, snapshot).await?;
         let vote = WireVote::from(&own_vote);
         // A vote higher than the sender's means that openraft rejected the snapshot.
@@ -175,24 +160,12 @@ impl Installer {
     }
 }
 
-/// Installs a snapshot from the leader with `vote`, and returns this node's vote afterwards. No
-/// append may run concurrently.
+/// Installs a snapshot from the leader with `vote`, and returns this node's vote afterwards.
 async fn install(raft: &Raft, vote: Vote, snapshot: Snapshot) -> Result<Vote, Refusal> {
-    // openraft panics if it installs a snapshot while log writes are pending, or one that ends
-    // within the entries that this leader has sent. A heartbeat waits for the writes and commits
-    // those entries, after which openraft ignores such a snapshot.
     let last_log_id = snapshot.meta.last_log_id;
-    let heartbeat = AppendEntriesRequest {
-        vote,
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: last_log_id,
-    };
-    raft.append_entries(heartbeat)
-        .await
-        .map_err(|_| Refusal::Stopped)?;
     let committed = raft.with_raft_state(|state| state.local_committed().copied());
     let committed = committed.await.map_err(|_| Refusal::Stopped)?;
+    // Only a faulty peer sends such a snapshot, on which openraft would panic.
     if last_log_id > committed && last_log_id.index() <= committed.index() {
         let detail = String::from("the snapshot contradicts a committed entry");
         return Err(Refusal::Malformed { detail });

@@ -66,7 +66,7 @@ fn requests() -> Vec<(&'static str, PeerRequest)> {
     let request_vote = RequestVote {
         vote: vote(false),
         last_log_id: Some(log_id(44)),
-        is_leader_transfer: true,
+        transfer_from: Some(vote(true)),
     };
     let chunk = SnapshotChunk {
         transfer_id: 9,

@@ -55,8 +55,8 @@ pub enum PeerRequest {
 pub struct RequestVote {
     pub vote: WireVote,
     pub last_log_id: Option<WireLogId>,
-    /// Whether the leader asked for this election, so that its lease does not apply.
-    pub is_leader_transfer: bool,
+    /// The vote of the leader that asked for this election, whose lease therefore does not apply.
+    pub transfer_from: Option<WireVote>,
 }
 
 /// Raft's AppendEntries request.
@@ -149,7 +149,10 @@ impl From<&VoteRequest<TypeConfig>> for RequestVote {
         Self {
             vote: WireVote::from(&request.vote),
             last_log_id: request.last_log_id.as_ref().map(WireLogId::from),
-            is_leader_transfer: request.leadership_transfer,
+            transfer_from: request
+                .leadership_transfer_from
+                .as_ref()
+                .map(WireVote::from),
         }
     }
 }
@@ -159,7 +162,7 @@ impl From<RequestVote> for VoteRequest<TypeConfig> {
         Self {
             vote: request.vote.into(),
             last_log_id: request.last_log_id.map(Into::into),
-            leadership_transfer: request.is_leader_transfer,
+            leadership_transfer_from: request.transfer_from.map(Into::into),
         }
     }
 }

@@ -14,7 +14,6 @@ use quorate_model::ids::{ClusterId, NodeId};
 use quorate_test_support::transport::now;
 use quorate_transport::{CertificateAuthority, NodeKey, PeerIdentity, Subject};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::crypto::verify_tls13_signature;
 use rustls::version::TLS13;
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
@@ -198,7 +197,7 @@ impl Lcg {
 
 fn insecure_tls_builder()
 -> rustls::ConfigBuilder<rustls::ClientConfig, rustls::client::WantsClientCert> {
-    rustls::ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    rustls::ClientConfig::builder_with_provider(quorate_crypto::provider())
         .with_protocol_versions(&[&TLS13])
         .unwrap()
         .dangerous()
@@ -235,12 +234,12 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = default_provider().signature_verification_algorithms;
+        let algorithms = quorate_crypto::provider().signature_verification_algorithms;
         verify_tls13_signature(message, certificate, signature, &algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let algorithms = default_provider().signature_verification_algorithms;
+        let algorithms = quorate_crypto::provider().signature_verification_algorithms;
         algorithms.supported_schemes()
     }
 }

@@ -127,7 +127,7 @@ pub fn endpoint_slice(port: u16, pods: &[(&str, &str, bool)]) -> Value {
 fn tls_acceptor(cert: &Path, key: &Path) -> TlsAcceptor {
     let chain = CertificateDer::pem_file_iter(cert).unwrap();
     let key = PrivateKeyDer::from_pem_file(key).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = quorate_crypto::provider();
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
