@@ -4,6 +4,8 @@
 //! Delays are measured from the time at which a majority had committed an entry. They therefore
 //! show only a core that is slower than the others, and stay small when all disks are slow. They
 //! are counted in samples, so that a pause of the whole process does not look like a slow disk.
+//!
+//! See `docs/design/storage.md` for the invariants, and for what happens at each failure.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -191,8 +191,9 @@ impl Revision {
     }
 }
 impl Incarnation {
+    /// Saturates, because a node may continue from an incarnation that a peer has reported.
     pub const fn next(self) -> Self {
-        Self(self.0 + 1)
+        Self(self.0.saturating_add(1))
     }
 }
 impl Sequence {

@@ -21,6 +21,8 @@
 //! - `write`: the write path.
 //! - `snapshot`: building, storing and reading snapshots.
 //! - `store`: startup, seeding a new store, and the implementations of openraft's storage traits.
+//!
+//! See `docs/design/storage.md` for the invariants, and for what happens at each failure.
 
 mod config;
 mod engine;

@@ -16,7 +16,8 @@ const IDENTITY_FORMAT: Format = Format::new(*b"QRID", 1);
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplicantIdentity {
     pub name: NodeName,
-    /// Increases whenever the node restarts, or rejoins after its lease expired.
+    /// Increases whenever the node restarts, or rejoins after its lease expired. Never decreases,
+    /// even under a new node ID.
     pub incarnation: Incarnation,
     /// The node ID. It and `key` are saved before the node asks to join a cluster, so that a retry
     /// presents the same ones and is idempotent.

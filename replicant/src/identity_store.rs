@@ -47,6 +47,14 @@ impl IdentityStore {
         let mut identity = self.current.lock();
         let mut updated = identity.clone();
         modify(&mut updated);
+        assert!(
+            updated.incarnation >= identity.incarnation,
+            "the incarnation must not decrease"
+        );
+        assert!(
+            updated.node == identity.node || updated.membership.is_none(),
+            "a new node ID must be admitted before it is a member"
+        );
         self.platform.save_identity(&updated)?;
         *identity = updated;
         Ok(())

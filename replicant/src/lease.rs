@@ -1,4 +1,6 @@
 //! Tracks the lease of a replicant. No I/O; time is an argument.
+//!
+//! See `docs/design/membership.md` for the protocol and its invariants.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,7 +18,8 @@ const COALESCE_WINDOW: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(crate) struct Lease {
     duration: Duration,
-    /// The sequence number and send time of each recent poll, oldest first.
+    /// The sequence number and send time of each recent poll, oldest first. The numbers are
+    /// consecutive, and end with `last_seq`.
     polls: VecDeque<(u64, Instant)>,
     last_seq: u64,
     /// A grant that is not yet in effect: its deadline and the revision to process first.
@@ -52,6 +55,12 @@ impl Lease {
         {
             return *seq;
         }
+        debug_assert!(
+            self.polls
+                .back()
+                .is_none_or(|(seq, _)| *seq == self.last_seq),
+            "polls are removed oldest first"
+        );
         self.last_seq += 1;
         self.polls.push_back((self.last_seq, now));
         self.last_seq

@@ -7,6 +7,8 @@
 //!   |                                                `──────────────┤ lease expired
 //!   `───────────────────────────────────────────────────────────────' removed
 //! ```
+//!
+//! See `docs/design/membership.md` for the protocol and its invariants.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -33,7 +33,7 @@ pub(crate) struct View {
     /// The revision of the view.
     applied: watch::Sender<Revision>,
     /// The highest revision whose changes and notices (events for this node, such as a client
-    /// takeover) this node has acted on; it may trail `applied`.
+    /// takeover) this node has acted on; it is never raised above `applied`.
     processed: AtomicU64,
     /// The latest revision that the upstream core has reported.
     upstream_revision: AtomicU64,
@@ -148,6 +148,11 @@ impl View {
     /// Records the progress in an update that has been applied and whose notices have been carried
     /// out.
     pub(crate) fn record_processed(&self, update: &FeedUpdate) {
+        assert!(
+            update.revision <= self.applied(),
+            "revision {} is reported as processed before it is applied",
+            update.revision
+        );
         self.processed.store(update.revision.get(), Relaxed);
         self.upstream_revision
             .store(update.core_revision.get(), Relaxed);

@@ -1,5 +1,7 @@
 //! The lease that allows a node to serve MQTT clients. Once it expires, the cluster may hand the
 //! node's clients to other nodes.
+//!
+//! See `docs/design/membership.md` for the protocol and its invariants.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -14,6 +14,7 @@ pub(crate) struct RecentRoutes(Mutex<Index>);
 
 #[derive(Debug, Default)]
 struct Index {
+    /// Each filter is also listed in `by_revision`, under this revision.
     by_filter: BTreeMap<TopicFilter, Revision>,
     by_revision: BTreeMap<Revision, Vec<TopicFilter>>,
 }
@@ -46,6 +47,10 @@ impl RecentRoutes {
                 }
             }
         }
+        debug_assert!(
+            !by_revision.is_empty() || by_filter.is_empty(),
+            "a visible route is still remembered"
+        );
     }
 
     /// The revision at which the route was last added, or zero if it is known to be visible.

@@ -12,6 +12,8 @@
 //!    after a *handover*: once that node has closed the connection, or has been marked down.
 //! 3. `on_reply` closes the previous connection.
 //! 4. `attach` sends the CONNACK.
+//!
+//! See `docs/design/client-ownership.md` for the protocol and its invariants.
 
 use std::collections::BTreeMap;
 use std::mem;

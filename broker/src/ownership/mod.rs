@@ -9,6 +9,8 @@
 //!
 //! `lifecycle` ends connections and sessions, and `releases` gives up their claims and wills.
 //! `offline` chooses the offline sessions that are *unloaded*, that is, left to the cores.
+//!
+//! See `docs/design/client-ownership.md` for the protocol and its invariants.
 
 mod lifecycle;
 mod offline;
@@ -55,6 +57,7 @@ pub(crate) struct Ownership {
 /// it concerns. It is then kept here until that reply has been handled.
 #[derive(Debug, Default)]
 struct ClaimsInFlight {
+    /// At least 1: the entry is removed with the last reply.
     count: usize,
     handover_requested: Option<Epoch>,
     handover_completed: Option<Revision>,
@@ -341,6 +344,7 @@ impl OwnershipHandler<'_> {
     /// Proposes the commands deferred during a reclaim, updated to the session's current epoch.
     fn propose_deferred_commands(&mut self, session: SessionKey) {
         let entry = &mut self.sessions[session];
+        assert!(!entry.is_reclaiming, "the epoch is about to change");
         let (current_epoch, is_connected) = (entry.epoch, entry.connection.is_some());
         for (mut command, continuation) in entry.take_deferred_commands() {
             match &mut command {

@@ -14,6 +14,8 @@
 //!
 //! A persistent session's unshared QoS 1 and 2 subscriptions are *logged*: they get their messages
 //! from the message log instead of *live*, as they are published.
+//!
+//! See `docs/design/subscription-visibility.md` for the protocol and its invariants.
 
 mod admission;
 mod deferred_batches;
@@ -591,6 +593,10 @@ impl SubscribeHandler<'_> {
             timeouts.fetch_add(1, Ordering::Relaxed);
         }
         pending.refuse_unconfirmed(watermark);
+        debug_assert!(
+            pending.required_revision() <= watermark,
+            "a QoS 1 or 2 subscription is granted before it is visible"
+        );
         let (mut codes, mut undone) = (Vec::new(), Vec::new());
         for filter in &pending.filters {
             codes.push(filter.reason_code);

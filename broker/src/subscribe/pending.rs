@@ -105,9 +105,14 @@ impl PendingSubscribes {
         &mut self.entries[slot]
     }
 
-    /// The entry must not be waiting.
+    /// The entry must be finished. A late result or timer would otherwise reach the next SUBSCRIBE
+    /// that uses its slot.
     pub(super) fn remove(&mut self, slot: u32) {
-        self.bytes -= self.entries.remove(slot).memory_size();
+        let pending = self.entries.remove(slot);
+        assert_eq!(pending.stage, Stage::Answered, "no SUBACK was sent");
+        assert!(!pending.is_committing(), "a command is still in flight");
+        assert!(pending.wait.is_none(), "the SUBSCRIBE is still waiting");
+        self.bytes -= pending.memory_size();
     }
 
     /// Replaces or ends the entry's wait.

@@ -47,7 +47,8 @@ struct TermState {
     revoked: BTreeMap<NodeId, Incarnation>,
     /// The latest revision that each node has reported, and the node's incarnation at the time.
     processed: BTreeMap<NodeId, (Incarnation, Revision)>,
-    /// The processed revisions of the nodes that serve clients, lowest first.
+    /// The processed revisions of the nodes that serve clients, lowest first. Each equals the
+    /// node's entry in `processed`, or is 0 if it has none.
     by_revision: BTreeSet<(Revision, NodeId)>,
 }
 
@@ -226,7 +227,13 @@ impl TermState {
     }
 
     fn lowest(&self) -> Option<Revision> {
-        self.by_revision.first().map(|(revision, _)| *revision)
+        let (revision, node) = *self.by_revision.first()?;
+        debug_assert_eq!(
+            revision,
+            self.processed_by(node),
+            "the watermark would use an outdated revision of node {node}"
+        );
+        Some(revision)
     }
 }
 

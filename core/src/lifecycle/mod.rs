@@ -12,6 +12,8 @@
 //! - `application`: connects to a core to request admission.
 //! - `join`, `leave`: this core's side of a join or leave.
 //! - `repair`: rejoins under a new node ID when a store is damaged.
+//!
+//! See `docs/design/membership.md` for the protocol and its invariants.
 
 pub(crate) mod active_member;
 mod application;

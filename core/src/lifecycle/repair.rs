@@ -3,6 +3,8 @@
 //! The node keeps its key, which proves that it is the core that it asks to replace. It records the
 //! damage once every Raft group has a quorum without it, and deletes its store once it is admitted.
 //! After a crash the repair starts again, and replaces whichever ID then has the name.
+//!
+//! See `docs/design/storage.md` for the invariants, and for what happens at each failure.
 
 use std::sync::Arc;
 use std::time::Duration;

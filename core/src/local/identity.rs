@@ -20,6 +20,7 @@ const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 2);
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeIdentity {
     pub name: NodeName,
+    /// Never decreases, even under a new node ID. Saved before the node uses it.
     pub incarnation: Incarnation,
     pub state: MembershipState,
     /// A join that has started and has neither succeeded nor been refused.

@@ -53,6 +53,10 @@ impl IdentityStore {
         let current = self.get();
         let mut next = current.clone();
         modify(&mut next);
+        assert!(
+            next.incarnation >= current.incarnation,
+            "the incarnation must not decrease"
+        );
         if next == current {
             return Ok(());
         }

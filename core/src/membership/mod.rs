@@ -10,6 +10,8 @@
 //! - `reconciler`: the leader's task that changes the Raft membership.
 //! - `operation`, `join_error`: the progress and errors of a join or leave, as shown to operators.
 //! - `certificates`: certificate renewal and CA rotation.
+//!
+//! See `docs/design/membership.md` for the protocol and its invariants.
 
 pub(crate) mod admission;
 pub(crate) mod autoclean;

@@ -11,6 +11,8 @@ use crate::limits::{CommandLimit, MAX_ADDRESS_BYTES, MAX_ADDRESSES, MAX_VERSION_
 /// Length of an Ed25519 public key.
 pub const NODE_KEY_BYTES: usize = 32;
 
+/// `name`, `roles` and `key` never change for a given `id`. `incarnation` never decreases, and a
+/// member that is down comes up only under a higher one.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Member {
     pub id: NodeId,

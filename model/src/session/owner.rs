@@ -17,7 +17,8 @@ pub struct Owner {
     /// False once the node has reported that the client's connection is closed. The node cannot
     /// serve the client again without a new claim, so other nodes need not wait for it.
     pub is_connected: bool,
-    /// The nodes that wait for the owner to close the client's connection.
+    /// The nodes that wait for the owner to close the client's connection. Empty unless
+    /// `is_connected`.
     pub waiters: Box<[NodeId]>,
 }
 

@@ -188,6 +188,14 @@ impl CoreTables {
     }
 
     pub(super) fn set_owner(&mut self, client: &ClientId, owner: Owner) {
+        assert!(
+            !self.has_ended(&owner),
+            "an ended incarnation became the owner of {client}: {owner:?}"
+        );
+        assert!(
+            owner.is_connected || owner.waiters.is_empty(),
+            "nodes wait for the handover of {client}, which is not connected"
+        );
         // To save memory, share the allocation of the client ID with its session, if it has one.
         let (client, origin) = (self.intern_client_id(client), owner.origin());
         self.clients.add(owner.user(), 1);

@@ -1,5 +1,5 @@
 //! Stores the chunks of each Raft snapshot in a plain file, for an engine that cannot hold large
-//! amounts of data cheaply. See `docs/adr/0009`.
+//! amounts of data cheaply. See `docs/design/storage.md`.
 //!
 //! The file `snapshot-SEQUENCE` is a series of chunks, each preceded by its length as a
 //! little-endian `u64`. The chunks carry their own checksums.

@@ -5,7 +5,7 @@
 //! crash interrupted. The watermark is advanced after the data is durable and before the write is
 //! acknowledged, so recovering fewer writes than it records means that data was lost. Advancing it
 //! does not sync, so after a power loss it may lag and miss damage to the latest writes. See
-//! `docs/adr/0039`.
+//! `docs/design/storage.md`.
 //!
 //! ```text
 //! "QWMARK01" | writes (8) | first segment (8) | checksum (8)

@@ -47,7 +47,8 @@ pub(crate) struct LogView {
     pub(crate) first_index: u64,
     /// The ID of the last entry, or the last purged ID if the log is empty.
     pub(crate) last: Option<LogId>,
-    /// The newest entries, including all that have not been written to the engine yet.
+    /// The newest entries, including all that have not been written to the engine yet. Unless
+    /// it is empty, it ends at the index of `last`.
     pub(crate) cache: LogCache,
 }
 
@@ -55,6 +56,16 @@ impl LogView {
     /// One past the index of the last entry.
     pub(crate) fn end_index(&self) -> u64 {
         self.last.map_or(0, |last| last.index + 1)
+    }
+
+    pub(crate) fn assert_cache_is_suffix(&self) {
+        if let Some(cached) = self.cache.last() {
+            assert_eq!(
+                cached.log_id.index + 1,
+                self.end_index(),
+                "the cache does not end where the log does"
+            );
+        }
     }
 }
 

@@ -39,6 +39,7 @@ pub struct SnapshotStore<C: StoreTypes> {
 
 #[derive(Default)]
 struct State {
+    /// Its last log ID never decreases, because the log may be purged up to it.
     current: Option<(SnapshotMeta, SnapshotFile)>,
     /// Snapshots whose commit has not succeeded. Their record may be on disk nevertheless, so their
     /// chunks must be kept.
@@ -205,6 +206,12 @@ impl State {
     }
 
     fn set_current(&mut self, meta: SnapshotMeta, file: SnapshotFile) {
+        if let Some((current, _)) = &self.current {
+            assert!(
+                current.last_log_id <= meta.last_log_id,
+                "an older snapshot replaced a newer one"
+            );
+        }
         self.current = Some((meta, file));
         self.committing.clear();
     }

@@ -172,6 +172,7 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
             let mut log = self.shared.view.lock();
             log.cache.truncate(since);
             log.last = last_kept;
+            log.assert_cache_is_suffix();
         }
         let job = move |done| Job::Truncate { since, done };
         Ok(self.jobs.send_and_wait(job).await?)
@@ -194,6 +195,7 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
                 log.last = Some(up_to);
             }
             log.cache.purge(up_to.index);
+            log.assert_cache_is_suffix();
         }
         Ok(self.jobs.send(Job::Purge { up_to }).await?)
     }

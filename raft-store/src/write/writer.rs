@@ -62,7 +62,7 @@ pub(crate) struct Writer<C: StoreTypes> {
     written_keys: usize,
     /// The first error. Once it is set, every job is rejected.
     failure: Option<StoreError>,
-    /// Whether anything was written since the last sync.
+    /// Whether anything was written since the last sync. No job succeeds while this is set.
     dirty: bool,
 }
 
@@ -235,6 +235,9 @@ impl<C: StoreTypes> Writer<C> {
     /// Reports the result to every job in the group, and resumes jobs that waited for its snapshot.
     pub(crate) fn complete_group(&mut self, group: &mut WriteGroup<C>) {
         let result = self.failure.clone().map_or(Ok(()), Err);
+        if result.is_ok() && group.needs_sync() {
+            self.assert_durable(group);
+        }
         for completion in group.completions.drain(..) {
             completion.complete(&result);
         }
@@ -242,6 +245,11 @@ impl<C: StoreTypes> Writer<C> {
             self.durable_snapshot = self.durable_snapshot.max(group.snapshot_log_id.take());
             self.resume_deferred();
         }
+    }
+
+    fn assert_durable(&self, group: &WriteGroup<C>) {
+        assert!(group.writes.is_empty(), "acknowledged before the write");
+        assert!(!self.dirty, "acknowledged before the sync");
     }
 
     /// Deletes some obsolete keys, in proportion to the number of keys written since the last call.

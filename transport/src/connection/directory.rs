@@ -1,5 +1,7 @@
 //! The address book of the transport: the name, addresses and latest incarnation of each node, and
 //! the IDs of removed nodes. Handshakes are checked against it.
+//!
+//! See `docs/design/membership.md` for the protocol and its invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
 

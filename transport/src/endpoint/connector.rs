@@ -33,7 +33,7 @@ pub(crate) struct Connector {
     pub(crate) environment: Environment,
     pub(crate) tasks: TaskGroup,
     directory: Arc<PeerDirectory>,
-    /// This node's handshake message, including its current incarnation.
+    /// This node's handshake message, including its current incarnation, which never decreases.
     hello: RwLock<Arc<Hello>>,
     /// `None` after shutdown, because the socket stays open until the last `Endpoint` is dropped.
     endpoint: Mutex<Option<Endpoint>>,
@@ -118,7 +118,12 @@ impl Connector {
     }
 
     pub(crate) fn set_incarnation(&self, incarnation: Incarnation) {
-        Arc::make_mut(&mut *self.hello.write()).incarnation = incarnation;
+        let mut hello = self.hello.write();
+        assert!(
+            incarnation >= hello.incarnation,
+            "the incarnation must not decrease: peers would refuse this node as superseded"
+        );
+        Arc::make_mut(&mut *hello).incarnation = incarnation;
     }
 
     /// Closes all connections and waits for every task to end. Returns the endpoint, unless it was

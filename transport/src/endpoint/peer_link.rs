@@ -87,7 +87,7 @@ pub(crate) struct PeerLink {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Oldest first.
+    /// Oldest first. All lead to the node of this link, as verified by their handshakes.
     connections: Vec<Arc<Connection>>,
     /// Whether the dial task, `dial_loop`, is running. It may be waiting to retry.
     is_dialing: bool,
@@ -334,6 +334,10 @@ impl PeerLink {
 
     /// Adds a connection dialled by either side, and closes those to older incarnations.
     pub(crate) fn add_connection(&self, connection: Arc<Connection>) {
+        assert_eq!(
+            connection.peer.node, self.node,
+            "the connection leads to another node"
+        );
         tracing::debug!(node = %self.node, name = %connection.peer.name, "connected");
         {
             let mut state = self.state.lock();

@@ -51,7 +51,13 @@ pub fn next_step<'a>(
 ) -> Option<ReconcileStep> {
     let mut members: Vec<&Member> = members.collect();
     members.sort_unstable_by_key(|member| member.id);
-    next_removal(&members, raft).or_else(|| next_addition(&members, raft))
+    let step = next_removal(&members, raft).or_else(|| next_addition(&members, raft))?;
+    if let ReconcileStep::Promote { voters } | ReconcileStep::Demote { voters } = &step {
+        let changed = voters.symmetric_difference(&raft.voters).count();
+        assert_eq!(changed, 1, "{step:?} must change exactly one voter");
+        assert!(!voters.is_empty(), "the last voter must not be demoted");
+    }
+    Some(step)
 }
 
 /// Returns the first of these steps that is possible: demote a follower that should not vote,

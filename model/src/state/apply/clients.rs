@@ -6,6 +6,8 @@
 //! Wills are stored with the claim, so that another node can publish them if the owner fails. Such
 //! a will gets a *due* time, when its delay ends. It is then *offered* to a live node, which must
 //! *take* it before publishing it, so that only one node does.
+//!
+//! See `docs/design/client-ownership.md` for the protocol and its invariants.
 
 use std::mem;
 
@@ -200,6 +202,9 @@ pub(super) fn transfer_ownership(
 ) -> (Epoch, Option<PreviousWill>) {
     let epoch = Epoch::new(tx.revision);
     let current_owner = tx.core.owner(client);
+    if let Some(previous) = current_owner {
+        assert_replaceable(previous, tx.origin.node, epoch);
+    }
     let waiters = current_owner.map_or_else(Box::default, |owner| owner.waiters.clone());
     if let Some(previous) = current_owner.filter(|previous| previous.node != tx.origin.node) {
         let client = client.clone();
@@ -229,6 +234,15 @@ pub(super) fn transfer_ownership(
         tx.core.set_will(client, StoredWill::new(will, tx.revision));
     }
     (epoch, previous_will)
+}
+
+/// Asserts that a claim by `claimant` at `epoch` cannot leave the client on two nodes at once.
+fn assert_replaceable(previous: &Owner, claimant: NodeId, epoch: Epoch) {
+    assert_ne!(previous.epoch, epoch, "two owners share an epoch");
+    assert!(
+        previous.node == claimant || !previous.is_connected,
+        "node {claimant} took a connected client from {previous:?} without a handover"
+    );
 }
 
 /// Releases a claim and deletes the client's session and will. If the will is to be published,

@@ -1,5 +1,7 @@
 //! Command handlers for cluster membership: forming the cluster, admitting nodes, marking them up
 //! or down, and removing them.
+//!
+//! See `docs/design/membership.md` for the protocol and its invariants.
 
 use std::collections::BTreeSet;
 

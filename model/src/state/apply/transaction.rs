@@ -1,6 +1,7 @@
 //! What a command handler may read and change.
 
 use crate::cluster::event::{Event, EventKind};
+use crate::cluster::member::Member;
 use crate::ids::{NodeId, Origin, Revision, Timestamp};
 use crate::limits::CommandLimit;
 use crate::state::change::Change;
@@ -36,8 +37,40 @@ pub(in crate::state) type CommandResult = Result<Reply, Rejection>;
 impl Transaction<'_> {
     /// Applies a change to the view and queues it for streaming to other nodes.
     pub(in crate::state) fn emit(&mut self, change: Change) {
+        match &change {
+            Change::MemberSet(member) => self.assert_member_update(member),
+            Change::RouteAdded { origin, .. } => debug_assert!(
+                !origin.node.is_real_node() || self.view.tables.is_up(*origin),
+                "route added for {origin}, which is not up"
+            ),
+            _ => {}
+        }
         self.view.apply_change(&change);
         self.changes.push(change);
+    }
+
+    /// Asserts the invariants of [`Member`] against the row that `member` replaces, if any.
+    fn assert_member_update(&self, member: &Member) {
+        let node = member.id;
+        let Some(previous) = self.view.member(node) else {
+            return;
+        };
+        assert!(
+            member.name == previous.name
+                && member.roles == previous.roles
+                && member.key == previous.key,
+            "the name, roles or key of node {node} changed"
+        );
+        assert!(
+            member.incarnation >= previous.incarnation,
+            "the incarnation of node {node} decreased"
+        );
+        if member.is_up() && !previous.is_up() {
+            assert!(
+                member.incarnation > previous.incarnation,
+                "an ended incarnation of node {node} came up again"
+            );
+        }
     }
 
     /// Adds an event to the cluster history, attributed to the sender.

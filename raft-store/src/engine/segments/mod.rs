@@ -1,5 +1,5 @@
 //! A log-structured engine for data that is written once, rarely read, and deleted oldest first.
-//! Each shard of the message log has one. See `docs/adr/0030`.
+//! Each shard of the message log has one. See `docs/design/storage.md`.
 //!
 //! Writes are buffered in a *frame*, which a sync appends to the newest *segment* file. Segments
 //! are filled with zeroes in advance, so the append is one direct-I/O write that changes no file

@@ -25,7 +25,7 @@ const MAX_FRAME_BYTES: usize = 4 << 20;
 const RECLAIM_LIVE_DIVISOR: usize = 4;
 
 pub(crate) struct State {
-    /// Oldest first. Never empty once the engine is open.
+    /// Oldest first, and numbered consecutively. Never empty once the engine is open.
     segments: VecDeque<Segment>,
     index: Index,
     /// The pending frame: writes that have not reached the disk yet.
@@ -120,6 +120,13 @@ impl State {
 
     /// Registers a segment as the newest, before its frames are written or replayed.
     pub(crate) fn push_segment(&mut self, segment: Segment) {
+        if let Some(newest) = self.newest() {
+            assert_eq!(
+                segment.header.number,
+                newest.header.number + 1,
+                "segments must be numbered consecutively"
+            );
+        }
         self.segments.push_back(segment);
         let sizes = self.segments.iter().map(|segment| segment.file.size);
         self.spares.grow_with(sizes.sum());

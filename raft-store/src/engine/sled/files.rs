@@ -5,7 +5,7 @@
 //! table, unrelated to Raft snapshots.
 //!
 //! sled's `flush` returns before the data would survive a power loss. [`SledDisk`] closes that gap;
-//! see `docs/adr/0009-sled-durability.md`.
+//! see `docs/design/storage.md`.
 
 use std::collections::BTreeSet;
 use std::fs::File;

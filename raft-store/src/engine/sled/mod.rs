@@ -52,7 +52,8 @@ const FLUSH_INTERVAL_MS: u64 = 100;
 /// Size of sled's page cache. The newest log entries are cached separately.
 const CACHE_BYTES: u64 = 64 << 20;
 
-/// An [`Engine`] on sled, with the extra syncs that durability requires. See `docs/adr/0009`.
+/// An [`Engine`] on sled, with the extra syncs that durability requires. See
+/// `docs/design/storage.md`.
 pub struct SledEngine {
     /// Leaked after an error, because sled writes and syncs when dropped and panics if that fails.
     db: ManuallyDrop<sled::Db>,
