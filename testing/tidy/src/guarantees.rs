@@ -1,4 +1,5 @@
-//! The tests that `docs/guarantees.md` names as evidence exist.
+//! The tests that `docs/guarantees.md` names as evidence exist, and so does the code that the pages
+//! in `docs/design/` refer to.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +36,36 @@ fn guarantees_name_existing_tests() {
     }
     assert_none(
         "docs/guarantees.md names tests that do not exist",
+        &violations,
+    );
+}
+
+#[test]
+fn design_pages_name_existing_code() {
+    let mut names = test_names();
+    let function = Regex::new(r"\bfn ([a-z0-9_]+)").unwrap();
+    for (_, text) in files_ending_with(".rs") {
+        let functions = function.captures_iter(text);
+        names.extend(functions.map(|function| function.get(1).unwrap().as_str()));
+    }
+    let snake_case = Regex::new(r"^[a-z0-9]+(_[a-z0-9]+){2,}$").unwrap();
+    let source_path = Regex::new(r"^[a-z/-]+/(src|tests)/\S*$").unwrap();
+    let pages = files_ending_with(".md").filter(|(page, _)| page.starts_with("docs/design/"));
+    let mut violations = Vec::new();
+    for (page, text) in pages {
+        for code in text.split('`').skip(1).step_by(2) {
+            let is_missing = if source_path.is_match(code) {
+                !FILES.keys().any(|path| path.starts_with(code))
+            } else {
+                snake_case.is_match(code) && !names.contains(code)
+            };
+            if is_missing {
+                violations.push(format!("{page}: {code}"));
+            }
+        }
+    }
+    assert_none(
+        "design pages name files, functions or tests that do not exist",
         &violations,
     );
 }
