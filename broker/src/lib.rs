@@ -1,88 +1,54 @@
-//! The MQTT broker of one Quorate node: listeners, client connections, sessions and message
-//! routing.
+//! The MQTT broker of one Quorate node: client connections, sessions and message routing.
 //!
 //! Start one with [`Broker::start`] and a [`BrokerConfig`]. The crate does no consensus itself. It
 //! reaches the cluster state and the message log through the [`ControlPlane`] trait, and forwards
 //! messages to other nodes through [`Peers`]. [`SteppedBroker`] runs the same code without threads,
-//! for the simulator.
+//! for the simulator. TLS, WebSocket, QUIC and the PROXY protocol are in [`quorate_listener`].
 //!
 //! Clients are served by *reactors*: event-loop threads that each own a share of the connections
 //! and sessions. A reactor is made of *components*, which own their state. A component's *handler*
 //! borrows it together with the lower components that it calls, and asks for anything else with an
 //! *effect*, which the event loop runs before the next packet.
 //!
-//! A module imports only the modules that follow it in this table. To read the crate, start at
-//! `Reactor::run_turn` and go down.
+//! A subject imports only the subjects below it in this table, and its `mod.rs` lists its parts. To
+//! read the crate, start at `Reactor::run_turn` in `runtime/reactor.rs` and go down.
 //!
-//! | Layer | Modules |
+//! | Subject | Contents |
 //! | --- | --- |
-//! | Threads | `broker`, `reactor`, `quic` |
-//! | Input | `revocation`, `shedding`, `ingress`, `connect` |
-//! | Operations | `ownership`, `subscribe`, `publish`, `presence` |
-//! | Delivery | `persistent`, `retained`, `forwarding`, `delivery`, `authorization` |
-//! | Shared by the reactors | `shared`, `cluster`, `mailbox`, `message_log`, `peers`, `routing` |
-//! | A reactor's tables | `session`, `connection`, `turn` |
-//! | Interface to the cluster | `proposals`, `control_plane` |
-//! | Protocols and settings | `config`, `tls`, `websocket`, `proxy_protocol` |
-//! | Observability | `trace`, `disconnects`, `statistics` |
-//! | Basics | `quotas`, `metrics`, `health`, `backlog`, `ids`, `util` |
+//! | `runtime` | The threads: the event loop, and the handles that start and stop a broker |
+//! | `clients` | A client's lifecycle: accepting, CONNECT, ownership and disconnecting |
+//! | `messaging` | SUBSCRIBE, PUBLISH and the delivery of messages |
+//! | `shared` | One struct that connects the parts that all reactors share |
+//! | `cluster` | The node-wide drivers that talk to cores and peers; the lease and the policy |
+//! | `state` | Connections, sessions, the router, mailboxes, timers and effects |
+//! | `internode` | The protocols between nodes, without I/O |
+//! | `telemetry` | Metrics, health and traces |
+//! | `config` | The settings that the broker reads |
+//! | `util` | Identifiers, clocks and containers |
 
-mod authorization;
-mod backlog;
-mod broker;
+mod clients;
 mod cluster;
 mod config;
-mod connect;
-mod connection;
-mod control_plane;
-mod delivery;
-mod disconnects;
-#[cfg(test)]
-mod fixture;
-mod forwarding;
-mod health;
-mod ids;
-mod ingress;
-mod mailbox;
-mod message_log;
-mod metrics;
-mod ownership;
-mod peers;
-mod persistent;
-mod presence;
-mod proposals;
-pub mod proxy_protocol;
-mod publish;
-mod quic;
-mod quotas;
-mod reactor;
-mod retained;
-mod revocation;
-mod routing;
-mod session;
+mod internode;
+mod messaging;
+mod runtime;
 mod shared;
-mod shedding;
-mod statistics;
-mod subscribe;
-mod tls;
-mod trace;
-mod turn;
+mod state;
+mod telemetry;
 mod util;
-pub mod websocket;
 
-pub use broker::{
-    Broker, BrokerAdmin, ClientReport, Monitor, StartError, SteppedBroker, SubscriptionReport,
-};
 pub use cluster::{Peers, ServingLease};
 pub use config::BrokerConfig;
-pub use connection::ListenerError;
-pub use control_plane::{
+pub use internode::control_plane::{
     AssignmentCallback, BRIEF_VISIBILITY_WAIT, Committed, ControlPlane, ProposalCallback,
     ReadCallback, Unavailable,
 };
-pub use disconnects::Disconnect;
-pub use health::{Condition, Health, MemoryUsage, Pressure};
-pub use metrics::Metrics;
-pub use peers::LinkFault;
-pub use tls::CertificateError;
-pub use trace::{TraceEvent, TraceEvents, TraceFilter, TraceKind, Tracer};
+pub use internode::peers::LinkFault;
+pub use quorate_listener::{CertificateError, ListenerError};
+pub use runtime::{
+    Broker, BrokerAdmin, ClientReport, Monitor, StartError, SteppedBroker, SubscriptionReport,
+};
+pub use telemetry::disconnects::Disconnect;
+pub use telemetry::health::{Condition, Health, MemoryUsage, Pressure};
+pub use telemetry::metrics::Metrics;
+pub use telemetry::trace::{TraceEvent, TraceEvents, TraceFilter, TraceKind, Tracer};

@@ -5,26 +5,27 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_auth::Authenticator;
+use quorate_listener::Listener;
 use quorate_model::ids::Revision;
 use quorate_model::quota::Quotas;
 use quorate_sync::ShardedLock;
 
 use crate::cluster::{
-    DeliveredQos2, Inbox, Lease, LivePolicy, LogClient, Peers, PendingRetained, Proposer,
+    DeliveredQos2, Lease, LivePolicy, LogClient, PeerContext, Peers, PendingRetained, Proposer,
     RecentRoutes,
 };
 use crate::config::{BrokerConfig, LiveLimits};
-use crate::connection::{Listener, PartialPacketTotals};
-use crate::control_plane::ControlPlane;
-use crate::disconnects::RecentDisconnects;
-use crate::mailbox::{Mailbox, Mailboxes};
-use crate::metrics::Metrics;
-use crate::proposals::Proposals;
-use crate::quotas::LocalQuotas;
-use crate::routing::Router;
-use crate::session::SessionNumbers;
-use crate::statistics::Statistics;
-use crate::trace::Tracer;
+use crate::internode::control_plane::ControlPlane;
+use crate::internode::proposals::Proposals;
+use crate::state::connection::PartialPacketTotals;
+use crate::state::mailbox::{Mailbox, Mailboxes};
+use crate::state::quotas::LocalQuotas;
+use crate::state::routing::Router;
+use crate::state::session::SessionNumbers;
+use crate::telemetry::disconnects::RecentDisconnects;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::statistics::Statistics;
+use crate::telemetry::trace::Tracer;
 use crate::util::{Clock, LogThrottle};
 
 pub(crate) struct Shared {
@@ -49,7 +50,7 @@ pub(crate) struct Shared {
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) log: Arc<LogClient>,
     pub(crate) peers: Peers,
-    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) peer_context: Arc<PeerContext>,
     pub(crate) lease: Arc<Lease>,
     pub(crate) policy: Arc<LivePolicy>,
     pub(crate) pending_retained: PendingRetained,
@@ -87,7 +88,8 @@ impl Shared {
         let log = Arc::new(LogClient::new(&control, &mailboxes, clock));
         let lease = Arc::new(Lease::new(clock, &mailboxes));
         let policy = Arc::new(LivePolicy::new());
-        let inbox = Inbox::new(&control, &mailboxes, &lease, &policy, &log, &metrics, clock);
+        let peer_context =
+            PeerContext::new(&control, &mailboxes, &lease, &policy, &log, &metrics, clock);
         let strategy = config.mqtt.shared_subscription_strategy;
         let router = Router::new(config.hash_seed, strategy, config.mqtt.keep_qos_0);
         Self {
@@ -110,7 +112,7 @@ impl Shared {
             proposer: Arc::new(proposer),
             log,
             peers,
-            inbox: Arc::new(inbox),
+            peer_context: Arc::new(peer_context),
             lease,
             policy,
             pending_retained: PendingRetained::default(),

@@ -14,7 +14,7 @@ use quorate_model::message_log::{PublishId, UnreleasedId};
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::GroupNumber;
 
-use crate::peers::Transmission;
+use crate::internode::peers::Transmission;
 use crate::util::content_hash;
 
 /// The total `Entry::weight` at which half is evicted. Most entries last for one round trip. The

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_mqtt::time::MonotonicTime;
 use tokio::time::Instant;
 
-use crate::mailbox::{Mailboxes, ReactorEvent};
+use crate::state::mailbox::{Mailboxes, ReactorEvent};
 use crate::util::Clock;
 
 /// How long this node may continue to serve clients.

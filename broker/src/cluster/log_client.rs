@@ -13,11 +13,13 @@ use quorate_model::state::reply::Reply;
 
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::control_plane::{Committed, ControlPlane, Unavailable};
-use crate::ids::ReactorNumber;
-use crate::mailbox::{GroupResponse, Mailboxes, ReactorEvent};
-use crate::message_log::{FetchOutcome, FetchRequest, LogWaiter, LogWaiters, LogWriter, Tail};
+use crate::internode::control_plane::{Committed, ControlPlane, Unavailable};
+use crate::internode::message_log::{
+    FetchOutcome, FetchRequest, LogWaiter, LogWaiters, LogWriter, Tail,
+};
+use crate::state::mailbox::{GroupResponse, Mailboxes, ReactorEvent};
 use crate::util::Clock;
+use crate::util::ids::ReactorNumber;
 
 pub(crate) struct LogClient {
     shards: OnceLock<Box<[LogShard]>>,

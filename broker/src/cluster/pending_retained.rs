@@ -18,7 +18,7 @@ use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::control_plane::ControlPlane;
+use crate::internode::control_plane::ControlPlane;
 use crate::util::content_hash;
 
 /// How long to wait for a message to appear in the view. It may never appear, if the cluster

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_model::ids::Revision;
 
 use super::Peers;
-use crate::control_plane::{Committed, ControlPlane, Unavailable};
-use crate::ids::ReactorNumber;
-use crate::mailbox::{Mailbox, Mailboxes, ReactorEvent};
-use crate::proposals::{ProposalResult, Proposals, Waiter};
+use crate::internode::control_plane::{Committed, ControlPlane, Unavailable};
+use crate::internode::proposals::{ProposalResult, Proposals, Waiter};
+use crate::state::mailbox::{Mailbox, Mailboxes, ReactorEvent};
+use crate::util::ids::ReactorNumber;
 
 pub(crate) struct Proposer {
     proposals: Arc<Proposals>,

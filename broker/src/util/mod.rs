@@ -1,16 +1,20 @@
 //! Building blocks that know nothing of the rest of the broker.
+//!
+//! - `ids`: the identifiers of reactors, connections, sessions and publishes.
+//! - `slab`: the table that such identifiers index.
+//! - `clock`: monotonic and wall-clock time.
+//! - `log_throttle`: limits how often a warning is logged.
 
 mod clock;
+pub(crate) mod ids;
 mod log_throttle;
 mod slab;
-mod token_bucket;
 
 pub(crate) use clock::{Clock, PreciseTime};
 pub(crate) use log_throttle::LogThrottle;
 use quorate_model::stable_hash::stable_hash;
 use ring::rand::{SecureRandom, SystemRandom};
 pub(crate) use slab::Slab;
-pub(crate) use token_bucket::TokenBucket;
 
 /// Builds a handler by borrowing the fields of the same names from `$owner`, which is the reactor
 /// or a handler of a higher layer. `shared` is borrowed immutably and the rest mutably.

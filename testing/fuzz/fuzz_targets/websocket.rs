@@ -5,10 +5,10 @@
 
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
-use quorate_broker::proxy_protocol;
-use quorate_broker::websocket::frame::{FrameError, Role};
-use quorate_broker::websocket::handshake::{self, Handshake};
-use quorate_broker::websocket::reader::{Event, Reader};
+use quorate_listener::proxy_protocol;
+use quorate_listener::websocket::frame::{FrameError, Role};
+use quorate_listener::websocket::handshake::{self, Handshake};
+use quorate_listener::websocket::reader::{Event, Reader};
 
 const PATH: &str = "/mqtt";
 const MAX_MESSAGE_BYTES: u64 = 512;

@@ -15,11 +15,12 @@ pub(crate) const PRODUCTION: &[(&str, &str)] = &[
     ("transport", "model"),
     ("conf", "model"),
     ("auth", "model conf"),
+    ("listener", "model mqtt conf"),
     ("admin", ""),
     ("discovery", "model conf"),
     ("core", "model sync transport raft-store conf"),
     ("replicant", "model sync transport"),
-    ("broker", "model sync transport mqtt conf auth"),
+    ("broker", "model sync transport mqtt conf auth listener"),
     ("wiring", "model transport broker core replicant"),
     (
         "node",

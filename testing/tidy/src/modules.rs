@@ -1,4 +1,5 @@
-//! The top-level modules of a production crate import in one direction.
+//! The top-level modules of a production crate import in one direction, and so do the parts of each
+//! of the broker's subjects.
 //!
 //! Test-only code and comments are exempt. The patterns rely on rustfmt's layout.
 
@@ -17,7 +18,7 @@ static ROOTED_PATH: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\b(?:crate::|(?:super::)+)").unwrap());
 static TOKEN: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\w+|[{},]").unwrap());
 
-/// For each top-level module, the others that it uses, each with a file that does so.
+/// For each module, the siblings that it uses, each with a file that does so.
 type Graph = BTreeMap<String, BTreeMap<String, String>>;
 
 fn production_code(source: &str) -> String {
@@ -58,14 +59,17 @@ fn first_segments(text: &str) -> Vec<&str> {
     segments
 }
 
-fn import_graph(files: &Files, src: &str) -> Graph {
-    let root = production_code(&files[&format!("{src}/lib.rs")]);
+/// The imports between the modules that `root_file` declares. `root_path` is the Rust path of that
+/// file's module, such as `crate::` or `crate::state::`.
+fn import_graph(files: &Files, root_file: &str, root_path: &str) -> Graph {
+    let (src, _) = root_file.rsplit_once('/').unwrap();
+    let root = production_code(&files[root_file]);
     let children = |code: &str| -> Vec<String> {
         let declarations = MODULE.captures_iter(code);
         declarations.map(|found| found[1].to_owned()).collect()
     };
     let mut pending = children(&root);
-    // The module behind each name in the crate root, so that a re-export cannot hide a cycle.
+    // The module behind each name in the root, so that a re-export cannot hide a cycle.
     let mut owners = BTreeMap::new();
     for import in IMPORT.captures_iter(&root) {
         for name in TOKEN.find_iter(&import[2]) {
@@ -84,10 +88,12 @@ fn import_graph(files: &Files, src: &str) -> Graph {
         let top = module.split('/').next().unwrap();
         let to_root = "super::".repeat(module.split('/').count());
         for prefix in ROOTED_PATH.find_iter(&code) {
-            if prefix.as_str() != "crate::" && prefix.as_str() != to_root {
-                continue;
-            }
-            for name in first_segments(&code[prefix.end()..]) {
+            let from_root = if prefix.as_str() == to_root {
+                Some(&code[prefix.end()..])
+            } else {
+                code[prefix.start()..].strip_prefix(root_path)
+            };
+            for name in from_root.into_iter().flat_map(first_segments) {
                 if let Some(owner) = owners.get(name).filter(|owner| owner.as_str() != top) {
                     let uses = graph.entry(top.to_owned()).or_default();
                     uses.insert(owner.clone(), file.clone());
@@ -133,11 +139,35 @@ fn modules_import_in_one_direction() {
     for package in &WORKSPACE.packages {
         let name = short_name(&package.name);
         if PRODUCTION.iter().any(|layer| layer.0 == name) {
-            let src = relative(&package.manifest_path).replace("Cargo.toml", "src");
-            violations.extend(cycles(&import_graph(&FILES, &src)));
+            let root = relative(&package.manifest_path).replace("Cargo.toml", "src/lib.rs");
+            violations.extend(cycles(&import_graph(&FILES, &root, "crate::")));
         }
     }
     assert_none("top-level modules must not form a cycle", &violations);
+}
+
+#[test]
+fn parts_of_a_broker_subject_import_in_one_direction() {
+    let subject_root = Regex::new(r"^broker/src/(\w+)/mod\.rs$").unwrap();
+    let mut violations = Vec::new();
+    for found in FILES.keys().filter_map(|path| subject_root.captures(path)) {
+        let root_path = format!("crate::{}::", &found[1]);
+        violations.extend(cycles(&import_graph(&FILES, &found[0], &root_path)));
+    }
+    assert_none("the parts of a subject must not form a cycle", &violations);
+}
+
+#[test]
+fn cycle_within_a_subject_is_detected() {
+    let files = [
+        ("s/x/mod.rs", "mod a;\nmod b;\nmod c;"),
+        ("s/x/a.rs", "use crate::x::b::B;\nuse crate::c::C;"),
+        ("s/x/b.rs", "use super::a::A;"),
+        ("s/x/c.rs", "use super::a::A;"),
+    ];
+    let files = Files::from(files.map(|(path, text)| (path.to_owned(), text.to_owned())));
+    let found = Vec::from_iter(cycles(&import_graph(&files, "s/x/mod.rs", "crate::x::")));
+    assert_eq!(found, ["a -> b (s/x/a.rs), b -> a (s/x/b.rs)"]);
 }
 
 #[test]
@@ -150,6 +180,6 @@ fn cycle_through_a_group_and_a_reexport_is_detected() {
         ("s/c.rs", "/// [crate::a]\n#[cfg(test)]\nuse crate::a::A;"),
     ];
     let files = Files::from(files.map(|(path, text)| (path.to_owned(), text.to_owned())));
-    let found = Vec::from_iter(cycles(&import_graph(&files, "s")));
+    let found = Vec::from_iter(cycles(&import_graph(&files, "s/lib.rs", "crate::")));
     assert_eq!(found, ["a -> b (s/a.rs), b -> a (s/b/inner.rs)"]);
 }

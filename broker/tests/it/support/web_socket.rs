@@ -3,9 +3,9 @@
 
 use std::io::{self, Read, Write};
 
-use quorate_broker::websocket::close_code::CloseCode;
-use quorate_broker::websocket::frame::{Header, Opcode, Role};
-use quorate_broker::websocket::mask::Mask;
+use quorate_listener::websocket::close_code::CloseCode;
+use quorate_listener::websocket::frame::{Header, Opcode, Role};
+use quorate_listener::websocket::mask::Mask;
 use tungstenite::ClientRequestBuilder;
 
 const MASK_KEY: [u8; 4] = [0x17, 0x2a, 0x99, 0xf0];

@@ -8,8 +8,8 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use quorate_broker::websocket::close_code::CloseCode;
-use quorate_broker::websocket::frame::Opcode;
+use quorate_listener::websocket::close_code::CloseCode;
+use quorate_listener::websocket::frame::Opcode;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;

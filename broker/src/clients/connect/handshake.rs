@@ -1,0 +1,537 @@
+//! Negotiates a CONNECT and authenticates the client, with its listener's authenticators or with
+//! SCRAM (an exchange of MQTT 5 AUTH packets). The `claim` module then *claims* the client ID, that
+//! is, records in the cluster state that this node owns it.
+//!
+//! Also handles re-authentication: an AUTH exchange on an established connection, during which
+//! other packets continue to flow.
+
+use std::borrow::Cow;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use data_encoding::BASE64;
+use quorate_auth::scram::{self, Step};
+use quorate_auth::{Certificate, Login, Progress, Refusal, Verdict};
+use quorate_conf::CertificateName;
+use quorate_listener::ClientNames;
+use quorate_model::access::UserName;
+use quorate_model::session::client_id::ClientId;
+use quorate_mqtt::codec::frame::Frame;
+use quorate_mqtt::codec::{DecodeError, decode, decode_connect};
+use quorate_mqtt::packet::{Auth, Connect, Diagnostics, Packet};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{ConnectParams, NegotiatedLimits};
+use quorate_mqtt::version::Version;
+
+use crate::messaging::authorization::is_banned;
+use crate::shared::Shared;
+use crate::state::connection::{
+    AuthStage, Authenticating, Connection, Connections, LoginBudget, PendingConnect, Phase,
+};
+use crate::state::mailbox::ReactorEvent;
+use crate::state::session::{Sessions, trace_packet};
+use crate::state::turn::{Effect, Timer, Turn};
+use crate::telemetry::trace::{Subject, TraceKind};
+use crate::util::ids::{ConnectionKey, SessionKey};
+use crate::util::random_bytes;
+
+/// Size of an MQTT 5 CONNACK without properties.
+const MIN_CONNACK_BYTES: u32 = 5;
+
+#[derive(Debug, Default)]
+pub(crate) struct Handshakes {
+    /// CONNECT packets received so far; orders competing connections of one client.
+    connect_count: u64,
+    budget: LoginBudget,
+}
+
+pub(crate) struct HandshakeHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) handshakes: &'a mut Handshakes,
+}
+
+impl HandshakeHandler<'_> {
+    /// Handles a packet from a client that has not completed CONNECT.
+    pub(crate) fn on_packet(&mut self, key: ConnectionKey, frame: Frame<'_>) {
+        let phase = self
+            .connections
+            .get(key)
+            .map(|connection| &connection.phase);
+        if let Some(Phase::Authenticating(_)) = phase {
+            return self.on_auth_exchange_frame(key, frame);
+        }
+        match decode_connect(frame) {
+            Ok(connect) => self.on_connect(key, &connect, frame.body.len()),
+            Err(error) => self.on_decode_error(key, error),
+        }
+    }
+
+    fn on_connect(&mut self, key: ConnectionKey, connect: &Connect<'_>, bytes: usize) {
+        // The client ID is validated later; this copy is only for traces.
+        let traced_client = self
+            .shared
+            .tracer
+            .is_active()
+            .then(|| ClientId::new(connect.client_id).ok())
+            .flatten();
+        if let Some(client) = &traced_client {
+            trace_packet(
+                &self.shared.tracer,
+                TraceKind::Received,
+                client,
+                &Packet::Connect(connect.clone()),
+            );
+        }
+        let refuse = |handler: &mut Self, reason: ReasonCode| {
+            if let Some(client) = &traced_client {
+                trace_refusal(handler.shared, client, &reason);
+            }
+            handler.refuse(key, connect.version, reason);
+        };
+        let max_packet_bytes = connect.maximum_packet_size.map_or(u32::MAX, Into::into);
+        if max_packet_bytes < MIN_CONNACK_BYTES {
+            tracing::debug!(
+                max_packet_bytes,
+                "connect refused: maximum packet size is too small for a CONNACK"
+            );
+            if let Some(client) = &traced_client {
+                trace_refusal(self.shared, client, &ReasonCode::PacketTooLarge);
+            }
+            self.connections.close(key, self.turn);
+            return;
+        }
+        let (shared, reactor) = (self.shared, self.turn.reactor());
+        // A generated ID must hash to this reactor, which will hold the session.
+        let generate_client_id = || loop {
+            let id = format!("auto-{:016x}", u64::from_le_bytes(random_bytes()));
+            if shared.mailboxes.owning_reactor(&id) == reactor {
+                break ClientId::new(id)
+                    .unwrap_or_else(|error| panic!("generated client ID is invalid: {error}"));
+            }
+        };
+        let mut effective_connect = Cow::Borrowed(connect);
+        if self.connections.get(key).is_some_and(Connection::is_quic) {
+            // Disable topic aliases over QUIC: they apply to all streams of a connection, so one
+            // stream could use an alias before another has defined it.
+            effective_connect.to_mut().topic_alias_maximum = 0;
+        }
+        if self.turn.is_fenced() {
+            // This node's lease may have expired, so it cannot own clients. Another node can.
+            return refuse(self, ReasonCode::ServerUnavailable);
+        }
+        if self
+            .shared
+            .metrics
+            .refuses_new_clients
+            .load(Ordering::Relaxed)
+        {
+            return refuse(self, ReasonCode::UseAnotherServer);
+        }
+        if self.shared.metrics.health.is_refusing() {
+            return refuse(self, ReasonCode::ServerBusy);
+        }
+        let identity = self
+            .connections
+            .get(key)
+            .map(Connection::anonymous_identity);
+        let Some(address) = identity.map(|identity| identity.address) else {
+            return;
+        };
+        match ConnectParams::negotiate(&effective_connect, &shared.limits.get(), generate_client_id)
+        {
+            // The user is not known yet, so the claim checks the bans again.
+            Ok(params) if is_banned(shared, &params.client_id, None, address) => {
+                tracing::debug!("connect refused: client is banned");
+                refuse(self, ReasonCode::Banned);
+            }
+            Ok(params) => self.authenticate(key, params, connect, bytes),
+            Err(refusal) => {
+                tracing::debug!(%refusal, "connect refused: negotiation failed");
+                refuse(self, refusal.reason());
+            }
+        }
+    }
+
+    fn authenticate(
+        &mut self,
+        key: ConnectionKey,
+        params: ConnectParams,
+        connect: &Connect<'_>,
+        bytes: usize,
+    ) {
+        let Some(connection) = self.connections.get(key) else {
+            return;
+        };
+        // The deadline for sending CONNECT stays in force for a client that needs no slow check.
+        let Phase::AwaitingConnect { deadline } = connection.phase else {
+            panic!("CONNECT handled in an unexpected phase: {connection:?}");
+        };
+        let (shared, identity) = (self.shared, connection.anonymous_identity());
+        let listener = usize::from(identity.listener);
+        self.handshakes.connect_count += 1;
+        let connect_seq = self.handshakes.connect_count;
+        let mut pending = Box::new(PendingConnect::new(
+            params,
+            identity,
+            connect_seq,
+            (self.turn.polled_at(), deadline),
+        ));
+        // Exclude the user name and the password from the login budget: the authenticator's queues
+        // already count them against their own memory limit.
+        let credentials =
+            connect.user_name.map_or(0, str::len) + connect.password.map_or(0, <[u8]>::len);
+        let bytes = bytes.saturating_sub(credentials);
+        // An authentication method takes precedence over a password and a certificate.
+        if let Some(method) = connect.auth_method {
+            let data = connect.auth_data.unwrap_or_default();
+            let step = begin_exchange(shared, listener, method, data);
+            if matches!(step, Step::Challenge { .. })
+                && !self.start_waiting(key, &mut pending, bytes)
+            {
+                return self.on_verdict(key, pending, Err(Refusal::Busy));
+            }
+            return self.on_auth_step(key, pending, step);
+        }
+        let tls = shared.listeners[listener].config.tls.as_ref();
+        let kind = tls.map_or(CertificateName::CommonName, |tls| tls.certificate_name);
+        let names = connection.client_names();
+        let login = Login {
+            client_id: pending.params.client_id.clone(),
+            address: connection.peer,
+            user_name: connect.user_name.map(str::to_owned),
+            password: connect.password.map(<[u8]>::to_vec),
+            certificate: names.map(|names| certificate(names, kind)),
+        };
+        let (mailboxes, reactor) = (Arc::clone(&shared.mailboxes), self.turn.reactor());
+        let reply = move |verdict: Verdict| {
+            let connection = key;
+            mailboxes[reactor.index()].push(ReactorEvent::LoginChecked {
+                connection,
+                verdict,
+            });
+        };
+        let policy = shared.policy.get();
+        match (shared.authenticator).authenticate(listener, login, &policy, reply) {
+            Progress::Done(verdict) => self.on_verdict(key, pending, verdict),
+            Progress::Pending(ticket) => {
+                if !self.start_waiting(key, &mut pending, bytes) {
+                    return self.on_verdict(key, pending, Err(Refusal::Busy));
+                }
+                self.set_authenticating(key, pending, AuthStage::Check { _ticket: ticket });
+            }
+        }
+    }
+
+    /// Replaces the deadline for CONNECT with `auth.timeout`, because the login may be queued
+    /// behind many others. Returns false if the login budget has no room for the `bytes` of the
+    /// CONNECT that stay in memory meanwhile.
+    fn start_waiting(
+        &mut self,
+        key: ConnectionKey,
+        pending: &mut PendingConnect,
+        bytes: usize,
+    ) -> bool {
+        pending.charge = self.handshakes.budget.charge(bytes);
+        if pending.charge.is_none() {
+            return false;
+        }
+        let timeout_ms = self.shared.config.auth.timeout.get().as_millis() as u64;
+        pending.deadline = self.turn.now().plus_millis(timeout_ms);
+        self.turn.set_timer(pending.deadline, Timer::Connect(key));
+        true
+    }
+
+    pub(crate) fn on_login_checked(&mut self, key: ConnectionKey, verdict: Verdict) {
+        // The connection may have closed or timed out during the check.
+        if let Some(authenticating) = self.connections.take_authenticating(key) {
+            self.on_verdict(key, authenticating.pending, verdict);
+        }
+    }
+
+    /// Starts the claim or refuses the client. The claim checks the principal again, because the
+    /// user may have changed during authentication.
+    fn on_verdict(
+        &mut self,
+        key: ConnectionKey,
+        mut pending: Box<PendingConnect>,
+        verdict: Verdict,
+    ) {
+        match verdict {
+            Ok(principal) => {
+                pending.identity.principal = principal;
+                pending.charge = None;
+                self.start_claim(key, pending);
+            }
+            Err(refusal) => {
+                let (client, address) = (&pending.params.client_id, pending.identity.address);
+                tracing::debug!(?client, %address, %refusal, "connect refused: login failed");
+                trace_refusal(self.shared, client, &refusal);
+                let reason = report_refusal(self.shared, refusal);
+                self.refuse(key, pending.params.negotiated.version, reason);
+            }
+        }
+    }
+
+    /// Handles a packet during enhanced authentication, when only AUTH and DISCONNECT are allowed.
+    fn on_auth_exchange_frame(&mut self, key: ConnectionKey, frame: Frame<'_>) {
+        match decode(Version::V5, frame) {
+            Ok(Packet::Auth(auth)) => self.on_auth_response(key, &auth),
+            // The client aborted authentication. Close the connection without a response.
+            Ok(Packet::Disconnect(_)) => _ = self.connections.remove(key),
+            Ok(packet) => {
+                let packet = packet.name();
+                tracing::debug!(packet, "connect refused: unexpected packet before CONNACK");
+                self.refuse(key, Version::V5, ReasonCode::ProtocolError);
+            }
+            Err(error) => self.on_decode_error(key, error),
+        }
+    }
+
+    /// Passes the client's response to a challenge to the authentication method.
+    fn on_auth_response(&mut self, key: ConnectionKey, auth: &Auth<'_>) {
+        let Some(Authenticating { pending, stage }) = self.connections.take_authenticating(key)
+        else {
+            return;
+        };
+        let AuthStage::Exchange(exchange) = stage else {
+            panic!("reads must be paused during a check of credentials");
+        };
+        let is_same_method = auth.method == pending.params.auth_method.as_deref();
+        if auth.reason != ReasonCode::ContinueAuthentication || !is_same_method {
+            tracing::debug!("connect refused: AUTH has the wrong method or reason code");
+            return self.refuse(key, Version::V5, ReasonCode::ProtocolError);
+        }
+        let step = exchange.advance(auth.data.unwrap_or_default());
+        self.on_auth_step(key, pending, step);
+    }
+
+    /// Acts on the authentication method's verdict: challenges, accepts or refuses the client.
+    fn on_auth_step(&mut self, key: ConnectionKey, mut pending: Box<PendingConnect>, step: Step) {
+        match step {
+            Step::Challenge { data, next } => {
+                let (params, reason) = (&pending.params, ReasonCode::ContinueAuthentication);
+                let challenge = auth_packet(reason, params.auth_method.as_deref(), &data);
+                if self.try_send(key, params.negotiated, &challenge) {
+                    return self.set_authenticating(key, pending, AuthStage::Exchange(next));
+                }
+                tracing::debug!("connect refused: challenge exceeds client's maximum packet size");
+                self.refuse(key, Version::V5, ReasonCode::ImplementationSpecificError);
+            }
+            Step::Granted { data, user } => {
+                // The method's last message to the client is sent in the CONNACK.
+                pending.final_auth_data = Some(data);
+                self.on_verdict(key, pending, Ok(Some(Box::new(user))));
+            }
+            Step::Refused(refusal) => self.on_verdict(key, pending, Err(refusal)),
+        }
+    }
+
+    /// Returns false if the packet exceeds the client's Maximum Packet Size.
+    fn try_send(
+        &mut self,
+        key: ConnectionKey,
+        negotiated: NegotiatedLimits,
+        packet: &Packet<'_>,
+    ) -> bool {
+        let fits = negotiated.fits_packet(packet);
+        if fits {
+            self.connections.send(key, &negotiated, packet);
+        }
+        fits
+    }
+
+    fn set_authenticating(
+        &mut self,
+        key: ConnectionKey,
+        pending: Box<PendingConnect>,
+        stage: AuthStage,
+    ) {
+        let authenticating = Box::new(Authenticating { pending, stage });
+        self.connections
+            .set_phase(key, Phase::Authenticating(authenticating));
+    }
+
+    fn start_claim(&mut self, key: ConnectionKey, pending: Box<PendingConnect>) {
+        self.connections.set_phase(key, Phase::Claiming(pending));
+        self.turn.emit(Effect::Claim(key));
+    }
+
+    /// Enforces the deadline by which a connection must have completed its CONNECT.
+    pub(crate) fn on_timer(&mut self, key: ConnectionKey) {
+        let Some(connection) = self.connections.get(key) else {
+            return;
+        };
+        let version = |pending: &PendingConnect| pending.params.negotiated.version;
+        // A client is told if the delay is the broker's fault, and otherwise just dropped.
+        let (deadline, refusal) = match &connection.phase {
+            Phase::AwaitingConnect { deadline } => (*deadline, None),
+            Phase::Authenticating(authenticating) => {
+                let Authenticating { pending, stage } = &**authenticating;
+                let refusal = (version(pending), ReasonCode::ServerBusy);
+                (pending.deadline, stage.is_check().then_some(refusal))
+            }
+            Phase::Claiming(pending) => (
+                pending.deadline,
+                Some((version(pending), ReasonCode::ServerUnavailable)),
+            ),
+            Phase::Migrating { .. } | Phase::Connected(_) | Phase::Closing { .. } => return,
+        };
+        match refusal {
+            _ if deadline > self.turn.now() => {}
+            Some((version, reason)) => self.refuse(key, version, reason),
+            None => _ = self.connections.remove(key),
+        }
+    }
+
+    /// Closes a connection that sent a malformed packet, with a reason code where possible.
+    pub(crate) fn on_decode_error(&mut self, key: ConnectionKey, error: DecodeError) {
+        let Some(connection) = self.connections.get(key) else {
+            return;
+        };
+        tracing::debug!(peer = %connection.peer, %error, "closing connection: malformed packet");
+        let is_unknown_version = matches!(error, DecodeError::UnknownVersion { .. });
+        match connection.phase {
+            // This is a second CONNECT. Unsupported Protocol Version is valid only in CONNACK.
+            Phase::Connected(session) if is_unknown_version => {
+                self.disconnect(session, ReasonCode::ProtocolError);
+            }
+            Phase::Connected(session) => self.disconnect(session, error.reason()),
+            // Clients rely on an MQTT 3.1.1 CONNACK to retry with another protocol level.
+            Phase::AwaitingConnect { .. } if is_unknown_version => {
+                self.refuse(key, Version::V3_1_1, error.reason());
+            }
+            Phase::AwaitingConnect { .. } => _ = self.connections.close(key, self.turn),
+            Phase::Authenticating(_) => {
+                // A CONNACK cannot carry every decoding error's reason code.
+                let reason = match error.reason() {
+                    reason @ (ReasonCode::ProtocolError | ReasonCode::PacketTooLarge) => reason,
+                    _ => ReasonCode::MalformedPacket,
+                };
+                self.refuse(key, Version::V5, reason);
+            }
+            Phase::Migrating { .. } | Phase::Claiming(_) | Phase::Closing { .. } => {
+                self.connections.remove(key);
+            }
+        }
+    }
+
+    fn refuse(&mut self, key: ConnectionKey, version: Version, reason: ReasonCode) {
+        self.connections.refuse(key, version, reason, self.turn);
+    }
+
+    /// Handles an AUTH packet from a connected client. The session has checked that its method
+    /// matches the CONNECT's.
+    pub(crate) fn on_reauthenticate(
+        &mut self,
+        key: ConnectionKey,
+        session: SessionKey,
+        auth: &Auth<'_>,
+    ) {
+        let data = auth.data.unwrap_or_default();
+        let method = auth.method.unwrap_or_default();
+        let entry = &mut self.sessions[session];
+        let step = match (auth.reason, entry.reauthentication.take()) {
+            (ReasonCode::ReAuthenticate, None) => {
+                let listener = usize::from(entry.access.identity().listener);
+                begin_exchange(self.shared, listener, method, data)
+            }
+            (ReasonCode::ContinueAuthentication, Some(exchange)) => exchange.advance(data),
+            // The client continued without an exchange in progress, or restarted during one.
+            _ => return self.disconnect(session, ReasonCode::ProtocolError),
+        };
+        let (reason, data) = match step {
+            Step::Challenge { data, next } => {
+                entry.reauthentication = Some(next);
+                (ReasonCode::ContinueAuthentication, data)
+            }
+            Step::Granted { data, user } if entry.access.user() == Some(&user.name) => {
+                (ReasonCode::Success, data)
+            }
+            Step::Granted { .. } => {
+                tracing::debug!("disconnecting client: re-authenticated as a different user");
+                return self.disconnect(session, ReasonCode::NotAuthorized);
+            }
+            Step::Refused(refusal) => {
+                tracing::debug!(%refusal, "disconnecting client: re-authentication failed");
+                let reason = report_refusal(self.shared, refusal);
+                return self.disconnect(session, reason);
+            }
+        };
+        let negotiated = *entry.session.negotiated();
+        if !self.try_send(key, negotiated, &auth_packet(reason, Some(method), &data)) {
+            // If the packet were just dropped, the client would wait for it forever.
+            self.disconnect(session, ReasonCode::PacketTooLarge);
+        }
+    }
+
+    fn disconnect(&mut self, session: SessionKey, reason: ReasonCode) {
+        self.sessions
+            .disconnect(session, reason, self.connections, self.turn);
+    }
+}
+
+fn begin_exchange(shared: &Shared, listener: usize, method: &str, data: &[u8]) -> Step {
+    let policy = shared.policy.get();
+    if method != scram::METHOD || !shared.authenticator.offers_scram(listener, &policy) {
+        return Step::Refused(Refusal::UnknownMethod);
+    }
+    let mut cluster = None;
+    (shared.control).view(&mut |view| cluster = view.cluster().map(|formed| formed.id));
+    // There is no view while the node rejoins.
+    cluster.map_or(Step::Refused(Refusal::Busy), |cluster| {
+        scram::begin(data, &nonce(), cluster, &policy)
+    })
+}
+
+pub(super) fn trace_refusal(shared: &Shared, client: &ClientId, reason: &dyn Display) {
+    shared
+        .tracer
+        .record(TraceKind::Refused, Subject::client(client), || {
+            reason.to_string()
+        });
+}
+
+/// Counts the refusal, and returns the reason code for the client.
+fn report_refusal(shared: &Shared, refusal: Refusal) -> ReasonCode {
+    if refusal.is_clients_fault() {
+        let failures = &shared.metrics.unauthenticated;
+        failures.fetch_add(1, Ordering::Relaxed);
+    }
+    match refusal {
+        Refusal::WrongCredentials | Refusal::InvalidToken(_) => ReasonCode::BadUserNameOrPassword,
+        Refusal::Busy => ReasonCode::ServerBusy,
+        Refusal::Unavailable => ReasonCode::ServerUnavailable,
+        Refusal::UnknownMethod => ReasonCode::BadAuthenticationMethod,
+        Refusal::MissingCredentials
+        | Refusal::Malformed(_)
+        | Refusal::Unsupported(_)
+        | Refusal::WrongProof => ReasonCode::NotAuthorized,
+    }
+}
+
+fn auth_packet<'a>(reason: ReasonCode, method: Option<&'a str>, data: &'a [u8]) -> Packet<'a> {
+    Packet::Auth(Auth {
+        reason,
+        method,
+        data: Some(data),
+        diagnostics: Diagnostics::default(),
+    })
+}
+
+/// Returns an unpredictable SCRAM nonce: printable characters without a comma.
+fn nonce() -> String {
+    BASE64.encode(&random_bytes::<18>())
+}
+
+/// A client's certificate as the authenticator sees it, named by the part `kind`.
+fn certificate(names: &ClientNames, kind: CertificateName) -> Certificate {
+    Certificate {
+        name: names.get(kind).and_then(|name| UserName::new(name).ok()),
+        common_name: names.common_name.clone(),
+        subject: names.subject.clone(),
+    }
+}

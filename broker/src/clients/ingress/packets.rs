@@ -1,0 +1,450 @@
+//! Splits a connection's input into MQTT packets, and decides whether each is handled now, joins
+//! the connection's packet queue, or stays unread because of backpressure.
+//!
+//! A packet is queued if it depends on an unfinished operation. For example, a PUBLISH waits until
+//! an earlier SUBSCRIBE has been answered. A QoS 2 PUBLISH also waits while the node is fenced:
+//! another node may then own the session, so the message could be delivered twice. Once there are
+//! users or rules, every PUBLISH waits, because the node may have missed a revocation.
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::codec::frame::{self, Frame, Split};
+use quorate_mqtt::codec::{DecodeError, decode, decode_connect};
+use quorate_mqtt::packet::{Diagnostics, Packet, ReasonCodes, SubAck};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::time::MonotonicTime;
+use quorate_mqtt::version::Version;
+
+use crate::messaging::persistent::LogReader;
+use crate::shared::Shared;
+use crate::state::connection::{
+    Barriers, Connection, Connections, PauseReason, Phase, QueuedPacket, Received, Resource,
+};
+use crate::state::session::{SessionEntry, Sessions};
+use crate::state::turn::{Effect, Timer, Turn};
+use crate::telemetry::health::Pressure;
+use crate::util::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
+
+/// Packet size limit before a client is connected, which bounds the memory it can occupy. MQTT
+/// allows a larger CONNECT, but this fits a client ID, a user name, a maximum-length token and a 64
+/// KiB will.
+const MAX_CONNECT_BYTES: usize = 256 * 1024;
+
+/// What to do with the start of a connection's input.
+pub(crate) enum Next<'a> {
+    /// Handle this packet, which is `len` bytes long.
+    Packet {
+        frame: Frame<'a>,
+        len: usize,
+    },
+    /// Skip this many bytes, which have been queued or discarded.
+    Skip(usize),
+    /// Keep the input: the packet is incomplete, or reads are paused.
+    Wait,
+    Malformed(DecodeError),
+}
+
+/// Why a packet that is next in order cannot be handled yet.
+#[derive(Clone, Copy)]
+enum Hold {
+    MemoryLow,
+    /// The packet would add about this cost to a congested queue.
+    Congested(Resource, usize),
+}
+
+/// Whether the reactor's heavy users of `resource` must wait.
+#[inline]
+pub(crate) fn is_congested(shared: &Shared, resource: Resource, reactor: ReactorNumber) -> bool {
+    match resource {
+        Resource::Proposals => shared.proposals.is_congested(reactor),
+        Resource::Log(shard) => shared.log.shards()[usize::from(shard)]
+            .writer
+            .is_congested(reactor),
+    }
+}
+
+pub(crate) struct PacketHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) log_reader: &'a LogReader,
+    /// Another reactor's mailbox is full.
+    pub(crate) is_mailbox_congested: bool,
+}
+
+impl PacketHandler<'_> {
+    /// Pauses the connection if backpressure applies to it, and returns whether it does.
+    #[inline]
+    pub(crate) fn pause_if_full(&mut self, key: ConnectionKey) -> bool {
+        let must_pause = self.must_pause(key);
+        if must_pause {
+            self.pause(key, PauseReason::NodeFull);
+        }
+        must_pause
+    }
+
+    /// A congested mailbox pauses all connections. A full proposal queue pauses only the clients
+    /// that have not completed CONNECT. That queue can stay full for a long time, so a connected
+    /// client is paused only once it proposes something.
+    #[inline]
+    fn must_pause(&self, key: ConnectionKey) -> bool {
+        self.is_mailbox_congested
+            || self.shared.proposals.is_full() && self.connections.session(key).is_none()
+    }
+
+    #[inline]
+    pub(crate) fn next<'b>(&mut self, key: ConnectionKey, bytes: &'b [u8]) -> Next<'b> {
+        let Some(connection) = self.connections.get(key) else {
+            return Next::Skip(bytes.len());
+        };
+        let mut max_packet_bytes = self.sessions.limits().max_packet_bytes as usize;
+        match connection.phase {
+            _ if connection.is_input_blocked() => return Next::Wait,
+            Phase::Closing { .. } => return Next::Skip(bytes.len()),
+            // The client has disconnected and only its queued packets remain.
+            Phase::Connected(_) if connection.sequencer.is_closed() => {
+                return Next::Skip(bytes.len());
+            }
+            Phase::Connected(_) => {}
+            _ => max_packet_bytes = max_packet_bytes.min(MAX_CONNECT_BYTES),
+        }
+        // Check for backpressure before every packet, not just once per read: with topic aliases, a
+        // few bytes of input can produce a large message.
+        if self.must_pause(key) {
+            return self.pause(key, PauseReason::NodeFull);
+        }
+        let (frame, len) = match frame::split(bytes, max_packet_bytes) {
+            Ok(Split::Complete { frame, len }) => (frame, len),
+            Ok(Split::Partial { .. }) => return Next::Wait,
+            // The valid packets queued before the malformed one take effect first.
+            Err(_) if connection.sequencer.has_queued_packets() => {
+                return self.pause(key, PauseReason::Stalled);
+            }
+            Err(error) => return Next::Malformed(error),
+        };
+        match connection.phase {
+            Phase::Connected(session) if self.must_enqueue(connection, session, frame) => {
+                return self.enqueue(key, session, frame, len);
+            }
+            Phase::Connected(_) => {
+                if let Some(hold) = self.hold_for(connection, frame)
+                    && self.hold(key, hold)
+                {
+                    return Next::Wait;
+                }
+            }
+            Phase::AwaitingConnect { .. } => {
+                // The packet stays in the input buffer, for the other reactor to handle.
+                if let Some(owner) = self.other_owner(frame) {
+                    self.connections.schedule_migration(key, owner);
+                    return Next::Wait;
+                }
+            }
+            _ => {}
+        }
+        Next::Packet { frame, len }
+    }
+
+    #[inline]
+    fn hold_for(&self, connection: &Connection, frame: Frame<'_>) -> Option<Hold> {
+        if frame.is_publish() && self.shared.metrics.health.pressure() == Pressure::Critical {
+            return Some(Hold::MemoryLow);
+        }
+        let (usage, now) = (&connection.usage, self.turn.now());
+        let check = |resource: Resource, cost: usize| {
+            let must_wait = usage.due_at(resource, cost, now) > now
+                && is_congested(self.shared, resource, self.turn.reactor());
+            must_wait.then_some(Hold::Congested(resource, cost))
+        };
+        if (frame.is_subscription_change() || frame.is_retained_publish())
+            && let Some(hold) = check(Resource::Proposals, frame.body.len())
+        {
+            return Some(hold);
+        }
+        // Whether this message goes to the log is not known yet, so only earlier ones count.
+        let shard = usage.shard().filter(|_| frame.is_reliable_publish())?;
+        check(Resource::Log(shard), 0)
+    }
+
+    /// Pauses the connection and returns true, unless it has just waited for its turn.
+    fn hold(&mut self, key: ConnectionKey, hold: Hold) -> bool {
+        match hold {
+            Hold::MemoryLow => self
+                .connections
+                .pause(key, PauseReason::MemoryLow, self.turn),
+            Hold::Congested(resource, cost) => {
+                if self.connections.replace_has_turn(key, false) {
+                    return false;
+                }
+                self.connections.await_turn(key, resource, cost, self.turn);
+            }
+        }
+        true
+    }
+
+    /// Returns the reactor that must handle `frame`, if it is a CONNECT for another one. The hash
+    /// of the client ID determines the reactor, so that a reconnecting client finds its session.
+    fn other_owner(&self, frame: Frame<'_>) -> Option<ReactorNumber> {
+        if self.shared.mailboxes.len() == 1 {
+            return None;
+        }
+        // Any reactor can handle an invalid CONNECT or a client without an ID.
+        let client_id = decode_connect(frame).ok()?.client_id;
+        let owner = self.shared.mailboxes.owning_reactor(client_id);
+        (!client_id.is_empty() && owner != self.turn.reactor()).then_some(owner)
+    }
+
+    #[inline]
+    fn must_enqueue(&self, connection: &Connection, session: SessionKey, frame: Frame<'_>) -> bool {
+        let sequencer = &connection.sequencer;
+        // A cheap check that rules out most packets; `must_wait` below makes the decision.
+        if !sequencer.may_delay(frame, self.turn.is_fenced() || self.turn.awaits_policy()) {
+            return false;
+        }
+        // While the node is fenced, a QoS 0 message may overtake QoS 2 messages that wait only for
+        // the lease, because MQTT orders messages only within a QoS level.
+        let version = self.sessions[session].session.negotiated().version;
+        let may_overtake = self.turn.is_fenced()
+            && !self.turn.awaits_policy()
+            && sequencer.waits_only_for_lease()
+            && !sequencer.needs_promotion()
+            && is_plain_qos_0(version, frame);
+        !may_overtake && sequencer.must_wait(frame, self.barriers(session))
+    }
+
+    /// The conditions that can currently delay this session's packets.
+    fn barriers(&self, session: SessionKey) -> Barriers {
+        let entry = &self.sessions[session];
+        Barriers {
+            is_fenced: self.turn.is_fenced(),
+            awaits_policy: self.turn.awaits_policy(),
+            // A publish is acknowledged only after any write to the message log. An unsent
+            // acknowledgement therefore means that the write may not have finished.
+            has_unlogged_publishes: entry.persistent.is_some() && entry.session.has_unsent_acks(),
+            // An UNSUBSCRIBE must not take effect before an earlier PUBLISH has echoed.
+            expects_echo: self.log_reader.expects_echo(session),
+        }
+    }
+
+    fn enqueue(
+        &mut self,
+        key: ConnectionKey,
+        session: SessionKey,
+        frame: Frame<'_>,
+        len: usize,
+    ) -> Next<'static> {
+        if !self.connections.enqueue(key, frame) {
+            return self.pause(key, PauseReason::Stalled);
+        }
+        if self.turn.is_fenced() {
+            // `next_queued` may let the packet overtake.
+            self.connections.wake(key);
+        }
+        if frame.is_subscription_change() {
+            let deadline = self.change_deadline();
+            let sequencer = self.connections.sequencer(key);
+            if sequencer.is_some_and(|sequencer| sequencer.start_timeout(deadline)) {
+                self.turn.set_timer(deadline, Timer::QueuedChanges(key));
+            }
+        }
+        if frame.is_disconnect() {
+            preview_disconnect(&mut self.sessions[session], frame, self.shared, self.turn);
+            self.sessions.defer_close(key, self.connections, self.turn);
+        }
+        // A queued packet counts as activity from the client, although it has not been handled.
+        self.sessions
+            .extend_keep_alive(key, self.connections, self.turn);
+        Next::Skip(len)
+    }
+
+    fn change_deadline(&self) -> MonotonicTime {
+        let timeout = self.shared.config.timing.failover_timeout;
+        self.turn.now().plus_millis(timeout.as_millis() as u64)
+    }
+
+    /// Refuses the queued SUBSCRIBEs and UNSUBSCRIBEs if they have timed out on a fenced node. A
+    /// refused packet has no effect, so its response may overtake the packets before it. Returns
+    /// whether the queue must be drained.
+    pub(crate) fn refuse_overdue_changes(&mut self, key: ConnectionKey) -> bool {
+        let now = self.turn.now();
+        let sequencer = self.connections.sequencer(key);
+        let Some(deadline) = sequencer.and_then(|sequencer| sequencer.on_timer(now)) else {
+            return false;
+        };
+        let is_overdue = deadline <= now;
+        let next_check = match is_overdue {
+            true => self.change_deadline(),
+            false => deadline,
+        };
+        self.turn.set_timer(next_check, Timer::QueuedChanges(key));
+        let must_refuse = is_overdue && self.turn.is_fenced();
+        let Some(session) = self.connections.session(key).filter(|_| must_refuse) else {
+            return false;
+        };
+        let negotiated = self.sessions[session].session.negotiated();
+        let mut refused = Vec::new();
+        self.connections.retain_queued(key, |frame| {
+            let (packet_id, filter_count) = match decode(negotiated.version, frame) {
+                Ok(Packet::Subscribe(request)) => {
+                    (request.packet_id, request.requests.iter().count())
+                }
+                // In MQTT 3, an UNSUBACK cannot report a failure.
+                Ok(Packet::Unsubscribe(request)) if negotiated.version.is_v5() => {
+                    (request.packet_id, request.filters.iter().count())
+                }
+                _ => return true,
+            };
+            refused.push((frame.is_unsubscribe(), packet_id, filter_count));
+            false
+        });
+        for (is_unsubscribe, packet_id, filter_count) in refused {
+            let codes = vec![ReasonCode::UnspecifiedError.byte(); filter_count];
+            let ack = SubAck {
+                packet_id,
+                reasons: ReasonCodes::new(&codes)
+                    .unwrap_or_else(|| panic!("broker produced invalid reason codes: {codes:?}")),
+                diagnostics: Diagnostics::default(),
+            };
+            let packet = match is_unsubscribe {
+                true => Packet::UnsubAck(ack),
+                false => Packet::SubAck(ack),
+            };
+            self.connections.send(key, negotiated, &packet);
+        }
+        true
+    }
+
+    /// Previews a DISCONNECT in the input that a connection has not handled, for example because of
+    /// backpressure. Called when the connection is about to be closed with that input.
+    pub(crate) fn look_for_disconnect(&mut self, key: ConnectionKey) {
+        let Some(session) = self.connections.session(key) else {
+            return;
+        };
+        let max_packet_bytes = self.sessions.limits().max_packet_bytes as usize;
+        let entry = &mut self.sessions[session];
+        if entry.session.will().is_none() {
+            return;
+        }
+        let mut input = self.connections.read_ahead(key, self.turn);
+        while let Ok(Split::Complete { frame, len }) = frame::split(input, max_packet_bytes) {
+            if frame.is_disconnect() {
+                return preview_disconnect(entry, frame, self.shared, self.turn);
+            }
+            input = &input[len..];
+        }
+    }
+
+    fn pause(&mut self, key: ConnectionKey, reason: PauseReason) -> Next<'static> {
+        self.connections.pause(key, reason, self.turn);
+        Next::Wait
+    }
+
+    /// Returns the oldest queued packet, unless it must still wait or backpressure applies.
+    pub(crate) fn next_queued(&mut self, key: ConnectionKey) -> Option<QueuedPacket> {
+        loop {
+            let connection = self.connections.get(key)?;
+            let session = connection.session().filter(|_| !connection.is_paused())?;
+            // A flushed PUBLISH would overtake the unanswered SUBSCRIBE, whose session outlives the
+            // connection. The client retransmits a QoS 1 or 2 message when it resumes the session.
+            let state = &self.sessions[session].session;
+            let (version, expiry_s) = (state.negotiated().version, state.session_expiry_s());
+            let would_overtake = connection.sequencer.pending_changes() > 0 && expiry_s > 0;
+            if self.pause_if_full(key) {
+                return None;
+            }
+            let barriers = self.barriers(session);
+            // QoS 0 messages that were queued before they could overtake must precede later ones.
+            let sequencer = self.connections.sequencer(key)?;
+            if barriers.is_fenced && !barriers.awaits_policy && sequencer.waits_only_for_lease() {
+                sequencer.promote(|frame| is_plain_qos_0(version, frame));
+            }
+            let connection = self.connections.get(key)?;
+            if let Some(hold) = self.hold_for(connection, connection.sequencer.peek(barriers)?)
+                && self.hold(key, hold)
+            {
+                return None;
+            }
+            let packet = self.connections.dequeue(key, barriers)?;
+            let is_retransmitted = would_overtake && is_reliable_publish(version, packet.frame());
+            if !barriers.refuses(packet.frame()) && !is_retransmitted {
+                return Some(packet);
+            }
+            // Only a flush gets here. Drop this message, and all queued publishes except plain
+            // QoS 0 ones that may overtake it. None of the dropped messages has been acknowledged.
+            self.connections.retain_queued(key, |frame| {
+                !frame.is_publish() || !barriers.awaits_policy && is_plain_qos_0(version, frame)
+            });
+        }
+    }
+
+    /// Keeps the input that follows the first `consumed` bytes, and enforces the limits on it.
+    /// Returns the sessions to disconnect because their partial packets use too much memory.
+    pub(crate) fn finish(
+        &mut self,
+        key: ConnectionKey,
+        received: Received<'_>,
+        consumed: usize,
+    ) -> Vec<SessionHandle> {
+        // Part of a packet counts as activity: a large one may take longer than the keep-alive to
+        // arrive, and the client cannot send a PINGREQ meanwhile.
+        if consumed == 0 && received.is_fresh() {
+            self.sessions
+                .extend_keep_alive(key, self.connections, self.turn);
+        }
+        let mut evicted = Vec::new();
+        if self.connections.keep_remainder(key, received, consumed) {
+            let sessions = self.connections.evict_over_budget(self.turn.now());
+            evicted.extend(sessions.into_iter().map(|key| self.sessions.handle(key)));
+        }
+        if self.connections.check_layers(key, self.turn)
+            && !self.sessions.defer_close(key, self.connections, self.turn)
+        {
+            self.turn.emit(Effect::Close(key));
+        }
+        evicted
+    }
+}
+
+/// If a DISCONNECT that has to wait cancels the will, discards the will now, here and in the
+/// cluster state. Otherwise a reconnect to any node would publish it.
+fn preview_disconnect(
+    entry: &mut SessionEntry,
+    frame: Frame<'_>,
+    shared: &Shared,
+    turn: &mut Turn,
+) {
+    let state = &mut entry.session;
+    if let Ok(Packet::Disconnect(disconnect)) = decode(state.negotiated().version, frame) {
+        state.preview_disconnect(&disconnect, &shared.limits.get());
+    }
+    entry.drop_cancelled_will(turn);
+}
+
+fn is_reliable_publish(version: Version, frame: Frame<'_>) -> bool {
+    matches!(decode(version, frame), Ok(Packet::Publish(publish)) if publish.qos != QoS::AtMostOnce)
+}
+
+/// Whether the frame is a QoS 0 PUBLISH that touches neither topic aliases nor retained messages.
+/// Only such a PUBLISH can overtake others without changing their effect.
+fn is_plain_qos_0(version: Version, frame: Frame<'_>) -> bool {
+    matches!(
+        decode(version, frame),
+        Ok(Packet::Publish(publish))
+            if publish.qos == QoS::AtMostOnce && publish.topic_alias.is_none() && !publish.retain
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_qos_0_publish_without_alias_or_retain_may_overtake() {
+        let is_plain = |first_byte, body| is_plain_qos_0(Version::V5, Frame { first_byte, body });
+        assert!(is_plain(0x30, &b"\0\x01t\0"[..]));
+        // Retained, with topic alias 1, and QoS 1.
+        assert!(!is_plain(0x31, b"\0\x01t\0"));
+        assert!(!is_plain(0x30, b"\0\x01t\x03\x23\0\x01"));
+        assert!(!is_plain(0x32, b"\0\x01t\0\x01\0"));
+    }
+}

@@ -1,0 +1,190 @@
+//! Releases this node's claims on client IDs, and obtains the right to publish wills.
+//!
+//! A will is stored in the cluster state with the claim of its client ID, in case its node fails.
+//! Before publishing a will, a node must take it, with `TakeWill` or with a later claim. The
+//! cluster lets one live node take each will, and offers it again until that node has removed it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_model::ids::Epoch;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::{PreviousWill, Will as StoredWill, WillId};
+use quorate_model::state::command::Command;
+use quorate_mqtt::message::{Message, SessionNumber};
+use quorate_mqtt::session::Will;
+
+use crate::internode::proposals::{ClientWill, Continuation, DueWill};
+use crate::state::session::SessionEntry;
+use crate::state::turn::{Effect, Turn};
+use crate::util::ids::ConnectionKey;
+
+#[derive(Debug, Default)]
+pub(crate) struct Releases {
+    /// The releases that are held back during a reclaim (a repeated claim of a session's client
+    /// ID), because they must carry the new claim's epoch.
+    deferred: Vec<Release>,
+    /// The wills that are being published or removed, each with the connection whose close waits
+    /// for the removal. If the cluster grants such a will again, the grant is ignored. No grant can
+    /// follow the removal, because replies arrive in commit order.
+    active_wills: BTreeMap<WillId, Option<ConnectionKey>>,
+}
+
+/// A will to publish, a claim to give up, or both.
+#[derive(Debug)]
+struct Release {
+    session_number: SessionNumber,
+    client: ClientId,
+    will: Option<ClientWill>,
+    /// Set if the claim must be released too: the estimated work of applying that command, counted
+    /// as extra bytes towards the size limit of a Raft proposal.
+    release_cost: Option<usize>,
+}
+
+impl Releases {
+    /// Records that a will is being published or removed. Returns false if it already was.
+    pub(crate) fn begin_will(&mut self, id: WillId) -> bool {
+        let is_new = !self.is_will_active(&id);
+        self.active_wills.entry(id).or_default();
+        is_new
+    }
+
+    /// Forgets a will that has been removed, or whose publication has failed or was postponed.
+    /// Returns the connection whose close was waiting for the removal.
+    pub(crate) fn end_will(&mut self, id: &WillId) -> Option<ConnectionKey> {
+        self.active_wills.remove(id).flatten()
+    }
+
+    pub(super) fn close_after_removal(&mut self, id: WillId, connection: ConnectionKey) {
+        self.active_wills.insert(id, Some(connection));
+    }
+
+    pub(super) fn is_will_active(&self, id: &WillId) -> bool {
+        self.active_wills.contains_key(id)
+    }
+
+    pub(crate) fn has_active_wills(&self) -> bool {
+        !self.active_wills.is_empty()
+    }
+
+    /// Requests the right to publish `will` and, if `release_cost` is set, gives up the claim.
+    pub(super) fn release(
+        &mut self,
+        entry: &SessionEntry,
+        will: Option<Arc<Message>>,
+        release_cost: Option<usize>,
+        turn: &mut Turn,
+    ) {
+        let client = entry.session.client_id();
+        let will = will.map(|message| ClientWill {
+            client: client.clone(),
+            author: Some(entry.access.identity().will_author(client, &message)),
+            message,
+        });
+        let release = Release {
+            session_number: entry.session.number(),
+            client: client.clone(),
+            will,
+            release_cost,
+        };
+        match entry.stable_epoch() {
+            Some(epoch) => release.propose(epoch, turn),
+            None => self.deferred.push(release),
+        }
+    }
+
+    /// Proposes the session's deferred commands under the epoch of its reclaim. If the reclaim
+    /// failed (`None`), they are dropped and another node handles the will.
+    pub(super) fn finish(
+        &mut self,
+        session_number: SessionNumber,
+        epoch: Option<Epoch>,
+        turn: &mut Turn,
+    ) {
+        let is_of_session = |release: &mut Release| release.session_number == session_number;
+        for release in self.deferred.extract_if(.., is_of_session) {
+            if let Some(epoch) = epoch {
+                release.propose(epoch, turn);
+            }
+        }
+    }
+}
+
+impl Release {
+    fn propose(self, epoch: Epoch, turn: &mut Turn) {
+        let client = self.client;
+        if let Some(will) = self.will {
+            request_will(DueWill { epoch, will }, turn);
+        }
+        if let Some(cost) = self.release_cost {
+            turn.propose_with_cost(Command::Release { client, epoch }, cost);
+        }
+    }
+}
+
+/// Asks the cluster for the exclusive right to publish the will.
+pub(super) fn request_will(will: DueWill, turn: &mut Turn) {
+    let take_will = Command::TakeWill {
+        client: will.will.client.clone(),
+        epoch: will.epoch,
+    };
+    turn.propose(take_will, Continuation::Will(Box::new(will)));
+}
+
+/// Requests the right to publish a will that the cluster has offered to this node, because it
+/// is due and has not been published. A node that is shutting down leaves it to another.
+pub(crate) fn request_orphaned_will(
+    client: ClientId,
+    epoch: Epoch,
+    will: &StoredWill,
+    turn: &mut Turn,
+) {
+    if !turn.is_draining() {
+        let will = from_stored(client, will, turn);
+        request_will(DueWill { epoch, will }, turn);
+    }
+}
+
+/// Publishes the will of a client's previous connection, which this node received with a claim.
+pub(crate) fn publish_previous_will(client: &ClientId, previous: &PreviousWill, turn: &mut Turn) {
+    let will = from_stored(client.clone(), &previous.will, turn);
+    let epoch = previous.epoch;
+    turn.emit(Effect::PublishWill(DueWill { epoch, will }));
+}
+
+fn from_stored(client: ClientId, will: &StoredWill, turn: &Turn) -> ClientWill {
+    ClientWill {
+        client,
+        author: will.author.clone(),
+        message: Arc::new(Will::message_from_stored(will, turn.now())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::retained::QoS;
+
+    use super::*;
+    use crate::runtime::fixture::{Fixture, epoch, message};
+
+    #[test]
+    fn release_during_a_reclaim_takes_the_will_first_and_under_the_new_epoch() {
+        let (mut fixture, mut releases) = (Fixture::new(), Releases::default());
+        let session = fixture.session("a");
+        fixture.sessions[session].is_reclaiming = true;
+        let entry = &fixture.sessions[session];
+        let will = message(QoS::AtMostOnce, b"").to_shared();
+        let (client, epoch) = (entry.session.client_id().clone(), epoch(7));
+        releases.release(entry, Some(will), Some(0), &mut fixture.turn);
+        assert!(fixture.proposed().is_empty());
+        releases.finish(entry.session.number(), Some(epoch), &mut fixture.turn);
+        let take_will = Command::TakeWill {
+            client: client.clone(),
+            epoch,
+        };
+        assert_eq!(
+            fixture.proposed(),
+            [take_will, Command::Release { client, epoch }]
+        );
+    }
+}

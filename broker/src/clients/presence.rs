@@ -1,0 +1,150 @@
+//! Reports that a client has connected or disconnected: in the metrics, in traces and as a client
+//! event under `$SYS`. The cluster itself reports the clients of a node that goes down.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_model::ids::Timestamp;
+use quorate_model::retained::QoS;
+use quorate_model::session::event::{ClientEvent, ConnectionFields, DisconnectCause, Transition};
+use quorate_model::stable_hash::{ClientHash, stable_hash};
+use quorate_mqtt::message::{Message, MessageMeta};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::shared::Shared;
+use crate::state::session::SessionEntry;
+use crate::state::turn::{Effect, Turn};
+use crate::telemetry::disconnects::Disconnect;
+use crate::telemetry::trace::{Subject, TraceKind};
+
+pub(crate) fn on_connected(
+    entry: &mut SessionEntry,
+    clean_start: bool,
+    shared: &Shared,
+    turn: &mut Turn,
+) {
+    (entry.since, entry.disconnect_cause) = (shared.clock.wall_now(), None);
+    shared.metrics.connects.fetch_add(1, Ordering::Relaxed);
+    let subject = Subject::client(entry.session.client_id());
+    shared.tracer.record(TraceKind::Connected, subject, || {
+        format!(
+            "from {} epoch={}",
+            entry.access.identity().address,
+            entry.epoch.revision()
+        )
+    });
+    announce_connected(entry, clean_start, shared, turn);
+}
+
+/// Also called when a connection gets a new epoch, because the cluster may have announced the end
+/// of the previous one.
+pub(crate) fn announce_connected(
+    entry: &SessionEntry,
+    clean_start: bool,
+    shared: &Shared,
+    turn: &mut Turn,
+) {
+    let timeout_ms = u64::from(entry.session.negotiated().keep_alive_timeout_ms);
+    let ms_per_second = u64::from(shared.limits.get().keep_alive_percent) * 10;
+    let transition = Transition::Connected {
+        keepalive: timeout_ms.checked_div(ms_per_second).unwrap_or(0) as u32,
+        clean_start,
+        expiry_interval: entry.session.session_expiry_s(),
+        connack: ReasonCode::Success.byte(),
+    };
+    announce(entry, transition, shared.clock.wall_now(), shared, turn);
+}
+
+/// Must be called before the session learns that its connection has closed.
+pub(crate) fn on_disconnected(entry: &mut SessionEntry, shared: &Shared, turn: &mut Turn) {
+    let (reason, time) = (entry.session.close_reason(), shared.clock.wall_now());
+    let (client, cause) = (entry.session.client_id(), cause(reason));
+    shared.metrics.disconnects[cause as usize].fetch_add(1, Ordering::Relaxed);
+    shared.tracer.record(
+        TraceKind::Disconnected,
+        Subject::client(client),
+        || match reason {
+            Some(reason) if reason.is_error() => format!("{} ({reason})", cause.name()),
+            _ => cause.name().to_owned(),
+        },
+    );
+    shared.disconnects.record(Disconnect {
+        client: client.clone(),
+        address: entry.access.identity().address,
+        time,
+        epoch: entry.epoch,
+        cause,
+    });
+    let transition = Transition::Disconnected {
+        disconnected_at: time.get(),
+        reason: cause.name(),
+    };
+    announce(entry, transition, time, shared, turn);
+    (entry.since, entry.disconnect_cause) = (time, Some(cause));
+}
+
+const fn cause(close_reason: Option<ReasonCode>) -> DisconnectCause {
+    let Some(reason) = close_reason else {
+        return DisconnectCause::TcpClosed;
+    };
+    match reason {
+        ReasonCode::Success => DisconnectCause::Normal,
+        ReasonCode::KeepAliveTimeout => DisconnectCause::KeepAliveTimeout,
+        ReasonCode::SessionTakenOver => DisconnectCause::TakenOver,
+        ReasonCode::AdministrativeAction => DisconnectCause::Kicked,
+        ReasonCode::NotAuthorized | ReasonCode::BadUserNameOrPassword => {
+            DisconnectCause::NotAuthorized
+        }
+        ReasonCode::QuotaExceeded => DisconnectCause::QuotaExceeded,
+        ReasonCode::ServerBusy | ReasonCode::ServerUnavailable => DisconnectCause::ServerBusy,
+        ReasonCode::UseAnotherServer => DisconnectCause::Redirected,
+        ReasonCode::ServerShuttingDown => DisconnectCause::Shutdown,
+        _ => DisconnectCause::ProtocolError,
+    }
+}
+
+/// Publishes the event if it has subscribers or a trace is active.
+fn announce(
+    entry: &SessionEntry,
+    transition: Transition,
+    time: Timestamp,
+    shared: &Shared,
+    turn: &mut Turn,
+) {
+    let (identity, version) = (entry.access.identity(), entry.session.negotiated().version);
+    let listener = shared.listeners.get(usize::from(identity.listener));
+    let event = ClientEvent {
+        clientid: entry.session.client_id().as_str(),
+        username: identity.user().map(|user| user.as_str()),
+        node: &shared.config.node_name,
+        epoch: entry.epoch.revision().get(),
+        ts: time.get(),
+        connection: Some(ConnectionFields {
+            ipaddress: identity.address,
+            sockport: listener.map_or(0, |listener| listener.config.common.bind.port()),
+            proto_name: version.protocol_name(),
+            proto_ver: version.level(),
+            connected_at: entry.since.get(),
+        }),
+        transition,
+    };
+    let topic = event.topic();
+    // These lookups bypass the match caches, which a wave of connects would flush.
+    let mut is_wanted = shared.tracer.is_active() || shared.router.read().has_match(topic.as_str());
+    shared
+        .control
+        .view(&mut |view| view.for_each_target(&topic, |_| is_wanted = true));
+    if is_wanted {
+        let meta = MessageMeta {
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            expires: MonotonicTime::NEVER,
+            // Keeps one client's events in one shard. It is not the client's own hash, which would
+            // hide them from its No Local subscriptions.
+            publisher: Some(ClientHash(stable_hash(1, event.clientid.as_bytes()))),
+        };
+        let message = Message::new(meta, topic.as_str(), &[], &event.payload());
+        turn.emit(Effect::PublishEvent(Arc::new(message)));
+    }
+}

@@ -1,0 +1,183 @@
+//! Applies a change of users, rules or bans to the sessions that already exist.
+//!
+//! A *sweep* visits every session of the reactor, a bounded number per turn, and disconnects the
+//! clients that may no longer be connected. A session whose permissions have changed is *reviewed*:
+//! the messages that it may no longer receive leave its queue.
+//!
+//! A subscription that is no longer authorised is kept, and resumes if it is authorised again.
+//! Usually it stays in the router and its messages are just not delivered. In two cases it is
+//! *suspended*, that is, taken out of the router: if it is shared, because it would take messages
+//! from the rest of its group, and if it is denied by a rule on the literal filter of a SUBSCRIBE,
+//! because such a rule cannot be checked per message.
+
+use quorate_model::access::Coverage;
+use quorate_model::retained::QoS;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::Input;
+
+use crate::messaging::{authorization, delivery, subscribe};
+use crate::shared::Shared;
+use crate::state::connection::Connections;
+use crate::state::session::{Loss, Sessions};
+use crate::state::turn::{Effect, Turn};
+use crate::util::ids::{SessionHandle, SessionKey};
+
+/// Session slots that a sweep visits in one turn.
+const SWEEP_SLOTS_PER_TURN: u32 = 1_024;
+/// Above this many filters, a session's review covers only the subscriptions that may have to be
+/// suspended, and each of its deliveries is checked against the rules instead.
+const MAX_REVIEWED_FILTERS: usize = 1_024;
+
+/// Walks the session table in a circle. A restart continues from the current slot, so that frequent
+/// changes cannot keep the last slots from being visited.
+#[derive(Debug, Default)]
+pub(crate) struct Sweep {
+    /// The size of the table at the last restart. Sessions added later are up to date.
+    slots: u32,
+    next_slot: u32,
+    remaining: u32,
+    /// Slots that may still be visited in this turn.
+    budget: u32,
+}
+
+impl Sweep {
+    pub(crate) const fn start_turn(&mut self) {
+        self.budget = SWEEP_SLOTS_PER_TURN;
+    }
+
+    pub(crate) const fn restart(&mut self, slots: u32) {
+        (self.slots, self.remaining) = (slots, slots);
+    }
+
+    pub(crate) const fn is_active(&self) -> bool {
+        self.remaining > 0
+    }
+
+    fn next(&mut self) -> Option<SessionKey> {
+        self.budget = self.budget.checked_sub(1).filter(|_| self.is_active())?;
+        let slot = self.next_slot % self.slots;
+        (self.next_slot, self.remaining) = (slot + 1, self.remaining - 1);
+        Some(SessionKey(slot))
+    }
+}
+
+pub(crate) struct RevocationHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) sweep: &'a mut Sweep,
+}
+
+impl RevocationHandler<'_> {
+    /// Visits the next slot. Returns false if the sweep or this turn's share of it is complete.
+    pub(crate) fn sweep_next(&mut self) -> bool {
+        self.sweep
+            .next()
+            .map(|session| self.visit(session))
+            .is_some()
+    }
+
+    fn visit(&mut self, session: SessionKey) {
+        let Some(entry) = self.sessions.get(session) else {
+            return;
+        };
+        let (client, identity) = (entry.session.client_id(), entry.access.identity());
+        let is_banned = entry.connection.is_some()
+            && authorization::is_banned(self.shared, client, identity.user(), identity.address);
+        let (sessions, connections) = (&mut *self.sessions, &mut *self.connections);
+        if is_banned {
+            // The Banned reason code is valid only in CONNACK.
+            sessions.disconnect(
+                session,
+                ReasonCode::AdministrativeAction,
+                connections,
+                self.turn,
+            );
+        }
+        authorization::refresh(session, sessions, connections, self.shared, self.turn);
+    }
+
+    pub(crate) fn review(&mut self, handle: SessionHandle) {
+        if self.sessions.contains(handle) {
+            self.review_subscriptions(handle.key);
+            self.withdraw_messages(handle.key);
+        }
+    }
+
+    fn review_subscriptions(&mut self, session: SessionKey) {
+        let (addr, entry) = (self.turn.addr(session), &mut self.sessions[session]);
+        let client = entry.session.client_id().clone();
+        let mut has_resumed = false;
+        for subscription in entry.access.take_suspended() {
+            let (filter, qos) = (&subscription.filter, subscription.params.qos);
+            if entry.access.may_subscribe(&client, filter, qos) {
+                subscribe::restore_subscription(
+                    session,
+                    entry,
+                    subscription,
+                    self.shared,
+                    self.turn,
+                );
+                has_resumed = true;
+            } else {
+                entry.access.suspend(subscription);
+            }
+        }
+        if has_resumed {
+            // The router assumes that a new member of a shared subscription is connected, but this
+            // session may be offline.
+            delivery::set_connection(self.shared, addr, entry, entry.connection);
+        }
+        let reviews_all =
+            entry.filters.len() <= MAX_REVIEWED_FILTERS || entry.access.has_literal_rules(&client);
+        let filters: Vec<TopicFilter> = match reviews_all {
+            true => entry.filters.iter().cloned().collect(),
+            false => entry.filters.shared().cloned().collect(),
+        };
+        let mut may_receive_all = reviews_all;
+        for filter in filters {
+            let subscription = self.shared.router.read().subscription(addr, &filter);
+            // A subscription that is not in the router is still suspended.
+            let Some(subscription) = subscription else {
+                may_receive_all = false;
+                continue;
+            };
+            let qos = subscription.params.qos;
+            let coverage = entry.access.coverage(&client, filter.pattern(), qos);
+            may_receive_all &= coverage == Coverage::All;
+            let needs_no_suspension = coverage == Coverage::None && filter.share_group().is_none();
+            if !needs_no_suspension && !entry.access.may_subscribe(&client, &filter, qos) {
+                if let Some(replays) = &mut entry.retained_cursors {
+                    replays.remove(&filter);
+                }
+                subscribe::remove_from_router(session, filter, self.shared, self.turn);
+                entry.access.suspend(subscription);
+            }
+        }
+        entry.access.on_reviewed(may_receive_all);
+    }
+
+    /// An offline session keeps its messages, because it is reviewed again when it resumes.
+    fn withdraw_messages(&mut self, session: SessionKey) {
+        let entry = &mut self.sessions[session];
+        if entry.connection.is_none() {
+            return;
+        }
+        let (client, access) = (entry.session.client_id().clone(), &entry.access);
+        // A queued message does not record the QoS of its subscription.
+        let is_denied = |topic: &str| {
+            let mut levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce].into_iter();
+            levels.all(|qos| access.coverage(&client, topic, qos) != Coverage::All)
+        };
+        let (count, undelivered) = entry.session.withdraw(is_denied);
+        if count == 0 {
+            return;
+        }
+        self.sessions
+            .record_loss(session, Loss::NotAuthorized, count);
+        self.turn.emit(Effect::Redispatch(undelivered));
+        (self.sessions).notify(session, Input::Writable, self.connections, self.turn);
+    }
+}

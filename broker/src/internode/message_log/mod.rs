@@ -1,0 +1,17 @@
+//! The state machines of the broker's client for the message log. They do no I/O: `cluster` sends
+//! their requests.
+//!
+//! - `writer` batches appends to a shard.
+//! - `tail` follows the end of a shard on behalf of all up-to-date sessions.
+//! - `catch_up` batches the reads of sessions that lag behind.
+//! - `group_consumer` fetches and acknowledges messages for shared subscriptions.
+
+mod catch_up;
+mod group_consumer;
+mod tail;
+mod writer;
+
+pub(crate) use catch_up::{CatchUpCursor, CatchUpQueue};
+pub(crate) use group_consumer::{ConsumerConfig, GroupConsumer, MemberStatus};
+pub(crate) use tail::{FetchOutcome, FetchRequest, Tail, TailBatch};
+pub(crate) use writer::{LogWaiter, LogWaiters, LogWriter};

@@ -1,0 +1,415 @@
+//! Batches this node's writes to one shard of the message log. One batch is in flight while the
+//! next ones accumulate.
+//!
+//! A write either appends a message or *releases* the ID by which the log deduplicates a QoS 2
+//! publish, after a PUBREL or an error PUBREC. The ID carries the session's epoch. Once the log has
+//! seen an epoch, it ignores that session's writes with an older one.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use parking_lot::Mutex;
+use quorate_model::ids::{Epoch, Revision, SessionId};
+use quorate_model::message_log::{MessageWriter, PublishId, StoredMessage};
+use quorate_model::state::command::Command;
+use quorate_mqtt::session::AckToken;
+
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::internode::queue_load::QueueLoad;
+use crate::util::ids::{PendingAckId, ReactorNumber, SessionHandle};
+
+/// The size limit of one batch, unless a single message is larger.
+const MAX_BATCH_BYTES: usize = 1024 * 1024;
+/// Once this much is queued, clients that publish to the shard are paused.
+const QUEUE_FULL_BYTES: usize = 16 * 1024 * 1024;
+
+/// How much one release counts towards `MAX_BATCH_BYTES` and `QUEUE_FULL_BYTES`.
+const RELEASE_BYTES: usize = 64;
+
+/// After a write, messages linger until the next multiple of this. The writes to all shards thus
+/// coincide, and share packets and wake-ups.
+const LINGER_MS: u64 = 10;
+
+/// What a reactor has to complete once a write has finished.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LogWaiter {
+    /// A publish that waits for its PUBACK or PUBREC.
+    Message(PendingAckId),
+    /// A PUBREL that waits for its PUBCOMP.
+    Release {
+        session: SessionHandle,
+        ack_token: AckToken,
+    },
+}
+
+impl LogWaiter {
+    pub(crate) const fn is_message(&self) -> bool {
+        matches!(self, Self::Message(_))
+    }
+}
+
+pub(crate) type LogWaiters = Vec<(ReactorNumber, LogWaiter)>;
+
+#[derive(Debug, Default)]
+pub(crate) struct LogWriter {
+    queue: Mutex<Queue>,
+    /// The size of the queued messages for which a publisher waits.
+    load: QueueLoad,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    batches: VecDeque<LogBatch>,
+    bytes: usize,
+    /// A batch is being written. It has left `batches`, but still counts towards `bytes`.
+    is_in_flight: bool,
+    /// The first multiple of `LINGER_MS` after the start of the previous write.
+    linger_until: MonotonicTime,
+    /// The reactors that have yet to learn that some of their messages have failed, each with the
+    /// publishes that have been refused since. The event that reports the failure ends this.
+    refused: BTreeMap<ReactorNumber, Vec<LogWaiter>>,
+}
+
+/// The appends and releases that are written in one request.
+#[derive(Debug, Default)]
+pub(crate) struct LogBatch {
+    /// The highest `view_revision` passed to `append` for any of the messages.
+    view_revision: Revision,
+    released_ids: Vec<PublishId>,
+    /// The messages to append, already encoded.
+    messages: MessageWriter,
+    /// The total size of the messages' topics and bodies, plus `RELEASE_BYTES` per release.
+    pub(crate) bytes: usize,
+    /// Nothing more may be added, because the next message could conflict with a release in this
+    /// batch.
+    is_closed: bool,
+    /// Holds something that may not linger.
+    is_urgent: bool,
+    /// The sessions with a release in this batch, each with the epoch of its latest one.
+    release_epochs: BTreeMap<SessionId, Epoch>,
+    pub(crate) waiters: LogWaiters,
+    /// What the batch adds to `LogWriter::load`.
+    shares: Vec<(ReactorNumber, usize)>,
+}
+
+impl LogWriter {
+    /// Queues a message. `view_revision` is the revision of the cluster state in which this node
+    /// looked up the message's subscribers; later subscriptions do not receive it. Returns whether
+    /// the queue is full, so that the publisher should be paused.
+    pub(crate) fn append(
+        &self,
+        message: &StoredMessage<'_>,
+        view_revision: Revision,
+        waiter: Option<(ReactorNumber, LogWaiter)>,
+        may_linger: bool,
+    ) -> bool {
+        let mut queue = self.queue.lock();
+        if let Some((reactor, waiter)) = waiter
+            && let Some(refused) = queue.refused.get_mut(&reactor)
+        {
+            refused.push(waiter);
+            return false;
+        }
+        if let (Some(id), Some(last)) = (message.id, queue.batches.back_mut()) {
+            // A batch's releases are applied after its messages. A message with a newer epoch would
+            // make the log ignore the session's releases as outdated, so it needs a new batch.
+            let release_epoch = last.release_epochs.get(&id.unreleased.session);
+            last.is_closed |= release_epoch.is_some_and(|epoch| *epoch < id.epoch);
+        }
+        let bytes = message.topic.len() + message.body.len();
+        let batch = queue.batch_with_capacity(bytes);
+        batch.messages.add(message);
+        batch.is_urgent |= !may_linger;
+        batch.bytes += bytes;
+        batch.view_revision = batch.view_revision.max(view_revision);
+        if let Some((reactor, _)) = &waiter {
+            self.load.add(*reactor, bytes);
+            batch.shares.push((*reactor, bytes));
+        }
+        batch.waiters.extend(waiter);
+        queue.bytes += bytes;
+        queue.is_full()
+    }
+
+    /// Queues the release of a packet ID, after which the ID can identify a new message. `waiter`
+    /// is `None` if no PUBCOMP waits for the release, so the client may reuse the ID at once.
+    /// Returns whether the client should be paused.
+    pub(crate) fn release(
+        &self,
+        id: PublishId,
+        waiter: Option<(ReactorNumber, LogWaiter)>,
+    ) -> bool {
+        let mut queue = self.queue.lock();
+        let batch = queue.batch_with_capacity(RELEASE_BYTES);
+        batch.released_ids.push(id);
+        batch.is_urgent = true;
+        batch.release_epochs.insert(id.unreleased.session, id.epoch);
+        batch.bytes += RELEASE_BYTES;
+        // Without a waiter, the client may reuse the ID before this batch is written. Such a
+        // message must go in a later batch, or it would be applied before the release and discarded
+        // as a duplicate.
+        batch.is_closed = waiter.is_none();
+        batch.waiters.extend(waiter);
+        queue.bytes += RELEASE_BYTES;
+        queue.is_full()
+    }
+
+    /// Returns the next batch to write, unless one is in flight or it lingers. In the latter case,
+    /// `retry_at` is lowered to the time at which to call this again.
+    pub(crate) fn start_write(
+        &self,
+        now: MonotonicTime,
+        retry_at: &mut MonotonicTime,
+    ) -> Option<LogBatch> {
+        let mut queue = self.queue.lock();
+        let may_linger = !queue.batches.front()?.is_urgent && queue.batches.len() == 1;
+        if may_linger && now < queue.linger_until {
+            *retry_at = queue.linger_until.min(*retry_at);
+            return None;
+        }
+        if queue.is_in_flight {
+            return None;
+        }
+        let mut batch = queue.batches.pop_front()?;
+        // A batch that is already waiting has no reactor that would come back for it.
+        let linger_ms = if queue.batches.is_empty() {
+            LINGER_MS - now.millis() % LINGER_MS
+        } else {
+            0
+        };
+        (queue.is_in_flight, queue.linger_until) = (true, now.plus_millis(linger_ms));
+        self.remove_from_load(&mut batch);
+        Some(batch)
+    }
+
+    /// Whether a full batch is waiting, so that the reactor's heavy publishers must wait too.
+    #[inline]
+    pub(crate) fn is_congested(&self, reactor: ReactorNumber) -> bool {
+        self.load.is_congested(reactor, MAX_BATCH_BYTES)
+    }
+
+    fn remove_from_load(&self, batch: &mut LogBatch) {
+        for (reactor, bytes) in batch.shares.drain(..) {
+            self.load.remove(reactor, bytes);
+        }
+    }
+
+    /// Discards the queued messages after a failed write, and adds their waiters to those of that
+    /// write. Writing them would put them ahead of the retransmissions of the failed ones. For the
+    /// same reason, each reactor with a failed message is refused until it calls `resume`. Releases
+    /// are kept. Returns the size of the messages, which the caller must add to that of the batch.
+    pub(crate) fn discard_messages(&self, waiters: &mut LogWaiters) -> usize {
+        let mut bytes = 0;
+        let mut queue = self.queue.lock();
+        for batch in &mut queue.batches {
+            self.remove_from_load(batch);
+            batch.messages = MessageWriter::default();
+            let release_bytes = batch.released_ids.len() * RELEASE_BYTES;
+            bytes += batch.bytes - release_bytes;
+            batch.bytes = release_bytes;
+            waiters.extend(
+                batch
+                    .waiters
+                    .extract_if(.., |(_, waiter)| waiter.is_message()),
+            );
+        }
+        queue.batches.retain(|batch| batch.bytes > 0);
+        for (reactor, _) in waiters.iter().filter(|(_, waiter)| waiter.is_message()) {
+            queue.refused.entry(*reactor).or_default();
+        }
+        bytes
+    }
+
+    /// Accepts the reactor's messages again. Returns the refused publishes, which it must fail.
+    pub(crate) fn resume(&self, reactor: ReactorNumber) -> Vec<LogWaiter> {
+        let refused = self.queue.lock().refused.remove(&reactor);
+        refused.unwrap_or_default()
+    }
+
+    /// Records that the write in flight has succeeded or failed; `bytes` is the size of its batch.
+    /// Returns whether paused publishers can resume.
+    pub(crate) fn finish_write(&self, bytes: usize) -> bool {
+        let mut queue = self.queue.lock();
+        let was_full = queue.is_full();
+        queue.is_in_flight = false;
+        queue.bytes -= bytes;
+        was_full && !queue.is_full()
+    }
+
+    /// Returns whether no write is queued or in flight.
+    pub(crate) fn is_empty(&self) -> bool {
+        let queue = self.queue.lock();
+        queue.batches.is_empty() && !queue.is_in_flight
+    }
+}
+
+impl Queue {
+    const fn is_full(&self) -> bool {
+        self.bytes >= QUEUE_FULL_BYTES
+    }
+
+    /// Returns the last batch if it can take `bytes` more, and otherwise starts a new one.
+    fn batch_with_capacity(&mut self, bytes: usize) -> &mut LogBatch {
+        let fits = self.batches.back().is_some_and(|last| {
+            !last.is_closed && (last.bytes == 0 || last.bytes + bytes <= MAX_BATCH_BYTES)
+        });
+        if !fits {
+            self.batches.push_back(LogBatch::default());
+        }
+        let last = self.batches.len() - 1;
+        &mut self.batches[last]
+    }
+}
+
+impl LogBatch {
+    /// Converts the batch into commands for the shard. Releases go last: if a release with a newer
+    /// epoch were applied first, the log would ignore the session's messages with an older epoch.
+    pub(crate) fn into_commands(self) -> Vec<Command> {
+        let mut commands = Vec::new();
+        if !self.messages.is_empty() {
+            commands.push(Command::Append {
+                view_revision: self.view_revision,
+                messages: self.messages.into_bytes(),
+            });
+        }
+        if !self.released_ids.is_empty() {
+            let ids = self.released_ids;
+            commands.push(Command::ReleaseIds { ids });
+        }
+        commands
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::message_log::UnreleasedId;
+
+    use super::*;
+
+    fn publish_id(packet_id: u16, epoch: u64) -> PublishId {
+        PublishId {
+            unreleased: UnreleasedId {
+                session: SessionId::new(1),
+                packet_id,
+            },
+            epoch: Epoch::new(Revision::new(epoch)),
+        }
+    }
+
+    fn append(writer: &LogWriter, id: PublishId) {
+        let message = StoredMessage {
+            id: Some(id),
+            topic: "t",
+            body: b"",
+        };
+        writer.append(&message, Revision::default(), None, false);
+    }
+
+    fn waiter() -> Option<(ReactorNumber, LogWaiter)> {
+        let pending_ack = PendingAckId {
+            index: 0,
+            generation: 0,
+        };
+        Some((ReactorNumber::new(0), LogWaiter::Message(pending_ack)))
+    }
+
+    fn count_batches(writer: &LogWriter) -> usize {
+        std::iter::from_fn(|| {
+            let batch = start_write(writer, 0)?;
+            writer.finish_write(batch.bytes);
+            Some(batch)
+        })
+        .count()
+    }
+
+    fn start_write(writer: &LogWriter, now_ms: u64) -> Option<LogBatch> {
+        writer.start_write(MonotonicTime::from_millis(now_ms), &mut {
+            MonotonicTime::NEVER
+        })
+    }
+
+    #[test]
+    fn messages_linger_only_behind_a_recent_write_and_only_if_they_may() {
+        let writer = LogWriter::default();
+        let message = StoredMessage {
+            id: None,
+            topic: "t",
+            body: b"",
+        };
+        let write = |(now_ms, may_linger)| {
+            writer.append(&message, Revision::default(), None, may_linger);
+            let bytes = start_write(&writer, now_ms).map_or(0, |batch| batch.bytes);
+            writer.finish_write(bytes);
+            bytes
+        };
+        let appends = [
+            (0, true),
+            (1, true),
+            (9, true),
+            (10, true),
+            (11, true),
+            (12, false),
+        ];
+        assert_eq!(appends.map(write), [1, 0, 0, 3, 0, 2]);
+    }
+
+    #[test]
+    fn appends_and_releases_share_a_batch_unless_they_conflict() {
+        let writer = LogWriter::default();
+        append(&writer, publish_id(2, 5));
+        writer.release(publish_id(1, 5), waiter());
+        append(&writer, publish_id(3, 5));
+        assert_eq!(count_batches(&writer), 1);
+        // Without a waiter the ID can be reused at once, so its next message needs a new batch.
+        writer.release(publish_id(1, 5), None);
+        append(&writer, publish_id(1, 5));
+        assert_eq!(count_batches(&writer), 2);
+        // In the same batch, the message's newer epoch would invalidate the release.
+        writer.release(publish_id(1, 5), waiter());
+        append(&writer, publish_id(2, 6));
+        assert_eq!(count_batches(&writer), 2);
+    }
+
+    #[test]
+    fn messages_are_refused_until_their_reactor_has_learnt_of_a_failed_write() {
+        let writer = LogWriter::default();
+        let message = StoredMessage {
+            id: None,
+            topic: "t",
+            body: b"",
+        };
+        writer.append(&message, Revision::default(), waiter(), false);
+        let mut failed = start_write(&writer, 0).unwrap();
+        let bytes = writer.discard_messages(&mut failed.waiters);
+        writer.finish_write(failed.bytes + bytes);
+        writer.append(&message, Revision::default(), waiter(), false);
+        assert!(writer.is_empty());
+        assert_eq!(writer.resume(ReactorNumber::new(0)).len(), 1);
+        writer.append(&message, Revision::default(), waiter(), false);
+        assert_eq!(count_batches(&writer), 1);
+    }
+
+    #[test]
+    fn failed_write_discards_the_later_messages_but_not_the_releases() {
+        let (writer, reactor) = (LogWriter::default(), ReactorNumber::new(0));
+        let body = vec![0; MAX_BATCH_BYTES];
+        let message = StoredMessage {
+            id: None,
+            topic: "t",
+            body: &body,
+        };
+        for _ in 0..3 {
+            writer.append(&message, Revision::default(), waiter(), false);
+        }
+        writer.release(publish_id(1, 5), None);
+        let failed = start_write(&writer, 0).unwrap();
+        assert!(writer.is_congested(reactor));
+        let mut waiters = Vec::new();
+        let bytes = writer.discard_messages(&mut waiters);
+        writer.finish_write(failed.bytes + bytes);
+        assert!(waiters.len() == 2 && !writer.is_congested(reactor));
+        assert_eq!(writer.queue.lock().bytes, RELEASE_BYTES);
+        let commands = start_write(&writer, 0).unwrap().into_commands();
+        assert!(matches!(commands[..], [Command::ReleaseIds { .. }]));
+    }
+}

@@ -1,0 +1,469 @@
+//! The queue of commands that the reactors propose to the cluster's Raft group.
+//!
+//! Only a few proposals are in flight at a time. Commands queued in the meantime are batched into
+//! the next proposal, in order of arrival. When the queue is full, clients are paused.
+//!
+//! Well before that, the queue is *congested*, and the connections that propose the most wait for
+//! their turn (see `connection::fair_share`). That keeps the queue short without reordering it. The
+//! one exception is the removal of routes, of which the end of a session can cause any number at
+//! once: no client waits for it, so a congested queue postpones it.
+
+mod continuation;
+mod in_flight;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::BuildHasher;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+pub(crate) use continuation::{
+    AppendSlot, ClientWill, Continuation, DueWill, FilterSlot, ForwardedTo, ProposalResult,
+    Publisher, Reclaim, ResyncGuard, Unsubscription,
+};
+use foldhash::fast::RandomState;
+use in_flight::InFlightCommands;
+use parking_lot::Mutex;
+use quorate_model::state::command::Command;
+use quorate_model::state::command_size::command_bytes;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+
+use crate::internode::queue_load::QueueLoad;
+use crate::util::ids::ReactorNumber;
+
+/// The maximum number of proposals in flight: enough to prepare one while another commits, and few
+/// enough that commands accumulate into batches.
+const MAX_IN_FLIGHT: usize = 2;
+/// The limits of one proposal, unless a single command is larger. They are below the request limits
+/// of the cores. A command counts towards `MAX_BYTES` with its size plus a *surcharge* if it is
+/// expensive to apply.
+const MAX_COMMANDS: usize = 1_024;
+const MAX_BYTES: usize = 4 * 1024 * 1024;
+/// The cost at which the queue is congested: about a thousand routes, which commit in milliseconds.
+const CONGESTION_COST: usize = 256 * 1024;
+/// Once this much is queued, the broker stops reading packets that could add commands.
+const QUEUE_FULL_COMMANDS: usize = 16_384;
+const QUEUE_FULL_BYTES: usize = 2 * MAX_BYTES;
+/// Once this much is queued, retained publishes are refused.
+const QUEUE_HARD_LIMIT_BYTES: usize = 256 * 1024 * 1024;
+
+/// The surcharge for each persistent subscription that a command adds or deletes. It limits a
+/// proposal to a few thousand such subscriptions.
+const SUBSCRIPTION_COST: usize = 1024;
+/// The surcharge for claiming a persistent session. The cluster limits the total size of the
+/// existing subscriptions and wills that the claims in one proposal may take over. It rejects the
+/// claims beyond that limit, so most of a larger batch would have to be sent again.
+const SESSION_CLAIM_COST: usize = 8 * 1024;
+
+/// The surcharge for a release that deletes a persistent session with `filters` filters totalling
+/// `bytes`. The bytes count twice because each filter can have two routes: one that sends messages
+/// into the message log, and one that passes them from there to the node that owns the session.
+pub(crate) const fn release_cost(filters: usize, bytes: usize) -> usize {
+    filters * SUBSCRIPTION_COST + 2 * bytes
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Proposals {
+    queue: Mutex<Queue>,
+    /// The number of proposals that have been submitted and have not completed.
+    in_flight: AtomicUsize,
+    /// A copy of `Queue::is_full` that can be read without the lock.
+    is_full: AtomicBool,
+    /// The cost of the queued commands, including the postponed ones.
+    load: QueueLoad,
+    /// Topics with an uncommitted command that sets or clears their retained message.
+    pending_retains: InFlightCommands<TopicName>,
+    /// The filters of the `AddRoute` commands whose reply the proposing reactor has not yet
+    /// handled. They are stored as hashes because there can be very many; a collision only causes a
+    /// harmless extra `AddRoute`.
+    pending_routes: InFlightCommands<RouteHash>,
+    hasher: RandomState,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct RouteHash(u32);
+
+#[derive(Debug, Default)]
+struct Queue {
+    commands: VecDeque<QueuedCommand>,
+    /// The size of `commands`.
+    bytes: usize,
+    /// `RemoveRoute` commands that fill the room left in proposals. Each filter has a route, or an
+    /// `AddRoute` in `commands`, which bounds their number.
+    postponed: BTreeMap<TopicFilter, QueuedCommand>,
+}
+
+#[derive(Debug)]
+struct QueuedCommand {
+    command: Command,
+    /// The command's size, which counts towards the limits of the queue.
+    bytes: usize,
+    /// `bytes` plus the command's surcharge, which together count towards `MAX_BYTES`.
+    cost: usize,
+    waiter: Waiter,
+}
+
+/// Where the reply to a command goes.
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    pub(crate) reactor: ReactorNumber,
+    pub(crate) continuation: Continuation,
+    /// The command's entry in `pending_retains`, to be removed on completion.
+    retained_topic: Option<TopicName>,
+}
+
+impl Proposals {
+    /// Queues a command with the standard surcharge for its type, and returns its total cost.
+    pub(crate) fn add(
+        &self,
+        command: Command,
+        reactor: ReactorNumber,
+        continuation: Continuation,
+    ) -> usize {
+        let cost = match &command {
+            Command::Subscribe { .. } | Command::Unsubscribe { .. } => SUBSCRIPTION_COST,
+            // With Clean Start and no expiry interval, this is the plain claim of a principal.
+            Command::ClaimSession { request, .. }
+                if !request.clean_start || request.expiry_s > 0 =>
+            {
+                SESSION_CLAIM_COST
+            }
+            _ => 0,
+        };
+        self.add_with_cost(command, cost, reactor, continuation)
+    }
+
+    /// Queues a command with the surcharge `cost`, and returns its total cost.
+    pub(crate) fn add_with_cost(
+        &self,
+        command: Command,
+        cost: usize,
+        reactor: ReactorNumber,
+        continuation: Continuation,
+    ) -> usize {
+        let bytes = command_bytes(&command);
+        let retained_topic = match &command {
+            Command::Retain { topic, .. } | Command::ClearRetained { topic } => {
+                self.pending_retains.add(topic);
+                Some(topic.clone())
+            }
+            Command::AddRoute { filter } | Command::AddGroupRoute { filter } => {
+                self.pending_routes.add(&self.hash(filter));
+                None
+            }
+            _ => None,
+        };
+        let waiter = Waiter {
+            reactor,
+            continuation,
+            retained_topic,
+        };
+        let cost = bytes + cost;
+        let queued = QueuedCommand {
+            command,
+            bytes,
+            cost,
+            waiter,
+        };
+        let mut queue = self.queue.lock();
+        let is_congested = self.is_congested(reactor);
+        self.load.add(reactor, cost);
+        // A later command for the same route makes a postponed removal obsolete.
+        if let Command::AddRoute { filter }
+        | Command::AddGroupRoute { filter }
+        | Command::RemoveRoute { filter } = &queued.command
+            && let Some(obsolete) = queue.postponed.remove(filter)
+        {
+            self.load.remove(obsolete.waiter.reactor, obsolete.cost);
+        }
+        if is_congested && let Command::RemoveRoute { filter } = &queued.command {
+            let filter = filter.clone();
+            queue.postponed.insert(filter, queued);
+            return cost;
+        }
+        queue.bytes += bytes;
+        queue.commands.push_back(queued);
+        if queue.is_full() {
+            self.is_full.store(true, Ordering::Relaxed);
+        }
+        cost
+    }
+
+    /// Returns whether the reactor's heavy users must wait before they cause more commands.
+    pub(crate) fn is_congested(&self, reactor: ReactorNumber) -> bool {
+        self.load.is_congested(reactor, CONGESTION_COST)
+    }
+
+    /// Returns whether clients must be paused before they cause more commands.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether retained publishes must be refused. Pausing alone does not bound the queue
+    /// while nothing commits: each paused client has added one more command, and new clients keep
+    /// connecting.
+    pub(crate) fn is_at_hard_limit(&self) -> bool {
+        self.is_full() && self.queue.lock().bytes >= QUEUE_HARD_LIMIT_BYTES
+    }
+
+    pub(crate) fn has_pending_retains(&self) -> bool {
+        !self.pending_retains.is_empty()
+    }
+
+    /// Returns whether an uncommitted command sets or clears the topic's retained message, so that
+    /// the one in the cluster state is about to be replaced.
+    pub(crate) fn is_retain_pending(&self, topic: &TopicName) -> bool {
+        self.pending_retains.contains(topic)
+    }
+
+    /// Returns whether the route has been requested and the reply not yet handled. If so, the route
+    /// may be missing even though a local subscription exists.
+    pub(crate) fn is_route_pending(&self, filter: &TopicFilter) -> bool {
+        self.pending_routes.contains(&self.hash(filter))
+    }
+
+    /// Records that the requester of a route has handled the reply.
+    pub(crate) fn clear_pending_route(&self, filter: &TopicFilter) {
+        self.pending_routes.remove(&self.hash(filter));
+    }
+
+    fn hash(&self, filter: &TopicFilter) -> RouteHash {
+        RouteHash(self.hasher.hash_one(filter) as u32)
+    }
+
+    /// Returns whether no command awaits submission. Proposals may still be in flight.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.lock().is_empty()
+    }
+
+    pub(crate) fn has_in_flight(&self) -> bool {
+        self.in_flight.load(Ordering::Acquire) > 0
+    }
+
+    /// Passes batches of queued commands to `submit` until the queue is empty or `MAX_IN_FLIGHT` is
+    /// reached. The lock is held throughout, which keeps the batches in order. Returns whether the
+    /// queue stopped being full, so that paused clients can resume.
+    pub(crate) fn submit_ready(&self, mut submit: impl FnMut(Vec<Command>, Vec<Waiter>)) -> bool {
+        let mut queue = self.queue.lock();
+        while !queue.is_empty() && self.in_flight.load(Ordering::Acquire) < MAX_IN_FLIGHT {
+            self.in_flight.fetch_add(1, Ordering::Relaxed);
+            let (commands, waiters) = queue.take_batch(&self.load);
+            submit(commands, waiters);
+        }
+        self.is_full() && !queue.is_full() && {
+            self.is_full.store(false, Ordering::Relaxed);
+            true
+        }
+    }
+
+    /// Records that a proposal has finished, before its waiters are notified. Must not lock the
+    /// queue: it runs inside `submit` when a proposal fails immediately.
+    pub(crate) fn complete(&self, waiters: &[Waiter]) {
+        for topic in waiters
+            .iter()
+            .filter_map(|waiter| waiter.retained_topic.as_ref())
+        {
+            self.pending_retains.remove(topic);
+        }
+        self.in_flight.fetch_sub(1, Ordering::Release);
+    }
+}
+
+impl Queue {
+    fn is_full(&self) -> bool {
+        self.commands.len() >= QUEUE_FULL_COMMANDS || self.bytes >= QUEUE_FULL_BYTES
+    }
+
+    fn is_empty(&self) -> bool {
+        self.commands.is_empty() && self.postponed.is_empty()
+    }
+
+    /// Removes as many of the oldest commands as fit into one proposal.
+    fn take_batch(&mut self, load: &QueueLoad) -> (Vec<Command>, Vec<Waiter>) {
+        let (mut commands, mut waiters) = (Vec::new(), Vec::new());
+        let mut cost = 0;
+        while let Some(next) = self.commands.front()
+            && commands.len() < MAX_COMMANDS
+            && (commands.is_empty() || cost + next.cost <= MAX_BYTES)
+            && let Some(queued) = self.commands.pop_front()
+        {
+            cost += queued.cost;
+            self.bytes -= queued.bytes;
+            load.remove(queued.waiter.reactor, queued.cost);
+            commands.push(queued.command);
+            waiters.push(queued.waiter);
+        }
+        if self.commands.is_empty() {
+            // Free the capacity left over from a burst.
+            self.commands = VecDeque::new();
+        }
+        // A removal must follow its `AddRoute`, so it waits until no other command is queued.
+        let cost_limit = (cost + CONGESTION_COST).min(MAX_BYTES / 2);
+        while self.commands.is_empty()
+            && commands.len() < MAX_COMMANDS
+            && cost < cost_limit
+            && let Some((_, queued)) = self.postponed.pop_first()
+        {
+            cost += queued.cost;
+            load.remove(queued.waiter.reactor, queued.cost);
+            commands.push(queued.command);
+            waiters.push(queued.waiter);
+        }
+        (commands, waiters)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::session::client_id::ClientId;
+
+    use super::*;
+    use crate::runtime::fixture::epoch;
+
+    fn add_route(proposals: &Proposals, number: usize) {
+        let filter = TopicFilter::new(number.to_string()).unwrap();
+        propose(proposals, Command::AddRoute { filter });
+    }
+
+    fn propose(proposals: &Proposals, command: Command) {
+        proposals.add(command, ReactorNumber::new(0), Continuation::Nothing);
+    }
+
+    /// Returns the commands of each proposal that is ready, and whether the queue stopped being
+    /// full.
+    fn take_ready(proposals: &Proposals) -> (Vec<Vec<Command>>, bool) {
+        let mut batches = Vec::new();
+        let is_unblocked = proposals.submit_ready(|commands, waiters| {
+            assert_eq!(commands.len(), waiters.len());
+            batches.push(commands);
+        });
+        (batches, is_unblocked)
+    }
+
+    #[test]
+    fn commands_are_batched_while_two_proposals_are_in_flight() {
+        let proposals = Proposals::default();
+        for number in 0..2 {
+            add_route(&proposals, number);
+            assert_eq!(take_ready(&proposals).0.len(), 1);
+        }
+        for number in 2..5 {
+            add_route(&proposals, number);
+            assert!(take_ready(&proposals).0.is_empty());
+        }
+        proposals.complete(&[]);
+        let (batches, _) = take_ready(&proposals);
+        assert_eq!(batches.len(), 1);
+        let filters = batches[0].iter().map(|command| match command {
+            Command::AddRoute { filter } => filter.as_str().to_owned(),
+            other => panic!("{other:?}"),
+        });
+        assert!(filters.eq(["2", "3", "4"]));
+    }
+
+    #[test]
+    fn full_queue_unblocks_once_drained() {
+        let proposals = Proposals::default();
+        for number in 0..QUEUE_FULL_COMMANDS {
+            assert!(!proposals.is_full());
+            add_route(&proposals, number);
+        }
+        assert!(proposals.is_full());
+        let (batches, is_unblocked) = take_ready(&proposals);
+        assert_eq!(batches.len(), MAX_IN_FLIGHT);
+        assert!(is_unblocked && !proposals.is_full());
+        assert!(!take_ready(&proposals).1);
+    }
+
+    #[test]
+    fn mass_removal_of_routes_delays_no_other_command() {
+        const ROUTES: usize = 50_000;
+        let proposals = Proposals::default();
+        let filter = |number: usize| TopicFilter::new(number.to_string()).unwrap();
+        let removal = |number| Command::RemoveRoute {
+            filter: filter(number),
+        };
+        (0..ROUTES).for_each(|number| propose(&proposals, removal(number)));
+        assert!(!proposals.is_full());
+        add_route(&proposals, ROUTES - 1);
+        let mut batches = Vec::new();
+        while !proposals.is_empty() {
+            for commands in take_ready(&proposals).0 {
+                proposals.complete(&[]);
+                batches.push(commands);
+            }
+        }
+        let is_addition = |command: &Command| matches!(command, Command::AddRoute { .. });
+        assert!(batches[0].iter().any(is_addition));
+        // The route that was added again is not removed, but all others are.
+        let commands = batches.concat();
+        assert!(!commands.contains(&removal(ROUTES - 1)));
+        assert_eq!(commands.len(), ROUTES);
+        assert!(!proposals.is_congested(ReactorNumber::new(0)));
+    }
+
+    #[test]
+    fn retains_stay_pending_until_completed() {
+        let proposals = Proposals::default();
+        let topic = |name: &str| TopicName::new(name).unwrap();
+        let clear = |name: &str| Command::ClearRetained { topic: topic(name) };
+        let retain_waiter = |name: &str| Waiter {
+            reactor: ReactorNumber::new(0),
+            continuation: Continuation::Nothing,
+            retained_topic: Some(topic(name)),
+        };
+        for name in ["t", "t", "u"] {
+            propose(&proposals, clear(name));
+        }
+        assert!(proposals.has_pending_retains() && proposals.is_retain_pending(&topic("t")));
+        take_ready(&proposals);
+        proposals.complete(&[retain_waiter("t"), retain_waiter("u")]);
+        assert!(
+            proposals.is_retain_pending(&topic("t")) && !proposals.is_retain_pending(&topic("u"))
+        );
+        proposals.complete(&[retain_waiter("t")]);
+        assert!(!proposals.has_pending_retains() && !proposals.is_retain_pending(&topic("t")));
+    }
+
+    /// As long as each command fits into a request, so does every batch of them.
+    #[test]
+    fn proposals_respect_byte_limit() {
+        let proposals = Proposals::default();
+        let long_suffix = "x".repeat(60_000);
+        for number in 0..100 {
+            let filter = TopicFilter::new(format!("{number}{long_suffix}")).unwrap();
+            propose(&proposals, Command::AddRoute { filter });
+        }
+        let (batches, _) = take_ready(&proposals);
+        assert_eq!(batches.iter().map(Vec::len).sum::<usize>(), 100);
+        for commands in batches {
+            let bytes: usize = commands.iter().map(command_bytes).sum();
+            assert!(bytes <= MAX_BYTES, "{bytes} bytes");
+        }
+    }
+
+    /// When many persistent sessions expire at once, each is deleted by a release.
+    #[test]
+    fn mass_expiry_is_spread_over_proposals() {
+        let proposals = Proposals::default();
+        for number in 0..5_000 {
+            let release = Command::Release {
+                client: ClientId::new(format!("c{number}").as_str()).unwrap(),
+                epoch: epoch(1),
+            };
+            let cost = release_cost(50, 5_000);
+            proposals.add_with_cost(release, cost, ReactorNumber::new(0), Continuation::Nothing);
+        }
+        assert!(!proposals.is_full());
+        let mut released = 0;
+        while !proposals.is_empty() {
+            for commands in take_ready(&proposals).0 {
+                // Each release deletes a session with 50 subscriptions. A proposal has room for
+                // 4,096 (`MAX_BYTES / SUBSCRIPTION_COST`).
+                assert!(commands.len() * 50 <= 4_096);
+                released += commands.len();
+                proposals.complete(&[]);
+            }
+        }
+        assert_eq!(released, 5_000);
+    }
+}

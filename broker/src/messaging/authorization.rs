@@ -1,0 +1,143 @@
+//! Keeps each session's permissions in step with the policy.
+//!
+//! A session caches the rules that concern it. Every check first calls [`refresh`], which compares
+//! one version number, so a change applies from the next message on however many sessions there
+//! are. `revocation` visits the sessions that are idle.
+
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+
+use quorate_model::access::{Client, Decision, Permissions, Policy, Reason, UserName};
+use quorate_model::cluster::ban::BanSubject;
+use quorate_model::session::client_id::ClientId;
+use quorate_mqtt::reason::ReasonCode;
+
+use crate::shared::Shared;
+use crate::state::connection::{Connections, Identity};
+use crate::state::session::{SessionEntry, Sessions};
+use crate::state::turn::{Effect, Turn};
+use crate::telemetry::trace::{Subject, TraceKind};
+use crate::util::ids::SessionKey;
+
+/// Whether a client that authenticated as `identity` may still be connected.
+pub(crate) fn is_authenticated(shared: &Shared, policy: &Policy, identity: &Identity) -> bool {
+    match &identity.principal {
+        Some(principal) => policy.accepts(principal),
+        None => (shared.authenticator).allows_anonymous(usize::from(identity.listener), policy),
+    }
+}
+
+/// Whether an active ban matches the client ID, the user or the address. Locks the view.
+pub(crate) fn is_banned(
+    shared: &Shared,
+    client: &ClientId,
+    user: Option<&UserName>,
+    address: IpAddr,
+) -> bool {
+    let mut is_banned = false;
+    shared.control.view(&mut |view| {
+        if view.ban_count() == 0 {
+            return;
+        }
+        let subjects = [
+            Some(BanSubject::Client(client.clone())),
+            Some(BanSubject::Address(address.to_string())),
+            user.map(|user| BanSubject::User(user.to_string())),
+        ];
+        let now = shared.clock.wall_now();
+        let mut bans = subjects
+            .iter()
+            .flatten()
+            .filter_map(|subject| view.ban(subject));
+        is_banned = bans.any(|ban| !ban.has_expired(now));
+    });
+    is_banned
+}
+
+/// Brings the session's permissions up to date. Returns false if its client is being disconnected
+/// because its credentials no longer hold.
+#[inline]
+pub(crate) fn refresh(
+    session: SessionKey,
+    sessions: &mut Sessions,
+    connections: &mut Connections,
+    shared: &Shared,
+    turn: &mut Turn,
+) -> bool {
+    sessions[session].access.policy_version() == shared.policy.version()
+        || reload(session, sessions, connections, shared, turn)
+}
+
+#[cold]
+fn reload(
+    session: SessionKey,
+    sessions: &mut Sessions,
+    connections: &mut Connections,
+    shared: &Shared,
+    turn: &mut Turn,
+) -> bool {
+    let (policy, version) = shared.policy.get_with_version();
+    let (handle, entry) = (sessions.handle(session), &mut sessions[session]);
+    let client = entry.session.client_id();
+    if entry.access.update(client, &policy, version) {
+        turn.emit(Effect::ReviewSubscriptions(handle));
+    }
+    // An offline session keeps its messages: its client may return with a new password.
+    if entry.connection.is_none() || is_authenticated(shared, &policy, entry.access.identity()) {
+        return true;
+    }
+    tracing::debug!(%client, "disconnecting client: its credentials are no longer valid");
+    sessions.disconnect(session, ReasonCode::NotAuthorized, connections, turn);
+    false
+}
+
+/// A request that a client can be denied.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Denied {
+    Publish,
+    Subscribe,
+}
+
+/// Counts a denial, and logs some of them.
+pub(crate) fn report(shared: &Shared, action: Denied, client: &ClientId, topic: &str, turn: &Turn) {
+    let counter = match action {
+        Denied::Publish => &shared.metrics.denied_publishes,
+        Denied::Subscribe => &shared.metrics.denied_subscriptions,
+    };
+    let total = counter.fetch_add(1, Ordering::Relaxed) + 1;
+    match shared.denial_notice.should_log(turn.now()) {
+        true => tracing::info!(?action, ?client, ?topic, total, "request not authorised"),
+        false => tracing::debug!(?action, ?client, ?topic, "request not authorised"),
+    }
+}
+
+/// Traces the decision on a request of the session's client. The hot path keeps no reasons, so
+/// `decide` evaluates the rules again.
+#[inline]
+pub(crate) fn trace(
+    shared: &Shared,
+    entry: &SessionEntry,
+    (action, topic): (&str, &str),
+    decide: impl FnOnce(&Permissions, Client<'_>) -> Decision,
+) {
+    if !shared.tracer.is_active() {
+        return;
+    }
+    let (id, policy) = (entry.session.client_id(), shared.policy.get());
+    let client = entry.access.identity().client(id);
+    let decision = decide(&policy.permissions(client), client);
+    let kind = match decision.is_allowed() {
+        true => TraceKind::Allowed,
+        false => TraceKind::Denied,
+    };
+    shared
+        .tracer
+        .record(kind, Subject::topic(id, topic), || match decision.reason {
+            Reason::Rule(rule) => format!("{action}: rule {rule}"),
+            Reason::Superuser => format!("{action}: superuser"),
+            Reason::GrantRule => format!("{action}: rule from the client's token or login"),
+            Reason::Default => format!("{action}: by default, as no rule matches"),
+            Reason::Reserved => format!("{action}: only the broker publishes to $SYS"),
+            Reason::PartialShare => format!("{action}: only some topics of the group are allowed"),
+        });
+}

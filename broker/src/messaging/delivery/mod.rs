@@ -1,0 +1,570 @@
+//! Delivers messages to the sessions of this node.
+//!
+//! A *target* is one session that is to receive a message, and to *dispatch* a message is to pass
+//! it to another reactor. Every message for a session, whether live, retained or from the log, goes
+//! through [`DeliveryHandler::deliver_to_session`].
+
+mod dispatch;
+mod members;
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use dispatch::DispatchBuffers;
+pub(crate) use members::{report_queue, set_connection};
+use quorate_model::retained::QoS;
+use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::session::{
+    Delivery, DeliveryLease, DeliveryOutcome, DropReason, GroupIdentity, GroupNumber, Input,
+    Output, Redispatch,
+};
+
+use crate::cluster::Fingerprint;
+use crate::internode::peers::Transmission;
+use crate::messaging::authorization;
+use crate::shared::Shared;
+use crate::state::connection::Connections;
+use crate::state::mailbox::{ReactorEvent, Recipient};
+use crate::state::routing::{
+    GroupSelection, Recipients, RedispatchReason, RemoteMember, Router, RouterCache,
+};
+use crate::state::session::{LogStamp, Loss, Sessions, Target};
+use crate::state::turn::{Effect, Turn};
+use crate::telemetry::trace::{Subject, TraceKind};
+use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
+
+/// Limits how many members of a shared-subscription group are tried for one message. If all their
+/// queues are full and the message is not from the log, as many attempts follow in which a member
+/// may use its *reserve*: its queue may grow to `RESERVE_FACTOR` times its limits.
+const MAX_MEMBER_ATTEMPTS: u8 = 16;
+
+pub(crate) struct LocalDelivery {
+    reactor: ReactorNumber,
+    router_cache: RouterCache,
+    /// The result of the latest routing, until it is delivered.
+    recipients: Recipients,
+    dispatches: DispatchBuffers,
+    /// Sessions that dropped a QoS 1 or 2 message because their queue was full. Their clients are
+    /// disconnected, so that they notice the loss.
+    overflowed: Vec<SessionHandle>,
+    /// The groups whose overflow has been announced to all reactors in this turn.
+    overflowed_groups: BTreeSet<GroupNumber>,
+}
+
+impl LocalDelivery {
+    pub(crate) fn new(reactor: ReactorNumber, reactor_count: usize) -> Self {
+        Self {
+            reactor,
+            router_cache: Router::new_cache(),
+            recipients: Recipients::default(),
+            dispatches: DispatchBuffers::new(reactor_count),
+            overflowed: Vec::new(),
+            overflowed_groups: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) const fn router_cache(&mut self) -> &mut RouterCache {
+        &mut self.router_cache
+    }
+
+    pub(crate) const fn dispatches(&mut self) -> &mut DispatchBuffers {
+        &mut self.dispatches
+    }
+
+    /// Finds the message's recipients on this node, and returns whether there are any. Release the
+    /// router's lock, then call [`DeliveryHandler::deliver_routed`].
+    pub(crate) fn route(
+        &mut self,
+        router: &Router,
+        message: &MessageRef<'_>,
+        groups: GroupSelection<'_>,
+        sessions: &mut Sessions,
+    ) -> bool {
+        let (cache, recipients) = (&mut self.router_cache, &mut self.recipients);
+        router.route(message, groups, self.reactor, cache, sessions, recipients);
+        recipients.is_matched()
+    }
+
+    /// Like [`Self::route`], but chooses one local member of `group` as the only recipient. `lease`
+    /// tracks the delivery if the message came from the log.
+    pub(crate) fn route_to_group(
+        &mut self,
+        router: &Router,
+        message: &MessageRef<'_>,
+        group: GroupNumber,
+        lease: Option<Arc<DeliveryLease>>,
+    ) {
+        router.route_to_group(group, message, self.reactor, &mut self.recipients);
+        if let Some(lease) = lease {
+            // From here on only the recipients hold the lease.
+            self.recipients.attach_lease(&lease);
+        }
+    }
+
+    /// Removes the recipients that have already received another transmission of the message.
+    pub(crate) fn deduplicate(
+        &mut self,
+        shared: &Shared,
+        transmission: Transmission,
+        message: &MessageRef<'_>,
+    ) {
+        let mut groups = self.recipients.groups();
+        groups.sort_unstable();
+        let content = Fingerprint::new(message);
+        let mut delivered = shared.delivered_qos2.lock();
+        if delivered.record(transmission, content, &mut groups) {
+            self.recipients.keep_only_groups(&groups);
+        }
+    }
+
+    pub(crate) fn take_overflowed(&mut self) -> Vec<SessionHandle> {
+        self.overflowed_groups.clear();
+        mem::take(&mut self.overflowed)
+    }
+}
+
+pub(crate) struct DeliveryHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) delivery: &'a mut LocalDelivery,
+}
+
+impl DeliveryHandler<'_> {
+    /// Delivers to the recipients that [`LocalDelivery::route`] has found.
+    pub(crate) fn deliver_routed(&mut self, message: &MessageRef<'_>) {
+        let mut recipients = mem::take(&mut self.delivery.recipients);
+        self.deliver_all(message, &mut recipients);
+        self.delivery.recipients = recipients;
+    }
+
+    /// Delivers a message that is not forwarded to other nodes.
+    pub(crate) fn deliver_locally(&mut self, message: &MessageRef<'_>) {
+        let groups = GroupSelection::AllExcept(&[]);
+        self.delivery
+            .route(&self.shared.router.read(), message, groups, self.sessions);
+        self.deliver_routed(message);
+    }
+
+    /// Delivers a message from another reactor to this reactor's subscribers. Groups are skipped,
+    /// because the sender has already chosen a member of each.
+    pub(crate) fn deliver_dispatched(&mut self, message: &MessageRef<'_>) {
+        self.shared.router.read().route_dispatched(
+            message,
+            self.turn.reactor(),
+            &mut self.delivery.router_cache,
+            self.sessions,
+            &mut self.delivery.recipients,
+        );
+        self.deliver_routed(message);
+    }
+
+    /// Delivers to the targets on this reactor and dispatches the message to the other reactors.
+    fn deliver_all(&mut self, message: &MessageRef<'_>, recipients: &mut Recipients) {
+        let (dispatches, mailboxes) = (&mut self.delivery.dispatches, &self.shared.mailboxes);
+        for reactor in mem::take(&mut recipients.other_reactors) {
+            dispatches.add(reactor, message, Recipient::Subscribers, mailboxes);
+        }
+        for RemoteMember {
+            reactor,
+            target,
+            session_number,
+        } in recipients.remote_members.drain(..)
+        {
+            let member = Recipient::GroupMember {
+                target,
+                session_number,
+            };
+            dispatches.add(reactor, message, member, mailboxes);
+        }
+        self.turn.add_work(recipients.targets.len());
+        for target in recipients.targets.drain(..) {
+            self.deliver(message, target);
+        }
+    }
+
+    /// Delivers to one session. If its queue is too full for a QoS 1 or 2 message, tries another
+    /// group member, or else has the session, or its whole group, disconnected.
+    pub(crate) fn deliver(&mut self, message: &MessageRef<'_>, mut target: Target) {
+        if let Some(lease) = target.lease.clone() {
+            return self.deliver_leased(message, target, &lease);
+        }
+        let outcome = self.deliver_to_session(message, &mut target, None);
+        let is_reliable = message.meta.qos.min(target.qos) != QoS::AtMostOnce;
+        if outcome == DeliveryOutcome::Dropped(DropReason::QueueFull) && is_reliable {
+            let reason = RedispatchReason::QueueFull {
+                attempts: target.attempts + 1,
+            };
+            if self.try_other_member(message, &target, reason) {
+                return;
+            }
+            match &target.group {
+                // No other member is available, so try this one again with its reserve.
+                Some(_) if target.attempts < MAX_MEMBER_ATTEMPTS => {
+                    target.attempts = MAX_MEMBER_ATTEMPTS;
+                    return self.deliver(message, target);
+                }
+                Some(group) => self.disconnect_group(group),
+                // Ending the session now would invalidate the message's list of recipients.
+                None => self
+                    .delivery
+                    .overflowed
+                    .push(self.sessions.handle(target.session)),
+            }
+        }
+        if let Some(group) = target.group.take()
+            && self.is_leaving_group(target.session, outcome)
+        {
+            let message = message.to_shared();
+            return self
+                .turn
+                .emit(Effect::Redispatch(vec![Redispatch { group, message }]));
+        }
+        self.count_dropped(target.session, outcome);
+        // If retained messages are still being sent for a new subscription, record whether this
+        // newly published (*live*) message was sent to the client. If so, its retained copy is
+        // skipped, so that the client does not get it twice.
+        if message.meta.retain
+            && let Some(entry) = self.sessions.get_mut(target.session)
+            && let Some(replays) = &mut entry.retained_cursors
+        {
+            // A queued message may still be dropped, so it does not count as sent.
+            match outcome == DeliveryOutcome::Sent {
+                true => replays
+                    .delivered_live
+                    .record(message.topic, message.payload),
+                false => replays.delivered_live.record_dropped(message.topic),
+            }
+        }
+    }
+
+    /// Disconnects every local member of a group that loses a message, so that none of them stays
+    /// connected without noticing the loss.
+    fn disconnect_group(&mut self, group: &GroupIdentity) {
+        if self.delivery.overflowed_groups.insert(group.number) {
+            tracing::warn!(
+                group = group.filter.as_str(),
+                "disconnecting the members of a shared subscription: all their queues are full"
+            );
+            let mailboxes = &self.shared.mailboxes;
+            mailboxes.broadcast(|| ReactorEvent::GroupOverflowed(group.number));
+        }
+    }
+
+    /// Whether a member has dropped a message because a revocation is taking it out of its group: a
+    /// pending `Effect` is about to suspend its subscription or close its connection.
+    fn is_leaving_group(&self, session: SessionKey, outcome: DeliveryOutcome) -> bool {
+        match outcome {
+            DeliveryOutcome::Dropped(DropReason::NotAuthorized) => true,
+            DeliveryOutcome::Dropped(DropReason::Offline) => {
+                self.sessions[session].connection.is_some()
+            }
+            _ => false,
+        }
+    }
+
+    /// Delivers a leased message to the member `target`. If neither that member nor a fallback
+    /// member takes the message, the lease is dropped and the message returns to the group.
+    fn deliver_leased(
+        &mut self,
+        message: &MessageRef<'_>,
+        mut target: Target,
+        lease: &DeliveryLease,
+    ) {
+        if self.sessions[target.session].connection.is_none() {
+            // The member is offline; without an ack, the message returns to the group.
+            return;
+        }
+        let outcome = self.deliver_to_session(message, &mut target, None);
+        let is_full = outcome == DeliveryOutcome::Dropped(DropReason::QueueFull);
+        if is_full {
+            lease.mark_queue_full();
+        }
+        let reason = RedispatchReason::LoggedMessageRefused {
+            attempts: target.attempts + 1,
+        };
+        if (is_full || outcome == DeliveryOutcome::Dropped(DropReason::TooLarge))
+            && self.try_other_member(message, &target, reason)
+        {
+            return;
+        }
+        // Whether to ack now, because no acknowledgement will come from the client.
+        let is_finished = match outcome {
+            DeliveryOutcome::Sent => message.meta.qos.min(target.qos) == QoS::AtMostOnce,
+            DeliveryOutcome::Dropped(DropReason::Expired) => true,
+            // Give up on an oversized message, unless some member declined only because its queue
+            // was full.
+            DeliveryOutcome::Dropped(DropReason::TooLarge) => !lease.hit_full_queue(),
+            // Without an ack, the message returns to the group and is delivered later.
+            DeliveryOutcome::Dropped(
+                DropReason::QueueFull | DropReason::Offline | DropReason::NotAuthorized,
+            ) => return,
+            // A queued message keeps its lease until it has been delivered. `Duplicate` (already
+            // received) and `Deferred` (left in the log) arise only if a log position is given.
+            DeliveryOutcome::Queued | DeliveryOutcome::Duplicate | DeliveryOutcome::Deferred => {
+                false
+            }
+        };
+        if is_finished {
+            lease.ack();
+        }
+        self.count_dropped(target.session, outcome);
+    }
+
+    /// If `failed` is a group member, delivers to another member on this node instead. Returns
+    /// whether one was found within the limit on attempts.
+    pub(crate) fn try_other_member(
+        &mut self,
+        message: &MessageRef<'_>,
+        failed: &Target,
+        reason: RedispatchReason,
+    ) -> bool {
+        let max_attempts = match reason {
+            RedispatchReason::QueueFull { .. } => 2 * MAX_MEMBER_ATTEMPTS,
+            _ => MAX_MEMBER_ATTEMPTS,
+        };
+        let Some(group) = failed
+            .group_number()
+            .filter(|_| failed.attempts < max_attempts)
+        else {
+            return false;
+        };
+        let mut fallback = Recipients::default();
+        let excluded = self.turn.addr(failed.session);
+        let router = self.shared.router.read();
+        router.route_to_fallback_member(
+            group,
+            excluded,
+            reason,
+            message,
+            self.turn.reactor(),
+            &mut fallback,
+        );
+        drop(router);
+        if let Some(lease) = &failed.lease {
+            fallback.attach_lease(lease);
+        }
+        let has_fallback = fallback.is_matched();
+        self.deliver_all(message, &mut fallback);
+        has_fallback
+    }
+
+    /// The one place where a message is passed to a session. `stamp` is its position and time in
+    /// the message log, if the session reads it from there. Unless another member gets the message
+    /// instead, pass the outcome to `count_dropped`.
+    pub(crate) fn deliver_to_session(
+        &mut self,
+        message: &MessageRef<'_>,
+        target: &mut Target,
+        stamp: Option<LogStamp>,
+    ) -> DeliveryOutcome {
+        let persistent = self.sessions[target.session].persistent.as_ref();
+        // Another node may already have sent the message to this client, or to another member of
+        // its group.
+        let may_be_duplicate =
+            stamp
+                .zip(persistent)
+                .is_some_and(|(LogStamp { position, time }, persistent)| {
+                    persistent.may_have_been_sent(position, time)
+                })
+                || target
+                    .lease
+                    .as_ref()
+                    .is_some_and(|lease| lease.is_redelivery());
+        let qos = message.meta.qos.min(target.qos);
+        let session = target.session;
+        // A client that is being disconnected gets no message: its session queues or defers it.
+        authorization::refresh(
+            session,
+            self.sessions,
+            self.connections,
+            self.shared,
+            self.turn,
+        );
+        let entry = &mut self.sessions[session];
+        if !entry
+            .access
+            .may_receive(entry.session.client_id(), message.topic, target)
+        {
+            if let Some(stamp) = stamp.filter(|_| may_be_duplicate && qos == QoS::ExactlyOnce) {
+                entry.session.release_unsent(stamp.position);
+                self.sessions
+                    .notify(session, Input::Writable, self.connections, self.turn);
+            }
+            let outcome = DeliveryOutcome::Dropped(DropReason::NotAuthorized);
+            self.trace(session, message, outcome);
+            return outcome;
+        }
+        // A target has extra IDs if several of the session's subscriptions match. Gather all IDs in
+        // one slice.
+        let extra_ids = &mut target.extra_subscription_ids;
+        let subscription_ids: &[NonZeroU32] = match target.subscription_id.as_slice() {
+            [id] if !extra_ids.is_empty() => {
+                extra_ids.insert(0, *id);
+                extra_ids
+            }
+            single_id => single_id,
+        };
+        let delivery = Delivery {
+            message,
+            qos,
+            retain: message.meta.retain && target.retain_as_published,
+            subscription_ids,
+            group: target.group.as_ref(),
+            log_position: stamp.map(|stamp| stamp.position),
+            lease: target.lease.as_ref(),
+            // The DUP flag must not be set on QoS 0 messages.
+            is_redelivery: may_be_duplicate && qos != QoS::AtMostOnce,
+        };
+        let (input, now) = (Input::Delivery(delivery), self.turn.now());
+        let output = match target.attempts >= MAX_MEMBER_ATTEMPTS && target.lease.is_none() {
+            true => self
+                .sessions
+                .drive_with_reserve(session, input, self.connections, now),
+            false => self.sessions.drive(session, input, self.connections, now),
+        };
+        let Output::Delivered {
+            outcome,
+            dropped: evicted,
+        } = output
+        else {
+            panic!("session must answer a delivery with Output::Delivered");
+        };
+        if matches!(outcome, DeliveryOutcome::Sent | DeliveryOutcome::Queued) {
+            self.turn.counters().delivered += 1;
+        }
+        if outcome != DeliveryOutcome::Sent {
+            self.trace(session, message, outcome);
+        }
+        if evicted > 0 {
+            self.sessions.record_loss(session, Loss::QueueFull, evicted);
+        }
+        let is_busy = matches!(
+            outcome,
+            DeliveryOutcome::Queued | DeliveryOutcome::Dropped(DropReason::QueueFull)
+        );
+        // Mark a group member that has fallen behind, so that other members are preferred.
+        if is_busy && target.group.is_some() && self.sessions[target.session].busy_since.is_none() {
+            let (addr, entry) = (
+                self.turn.addr(target.session),
+                &mut self.sessions[target.session],
+            );
+            members::set_busy(self.shared, addr, entry, Some(now));
+        }
+        outcome
+    }
+
+    /// Traces a delivery that sent no packet.
+    fn trace(&self, session: SessionKey, message: &MessageRef<'_>, outcome: DeliveryOutcome) {
+        if !self.shared.tracer.is_active() {
+            return;
+        }
+        let entry = &self.sessions[session];
+        let (kind, detail) = match (outcome, entry.connection) {
+            (DeliveryOutcome::Sent | DeliveryOutcome::Duplicate, _) => return,
+            (DeliveryOutcome::Dropped(reason), _) => (
+                TraceKind::Dropped,
+                Loss::from_drop(reason).map_or("offline", Loss::name),
+            ),
+            (DeliveryOutcome::Queued | DeliveryOutcome::Deferred, None) => {
+                (TraceKind::Queued, "the client is offline")
+            }
+            (DeliveryOutcome::Queued, Some(_)) => (
+                TraceKind::Queued,
+                "the client has yet to read or acknowledge earlier messages",
+            ),
+            (DeliveryOutcome::Deferred, Some(_)) => (
+                TraceKind::Queued,
+                "the queue is full; kept in the message log",
+            ),
+        };
+        let subject = Subject::message(Some(entry.session.client_id()), message);
+        self.shared
+            .tracer
+            .record(kind, subject, || detail.to_owned());
+    }
+
+    #[inline]
+    pub(crate) fn count_dropped(&mut self, session: SessionKey, outcome: DeliveryOutcome) {
+        if let DeliveryOutcome::Dropped(reason) = outcome
+            && let Some(loss) = Loss::from_drop(reason)
+        {
+            self.sessions.count_loss(session, loss);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::topic::filter::TopicFilter;
+    use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
+
+    use super::*;
+    use crate::runtime::fixture::{Fixture, message};
+    use crate::state::routing::Subscriber;
+
+    /// Subscribes two sessions to `filter` and delivers `count` messages. Returns the length of
+    /// each session's queue, and the number of sessions and groups that overflowed.
+    fn deliver(filter: &str, count: usize) -> ([usize; 2], usize) {
+        let mut fixture = Fixture::new();
+        let keys = ["a", "b"].map(|client| fixture.session(client));
+        let Fixture {
+            shared,
+            turn,
+            sessions,
+            connections,
+        } = &mut fixture;
+        let options = SubscriptionOptions {
+            qos: QoS::AtLeastOnce,
+            no_local: false,
+            retain_as_published: false,
+            retain_handling: RetainHandling::Never,
+        };
+        for key in keys {
+            let subscriber = Subscriber {
+                addr: turn.addr(key),
+                subscription_id: None,
+                options,
+                logged_since: Subscriber::LIVE,
+            };
+            let (number, filter) = (
+                sessions.handle(key).number,
+                TopicFilter::new(filter).unwrap(),
+            );
+            shared.router.write().subscribe(subscriber, number, &filter);
+        }
+        let delivery = &mut LocalDelivery::new(turn.reactor(), 1);
+        let message = message(QoS::AtLeastOnce, b"");
+        for _ in 0..count {
+            let groups = GroupSelection::AllExcept(&[]);
+            assert!(delivery.route(&shared.router.read(), &message, groups, sessions));
+            DeliveryHandler {
+                shared,
+                turn,
+                connections,
+                sessions,
+                delivery,
+            }
+            .deliver_routed(&message);
+        }
+        let queued = keys.map(|key| sessions[key].session.queued_messages());
+        let groups = delivery.overflowed_groups.len();
+        (queued, groups + delivery.take_overflowed().len())
+    }
+
+    #[test]
+    fn session_that_loses_a_qos_1_message_is_marked_for_disconnection() {
+        assert_eq!(deliver("t", 1), ([1, 1], 0));
+        assert_eq!(deliver("t", 2), ([1, 1], 2));
+    }
+
+    #[test]
+    fn group_overflows_once_and_only_when_every_reserve_is_full() {
+        assert_eq!(deliver("$share/g/t", 2), ([1, 1], 0));
+        assert_eq!(deliver("$share/g/t", 8), ([4, 4], 0));
+        assert_eq!(deliver("$share/g/t", 10), ([4, 4], 1));
+    }
+}

@@ -1,0 +1,690 @@
+//! Forwards messages to the peers that have matching subscribers, and delivers the messages that
+//! peers forward to this node. Messages are collected into one batch per peer and sent at the end
+//! of the turn.
+//!
+//! A forwarded message goes to all matching *ordinary* (non-shared) subscriptions on its
+//! destination. Only one member of a group in the cluster should get each message, so the message
+//! lists the filters of the groups for which the sender chose that node. If such a group has no
+//! connected member there, the message travels on from node to node in ID order, and `hops` counts
+//! the nodes that have passed it on. A node passes group messages on in the same way while it is
+//! shutting down, and when a peer goes down before acknowledging them.
+//!
+//! Passing messages on is best effort. It applies to QoS 0 messages, to members that subscribed
+//! with QoS 0, and to messages from before a group had QoS 1 members on a second node. From then
+//! on, the group's QoS 1 and 2 messages come from the message log instead.
+
+mod routes;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::mem;
+use std::slice::from_ref;
+use std::sync::atomic::Ordering;
+
+use foldhash::fast::RandomState;
+use quorate_model::ids::{NodeId, Revision};
+use quorate_model::message_log::PublishId;
+use quorate_model::retained::QoS;
+use quorate_model::state::view::ClusterView;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::codec::frame::MAX_VARIABLE_INTEGER;
+use quorate_mqtt::message::{MessageMeta, MessageRef, SessionNumber};
+use quorate_mqtt::session::GroupNumber;
+pub(crate) use routes::Destinations;
+use routes::Routes;
+
+use crate::cluster::DeliveredQos2;
+use crate::internode::peers::{
+    BatchEntry, BatchWriter, Load, MAX_HOPS, Queued, ReceivedMessage, Transmission, UnackedBatch,
+    read_entries,
+};
+use crate::internode::proposals::ForwardedTo;
+use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
+use crate::shared::Shared;
+use crate::state::connection::Connections;
+use crate::state::mailbox::ReactorEvent;
+use crate::state::routing::{GroupSelection, RedispatchReason, Router};
+use crate::state::session::{Sessions, Target};
+use crate::state::turn::{Effect, Turn};
+use crate::telemetry::trace::{Subject, TraceKind};
+use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
+use crate::util::{content_hash, handler};
+
+/// A batch of this size is sent without waiting for the end of the turn.
+const BATCH_FLUSH_BYTES: usize = 256 * 1024;
+/// Maximum total length of the group names attached to one copy of a message.
+const MAX_GROUP_NAME_BYTES: usize = 256 * 1024;
+
+pub(crate) struct Forwarder {
+    routes: Routes,
+    /// Batches of the current turn, one per peer.
+    batches: Vec<PeerBatch>,
+    /// The revision that peers must have applied before they deliver a new batch.
+    required_revision: Option<Revision>,
+    /// The revision to require once a session publishes. Deferring a batch also delays the messages
+    /// of other clients, so a session that only subscribes must not cause it.
+    revision_on_publish: HashMap<SessionKey, Revision, RandomState>,
+    /// Peers with too much unacknowledged data, each with its `Load`.
+    congested: Vec<(NodeId, Load)>,
+    /// Retained messages committed to the cluster state in this turn, with the peers that each was
+    /// forwarded to when it was published. A peer that subscribed between the publish and the
+    /// commit is a *late* destination and still needs a copy.
+    committed_retains: BTreeMap<TopicName, ForwardedTo>,
+}
+
+/// The messages collected for one peer.
+#[derive(Debug)]
+struct PeerBatch {
+    node: NodeId,
+    writer: BatchWriter,
+    /// The packets whose PUBACK, PUBREC or PUBCOMP waits for the peer to acknowledge this batch.
+    ack_ids: Vec<PendingAckId>,
+}
+
+impl Forwarder {
+    pub(crate) fn new() -> Self {
+        Self {
+            routes: Routes::new(),
+            batches: Vec::new(),
+            required_revision: None,
+            revision_on_publish: HashMap::default(),
+            congested: Vec::new(),
+            committed_retains: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) const fn routes(&mut self) -> &mut Routes {
+        &mut self.routes
+    }
+
+    /// Looks up the destinations to which [`ForwardHandler::forward`] then sends the message.
+    pub(crate) fn find_destinations(
+        &mut self,
+        shared: &Shared,
+        router: &Router,
+        message: &MessageRef<'_>,
+    ) -> Destinations {
+        let mut destinations = self.routes.find(shared, router, message);
+        destinations.is_peer_full = self
+            .routes
+            .peers()
+            .any(|node| self.peer_load(node) == Load::Full);
+        destinations
+    }
+
+    /// Called instead of `find_destinations` when there are no peers and the message log is unused.
+    pub(crate) fn clear_destinations(&mut self) -> Destinations {
+        self.routes.clear();
+        Destinations::default()
+    }
+
+    /// Records a committed retained message, replacing any earlier one on the same topic.
+    pub(crate) fn record_retained(&mut self, forwarded_to: ForwardedTo) {
+        self.committed_retains
+            .insert(forwarded_to.topic.clone(), forwarded_to);
+    }
+
+    /// Tells this node and `peers` that the publisher has released a QoS 2 packet ID, so that they
+    /// stop deduplicating its message. The PUBCOMP, identified by `ack_id`, then waits for each
+    /// peer.
+    pub(crate) fn release(
+        &mut self,
+        shared: &Shared,
+        id: PublishId,
+        peers: &[NodeId],
+        ack_id: Option<PendingAckId>,
+    ) {
+        shared.delivered_qos2.lock().release(id);
+        for peer in peers {
+            let peer_batch = self.batch_mut(*peer);
+            peer_batch.writer.add_release(id);
+            peer_batch.ack_ids.extend(ack_id);
+        }
+    }
+
+    fn peer_load(&self, node: NodeId) -> Load {
+        let load = self.congested.iter().find(|(peer, _)| *peer == node);
+        load.map_or(Load::Normal, |(_, load)| *load)
+    }
+
+    /// Peers that are still congested are recorded again when the next batch is sent to them.
+    pub(crate) fn forget_congestion(&mut self) {
+        self.congested.clear();
+    }
+
+    fn batch_mut(&mut self, node: NodeId) -> &mut PeerBatch {
+        let (batches, required_revision) = (&mut self.batches, self.required_revision);
+        let index = batches
+            .iter()
+            .position(|peer_batch| peer_batch.node == node);
+        let index = index.unwrap_or_else(|| {
+            batches.push(PeerBatch {
+                node,
+                writer: required_revision
+                    .map(BatchWriter::after_revision)
+                    .unwrap_or_default(),
+                ack_ids: Vec::new(),
+            });
+            batches.len() - 1
+        });
+        &mut batches[index]
+    }
+}
+
+pub(crate) struct ForwardHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) delivery: &'a mut LocalDelivery,
+    pub(crate) forwarder: &'a mut Forwarder,
+}
+
+impl ForwardHandler<'_> {
+    fn delivery_handler(&mut self) -> DeliveryHandler<'_> {
+        handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
+    }
+
+    /// Queues the message for the peers found by the latest `find_destinations`. The publisher's
+    /// ack, identified by `ack_id`, then waits for each of those peers, and `publisher` is paused
+    /// if one of them is congested.
+    pub(crate) fn forward(
+        &mut self,
+        message: &MessageRef<'_>,
+        transmission: Option<Transmission>,
+        ack_id: Option<PendingAckId>,
+        publisher: Option<SessionKey>,
+    ) {
+        let revisions = &mut self.forwarder.revision_on_publish;
+        if !revisions.is_empty()
+            && let Some(revision) = publisher.and_then(|session| revisions.remove(&session))
+        {
+            self.require_revision(self.forwarder.required_revision.max(Some(revision)));
+        }
+        let nodes = self.forwarder.routes.take_nodes();
+        for (node, groups) in &nodes {
+            let load = self.forwarder.peer_load(*node);
+            // QoS 0 messages are dropped if the peer is congested and also unreachable or bypassed,
+            // or if its send queue is full. A will is exempt: its `ack_id` waits for the peer at
+            // any QoS.
+            let drops_qos0 = !matches!(load, Load::Normal | Load::Congested);
+            if drops_qos0 && message.meta.qos == QoS::AtMostOnce && ack_id.is_none() {
+                let not_forwarded = &self.shared.metrics.not_forwarded;
+                not_forwarded.fetch_add(1, Ordering::Relaxed);
+                let subject = Subject::message(None, message);
+                self.shared.tracer.record(TraceKind::Dropped, subject, || {
+                    format!("not forwarded: the link to node {node} is congested")
+                });
+                continue;
+            }
+            self.turn.counters().forwarded += 1;
+            self.add_to_batch(*node, message, transmission, groups, 0);
+            if let Some(ack_id) = ack_id {
+                self.forwarder.batch_mut(*node).ack_ids.push(ack_id);
+            }
+            if !matches!(load, Load::Normal | Load::Bypassed)
+                && let Some(session) = publisher
+            {
+                self.sessions
+                    .pause_publisher(session, self.connections, self.turn);
+            }
+        }
+        self.forwarder.routes.recycle_nodes(nodes);
+    }
+
+    /// Adds the message to the node's batch, as several copies if the group names exceed
+    /// `MAX_GROUP_NAME_BYTES`. `hops` counts the nodes that have passed a group's message on; it is
+    /// 0 for a message from its publisher's node.
+    fn add_to_batch(
+        &mut self,
+        node: NodeId,
+        message: &MessageRef<'_>,
+        mut transmission: Option<Transmission>,
+        groups: &[TopicFilter],
+        hops: u8,
+    ) {
+        let now = self.turn.now();
+        let (mut groups, mut hops) = (groups, hops);
+        loop {
+            if self.forwarder.batch_mut(node).writer.len() >= BATCH_FLUSH_BYTES {
+                self.send_batches();
+            }
+            let (chunk, remaining) = groups.split_at(groups_per_copy(groups));
+            let names = chunk.iter().map(TopicFilter::as_str);
+            let peer_batch = self.forwarder.batch_mut(node);
+            if let Some(transmission) = transmission.take() {
+                peer_batch.writer.track_next(transmission);
+            }
+            peer_batch.writer.add(message, names, hops, now);
+            if remaining.is_empty() {
+                return;
+            }
+            // The peer gives a copy with a non-zero hop count only to the named groups, so its
+            // ordinary subscribers do not get the message twice.
+            (groups, hops) = (remaining, hops.max(1));
+        }
+    }
+
+    /// Makes peers apply each session's revision before they deliver its next message.
+    pub(crate) fn order_after_subscriptions(&mut self, sessions: Vec<(SessionKey, Revision)>) {
+        self.forwarder.revision_on_publish.extend(sessions);
+    }
+
+    /// Called once no subscription of this reactor waits for other nodes.
+    pub(crate) fn end_ordering(&mut self) {
+        self.forwarder.revision_on_publish.clear();
+        self.require_revision(None);
+    }
+
+    /// Makes peers defer the messages forwarded from now on until they have applied `revision`.
+    fn require_revision(&mut self, revision: Option<Revision>) {
+        if mem::replace(&mut self.forwarder.required_revision, revision) != revision {
+            self.send_batches();
+        }
+    }
+
+    /// Passes all collected batches to the peers' senders.
+    pub(crate) fn send_batches(&mut self) {
+        while let Some(peer_batch) = self.forwarder.batches.pop() {
+            let (node, mut writer, ack_ids) =
+                (peer_batch.node, peer_batch.writer, peer_batch.ack_ids);
+            writer.may_linger = self.turn.may_linger();
+            let sent = match self.shared.peers.sender(node) {
+                Some(sender) => sender.send(self.turn.reactor(), writer, ack_ids),
+                None => Err(UnackedBatch::new(writer, ack_ids)),
+            };
+            match sent {
+                Ok(Queued { load, confirmed }) => {
+                    let congested = &mut self.forwarder.congested;
+                    if load != Load::Normal {
+                        congested.retain(|(other, _)| *other != node);
+                        congested.push((node, load));
+                    }
+                    if !confirmed.is_empty() {
+                        let mailbox = &self.shared.mailboxes[self.turn.reactor().index()];
+                        mailbox.push(ReactorEvent::PeerAcked(confirmed));
+                    }
+                }
+                // The peer is down, so pass its group messages to other members. That adds batches
+                // only for live peers, so the loop ends.
+                Err(unacked) => self.redispatch_unacked(unacked),
+            }
+        }
+    }
+
+    /// Handles a batch that a peer had not acknowledged when the cluster marked it down. Group
+    /// messages go to other members; the rest are dropped, because that peer's clients are gone.
+    pub(crate) fn redispatch_unacked(&mut self, batch: UnackedBatch) {
+        let (messages, ack_ids) = (batch.messages, batch.waiters);
+        let mut fallback_peers = BTreeSet::new();
+        let result = read_entries(&messages, self.turn.now(), |entry| {
+            let BatchEntry::Message(received) = entry else {
+                return;
+            };
+            if received.message.meta.qos == QoS::AtMostOnce {
+                // It may have been delivered, and QoS 0 must not be duplicated.
+                return;
+            }
+            for filter in &received.groups {
+                if let Ok(filter) = TopicFilter::new(*filter) {
+                    // The failed peer does not count as a hop.
+                    let hops = received.hops.saturating_sub(1);
+                    fallback_peers.extend(self.deliver_to_group(&received.message, &filter, hops));
+                }
+            }
+        });
+        if let Err(error) = result {
+            panic!("failed to decode a locally encoded batch: {error}");
+        }
+        for peer in &fallback_peers {
+            self.forwarder.batch_mut(*peer).ack_ids.extend(&ack_ids);
+        }
+        let fallback_peers = fallback_peers.len();
+        for ack_id in ack_ids {
+            self.turn.emit(Effect::ConfirmPublish {
+                ack_id,
+                fallback_peers,
+            });
+        }
+    }
+
+    /// Forwards the newly committed retained messages to the nodes that have subscribed since they
+    /// were published. Such a node has missed the live copy and may not find the retained one.
+    pub(crate) fn forward_to_late_subscribers(&mut self) {
+        for (topic, forwarded_to) in mem::take(&mut self.forwarder.committed_retains) {
+            // If this node is committing a newer message on the topic, that message is forwarded
+            // instead.
+            if !self.shared.proposals.is_retain_pending(&topic) {
+                self.forward_late_retained(&topic, &forwarded_to);
+            }
+        }
+    }
+
+    fn forward_late_retained(&mut self, topic: &TopicName, forwarded_to: &ForwardedTo) {
+        let (shared, mut retained) = (self.shared, None);
+        shared
+            .control
+            .view(&mut |view| retained = view.retained(topic).cloned());
+        let message = retained.map(|retained| retained.message);
+        if message
+            .as_ref()
+            .map(|message| content_hash(&message.payload))
+            != forwarded_to.payload_hash
+        {
+            // Another node has since replaced the message, and forwards the replacement itself.
+            return;
+        }
+        // If the retained message was cleared, an empty message is forwarded.
+        let (qos, expires) = message.as_ref().map_or((QoS::AtMostOnce, None), |message| {
+            (message.qos, message.expires)
+        });
+        let meta = MessageMeta {
+            qos,
+            retain: true,
+            expires: shared.clock.monotonic_expiry(expires, self.turn.now()),
+            publisher: None,
+        };
+        let (properties, payload) = message.as_ref().map_or((&[][..], &[][..]), |message| {
+            (&message.properties, &message.payload)
+        });
+        let message = MessageRef::new(meta, topic.as_str(), properties, payload);
+        let routes = &mut self.forwarder.routes;
+        routes.find(shared, &shared.router.read(), &message);
+        routes.keep_late_destinations(forwarded_to);
+        // No acknowledgement waits for this copy, and there is no publisher to pause.
+        self.forward(&message, None, None, None);
+    }
+
+    /// Delivers one message of a batch from the peer `from`.
+    pub(crate) fn receive(&mut self, from: NodeId, received: &ReceivedMessage<'_>) {
+        self.turn.counters().received += 1;
+        if let Some(error) = self.validation_error(&received.message) {
+            return self.shared.peer_context.report_rejected_frame(from, &error);
+        }
+        if received.hops == 0 {
+            return self.deliver_to_all(received);
+        }
+        // This copy is for groups only. Ordinary subscribers get the copy with zero hops that the
+        // publisher's node sends.
+        for filter in &received.groups {
+            if let Ok(filter) = TopicFilter::new(*filter) {
+                self.deliver_to_group(&received.message, &filter, received.hops);
+            }
+        }
+    }
+
+    /// Handles the release of a QoS 2 packet ID by the peer `from`. If the peer buffered the
+    /// release as a hint (ADR 0051), the publisher may have reused the ID already, and this node
+    /// may have discarded the new message as a retransmission. Subscribers without a persistent
+    /// session are then disconnected.
+    pub(crate) fn receive_release(&self, from: NodeId, id: PublishId) {
+        let shared = self.shared;
+        let mut delivered = shared.delivered_qos2.lock();
+        let Some(epoch) = delivered.mistaken_epoch(id) else {
+            return delivered.release(id);
+        };
+        drop(delivered);
+        // Without hints, the PUBCOMP waits for this node, so only a client that breaks the protocol
+        // can reuse the ID. If the release was a hint, the peer committed its record of hints
+        // before `epoch` and keeps it until this batch is acknowledged. A view that has reached
+        // `epoch` therefore shows that record.
+        let mut may_be_hint = true;
+        shared.control.view(&mut |view| {
+            let hints = view.local_node().and_then(|node| view.hints(node));
+            may_be_hint = view.revision() < epoch.revision()
+                || hints.is_some_and(|hints| hints.holders.contains(&from));
+        });
+        if may_be_hint {
+            tracing::warn!(
+                node = %from,
+                "a QoS 2 message was mistaken for a retransmission; disconnecting subscribers \
+                 without a persistent session"
+            );
+            // Forgetting the messages at once keeps further releases from repeating the event.
+            *shared.delivered_qos2.lock() = DeliveredQos2::default();
+            shared.mailboxes.broadcast(|| ReactorEvent::MessagesLost);
+        } else {
+            shared.delivered_qos2.lock().release(id);
+        }
+    }
+
+    /// Returns why the message must not be delivered, if it is invalid. This node's packet size
+    /// limit for clients is not applied: the publisher gets its ack regardless, so dropping a large
+    /// message here would lose it silently.
+    fn validation_error(&self, message: &MessageRef<'_>) -> Option<&'static str> {
+        let limits = self.sessions.limits();
+        let topic = message.topic;
+        let bytes = topic.len() + message.properties.len() + message.payload.len();
+        if topic.bytes().any(|byte| matches!(byte, 0 | b'+' | b'#')) {
+            return Some("message topic contains a wildcard or NUL character");
+        }
+        if limits.has_too_many_levels(topic) {
+            return Some("message topic has more levels than mqtt.max_topic_levels");
+        }
+        (bytes > MAX_VARIABLE_INTEGER).then_some("message exceeds the maximum MQTT packet size")
+    }
+
+    /// Delivers to all ordinary subscribers, and to the groups for which this node was chosen.
+    fn deliver_to_all(&mut self, received: &ReceivedMessage<'_>) {
+        let message = &received.message;
+        let mut groups = Vec::new();
+        let mut unavailable_groups = Vec::new();
+        let router = self.shared.router.read();
+        for filter in &received.groups {
+            let Ok(filter) = TopicFilter::new(*filter) else {
+                continue;
+            };
+            match self.available_group(&router, &filter) {
+                Some(group) => groups.push(group),
+                None => unavailable_groups.push(filter),
+            }
+        }
+        groups.sort_unstable();
+        let groups = GroupSelection::Only(&groups);
+        self.delivery.route(&router, message, groups, self.sessions);
+        if let Some(transmission) = received.transmission {
+            self.delivery
+                .deduplicate(self.shared, transmission, message);
+        }
+        if message.meta.retain {
+            // Until the view shows this message, new subscribers must not get the older message.
+            let shared = self.shared;
+            let control = &*shared.control;
+            shared
+                .pending_retained
+                .record(message, control, self.turn.now());
+        }
+        drop(router);
+        self.delivery_handler().deliver_routed(message);
+        for filter in unavailable_groups {
+            self.deliver_to_group(message, &filter, 0);
+        }
+    }
+
+    /// Delivers to the group member that another reactor chose. If that session has since ended or
+    /// gone offline, another member gets the message.
+    pub(crate) fn deliver_to_member(
+        &mut self,
+        message: &MessageRef<'_>,
+        target: Target,
+        number: SessionNumber,
+    ) {
+        let entry = self.sessions.resolve(SessionHandle {
+            key: target.session,
+            number,
+        });
+        let is_offline = entry.map(|entry| entry.connection.is_none());
+        // A message from the log needs no other member: if its lease is dropped without an ack, it
+        // returns to the group by itself.
+        let group = target.group.as_ref().filter(|_| target.lease.is_none());
+        match (is_offline, group) {
+            (None, None) => return,
+            (None, Some(group)) => {
+                self.deliver_to_group(message, &group.filter, 0);
+                return;
+            }
+            (Some(true), Some(group)) if self.turn.is_draining() => {
+                // The offline session gets the message only as a last resort, because its queue is
+                // lost when this node stops.
+                if let Some(node) = self.next_group_peer(&group.filter, 0, false) {
+                    return self.add_to_batch(node, message, None, from_ref(&group.filter), 1);
+                }
+            }
+            (Some(true), Some(_)) => {
+                let reason = RedispatchReason::Disconnected {
+                    attempts: target.attempts + 1,
+                };
+                // Without a connected member, the message is queued in the offline session.
+                if self
+                    .delivery_handler()
+                    .try_other_member(message, &target, reason)
+                {
+                    return;
+                }
+            }
+            (Some(_), _) => {}
+        }
+        self.delivery_handler().deliver(message, target);
+    }
+
+    /// Delivers to one member of a group, preferring a connected member on any node to an offline
+    /// local one. During shutdown, it prefers a peer to all local members. Returns the peer if the
+    /// message was forwarded. If it cannot be forwarded and the group has no member on this node,
+    /// the message is dropped.
+    pub(crate) fn deliver_to_group(
+        &mut self,
+        message: &MessageRef<'_>,
+        filter: &TopicFilter,
+        hops: u8,
+    ) -> Option<NodeId> {
+        // The lock is held until a member has been chosen. Otherwise another reactor could remove
+        // the last member after this one has decided not to forward the message. The chosen member
+        // can still leave before the message reaches it; `deliver_to_member` handles that.
+        let router = self.shared.router.read();
+        // `None` if the group has no members on this node, not even offline ones.
+        let group = router.group_number(filter);
+        let can_queue_locally = group.is_some() && !self.turn.is_draining();
+        if self.available_group(&router, filter).is_none()
+            && let Some(node) = self.next_group_peer(filter, hops, can_queue_locally)
+        {
+            drop(router);
+            self.add_to_batch(node, message, None, from_ref(filter), hops + 1);
+            return Some(node);
+        }
+        if group.is_none() {
+            let dropped = &self.shared.metrics.dropped_disconnected;
+            dropped.fetch_add(1, Ordering::Relaxed);
+        }
+        self.delivery.route_to_group(&router, message, group?, None);
+        drop(router);
+        self.delivery_handler().deliver_routed(message);
+        None
+    }
+
+    /// Returns the group if it has a connected member on this node, unless the node is shutting
+    /// down: that member is about to leave, and its reactor may exit before a message reaches it.
+    fn available_group(&self, router: &Router, filter: &TopicFilter) -> Option<GroupNumber> {
+        router
+            .connected_group(filter)
+            .filter(|_| !self.turn.is_draining())
+    }
+
+    /// The next node after this one, in cyclic ID order, that has members of the group. Returns
+    /// `None` if there is no such node or the hop limit is reached. `can_queue_locally` means that
+    /// an offline member on this node could queue the message; in that case, `None` is also
+    /// returned once all the other nodes have been tried.
+    fn next_group_peer(
+        &self,
+        filter: &TopicFilter,
+        hops: u8,
+        can_queue_locally: bool,
+    ) -> Option<NodeId> {
+        let (mut local_node, mut peers) = (None, Vec::new());
+        self.shared.control.view(&mut |view| {
+            local_node = view.local_node();
+            peers = peers_with_route(view, filter);
+        });
+        // Keep only the peers to which this node has a link.
+        peers.retain(|node| self.shared.peers.sender(*node).is_some());
+        // Each hop visits the next node in the cycle, so `hops` is the number of nodes tried.
+        let all_tried = can_queue_locally && usize::from(hops) >= peers.len();
+        if peers.is_empty() || all_tried || hops >= MAX_HOPS {
+            return None;
+        }
+        let next = peers.partition_point(|node| Some(*node) < local_node);
+        Some(peers[next % peers.len()])
+    }
+}
+
+/// Returns how many leading `groups` fit on one copy of a message: at least one, if there are any.
+fn groups_per_copy(groups: &[TopicFilter]) -> usize {
+    let mut bytes = 0;
+    let fitting = groups.iter().take_while(|group| {
+        let is_first = bytes == 0;
+        bytes += group.as_str().len();
+        is_first || bytes <= MAX_GROUP_NAME_BYTES
+    });
+    fitting.count()
+}
+
+/// The other nodes that have a route for `filter`, in ID order.
+fn peers_with_route(view: &ClusterView, filter: &TopicFilter) -> Vec<NodeId> {
+    let members = view
+        .members()
+        .filter(|member| Some(member.id) != view.local_node());
+    let with_route = members.filter(|member| view.has_route(member.id, filter));
+    with_route.map(|member| member.id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::ids::SessionId;
+    use quorate_model::message_log::UnreleasedId;
+
+    use super::*;
+    use crate::runtime::fixture::{Fixture, epoch, message};
+
+    #[test]
+    fn subscribers_are_told_of_a_message_that_was_taken_for_a_retransmission() {
+        let mut fixture = Fixture::new();
+        let mut delivery = LocalDelivery::new(fixture.turn.reactor(), 1);
+        let id = |revision| PublishId {
+            unreleased: UnreleasedId {
+                session: SessionId::new(1),
+                packet_id: 1,
+            },
+            epoch: epoch(revision),
+        };
+        for id in [id(10), id(20)] {
+            let earliest_epoch = epoch(10);
+            let transmission = Transmission { id, earliest_epoch };
+            let message = message(QoS::ExactlyOnce, b"equal");
+            delivery.deduplicate(&fixture.shared, transmission, &message);
+        }
+        let handler = ForwardHandler {
+            shared: &fixture.shared,
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+            delivery: &mut delivery,
+            forwarder: &mut Forwarder::new(),
+        };
+        let mailbox = &fixture.shared.mailboxes[0];
+        handler.receive_release(NodeId::new(3), id(20));
+        assert!(mailbox.is_empty());
+        handler.receive_release(NodeId::new(2), id(10));
+        let event = mailbox.take().events.pop_front();
+        assert!(matches!(event, Some(ReactorEvent::MessagesLost)));
+    }
+
+    #[test]
+    fn long_group_names_are_split_across_copies() {
+        let name = "n".repeat(60_000);
+        let groups =
+            (0..10).map(|index| TopicFilter::new(format!("$share/{index}{name}/t")).unwrap());
+        let groups: Vec<TopicFilter> = groups.collect();
+        assert_eq!(groups_per_copy(&groups), 4);
+        assert_eq!(groups_per_copy(&groups[8..]), 2);
+        assert_eq!(groups_per_copy(&[]), 0);
+    }
+}

@@ -1,0 +1,377 @@
+//! Finds where a published message must go, apart from this node's subscribers.
+//!
+//! A route in the view maps a topic filter to a node or to the message log. For each matching
+//! group, a single node is chosen to get the message.
+
+use std::cell::Cell;
+use std::mem;
+
+use quorate_conf::SharedStrategy;
+use quorate_model::Target;
+use quorate_model::ids::{NodeId, Revision};
+use quorate_model::message_log::LogAlarm;
+use quorate_model::routing::rotation::Rotation;
+use quorate_model::stable_hash::ClientHash;
+use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::index::MatchCache;
+use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::session::GroupNumber;
+
+use crate::internode::proposals::ForwardedTo;
+use crate::shared::Shared;
+use crate::state::routing::Router;
+use crate::util::content_hash;
+
+/// Number of topics for which a reactor caches the matching routes.
+const ROUTE_CACHE_CAPACITY: usize = 4096;
+
+/// Destination peers, each with the groups for which it was chosen.
+type Nodes = Vec<(NodeId, Vec<TopicFilter>)>;
+
+/// A reactor's cache of the routes, and the result of its latest lookup.
+pub(crate) struct Routes {
+    /// The matching routes of recently published topics.
+    cache: MatchCache<CachedRoute>,
+    nodes: Nodes,
+    /// Groups that local delivery must skip although they have members on this node, because they
+    /// get the message on another node or through the log.
+    excluded_groups: Vec<GroupNumber>,
+    /// Whether this node had any peers at the latest lookup.
+    has_peers: bool,
+    /// Revision of the view at the latest lookup.
+    last_view_revision: Option<Revision>,
+    /// How many times a node has been chosen for a group; seeds the next pseudo-random choice.
+    selection_count: u64,
+}
+
+/// What a publisher needs to know about a message's destinations.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Destinations {
+    pub(crate) peer_count: usize,
+    /// The send queue of one of the peers is full.
+    pub(crate) is_peer_full: bool,
+    /// Set if the message must be appended to the log. It is the revision of the view in which the
+    /// route to the log was found.
+    pub(crate) log_revision: Option<Revision>,
+    /// The message must be logged, but a node that stores the log reports a nearly full disk.
+    pub(crate) is_log_full: bool,
+    /// The destinations are unknown because there is no cluster view, as happens briefly while a
+    /// core rejoins.
+    pub(crate) is_unknown: bool,
+}
+
+/// A route that matches a topic.
+#[derive(Clone, Debug)]
+enum CachedRoute {
+    /// A peer with ordinary (non-shared) subscribers, which get a forwarded copy.
+    Node(NodeId),
+    /// A peer whose persistent sessions read the topic from the message log. It needs a forwarded
+    /// copy only if the message is not logged.
+    LogReader(NodeId),
+    /// The message log itself.
+    Log,
+    /// A shared-subscription group. One node gets the message: either one of the peers in `nodes`,
+    /// or this node if it has members.
+    Group {
+        filter: TopicFilter,
+        nodes: Box<[NodeId]>,
+        /// The group also has a route to the message log, and reads logged messages from there.
+        is_logged: bool,
+        /// The topic's round-robin position. It starts at random, so that topics which are not
+        /// cached for long are spread over the nodes too.
+        rotation: Cell<Option<Rotation>>,
+    },
+}
+
+/// The inputs for choosing which node gets a group's copy of a message.
+#[derive(Clone, Copy)]
+struct GroupNodeSelector<'a> {
+    strategy: SharedStrategy,
+    topic: &'a str,
+    publisher: Option<ClientHash>,
+}
+
+impl Routes {
+    pub(super) fn new() -> Self {
+        Self {
+            cache: MatchCache::new(ROUTE_CACHE_CAPACITY),
+            nodes: Vec::new(),
+            excluded_groups: Vec::new(),
+            has_peers: false,
+            last_view_revision: None,
+            selection_count: 0,
+        }
+    }
+
+    pub(crate) fn excluded_groups(&self) -> &[GroupNumber] {
+        &self.excluded_groups
+    }
+
+    /// Lends the destination peers. Return the buffer with `recycle_nodes`.
+    pub(super) fn take_nodes(&mut self) -> Nodes {
+        mem::take(&mut self.nodes)
+    }
+
+    pub(super) fn recycle_nodes(&mut self, nodes: Nodes) {
+        self.nodes = nodes;
+    }
+
+    pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().map(|(node, _)| *node)
+    }
+
+    /// Forgets the latest lookup.
+    pub(super) fn clear(&mut self) {
+        self.has_peers = false;
+        self.nodes.clear();
+        self.excluded_groups.clear();
+    }
+
+    /// Removes the destinations that already have the retained message. Nodes chosen for a group
+    /// are removed too, because each group has had its copy.
+    pub(super) fn keep_late_destinations(&mut self, forwarded_to: &ForwardedTo) {
+        self.nodes
+            .retain(|(node, groups)| !forwarded_to.nodes.contains(node) && groups.is_empty());
+    }
+
+    /// For a command that sets or clears a retained message, returns the peers that the message is
+    /// being forwarded to, so that late destinations can be found after the commit. Returns `None`
+    /// for other commands, or if this node has no peers.
+    pub(crate) fn forwarded_to(&self, command: &Command) -> Option<Box<ForwardedTo>> {
+        let (topic, payload_hash) = match command {
+            Command::Retain { topic, message, .. } => (topic, Some(content_hash(&message.payload))),
+            Command::ClearRetained { topic } => (topic, None),
+            _ => return None,
+        };
+        self.has_peers.then(|| {
+            Box::new(ForwardedTo {
+                topic: topic.clone(),
+                payload_hash,
+                nodes: self.peers().collect(),
+            })
+        })
+    }
+
+    /// Looks up the peers that need a message and whether it must be logged, and chooses one node,
+    /// possibly this one, for each matching group.
+    pub(super) fn find(
+        &mut self,
+        shared: &Shared,
+        router: &Router,
+        message: &MessageRef<'_>,
+    ) -> Destinations {
+        self.clear();
+        self.has_peers = shared.peers.has_peers();
+        let Self {
+            cache,
+            nodes: chosen,
+            excluded_groups,
+            last_view_revision,
+            selection_count,
+            ..
+        } = self;
+        let (topic, qos, publisher) = (message.topic, message.meta.qos, message.meta.publisher);
+        let selector = GroupNodeSelector {
+            strategy: shared.config.mqtt.shared_subscription_strategy,
+            topic,
+            publisher,
+        };
+        let is_for_log = router.is_logged_qos(qos);
+        // The closure below runs only if there is a view.
+        let mut destinations = Destinations {
+            is_unknown: true,
+            ..Destinations::default()
+        };
+        shared.control.view(&mut |view| {
+            destinations.is_unknown = false;
+            *last_view_revision = Some(view.revision());
+            for route in view.cached_targets(topic, cache, CachedRoute::from_target) {
+                let (filter, nodes, rotation) = match route {
+                    CachedRoute::Node(node) => {
+                        add_node(chosen, *node);
+                        continue;
+                    }
+                    CachedRoute::LogReader(node) => {
+                        if !is_for_log {
+                            add_node(chosen, *node);
+                        }
+                        continue;
+                    }
+                    CachedRoute::Log => {
+                        destinations.log_revision = is_for_log.then(|| view.revision());
+                        destinations.is_log_full = is_for_log && LogAlarm::is_log_full(view);
+                        continue;
+                    }
+                    // The group reads this message from the log, so no node delivers it directly.
+                    CachedRoute::Group {
+                        filter, is_logged, ..
+                    } if *is_logged && is_for_log => {
+                        excluded_groups.extend(router.group_number(filter));
+                        continue;
+                    }
+                    // No peer has members, so local routing alone serves the group.
+                    CachedRoute::Group { nodes, .. } if nodes.is_empty() => continue,
+                    CachedRoute::Group {
+                        filter,
+                        nodes,
+                        rotation,
+                        ..
+                    } => (filter, nodes, rotation),
+                };
+                *selection_count = selection_count.wrapping_add(1);
+                let local_group = router.group_number(filter);
+                let has_connected_member =
+                    local_group.is_some_and(|group| router.has_connected_member(group));
+                let local_node = view.local_node().filter(|_| has_connected_member);
+                let peer_counts = shared.peers.member_counts();
+                let members = |node: NodeId| match Some(node) == local_node {
+                    true => router.connected_count(filter).unwrap_or(0).max(1),
+                    false => peer_counts
+                        .get(&node)
+                        .map_or(1, |counts| counts.get(filter)),
+                };
+                let turn = (rotation, *selection_count);
+                if let Some(node) = selector.select(filter, nodes, local_node, members, turn) {
+                    add_node(chosen, node).push(filter.clone());
+                    excluded_groups.extend(local_group);
+                }
+            }
+        });
+        self.excluded_groups.sort_unstable();
+        destinations.peer_count = self.nodes.len();
+        destinations
+    }
+
+    /// Returns the view's revision if messages on `topic` must be logged, otherwise `None`.
+    pub(crate) fn log_revision(&mut self, shared: &Shared, topic: &str) -> Option<Revision> {
+        // Without a view the closure does not run. Assume then that the message must be logged, and
+        // return the last known revision.
+        let mut revision = self.last_view_revision;
+        shared.control.view(&mut |view| {
+            let routes = view.cached_targets(topic, &mut self.cache, CachedRoute::from_target);
+            let is_logged = routes.iter().any(|route| matches!(route, CachedRoute::Log));
+            revision = is_logged.then(|| view.revision());
+            self.last_view_revision = Some(view.revision());
+        });
+        revision
+    }
+}
+
+/// Adds the node as a destination, if it is not one yet, and returns its list of groups.
+fn add_node(nodes: &mut Nodes, node: NodeId) -> &mut Vec<TopicFilter> {
+    let index = nodes.iter().position(|(candidate, _)| *candidate == node);
+    let index = index.unwrap_or_else(|| {
+        nodes.push((node, Vec::new()));
+        nodes.len() - 1
+    });
+    &mut nodes[index].1
+}
+
+impl CachedRoute {
+    fn from_target(target: Target<'_>) -> Self {
+        match target {
+            Target::Node(node) => Self::Node(node),
+            Target::LogReader(node) => Self::LogReader(node),
+            Target::Log => Self::Log,
+            Target::Group { filter, members } => {
+                let nodes = members.iter().copied();
+                Self::Group {
+                    filter: filter.clone(),
+                    nodes: nodes.filter(|node| node.is_real_node()).collect(),
+                    // The message log appears among the members under a pseudo node ID.
+                    is_logged: members.contains(&NodeId::LOG),
+                    rotation: Cell::new(None),
+                }
+            }
+        }
+    }
+}
+
+impl GroupNodeSelector<'_> {
+    /// Returns the peer that gets the group's copy, or `None` to keep it on this node.
+    ///
+    /// `local_node` is set if this node has connected members. The `Local` strategy then keeps the
+    /// message here. Other strategies treat this node as a candidate like those in `nodes`. That
+    /// way a strategy with *affinity*, which keeps the messages of one topic or publisher together,
+    /// makes the same choice on every node. The remaining strategies weight each node by its
+    /// `members`.
+    fn select(
+        &self,
+        filter: &TopicFilter,
+        nodes: &[NodeId],
+        local_node: Option<NodeId>,
+        members: impl Fn(NodeId) -> u32,
+        (rotation, selection_count): (&Cell<Option<Rotation>>, u64),
+    ) -> Option<NodeId> {
+        if self.strategy == SharedStrategy::Local && local_node.is_some() {
+            return None;
+        }
+        let mut candidates = nodes.iter().copied().chain(local_node);
+        let chosen = match self.strategy.affinity() {
+            Some(affinity) => {
+                let key = affinity.key(filter.as_str(), self.topic, self.publisher);
+                key.select_node(candidates)
+            }
+            None => {
+                let is_random = self.strategy == SharedStrategy::Random;
+                let position = rotation.get().filter(|_| !is_random);
+                let random = || Rotation(content_hash(&selection_count.to_le_bytes()));
+                let weights = candidates.clone().map(&members);
+                let (index, next) = position.unwrap_or_else(random).select(weights)?;
+                rotation.set(Some(next));
+                candidates.nth(index)
+            }
+        };
+        chosen.filter(|node| Some(*node) != local_node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::topic::name::TopicName;
+
+    use super::*;
+
+    #[test]
+    fn nodes_are_chosen_in_proportion_to_their_members() {
+        let filter = TopicFilter::new("$share/g/t").unwrap();
+        let [local, peer] = [1, 2].map(NodeId::new);
+        let members = |node: NodeId| if node == peer { 2 } else { 1 };
+        for (strategy, is_cached, expected) in [
+            (SharedStrategy::RoundRobin, true, 2_000..=2_000),
+            (SharedStrategy::RoundRobin, false, 1_850..=2_150),
+            (SharedStrategy::Random, true, 1_850..=2_150),
+        ] {
+            let selector = GroupNodeSelector {
+                strategy,
+                topic: "t",
+                publisher: None,
+            };
+            let rotation = Cell::new(None);
+            let forwarded = (0..3_000).filter_map(|count| {
+                if !is_cached {
+                    rotation.set(None);
+                }
+                selector.select(&filter, &[peer], Some(local), members, (&rotation, count))
+            });
+            assert!(expected.contains(&forwarded.count()), "{strategy:?}");
+        }
+    }
+
+    #[test]
+    fn late_destinations_exclude_earlier_recipients_and_group_nodes() {
+        let [earlier, for_group, late] = [1, 2, 3].map(NodeId::new);
+        let mut routes = Routes::new();
+        for node in [earlier, for_group, late, late] {
+            add_node(&mut routes.nodes, node);
+        }
+        add_node(&mut routes.nodes, for_group).push(TopicFilter::new("$share/g/t").unwrap());
+        routes.keep_late_destinations(&ForwardedTo {
+            topic: TopicName::new("t").unwrap(),
+            payload_hash: None,
+            nodes: Box::new([earlier]),
+        });
+        assert!(routes.peers().eq([late]));
+    }
+}

@@ -1,0 +1,514 @@
+//! Appends published messages to the message log.
+//!
+//! All messages of one client go to one shard, in order. Each shard has a *writer*, shared by this
+//! node's reactors, which sends entries to the log in batches.
+//!
+//! A retained message is also stored in the cluster state, by a Raft proposal called its *retain
+//! command*. The message is passed to the writer only after that command has completed. Until then
+//! it waits in the reactor's `AppendQueue` for the shard, and later entries queue behind it.
+//!
+//! The log deduplicates a persistent client's QoS 2 messages by packet ID. A *release* entry ends
+//! that deduplication when the client may reuse the ID; until then, the ID is *unreleased*. These
+//! IDs carry the session's epoch, and the log ignores entries with an outdated one.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use quorate_model::ids::Revision;
+use quorate_model::message_log::{PublishId, Record, StoredMessage, UnreleasedId};
+use quorate_model::retained::QoS;
+use quorate_model::stable_hash::ClientHash;
+use quorate_mqtt::message::{Message, MessageRef};
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{AckToken, DisconnectReason, Input};
+
+use crate::internode::message_log::LogWaiter;
+use crate::internode::proposals::AppendSlot;
+use crate::messaging::forwarding::Forwarder;
+use crate::shared::Shared;
+use crate::state::connection::{Connections, Resource};
+use crate::state::session::Sessions;
+use crate::state::turn::{Effect, Turn};
+use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
+
+/// Larger messages do not fit into a log entry.
+const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
+/// Publishers are paused once a shard's append queue reaches this size.
+const APPEND_QUEUE_FULL_BYTES: usize = 4 * 1024 * 1024;
+
+pub(crate) fn fits_into_log(message: &MessageRef<'_>) -> bool {
+    message.memory_size() <= MAX_MESSAGE_BYTES
+}
+
+/// What an append needs to know about the message's publisher.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct AppendSource {
+    /// The shard that holds all messages of this client.
+    pub(crate) shard: u8,
+    /// Deduplication ID, set for QoS 2 messages of persistent sessions, which the client may
+    /// retransmit to another node.
+    pub(crate) id: Option<PublishId>,
+    /// The publisher's session, which is paused if the log cannot keep up.
+    session: Option<SessionKey>,
+}
+
+/// The appends that are held back to preserve their order.
+#[derive(Debug, Default)]
+pub(crate) struct Appender {
+    /// Indexed by shard, and grown on demand.
+    queues: Vec<AppendQueue>,
+}
+
+/// One shard's entries that wait, in order, behind a message whose retain command is in flight.
+#[derive(Debug, Default)]
+struct AppendQueue {
+    /// Sequence number of the entry at the front.
+    front_sequence: u64,
+    entries: VecDeque<QueuedEntry>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct QueuedEntry {
+    entry: LogEntry,
+    /// False while the entry's own retain command is in flight. A ready entry waits only for the
+    /// entries ahead of it.
+    is_ready: bool,
+}
+
+#[derive(Debug)]
+enum LogEntry {
+    Message {
+        message: Arc<Message>,
+        source: AppendSource,
+        ack_id: Option<PendingAckId>,
+    },
+    Release {
+        id: PublishId,
+        /// The PUBREL, if any, whose PUBCOMP waits for this entry to be written.
+        waiter: Option<LogWaiter>,
+    },
+    /// A message that has failed. It stays queued so that the sequence numbers remain valid.
+    Discarded { message_bytes: usize },
+}
+
+impl LogEntry {
+    fn memory_size(&self) -> usize {
+        size_of::<QueuedEntry>()
+            + match self {
+                Self::Message { message, .. } => message.memory_size(),
+                Self::Release { .. } => 0,
+                Self::Discarded { message_bytes } => *message_bytes,
+            }
+    }
+}
+
+impl AppendQueue {
+    /// Returns the entry's sequence number.
+    fn push(&mut self, entry: LogEntry, is_ready: bool) -> u64 {
+        self.bytes += entry.memory_size();
+        self.entries.push_back(QueuedEntry { entry, is_ready });
+        self.front_sequence + self.entries.len() as u64 - 1
+    }
+
+    fn mark_ready(&mut self, sequence: u64) {
+        if let Some(queued) = self
+            .entries
+            .get_mut((sequence - self.front_sequence) as usize)
+        {
+            queued.is_ready = true;
+        }
+    }
+
+    fn pop_ready(&mut self) -> Option<LogEntry> {
+        self.entries.front().filter(|queued| queued.is_ready)?;
+        let queued = self.entries.pop_front()?;
+        self.front_sequence += 1;
+        self.bytes -= queued.entry.memory_size();
+        Some(queued.entry)
+    }
+
+    /// Discards the messages for which a client awaits an ack, and adds those acks to `waiters`.
+    fn discard_messages(&mut self, waiters: &mut Vec<LogWaiter>) {
+        for queued in &mut self.entries {
+            if let LogEntry::Message {
+                message,
+                source,
+                ack_id: Some(ack_id),
+            } = &queued.entry
+                && source.session.is_some()
+            {
+                waiters.push(LogWaiter::Message(*ack_id));
+                let message_bytes = message.memory_size();
+                queued.entry = LogEntry::Discarded { message_bytes };
+            }
+        }
+    }
+
+    /// Whether publishers should be paused.
+    const fn is_full(&self) -> bool {
+        self.bytes >= APPEND_QUEUE_FULL_BYTES
+    }
+}
+
+impl Appender {
+    fn queue(&mut self, shard: u8) -> &mut AppendQueue {
+        let shard = usize::from(shard);
+        if self.queues.len() <= shard {
+            self.queues.resize_with(shard + 1, AppendQueue::default);
+        }
+        &mut self.queues[shard]
+    }
+
+    /// Queues a retained message until its retain command has completed. A session whose
+    /// subscription commits before that command does not find the message retained. Delaying the
+    /// append ensures that such a session receives the message from the log instead.
+    pub(crate) fn queue_retained(
+        &mut self,
+        message: &MessageRef<'_>,
+        source: AppendSource,
+        ack_id: Option<PendingAckId>,
+    ) -> AppendSlot {
+        let entry = LogEntry::Message {
+            message: message.to_shared(),
+            source,
+            ack_id,
+        };
+        let queue = self.queue(source.shard);
+        AppendSlot {
+            shard: source.shard,
+            sequence: queue.push(entry, false),
+        }
+    }
+}
+
+pub(crate) struct AppendHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) appender: &'a mut Appender,
+}
+
+impl AppendHandler<'_> {
+    /// Determines the message's shard and deduplication ID. Returns `None` if the message cannot be
+    /// logged: it is QoS 0 and those are not stored, or there is no log yet.
+    pub(crate) fn source(
+        &self,
+        message: &MessageRef<'_>,
+        session: Option<SessionKey>,
+        ack_token: Option<AckToken>,
+    ) -> Option<AppendSource> {
+        if message.meta.qos == QoS::AtMostOnce && !self.shared.config.mqtt.keep_qos_0 {
+            return None;
+        }
+        let qos2_token = ack_token.filter(|ack_token| ack_token.qos() == QoS::ExactlyOnce);
+        let id = session
+            .zip(qos2_token)
+            .and_then(|(session, ack_token)| self.publish_id(session, ack_token.packet_id()));
+        let shard = self.shard(message.meta.publisher)?;
+        Some(AppendSource { shard, id, session })
+    }
+
+    /// The shard that holds a client's messages, or `None` if there is no log yet.
+    fn shard(&self, client: Option<ClientHash>) -> Option<u8> {
+        let shard_count = self.shared.log.shards().len() as u64;
+        let shard = client
+            .map_or(0, |client| client.0)
+            .checked_rem(shard_count)?;
+        Some(shard as u8)
+    }
+
+    /// The ID by which the log deduplicates a QoS 2 publish. `None` unless the session is
+    /// persistent.
+    pub(crate) fn publish_id(&self, session: SessionKey, packet_id: PacketId) -> Option<PublishId> {
+        let entry = self.sessions.get(session)?;
+        let unreleased = UnreleasedId {
+            session: entry.persistent.as_ref()?.id,
+            packet_id: packet_id.get(),
+        };
+        Some(PublishId {
+            unreleased,
+            epoch: entry.epoch,
+        })
+    }
+
+    /// Appends a message behind any queued entries. Pauses the publisher if the queue or the
+    /// shard's writer is full.
+    ///
+    /// `view_revision` is that of the view in which the message's route to the log was found.
+    pub(crate) fn append(
+        &mut self,
+        message: &MessageRef<'_>,
+        source: AppendSource,
+        view_revision: Revision,
+        ack_id: Option<PendingAckId>,
+    ) {
+        let entry = source
+            .session
+            .and_then(|session| self.sessions.get(session));
+        if let Some(key) = entry.and_then(|entry| entry.connection) {
+            let (resource, now) = (Resource::Log(source.shard), self.turn.now());
+            self.connections
+                .charge(key, resource, message.memory_size(), now);
+        }
+        let queue = self.appender.queue(source.shard);
+        let is_full = match queue.entries.is_empty() {
+            true => self.write_message(message, source, view_revision, ack_id),
+            false => {
+                let entry = LogEntry::Message {
+                    message: message.to_shared(),
+                    source,
+                    ack_id,
+                };
+                queue.push(entry, true);
+                queue.is_full()
+            }
+        };
+        if let Some(session) = source.session.filter(|_| is_full) {
+            self.sessions
+                .pause_publisher(session, self.connections, self.turn);
+        }
+    }
+
+    /// Passes the message to the shard's writer. Returns whether the publisher should be paused.
+    fn write_message(
+        &self,
+        message: &MessageRef<'_>,
+        source: AppendSource,
+        view_revision: Revision,
+        ack_id: Option<PendingAckId>,
+    ) -> bool {
+        let expires = self
+            .shared
+            .clock
+            .wall_expiry(message.meta.expires, self.turn.now());
+        let body = Record {
+            qos: message.meta.qos,
+            retain: message.meta.retain,
+            publisher: message.meta.publisher,
+            expires,
+            properties: message.properties,
+            payload: message.payload,
+        }
+        .to_bytes();
+        let stored = StoredMessage {
+            id: source
+                .id
+                .map(|id| self.with_current_epoch(id, source.session)),
+            topic: message.topic,
+            body: &body,
+        };
+        let waiter = ack_id.map(|ack_id| (self.turn.reactor(), LogWaiter::Message(ack_id)));
+        let shard = &self.shared.log.shards()[usize::from(source.shard)];
+        shard
+            .writer
+            .append(&stored, view_revision, waiter, self.turn.may_linger())
+    }
+
+    /// Records that the log may hold the packet ID, which must then be released later.
+    pub(crate) fn mark_unreleased(&mut self, session: SessionKey, packet_id: PacketId) {
+        if let Some(persistent) = &mut self.sessions[session].persistent {
+            persistent.unreleased.insert(packet_id);
+        }
+    }
+
+    /// Returns `id` with the session's current epoch, so that the log does not ignore the entry.
+    /// The epoch changes if this node took ownership of the session again while the entry was
+    /// queued. Returns `id` unchanged if `session` is `None` or no longer refers to that session.
+    fn with_current_epoch(&self, id: PublishId, session: Option<SessionKey>) -> PublishId {
+        let entry = session.and_then(|session| self.sessions.get(session));
+        let persistent = entry.and_then(|entry| Some((entry.epoch, entry.persistent.as_ref()?.id)));
+        match persistent {
+            Some((epoch, session_id)) if session_id == id.unreleased.session => {
+                PublishId { epoch, ..id }
+            }
+            _ => id,
+        }
+    }
+
+    /// Marks an append as ready once its retain command has completed, and writes all ready entries
+    /// at the front of the queue.
+    pub(crate) fn unblock(&mut self, slot: AppendSlot, forwarder: &mut Forwarder) {
+        let queue = self.appender.queue(slot.shard);
+        let was_full = queue.is_full();
+        queue.mark_ready(slot.sequence);
+        while let Some(entry) = self.appender.queue(slot.shard).pop_ready() {
+            match entry {
+                LogEntry::Message {
+                    message,
+                    source,
+                    ack_id,
+                } => {
+                    let message = MessageRef::from_shared(&message);
+                    if let Some(view_revision) =
+                        forwarder.routes().log_revision(self.shared, message.topic)
+                    {
+                        self.write_message(&message, source, view_revision, ack_id);
+                    } else if let Some(ack_id) = ack_id {
+                        // No subscription needs the topic logged, so the ack need not wait.
+                        self.turn.emit(Effect::ConfirmPublish {
+                            ack_id,
+                            fallback_peers: 0,
+                        });
+                    }
+                }
+                LogEntry::Release { id, waiter } => {
+                    self.write_release(slot.shard, id, waiter);
+                }
+                LogEntry::Discarded { .. } => {}
+            }
+        }
+        if was_full && !self.appender.queue(slot.shard).is_full() {
+            self.turn.emit(Effect::ResumePublishers);
+        }
+    }
+
+    /// Adds to the `waiters` of a failed write this reactor's later publishes to the shard, which
+    /// would otherwise be stored ahead of the retransmissions. The caller must fail them all.
+    pub(crate) fn add_later_appends(&mut self, shard: u8, waiters: &mut Vec<LogWaiter>) {
+        if waiters.iter().any(LogWaiter::is_message) {
+            let writer = &self.shared.log.shards()[usize::from(shard)].writer;
+            waiters.extend(writer.resume(self.turn.reactor()));
+            self.appender.queue(shard).discard_messages(waiters);
+        }
+    }
+
+    /// Completes a PUBREL, first releasing the log's deduplication entry if there may be one.
+    /// `reason` is the session's result of looking up the packet ID.
+    pub(crate) fn release(&mut self, session: SessionKey, ack_token: AckToken, reason: ReasonCode) {
+        // The log may hold an ID that the session does not know, if another node handled the
+        // PUBLISH.
+        let is_unknown = reason != ReasonCode::Success;
+        let Some((shard, id)) = self.take_unreleased(session, ack_token.packet_id(), is_unknown)
+        else {
+            let input = Input::ReleaseCommitted(ack_token);
+            return self
+                .sessions
+                .notify(session, input, self.connections, self.turn);
+        };
+        let waiter = LogWaiter::Release {
+            session: self.sessions.handle(session),
+            ack_token,
+        };
+        if self.append_release(shard, id, Some(waiter)) {
+            self.sessions
+                .pause_publisher(session, self.connections, self.turn);
+        }
+    }
+
+    /// Releases the log's deduplication entry once an error PUBREC has been sent, because the
+    /// client may now reuse the ID. Until then, the entry must stay to catch a retransmission.
+    pub(crate) fn release_rejected(&mut self, session: SessionKey, packet_id: PacketId) {
+        if let Some((shard, id)) = self.take_unreleased(session, packet_id, false) {
+            self.append_release(shard, id, None);
+        }
+    }
+
+    /// Returns the shard and the ID to release, or `None` if the log cannot hold the packet ID.
+    fn take_unreleased(
+        &mut self,
+        session: SessionKey,
+        packet_id: PacketId,
+        is_unknown: bool,
+    ) -> Option<(u8, PublishId)> {
+        let entry = &mut self.sessions[session];
+        let is_logged = entry.persistent.as_mut()?.unreleased.remove(&packet_id);
+        let client = ClientHash::from_client(entry.session.client_id());
+        let release = self
+            .shard(Some(client))
+            .zip(self.publish_id(session, packet_id));
+        release.filter(|_| is_logged || is_unknown)
+    }
+
+    /// Appends a release behind any queued entries. Returns whether the client should be paused.
+    fn append_release(&mut self, shard: u8, id: PublishId, waiter: Option<LogWaiter>) -> bool {
+        let queue = self.appender.queue(shard);
+        if queue.entries.is_empty() {
+            return self.write_release(shard, id, waiter);
+        }
+        queue.push(LogEntry::Release { id, waiter }, true);
+        queue.is_full()
+    }
+
+    /// Passes the release to the shard's writer. Returns whether the client should be paused.
+    fn write_release(&self, shard: u8, id: PublishId, waiter: Option<LogWaiter>) -> bool {
+        let session = waiter.and_then(|waiter| match waiter {
+            LogWaiter::Release { session, .. } => Some(session.key),
+            LogWaiter::Message(_) => None,
+        });
+        let id = self.with_current_epoch(id, session);
+        let waiter = waiter.map(|waiter| (self.turn.reactor(), waiter));
+        let shard = &self.shared.log.shards()[usize::from(shard)];
+        shard.writer.release(id, waiter)
+    }
+
+    /// Sends the PUBCOMP that waited for a release. If the release may not be in the log,
+    /// disconnects the client instead, which then retransmits its PUBREL.
+    pub(crate) fn on_release_written(
+        &mut self,
+        session: SessionHandle,
+        ack_token: AckToken,
+        is_written: bool,
+    ) {
+        if !self.sessions.contains(session) {
+            return;
+        }
+        let input = match is_written {
+            true => Input::ReleaseCommitted(ack_token),
+            false => Input::Disconnect(DisconnectReason::new(ReasonCode::ServerBusy)),
+        };
+        self.sessions
+            .notify(session.key, input, self.connections, self.turn);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::fixture::{Fixture, message};
+
+    #[test]
+    fn appends_keep_their_order_when_retain_commands_finish_out_of_order() {
+        let mut appender = Appender::default();
+        let large = vec![0; APPEND_QUEUE_FULL_BYTES];
+        let [first, second] = [&large[..], b"2"].map(|payload| {
+            let message = message(QoS::AtLeastOnce, payload);
+            appender.queue_retained(&message, AppendSource::default(), None)
+        });
+        let queue = appender.queue(0);
+        queue.mark_ready(second.sequence);
+        assert!(queue.pop_ready().is_none() && queue.is_full());
+        queue.mark_ready(first.sequence);
+        assert!(queue.pop_ready().is_some() && !queue.is_full());
+        assert!(queue.pop_ready().is_some() && queue.bytes == 0);
+    }
+
+    #[test]
+    fn failed_write_discards_the_queued_publishes_but_not_a_will() {
+        let (mut fixture, mut appender) = (Fixture::new(), Appender::default());
+        let ack_id = PendingAckId {
+            index: 0,
+            generation: 0,
+        };
+        let slots = [Some(fixture.session("publisher")), None].map(|session| {
+            let source = AppendSource {
+                session,
+                ..AppendSource::default()
+            };
+            appender.queue_retained(&message(QoS::AtLeastOnce, b"x"), source, Some(ack_id))
+        });
+        let (queue, mut waiters) = (appender.queue(0), Vec::new());
+        queue.discard_messages(&mut waiters);
+        for slot in slots {
+            queue.mark_ready(slot.sequence);
+        }
+        assert!(matches!(
+            queue.pop_ready(),
+            Some(LogEntry::Discarded { .. })
+        ));
+        assert!(matches!(queue.pop_ready(), Some(LogEntry::Message { .. })));
+        assert_eq!((waiters.len(), queue.bytes), (1, 0));
+    }
+}

@@ -1,0 +1,20 @@
+//! Delivery to persistent sessions through the message log.
+//!
+//! - `append` writes published messages to the log.
+//! - `read` delivers them to connected sessions.
+//! - `checkpoint` commits each session's progress to the cluster state.
+//! - `groups` delivers stored messages to shared subscriptions.
+//! - `echoes` tracks messages that a session publishes to itself.
+//! - `record` decodes what the log returns.
+
+mod append;
+mod checkpoint;
+mod echoes;
+mod groups;
+mod read;
+mod record;
+
+pub(crate) use append::{AppendHandler, AppendSource, Appender, fits_into_log};
+pub(crate) use checkpoint::{CheckpointHandler, Checkpoints, checkpoint};
+pub(crate) use groups::{GroupConsumers, GroupHandler};
+pub(crate) use read::{LogReader, ReadHandler};

@@ -1,0 +1,55 @@
+//! Decodes the messages that the log returns.
+
+use quorate_model::message_log::{FetchedMessage, Record};
+use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::session::LogPosition;
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::shared::Shared;
+use crate::state::routing::LogOrigin;
+use crate::state::session::LogStamp;
+
+pub(super) struct LoggedMessage<'a> {
+    pub(super) message: MessageRef<'a>,
+    /// The publisher, and the revision of the cluster state that the publisher's node had applied.
+    /// Subscriptions made after that revision do not get the message.
+    pub(super) origin: LogOrigin,
+    pub(super) stamp: LogStamp,
+}
+
+/// Returns `None`, and logs a warning, if the record is malformed.
+pub(super) fn decode<'a>(
+    shared: &Shared,
+    shard: u8,
+    fetched: &FetchedMessage<'a>,
+    now: MonotonicTime,
+) -> Option<LoggedMessage<'a>> {
+    let Some(record) = Record::decode(fetched.body) else {
+        tracing::warn!(shard, offset = %fetched.offset, "skipping malformed log record");
+        return None;
+    };
+    let meta = MessageMeta {
+        qos: record.qos,
+        retain: record.retain,
+        expires: shared.clock.monotonic_expiry(record.expires, now),
+        publisher: record.publisher,
+    };
+    let shard_count = shared.log.shards().len() as u8;
+    Some(LoggedMessage {
+        message: MessageRef::new(meta, fetched.topic, record.properties, record.payload),
+        origin: LogOrigin {
+            publisher: record.publisher,
+            view_revision: fetched.view_revision,
+        },
+        stamp: LogStamp {
+            position: LogPosition {
+                shard,
+                offset: fetched.offset,
+                // Derived from the position, so that every node uses the same packet ID.
+                packet_id: PacketId::for_log_message(shard, shard_count, fetched.offset),
+            },
+            time: fetched.time,
+        },
+    })
+}

@@ -1,0 +1,175 @@
+//! Publishes *detached* messages, which come from no session: the wills that this node has taken,
+//! client events, and requests of the admin API.
+//!
+//! At any QoS, they need the same confirmations as a QoS 1 publish. A will is then removed from the
+//! cluster state in place of the PUBACK. A will that fails is forgotten, because the leader offers
+//! it again.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_model::state::reply::Reply;
+use quorate_mqtt::message::{Message, MessageRef};
+use quorate_mqtt::reason::ReasonCode;
+
+use super::plan::{Plan, RetainAction};
+use super::{Origin, PublishHandler, Waiter};
+use crate::internode::proposals::DueWill;
+use crate::messaging::authorization::{self, Denied};
+use crate::state::mailbox::PublishRequest;
+use crate::state::turn::Effect;
+use crate::util::ids::PendingAckId;
+
+/// No publisher can be paused for client events, so a reactor drops those beyond this number.
+const MAX_UNCONFIRMED_EVENTS: usize = 65_536;
+
+impl PublishHandler<'_> {
+    /// Publishes a will, unless the client that registered it is no longer authorised to publish
+    /// it.
+    pub(crate) fn publish_will(&mut self, due: &DueWill) {
+        let (shared, will, client) = (self.shared, &due.will, &due.will.client);
+        let mut has_view = false;
+        shared.control.view(&mut |_| has_view = true);
+        if !has_view {
+            return self.turn.emit(Effect::WillFailed(due.id()));
+        }
+        let message = MessageRef::from_shared(&will.message);
+        let (topic, policy) = (message.topic, shared.policy.get());
+        let request = (topic, message.meta.qos, message.meta.retain);
+        if let Some(author) = &will.author
+            && (!policy.allows_will(author, client.as_str(), request)
+                || authorization::is_banned(shared, client, author.user.as_ref(), author.address))
+        {
+            authorization::report(shared, Denied::Publish, client, topic, self.turn);
+            return self.turn.remove_will(due.id());
+        }
+        let waiter = Waiter::Will(Box::new(due.id()));
+        let ack_id = self.publishes.pending_acks.add(waiter, 0, false);
+        let origin = Origin {
+            detached_ack: Some(ack_id),
+            ..Origin::default()
+        };
+        self.publish(&message, &origin, Some(will));
+        self.confirm(ack_id);
+    }
+
+    pub(crate) fn publish_event(&mut self, event: &Arc<Message>) {
+        if self.publishes.unconfirmed_events >= MAX_UNCONFIRMED_EVENTS {
+            self.shared
+                .metrics
+                .dropped_events
+                .fetch_add(1, Ordering::Relaxed);
+            return;
+        }
+        self.publishes.unconfirmed_events += 1;
+        let ack_id = self.publishes.pending_acks.add(Waiter::Event, 0, false);
+        let origin = Origin {
+            detached_ack: Some(ack_id),
+            ..Origin::default()
+        };
+        self.publish(&MessageRef::from_shared(event), &origin, None);
+        self.confirm(ack_id);
+    }
+
+    pub(crate) fn publish_request(&mut self, request: PublishRequest) {
+        let PublishRequest { message, reply } = request;
+        if self.turn.is_fenced() || self.turn.is_draining() {
+            let _ = reply.send(Err(ReasonCode::ServerUnavailable));
+            return;
+        }
+        let waiter = Waiter::Request {
+            reply,
+            is_matched: false,
+        };
+        let ack_id = self.publishes.pending_acks.add(waiter, 0, false);
+        let origin = Origin {
+            detached_ack: Some(ack_id),
+            is_request: true,
+            ..Origin::default()
+        };
+        self.publish(&MessageRef::from_shared(&message), &origin, None);
+        self.confirm(ack_id);
+    }
+
+    /// Makes the message wait for the peers, the log and the retained store, as far as `plan`
+    /// involves them.
+    pub(super) fn expect_detached_confirmations(
+        &mut self,
+        ack_id: PendingAckId,
+        plan: &Plan,
+        has_subscribers: bool,
+    ) {
+        if let Some(Waiter::Request { is_matched, .. }) =
+            self.publishes.pending_acks.get_mut(ack_id)
+        {
+            *is_matched = has_subscribers;
+        }
+        let count = plan.remote_acks() + usize::from(plan.retain_action == RetainAction::Propose);
+        self.publishes.pending_acks.require(ack_id, count);
+    }
+
+    /// Handles the result of a retain command. A rejection means that the retained store is full,
+    /// which a retry of a will would not change.
+    pub(crate) fn on_detached_retained(&mut self, ack_id: PendingAckId, reply: Option<&Reply>) {
+        let is_request = matches!(
+            self.publishes.pending_acks.get_mut(ack_id),
+            Some(Waiter::Request { .. })
+        );
+        match reply {
+            Some(Reply::Rejected(_)) if is_request => {
+                self.fail_with(ack_id, ReasonCode::QuotaExceeded);
+            }
+            Some(_) => self.confirm(ack_id),
+            None => self.fail(ack_id),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::retained::QoS;
+    use quorate_model::session::client_id::ClientId;
+    use quorate_model::state::command::Command;
+    use quorate_model::topic::name::TopicName;
+
+    use super::*;
+    use crate::internode::proposals::{ClientWill, Continuation};
+    use crate::messaging::delivery::LocalDelivery;
+    use crate::messaging::forwarding::Forwarder;
+    use crate::messaging::persistent::{Appender, LogReader};
+    use crate::messaging::publish::Publishes;
+    use crate::runtime::fixture::{Fixture, message};
+
+    #[test]
+    fn retained_will_is_stored_although_the_proposal_queue_is_at_its_hard_limit() {
+        let mut fixture = Fixture::new();
+        while !fixture.shared.proposals.is_at_hard_limit() {
+            let value = String::from_utf8(vec![0; 16 << 20]).unwrap();
+            let key = String::new();
+            let filler = Command::SetSetting { key, value };
+            fixture.turn.propose(filler, Continuation::Nothing);
+        }
+        let mut message = message(QoS::AtLeastOnce, b"gone");
+        message.meta.retain = true;
+        let will = ClientWill {
+            client: ClientId::new("a").unwrap(),
+            author: None,
+            message: message.to_shared(),
+        };
+        let mut delivery = LocalDelivery::new(fixture.turn.reactor(), 1);
+        let mut handler = PublishHandler {
+            shared: &fixture.shared,
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+            delivery: &mut delivery,
+            forwarder: &mut Forwarder::new(),
+            appender: &mut Appender::default(),
+            log_reader: &mut LogReader::default(),
+            publishes: &mut Publishes::new(),
+        };
+        handler.publish(&message, &Origin::default(), Some(&will));
+        let topic = TopicName::new("t").unwrap();
+        assert!(fixture.shared.proposals.is_retain_pending(&topic));
+    }
+}

@@ -1,0 +1,708 @@
+//! Publishes a message in three steps: *admit* decides whether the client may publish it, *plan*
+//! finds where it must go, and *execute* sends it to local subscribers, peers, the message log and
+//! the retained store. Retransmissions and wills take the same steps.
+//!
+//! A QoS 1 or 2 publish is acknowledged only after the destination peers and the log have
+//! acknowledged it and, if it is retained, the Raft command that stores it has committed. It is not
+//! acknowledged while the node is *fenced*, that is, has no valid lease.
+//!
+//! Every temporary failure is reported to the session as Server Busy, which makes it close the
+//! connection without an ack, so that the client retransmits. See ADR 0057.
+
+mod detached;
+mod pending_acks;
+mod plan;
+mod release;
+
+use std::mem;
+use std::sync::atomic::Ordering;
+
+use pending_acks::PendingAcks;
+use plan::{Plan, Refusal, RetainAction};
+use quorate_conf::DenyAction;
+use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::WillId;
+use quorate_model::stable_hash::ClientHash;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use quorate_mqtt::codec::write_properties;
+use quorate_mqtt::limits::Limits;
+use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{Accepted, InboundPublish, Input};
+use quorate_mqtt::time::MonotonicTime;
+use quorate_sync::ReadGuard;
+
+use crate::internode::message_log::LogWaiter;
+use crate::internode::peers::Transmission;
+use crate::internode::proposals::{AppendSlot, ClientWill, Continuation, ForwardedTo, Publisher};
+use crate::messaging::authorization::{self, Denied};
+use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
+use crate::messaging::forwarding::{ForwardHandler, Forwarder};
+use crate::messaging::persistent::{AppendHandler, Appender, LogReader};
+use crate::messaging::retained;
+use crate::shared::Shared;
+use crate::state::connection::Connections;
+use crate::state::mailbox::PublishReply;
+use crate::state::routing::{GroupSelection, Router};
+use crate::state::session::Sessions;
+use crate::state::turn::{Effect, Turn};
+use crate::telemetry::trace::{Subject, TraceKind};
+use crate::util::handler;
+use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
+
+/// The publishes in progress on one reactor.
+pub(crate) struct Publishes {
+    pending_acks: PendingAcks<Waiter>,
+    /// Reused for the encoded MQTT 5 properties of each PUBLISH.
+    properties: Vec<u8>,
+    unconfirmed_events: usize,
+}
+
+/// A packet whose response waits for confirmations, or a detached message.
+#[derive(Debug)]
+enum Waiter {
+    Publish(Publisher),
+    Release(SessionHandle, PacketId),
+    Will(Box<WillId>),
+    Event,
+    Request {
+        reply: PublishReply,
+        is_matched: bool,
+    },
+}
+
+impl Publishes {
+    pub(crate) const fn new() -> Self {
+        Self {
+            pending_acks: PendingAcks::new(),
+            properties: Vec::new(),
+            unconfirmed_events: 0,
+        }
+    }
+
+    /// Returns the publishes received while this node was fenced. The caller must confirm or fail
+    /// each.
+    pub(crate) fn take_withheld(&mut self) -> Vec<PendingAckId> {
+        self.pending_acks.take_withheld()
+    }
+}
+
+/// Decides whether a PUBLISH or a will is accepted. `is_authorized` is the result of the ACL check.
+#[inline]
+pub(crate) fn admit(
+    shared: &Shared,
+    limits: &Limits,
+    client: &ClientId,
+    topic: &str,
+    is_authorized: bool,
+    turn: &Turn,
+) -> Result<(), ReasonCode> {
+    if limits.has_too_many_levels(topic) {
+        return Err(ReasonCode::TopicNameInvalid);
+    }
+    if !is_authorized {
+        authorization::report(shared, Denied::Publish, client, topic, turn);
+        return Err(ReasonCode::NotAuthorized);
+    }
+    Ok(())
+}
+
+/// Where a message comes from.
+#[derive(Clone, Copy, Default)]
+struct Origin {
+    session: Option<SessionKey>,
+    /// `None` if no ack is expected.
+    publisher: Option<Publisher>,
+    /// The message is a QoS 2 retransmission that live subscribers have already received.
+    is_delivered: bool,
+    has_dup_flag: bool,
+    /// Identifies a persistent session's QoS 2 message, so that nodes can discard a second copy.
+    transmission: Option<Transmission>,
+    /// Collects the confirmations of a detached message, which has no `publisher`.
+    detached_ack: Option<PendingAckId>,
+    /// The message comes from the admin API, and can therefore be refused.
+    is_request: bool,
+}
+
+pub(crate) struct PublishHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) delivery: &'a mut LocalDelivery,
+    pub(crate) forwarder: &'a mut Forwarder,
+    pub(crate) appender: &'a mut Appender,
+    pub(crate) log_reader: &'a mut LogReader,
+    pub(crate) publishes: &'a mut Publishes,
+}
+
+impl PublishHandler<'_> {
+    fn append_handler(&mut self) -> AppendHandler<'_> {
+        handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
+    }
+
+    pub(crate) fn on_publish(&mut self, session: SessionKey, inbound: &InboundPublish<'_>) {
+        // A node that has since failed may have appended the first transmission to the log, so the
+        // packet ID will have to be released even if this node appends nothing.
+        if let Some(ack_token) = inbound.ack_token
+            && inbound.publish.duplicate
+            && inbound.publish.qos == QoS::ExactlyOnce
+        {
+            self.append_handler()
+                .mark_unreleased(session, ack_token.packet_id());
+        }
+        if !authorization::refresh(
+            session,
+            self.sessions,
+            self.connections,
+            self.shared,
+            self.turn,
+        ) {
+            // The connection is closing, so no ack is sent, but the session must get a result.
+            return self.reject(session, inbound, ReasonCode::NotAuthorized);
+        }
+        // `inbound.topic()` has any topic alias resolved.
+        let (entry, publish, topic) = (
+            &mut self.sessions[session],
+            &inbound.publish,
+            inbound.topic(),
+        );
+        authorization::trace(self.shared, entry, ("publish", topic), |rules, client| {
+            rules.publish(client, topic, publish.qos, publish.retain)
+        });
+        self.turn
+            .record_publish(mem::replace(&mut entry.published_at, self.turn.now()));
+        let client = entry.session.client_id();
+        let is_authorized = entry
+            .access
+            .may_publish(client, topic, publish.qos, publish.retain);
+        let (entry, limits) = (&self.sessions[session], self.sessions.limits());
+        let client = entry.session.client_id();
+        if let Err(reason) = admit(self.shared, limits, client, topic, is_authorized, self.turn) {
+            return self.reject(session, inbound, reason);
+        }
+        let expiry_s = publish.properties.expiry_s;
+        let meta = MessageMeta {
+            qos: publish.qos,
+            retain: publish.retain,
+            expires: expiry_s.map_or(MonotonicTime::NEVER, |seconds| {
+                self.turn.now().plus_seconds(seconds)
+            }),
+            publisher: Some(ClientHash::from_client(
+                self.sessions[session].session.client_id(),
+            )),
+        };
+        let mut properties = mem::take(&mut self.publishes.properties);
+        properties.clear();
+        write_properties(&publish.properties, &mut properties);
+        let message = MessageRef::new(meta, inbound.topic(), &properties, publish.payload);
+        let origin = Origin {
+            session: Some(session),
+            publisher: self.publisher(session, inbound),
+            is_delivered: inbound.already_delivered,
+            has_dup_flag: publish.duplicate,
+            transmission: self.transmission(session, inbound),
+            detached_ack: None,
+            is_request: false,
+        };
+        self.publish(&message, &origin, None);
+        self.publishes.properties = properties;
+    }
+
+    /// Rejects a publish, with an error ack at QoS 1 and 2. For `NotAuthorized`, `auth.deny_action`
+    /// decides whether the client is also disconnected. For other reasons, it is disconnected only
+    /// at QoS 0, which has no ack.
+    fn reject(&mut self, session: SessionKey, inbound: &InboundPublish<'_>, reason: ReasonCode) {
+        let must_disconnect = match reason {
+            ReasonCode::NotAuthorized => {
+                self.shared.config.auth.deny_action == DenyAction::Disconnect
+            }
+            _ => inbound.ack_token.is_none(),
+        };
+        if must_disconnect {
+            self.sessions
+                .disconnect(session, reason, self.connections, self.turn);
+        }
+        if let Some(publisher) = self.publisher(session, inbound) {
+            let input = Input::PublishResult(publisher.ack_token, Err(reason));
+            self.answer(&publisher, input);
+        }
+    }
+
+    /// `None` if the client expects no ack.
+    fn publisher(&self, session: SessionKey, inbound: &InboundPublish<'_>) -> Option<Publisher> {
+        inbound.ack_token.map(|ack_token| Publisher {
+            session: self.sessions.handle(session),
+            ack_token,
+            is_matched: false,
+            pending_ack: None,
+            received_at: self.turn.polled_at(),
+        })
+    }
+
+    fn transmission(
+        &mut self,
+        session: SessionKey,
+        inbound: &InboundPublish<'_>,
+    ) -> Option<Transmission> {
+        let ack_token = inbound
+            .ack_token
+            .filter(|token| token.qos() == QoS::ExactlyOnce)?;
+        let id = self
+            .append_handler()
+            .publish_id(session, ack_token.packet_id())?;
+        let forwarded = &self.sessions[session].persistent.as_ref()?.forwarded;
+        Some(forwarded.transmission(id, inbound.publish.duplicate))
+    }
+
+    fn publish(&mut self, message: &MessageRef<'_>, origin: &Origin, will: Option<&ClientWill>) {
+        let (shared, now) = (self.shared, self.turn.now());
+        let is_event = origin.session.is_none() && will.is_none() && !origin.is_request;
+        self.turn.counters().published += u64::from(!origin.is_delivered && !is_event);
+        let retain = message.meta.retain.then(|| {
+            let entry = origin.session.map(|session| &self.sessions[session]);
+            retained::retain_command(
+                shared,
+                message,
+                retained::owner(entry, will, message.topic),
+                now,
+            )
+        });
+        // A retry would duplicate a will for the live subscribers, so it ignores the hard limit.
+        // Each will adds one command at a time, and `quotas.max_will_bytes` bounds their total.
+        let may_refuse = !origin.is_delivered && will.is_none();
+        let retain_action = match &retain {
+            None => RetainAction::NotRequested,
+            Some(_) if may_refuse && shared.proposals.is_at_hard_limit() => {
+                RetainAction::Overloaded
+            }
+            Some(command) if retained::exceeds_quota(shared, command, origin.has_dup_flag) => {
+                RetainAction::OverQuota
+            }
+            Some(_) => RetainAction::Propose,
+        };
+        let router = shared.router.read();
+        let plan = self.plan(message, origin, retain_action, &router);
+        if shared.tracer.is_active() {
+            self.trace(message, origin, will, &plan, &router);
+        }
+        match plan {
+            Ok(plan) => self.execute(message, origin, &plan, retain, router),
+            Err(refusal) => {
+                drop(router);
+                self.refuse(origin, refusal);
+            }
+        }
+    }
+
+    #[cold]
+    fn trace(
+        &self,
+        message: &MessageRef<'_>,
+        origin: &Origin,
+        will: Option<&ClientWill>,
+        plan: &Result<Plan, Refusal>,
+        router: &Router,
+    ) {
+        let client = origin
+            .session
+            .map(|session| self.sessions[session].session.client_id());
+        let subject = Subject::message(client.or(will.map(|will| &will.client)), message);
+        let tracer = &self.shared.tracer;
+        match plan {
+            Err(refusal) => tracer.record(TraceKind::Dropped, subject, || {
+                format!("refused: {}", refusal.description())
+            }),
+            Ok(plan) if plan.is_live => {
+                tracer.record(TraceKind::Message, subject, || {
+                    let retain = if message.meta.retain { " retain" } else { "" };
+                    format!("qos={}{retain}", message.meta.qos as u8)
+                });
+                tracer.record(TraceKind::Routed, subject, || {
+                    plan.describe(router.has_match(message.topic))
+                });
+            }
+            Ok(_) => {}
+        }
+    }
+
+    fn plan(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &Origin,
+        retain_action: RetainAction,
+        router: &Router,
+    ) -> Result<Plan, Refusal> {
+        let shared = self.shared;
+        let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
+        if origin.is_delivered {
+            let log_revision = self.forwarder.routes().log_revision(shared, message.topic);
+            let source = self
+                .append_handler()
+                .source(message, origin.session, ack_token);
+            let plan = Plan::for_retransmission(message, retain_action, log_revision, source);
+            return Ok(plan);
+        }
+        // Without peers or a message log, only local subscribers can need the message.
+        let has_peers_or_log = shared.peers.has_peers() || shared.log.is_used();
+        let destinations = match has_peers_or_log {
+            true => self.forwarder.find_destinations(shared, router, message),
+            false => self.forwarder.clear_destinations(),
+        };
+        let source = || {
+            has_peers_or_log.then(|| shared.log.open()).flatten()?;
+            self.append_handler()
+                .source(message, origin.session, ack_token)
+        };
+        let has_ack = ack_token.is_some() || origin.is_request;
+        Plan::new(message, has_ack, retain_action, destinations, source)
+    }
+
+    /// Carries out `plan` under the same router lock that it was made under.
+    fn execute(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &Origin,
+        plan: &Plan,
+        retain: Option<Command>,
+        router: ReadGuard<'_, Router>,
+    ) {
+        let is_matched = !plan.is_live || self.route(message, origin, plan, &router);
+        let publisher = origin
+            .publisher
+            .map(|publisher| self.expect_confirmations(publisher, plan, is_matched));
+        let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
+        let ack_id = ack_id.or(origin.detached_ack);
+        if let Some(detached_ack) = origin.detached_ack {
+            self.expect_detached_confirmations(detached_ack, plan, is_matched);
+        }
+        if let Some(command) = retain.filter(|_| plan.retain_action == RetainAction::Propose) {
+            // Propose while holding the router lock. A client that subscribes later misses the live
+            // message, but its subscription then commits after this command, so it finds the
+            // retained message.
+            self.propose_retain(message, plan, command, publisher, origin.detached_ack);
+        }
+        drop(router);
+        // `route` left the local recipients in `self.delivery`, and `plan` left the peers in
+        // `self.forwarder`.
+        if plan.is_live {
+            if let Some((transmission, publisher)) = origin.transmission.zip(publisher) {
+                self.track(transmission, &publisher, message);
+            }
+            handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
+                .deliver_routed(message);
+        }
+        if plan.peer_count > 0 {
+            handler!(self => ForwardHandler {
+                shared, turn, connections, sessions, delivery, forwarder
+            })
+            .forward(message, origin.transmission, ack_id, origin.session);
+        }
+        if let Some(source) = plan.append {
+            let mut appender = self.append_handler();
+            if let Some(publisher) = publisher.filter(|_| source.id.is_some()) {
+                appender.mark_unreleased(publisher.session.key, publisher.ack_token.packet_id());
+            }
+            if let Some(view_revision) = plan
+                .log_revision
+                .filter(|_| plan.retain_action != RetainAction::Propose)
+            {
+                appender.append(message, source, view_revision, ack_id);
+            }
+        }
+        match plan.retain_action {
+            // Sends the ack now, unless it waits for peers, the log or the lease.
+            RetainAction::NotRequested => self.confirm_locally(publisher),
+            // The result of the retain command completes the publish.
+            RetainAction::Propose => {}
+            RetainAction::OverQuota | RetainAction::Overloaded => self.on_not_retained(publisher),
+        }
+    }
+
+    /// Skips the local recipients that already have a QoS 2 message, and records which peers will
+    /// need its release.
+    fn track(
+        &mut self,
+        transmission: Transmission,
+        publisher: &Publisher,
+        message: &MessageRef<'_>,
+    ) {
+        self.delivery
+            .deduplicate(self.shared, transmission, message);
+        if let Some(persistent) = &mut self.sessions[publisher.session.key].persistent {
+            let peers = self.forwarder.routes().peers().collect();
+            let packet_id = publisher.ack_token.packet_id();
+            persistent.forwarded.insert(packet_id, transmission, peers);
+        }
+    }
+
+    /// Collects the local recipients, and returns whether the message has a subscriber anywhere.
+    fn route(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &Origin,
+        plan: &Plan,
+        router: &Router,
+    ) -> bool {
+        if let Some((source, session)) = plan.append.zip(origin.session)
+            && router.reads_from_log(
+                self.turn.addr(session),
+                message.topic,
+                self.delivery.router_cache(),
+            )
+        {
+            // A later UNSUBSCRIBE from the publisher must wait for its own message.
+            self.log_reader.expect_echo(session, source.shard);
+        }
+        let groups = GroupSelection::AllExcept(self.forwarder.routes().excluded_groups());
+        self.delivery.route(router, message, groups, self.sessions)
+            || plan.peer_count > 0
+            || plan.log_revision.is_some()
+    }
+
+    /// Defers the ack, if necessary, until the peers and the log have confirmed the message and the
+    /// node is not fenced.
+    fn expect_confirmations(
+        &mut self,
+        mut publisher: Publisher,
+        plan: &Plan,
+        is_matched: bool,
+    ) -> Publisher {
+        publisher.is_matched = is_matched;
+        let (remote_acks, is_fenced) = (plan.remote_acks(), self.turn.is_fenced());
+        if remote_acks > 0 || is_fenced && plan.is_live {
+            let (pending_acks, waiter) =
+                (&mut self.publishes.pending_acks, Waiter::Publish(publisher));
+            publisher.pending_ack = Some(pending_acks.add(waiter, remote_acks, is_fenced));
+        }
+        publisher
+    }
+
+    fn propose_retain(
+        &mut self,
+        message: &MessageRef<'_>,
+        plan: &Plan,
+        command: Command,
+        publisher: Option<Publisher>,
+        detached_ack: Option<PendingAckId>,
+    ) {
+        let mut forwarded_to = None;
+        if plan.is_live {
+            // Supersede any retained message for this topic that a peer has forwarded but that the
+            // view does not show yet.
+            let control = &*self.shared.control;
+            self.shared
+                .pending_retained
+                .record_local(message, control, self.turn.now());
+            forwarded_to = self.forwarder.routes().forwarded_to(&command);
+        }
+        let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
+        let ack_id = ack_id.or(detached_ack);
+        let append_slot = plan
+            .append
+            .map(|source| self.appender.queue_retained(message, source, ack_id));
+        let continuation = Continuation::Retain {
+            append_slot,
+            publisher,
+            detached_ack,
+            forwarded_to,
+        };
+        self.turn.propose(command, continuation);
+    }
+
+    fn refuse(&mut self, origin: &Origin, refusal: Refusal) {
+        if refusal == Refusal::OverRetainedQuota {
+            self.count_not_retained();
+        }
+        let reason = match refusal {
+            Refusal::Temporary => ReasonCode::ServerBusy,
+            Refusal::OverRetainedQuota | Refusal::TooLargeForLog => ReasonCode::QuotaExceeded,
+        };
+        match (&origin.publisher, origin.detached_ack) {
+            (Some(publisher), _) => self.answer(
+                publisher,
+                Input::PublishResult(publisher.ack_token, Err(reason)),
+            ),
+            (None, Some(ack_id)) if origin.is_request => self.fail_with(ack_id, reason),
+            _ => panic!("a publish without an ack was refused: {refusal:?}"),
+        }
+    }
+
+    /// Unblocks a log append that was waiting for its retain command to finish.
+    pub(crate) fn unblock_append(&mut self, slot: AppendSlot) {
+        handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
+            .unblock(slot, self.forwarder);
+    }
+
+    /// Completes a publish whose retain command has finished. `reply` is `None` if the outcome is
+    /// unknown.
+    pub(crate) fn on_retain_result(
+        &mut self,
+        publisher: Option<Publisher>,
+        forwarded_to: Option<Box<ForwardedTo>>,
+        reply: Option<&Reply>,
+    ) {
+        match reply {
+            None => self.on_retain_failed(publisher, ReasonCode::ServerBusy),
+            Some(Reply::Rejected(_)) => self.on_not_retained(publisher),
+            Some(_) => {
+                if let Some(forwarded_to) = forwarded_to {
+                    self.forwarder.record_retained(*forwarded_to);
+                }
+                self.confirm_locally(publisher);
+            }
+        }
+    }
+
+    /// Counts and logs a message that was delivered but not retained, and answers its publisher.
+    fn on_not_retained(&mut self, publisher: Option<Publisher>) {
+        self.count_not_retained();
+        self.on_retain_failed(publisher, ReasonCode::QuotaExceeded);
+    }
+
+    fn count_not_retained(&self) {
+        let metrics = &self.shared.metrics;
+        let total = metrics.not_retained.fetch_add(1, Ordering::Relaxed) + 1;
+        if self.shared.not_retained_warning.should_log(self.turn.now()) {
+            tracing::warn!(
+                messages = total,
+                "messages not retained: a quota was reached, or the message is too large"
+            );
+        }
+    }
+
+    /// Tells the publisher that its message was delivered, but was not or may not have been
+    /// retained.
+    fn on_retain_failed(&mut self, publisher: Option<Publisher>, reason: ReasonCode) {
+        let Some(publisher) = publisher else {
+            return;
+        };
+        match publisher.pending_ack {
+            Some(ack_id) => self.fail_with(ack_id, reason),
+            None => self.answer(
+                &publisher,
+                Input::DeliveredNotStored(publisher.ack_token, reason),
+            ),
+        }
+    }
+
+    /// Completes this node's part of a publish. The ack may still wait for peers or the log.
+    fn confirm_locally(&mut self, publisher: Option<Publisher>) {
+        let Some(publisher) = publisher else {
+            return;
+        };
+        match publisher.pending_ack {
+            Some(ack_id) => self.confirm(ack_id),
+            None => self.accept(&publisher),
+        }
+    }
+
+    /// Records one confirmation, and responds to the client if it was the last.
+    pub(crate) fn confirm(&mut self, ack_id: PendingAckId) {
+        self.confirm_and_expect(ack_id, 0);
+    }
+
+    /// Like `confirm`, but first requires `extra` further confirmations: one from each peer that
+    /// gets the message in place of a peer that went down.
+    pub(crate) fn confirm_and_expect(&mut self, ack_id: PendingAckId, extra: usize) {
+        match self.publishes.pending_acks.confirm(ack_id, extra) {
+            Some(Waiter::Publish(publisher)) => self.accept(&publisher),
+            Some(Waiter::Release(session, packet_id)) => {
+                self.on_released_by_peers(session, packet_id, ack_id);
+            }
+            Some(Waiter::Will(id)) => self.turn.remove_will(*id),
+            Some(Waiter::Event) => self.publishes.unconfirmed_events -= 1,
+            Some(Waiter::Request { reply, is_matched }) => _ = reply.send(Ok(is_matched)),
+            None => {}
+        }
+    }
+
+    /// Adds to the `waiters` of a failed write to the log the publishes that must fail with it.
+    pub(crate) fn add_later_appends(&mut self, shard: u8, waiters: &mut Vec<LogWaiter>) {
+        self.append_handler().add_later_appends(shard, waiters);
+    }
+
+    /// Completes a publish or PUBREL that waited for a write to the log. If `is_written` is false,
+    /// its entry may or may not be in the log.
+    pub(crate) fn on_log_written(&mut self, waiter: LogWaiter, is_written: bool) {
+        match waiter {
+            LogWaiter::Message(ack_id) if is_written => self.confirm(ack_id),
+            LogWaiter::Message(ack_id) => self.fail(ack_id),
+            LogWaiter::Release { session, ack_token } => {
+                self.append_handler()
+                    .on_release_written(session, ack_token, is_written);
+            }
+        }
+    }
+
+    /// Makes the client retransmit a publish whose delivery cannot be confirmed.
+    pub(crate) fn fail(&mut self, ack_id: PendingAckId) {
+        self.fail_with(ack_id, ReasonCode::ServerBusy);
+    }
+
+    /// Fails a publish in place of one of its confirmations, unless it has been answered.
+    fn fail_with(&mut self, ack_id: PendingAckId, reason: ReasonCode) {
+        // If every other destination has confirmed a QoS 2 message, its retransmission need only be
+        // stored. Otherwise it goes everywhere again, and is deduplicated as after a node failure.
+        let is_delivered = self.publishes.pending_acks.is_last(ack_id);
+        match self.publishes.pending_acks.remove(ack_id) {
+            Some(Waiter::Publish(publisher)) => {
+                let input = match is_delivered {
+                    true => Input::DeliveredNotStored(publisher.ack_token, reason),
+                    false => Input::PublishResult(publisher.ack_token, Err(reason)),
+                };
+                self.answer(&publisher, input);
+            }
+            Some(Waiter::Will(id)) => self.turn.emit(Effect::WillFailed(*id)),
+            Some(Waiter::Event) => {
+                self.publishes.unconfirmed_events -= 1;
+                self.shared
+                    .metrics
+                    .dropped_events
+                    .fetch_add(1, Ordering::Relaxed);
+            }
+            Some(Waiter::Request { reply, .. }) => _ = reply.send(Err(reason)),
+            Some(Waiter::Release(..)) | None => {}
+        }
+    }
+
+    fn accept(&mut self, publisher: &Publisher) {
+        self.turn.counters().record_ack(publisher.received_at);
+        let accepted = Ok(Accepted {
+            has_subscribers: publisher.is_matched,
+        });
+        let input = Input::PublishResult(publisher.ack_token, accepted);
+        self.answer(publisher, input);
+    }
+
+    /// Passes a result to the publisher's session, if that still exists, which sends the ack.
+    fn answer(&mut self, publisher: &Publisher, input: Input<'static>) {
+        let Some(entry) = self.sessions.resolve_mut(publisher.session) else {
+            return;
+        };
+        let session = publisher.session.key;
+        if entry.persistent.is_none() {
+            return self
+                .sessions
+                .notify(session, input, self.connections, self.turn);
+        }
+        // Discard the error PUBRECs sent so far, so that the loop below sees only the PUBRECs
+        // caused by `input`. Earlier publishes were refused on arrival and never reached the log.
+        entry.session.take_sent_rejections();
+        self.sessions
+            .notify(session, input, self.connections, self.turn);
+        for packet_id in self.sessions[session].session.take_sent_rejections() {
+            self.release_rejected(session, packet_id);
+        }
+        self.log_reader.on_publish_answered(
+            session,
+            self.sessions,
+            self.connections,
+            self.shared,
+            self.turn,
+        );
+    }
+}

@@ -1,0 +1,123 @@
+//! Builds the command that stores a retained message, and checks it against the cluster's quota.
+
+use quorate_model::access::UserName;
+use quorate_model::limits::MAX_RETAINED_PAYLOAD_BYTES;
+use quorate_model::retained::{self, RetainedOwner};
+use quorate_model::stable_hash::ClientHash;
+use quorate_model::state::RETAINED_EXPIRY_GRACE_MS;
+use quorate_model::state::command::Command;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::internode::proposals::ClientWill;
+use crate::shared::Shared;
+use crate::state::session::SessionEntry;
+use crate::util::content_hash;
+
+/// The client to charge for a retained message. One from the admin API has none, so its topic
+/// stands in for the client.
+pub(crate) fn owner(
+    session: Option<&SessionEntry>,
+    will: Option<&ClientWill>,
+    topic: &str,
+) -> RetainedOwner {
+    let (client, user) = match (session, will) {
+        (Some(entry), _) => (entry.session.client_id(), entry.access.user()),
+        (None, Some(will)) => {
+            let author = will.author.as_ref();
+            (&will.client, author.and_then(|author| author.user.as_ref()))
+        }
+        (None, None) => return RetainedOwner::new(None, content_hash(topic.as_bytes())),
+    };
+    RetainedOwner::new(
+        user.map(UserName::as_str),
+        ClientHash::from_client(client).0,
+    )
+}
+
+/// Builds the command that retains the message, or clears the topic if the payload is empty.
+pub(crate) fn retain_command(
+    shared: &Shared,
+    message: &MessageRef<'_>,
+    owner: RetainedOwner,
+    now: MonotonicTime,
+) -> Command {
+    let Ok(topic) = TopicName::new(message.topic) else {
+        panic!("decoder accepted the invalid topic {:?}", message.topic);
+    };
+    match message.payload {
+        [] => Command::ClearRetained { topic },
+        payload => Command::Retain {
+            topic,
+            message: retained::Message {
+                qos: message.meta.qos,
+                payload: payload.to_vec(),
+                properties: message.properties.to_vec(),
+                expires: shared.clock.wall_expiry(message.meta.expires, now),
+            },
+            owner,
+        },
+    }
+}
+
+/// Whether the cluster is certain to reject `command`, so that proposing it to Raft can be skipped.
+/// The quota is checked against the view and only while no other retain commands are in flight,
+/// since those could free quota. A retransmission is always checked: otherwise a busy node would
+/// deliver it and then reject it for as long as its client repeats it. Reports the exceeded quota.
+pub(crate) fn exceeds_quota(shared: &Shared, command: &Command, is_retransmission: bool) -> bool {
+    let Command::Retain {
+        topic,
+        message,
+        owner,
+    } = command
+    else {
+        return false;
+    };
+    // A larger message would not fit into a proposal.
+    let mut exceeds_quota = message.bytes() > MAX_RETAINED_PAYLOAD_BYTES;
+    if !exceeds_quota && (is_retransmission || !shared.proposals.has_pending_retains()) {
+        shared.control.view(&mut |view| {
+            // Expired messages stay in the state for a grace period. The next Raft entries
+            // delete those that expired before this time. That frees quota, so rejection is not
+            // certain while any such message exists.
+            let expiry_cutoff = shared
+                .clock
+                .wall_now()
+                .minus_millis(RETAINED_EXPIRY_GRACE_MS);
+            let has_expired_messages = view.retained_expired_before(expiry_cutoff).next().is_some();
+            if !has_expired_messages
+                && let Err(exceeded) = view.check_retained(topic, message, owner)
+            {
+                shared.quotas.report(exceeded, shared.clock.now());
+                exceeds_quota = true;
+            }
+        });
+    }
+    exceeds_quota
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::retained::QoS;
+
+    use super::*;
+    use crate::runtime::fixture::{message, shared};
+
+    #[test]
+    fn empty_payload_clears_the_topic_and_oversized_one_is_not_proposed() {
+        let (shared, now) = (shared(), MonotonicTime::from_millis(1));
+        let command = |payload: &[u8]| {
+            retain_command(
+                &shared,
+                &message(QoS::AtMostOnce, payload),
+                RetainedOwner::default(),
+                now,
+            )
+        };
+        assert!(matches!(command(b""), Command::ClearRetained { .. }));
+        assert!(!exceeds_quota(&shared, &command(b"1"), false));
+        let oversized = vec![0; MAX_RETAINED_PAYLOAD_BYTES + 1];
+        assert!(exceeds_quota(&shared, &command(&oversized), false));
+    }
+}

@@ -1,0 +1,576 @@
+//! Sends retained messages to new subscriptions.
+//!
+//! A *replay* scans the view for one subscription in small steps, limited by the client's output
+//! space and a budget for each turn. Its position is a `RetainedCursor`.
+//!
+//! Another node can forward a retained message to this one before the view contains it. Such a
+//! message is *pending* until it reaches the view or times out; `pending_retained` numbers these
+//! messages in order of arrival. A replay must not send an older value after a newer one, so it has
+//! two phases:
+//!
+//! 1. It waits for the matching messages that were pending when it started, then scans the view. It
+//!    *defers* any topic for which a message has become pending since.
+//! 2. It waits for the messages that were pending when the scan ended, then sends the deferred
+//!    topics.
+//!
+//! In both phases, the cursor's `wait_for_seq` is the highest message number to wait for. A replay
+//! skips messages that the client has meanwhile received *live*, that is, by normal routing;
+//! `DeliveredLive` records those.
+//!
+//! A peer can also hold older messages for this node as hints. Replays wait until those have
+//! arrived, so that the retained message comes last. They do not skip a message that was retained
+//! before the subscription and arrived as a hint, because that copy lacked the RETAIN flag.
+//!
+//! A persistent session's QoS 1 and 2 messages pass through its `ReplayWindow`, so that another
+//! node can resend them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU32;
+
+use quorate_model::ids::{Revision, Timestamp};
+use quorate_model::retained::scan::ScanResult;
+use quorate_model::retained::{QoS, Retained};
+use quorate_model::session::replay::ReplayedMessage;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::session::{DeliveryOutcome, Input};
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
+use crate::shared::Shared;
+use crate::state::connection::{Connection, Connections};
+use crate::state::session::{
+    DeliveredLive, LogStamp, ReplayWindow, RetainedCursor, Sessions, Target,
+};
+use crate::state::turn::{Effect, Turn};
+use crate::util::handler;
+use crate::util::ids::{SessionHandle, SessionKey};
+
+/// Limits how long one scan holds the lock on the cluster view.
+const MAX_TOPICS_PER_SCAN: usize = 64;
+/// Fixed cost of a scan, charged to the turn's budget as this many topics.
+const SCAN_OVERHEAD_TOPICS: usize = 4;
+/// Number of topics to visit before assuming that a filter matches some retained message.
+const MAX_TOPICS_PER_PROBE: usize = 4;
+/// Scan budget of one turn, shared by all replays so that they do not starve other work.
+const MAX_SCANNED_TOPICS_PER_TURN: usize = 4_096;
+/// Number of pending retained messages that one turn checks against the view.
+const MAX_PENDING_CHECKS_PER_TURN: usize = 64;
+/// Number of topics that one replay may defer until the view has caught up. For further topics, it
+/// sends the older message that the view holds.
+const MAX_DEFERRED_TOPICS: usize = 1_000;
+/// Stands for the hints that peers hold for this node. No pending message has this number.
+const HINTS_SEQUENCE: u64 = 0;
+
+/// The sessions whose replay waits for something other than their own client.
+#[derive(Debug, Default)]
+pub(crate) struct Replays {
+    /// Sessions that wait for `scan_budget`.
+    scheduled: VecDeque<SessionHandle>,
+    /// Sessions that wait for a pending message, keyed by its sequence number.
+    blocked: BTreeMap<u64, Vec<SessionHandle>>,
+    /// Number of retained topics that may still be scanned in this turn.
+    scan_budget: usize,
+    /// When replays stop waiting for the current hints. `None` if no replay has found any.
+    hint_deadline: Option<MonotonicTime>,
+}
+
+impl Replays {
+    pub(crate) const fn start_turn(&mut self) {
+        self.scan_budget = MAX_SCANNED_TOPICS_PER_TURN;
+    }
+
+    pub(crate) fn has_scheduled(&self) -> bool {
+        !self.scheduled.is_empty()
+    }
+
+    /// No event signals that a message has reached the view, so the reactor must then poll.
+    pub(crate) fn has_blocked(&self) -> bool {
+        !self.blocked.is_empty()
+    }
+
+    fn wait(&mut self, session: SessionHandle, blocking_sequence: Option<u64>) {
+        match blocking_sequence {
+            Some(sequence) => self.blocked.entry(sequence).or_default().push(session),
+            None => self.scheduled.push_back(session),
+        }
+    }
+
+    /// Schedules the replays whose message is no longer pending. Checks only the oldest messages,
+    /// since they reach the view first.
+    fn unblock(&mut self, is_pending: impl Fn(u64) -> bool) {
+        let oldest = self
+            .blocked
+            .keys()
+            .copied()
+            .take(MAX_PENDING_CHECKS_PER_TURN);
+        let resolved: Vec<u64> = oldest.filter(|sequence| !is_pending(*sequence)).collect();
+        for sequence in resolved {
+            self.scheduled
+                .extend(self.blocked.remove(&sequence).unwrap_or_default());
+        }
+    }
+
+    fn next_scheduled(&mut self) -> Option<SessionHandle> {
+        match self.scan_budget {
+            0 => None,
+            _ => self.scheduled.pop_front(),
+        }
+    }
+
+    const fn charge(&mut self, topics: usize) {
+        self.scan_budget = self.scan_budget.saturating_sub(topics);
+    }
+}
+
+pub(crate) struct ReplayHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) delivery: &'a mut LocalDelivery,
+    pub(crate) replays: &'a mut Replays,
+}
+
+impl ReplayHandler<'_> {
+    /// Has a persistent session's QoS 1 and 2 replays checkpointed before they start. `slot`
+    /// identifies their SUBSCRIBE. Returns false if none of them needs that.
+    pub(crate) fn reserve(
+        &mut self,
+        session: SessionKey,
+        slot: u32,
+        replays: &[(TopicFilter, RetainedCursor)],
+    ) -> bool {
+        let mut is_reserved = false;
+        for (filter, cursor) in replays {
+            if cursor.qos != QoS::AtMostOnce
+                && self.may_match_retained(filter)
+                && let Some(persistent) = &mut self.sessions[session].persistent
+            {
+                let window = persistent.replay.get_or_insert_default();
+                if !window.reserve(slot, cursor.to_scan(filter)) {
+                    break;
+                }
+                is_reserved = true;
+            }
+        }
+        if is_reserved {
+            self.turn
+                .emit(Effect::Checkpoint(self.sessions.handle(session)));
+        }
+        is_reserved
+    }
+
+    fn may_match_retained(&self, filter: &TopicFilter) -> bool {
+        let mut may_match = false;
+        self.shared.control.view(&mut |view| {
+            // The scan stops early at the first match, or at the limit.
+            let scan = view.for_each_retained(filter, None, MAX_TOPICS_PER_PROBE, |_, _| false);
+            may_match = scan.stopped_at.is_some();
+        });
+        may_match
+    }
+
+    /// Adds a replay for each subscription of the SUBSCRIBE in `slot`. A session runs its replays
+    /// one at a time.
+    pub(crate) fn start(
+        &mut self,
+        session: SessionKey,
+        slot: u32,
+        replays: Vec<(TopicFilter, RetainedCursor)>,
+    ) {
+        if let Some(window) = self.sessions[session].replay_window() {
+            window.cancel_reservations(slot);
+        }
+        for (filter, cursor) in &replays {
+            self.send_statistics(session, filter, cursor);
+        }
+        // Avoid allocating replay state needlessly, which matters in a burst of subscriptions.
+        if !replays.is_empty() && self.is_anything_retained() {
+            let mut always_send_through = Revision::default();
+            if self.awaits_hints() {
+                let control = &self.shared.control;
+                control.view(&mut |view| always_send_through = view.revision());
+            }
+            let session_replays = self.sessions[session]
+                .retained_cursors
+                .get_or_insert_default();
+            for (filter, mut cursor) in replays {
+                cursor.always_send_through = always_send_through;
+                session_replays.insert(filter, cursor);
+            }
+        }
+        if self.sessions[session].is_replaying() {
+            self.advance(session);
+        }
+    }
+
+    /// Sends this node's statistics, which behave like retained messages but are not replicated.
+    fn send_statistics(
+        &mut self,
+        session: SessionKey,
+        filter: &TopicFilter,
+        cursor: &RetainedCursor,
+    ) {
+        for message in self.shared.statistics.matching(filter) {
+            let mut target = Target::new(session, QoS::AtMostOnce, true, cursor.subscription_id);
+            handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
+                .deliver_to_session(&MessageRef::from_shared(&message), &mut target, None);
+        }
+    }
+
+    fn is_anything_retained(&self) -> bool {
+        // Check the pending messages before the view. In the other order, a message that moved into
+        // the view between the two checks would be missed.
+        let (control, now) = (&*self.shared.control, self.turn.now());
+        let has_pending = self
+            .shared
+            .pending_retained
+            .oldest_pending_seq(control, now)
+            != u64::MAX;
+        let mut count = 0;
+        control.view(&mut |view| count = view.retained_count());
+        count > 0 || has_pending
+    }
+
+    /// Continues the replays that ran out of budget or waited for a pending message.
+    pub(crate) fn advance_scheduled(&mut self) {
+        let (shared, now) = (self.shared, self.turn.now());
+        let awaits_hints = self.replays.hint_deadline.is_some() && self.awaits_hints();
+        self.replays.unblock(|sequence| match sequence {
+            HINTS_SEQUENCE => awaits_hints,
+            _ => shared
+                .pending_retained
+                .is_seq_pending(sequence, &*shared.control, now),
+        });
+        while let Some(session) = self.replays.next_scheduled() {
+            let entry = self.sessions.resolve_mut(session);
+            if let Some(cursors) = entry.and_then(|entry| entry.retained_cursors.as_mut()) {
+                cursors.is_scheduled = false;
+                self.advance(session.key);
+            }
+        }
+    }
+
+    /// Whether replays must wait for hints. A peer commits its record before it acknowledges a
+    /// hint, so a subscription's barrier reveals every earlier one. The wait ends after one lease,
+    /// by when a holder that has failed is marked down.
+    fn awaits_hints(&mut self) -> bool {
+        let mut are_held = false;
+        self.shared.control.view(&mut |view| {
+            let hints = view.local_node().and_then(|node| view.hints(node));
+            are_held = hints.is_some_and(|hints| !hints.holders.is_empty());
+        });
+        let now = self.turn.now();
+        let lease_ms = self.shared.config.timing.lease.as_millis() as u64;
+        let deadline = self.replays.hint_deadline;
+        let deadline = deadline.unwrap_or_else(|| now.plus_millis(lease_ms));
+        self.replays.hint_deadline = are_held.then_some(deadline);
+        are_held && now < deadline
+    }
+
+    /// Advances the session's replays until its output is full, the turn's budget is spent or a
+    /// pending message blocks them. A full output needs no scheduling: this is called again after
+    /// the reactor has written to the client, handled a packet from it or committed its checkpoint.
+    pub(crate) fn advance(&mut self, session: SessionKey) {
+        self.send_window(session);
+        self.advance_scans(session);
+        let (handle, entry) = (self.sessions.handle(session), &mut self.sessions[session]);
+        let Some(persistent) = &mut entry.persistent else {
+            return;
+        };
+        persistent.replay.take_if(|window| window.is_empty());
+        let needs_checkpoint = match &persistent.replay {
+            Some(window) => window.needs_checkpoint(),
+            // The replays have finished, and must not be resumed.
+            None => entry.retained_cursors.is_none() && persistent.last_checkpoint.replay.is_some(),
+        };
+        if needs_checkpoint {
+            self.turn.emit(Effect::Checkpoint(handle));
+        }
+    }
+
+    /// Passes the stored messages of a persistent session's window to the session, and removes the
+    /// acknowledged ones.
+    fn send_window(&mut self, session: SessionKey) {
+        let (shared, control) = (self.shared, &*self.shared.control);
+        while self.can_send_now(session)
+            && let Some(window) = self.sessions[session].replay_window()
+            && let Some((position, message)) = window.next_message()
+        {
+            let (topic, mut current) = (&message.topic, None);
+            control.view(&mut |view| current = Some(view.retained(topic).cloned()));
+            let Some(current) = current else {
+                // This node briefly has no view.
+                break;
+            };
+            // A message that has been replaced, or is about to be, must not follow its successor,
+            // which the session gets as it is published.
+            let (pending, now) = (&shared.pending_retained, self.turn.now());
+            let retained = current.filter(|retained| {
+                retained.revision == message.revision
+                    && !shared.proposals.is_retain_pending(topic)
+                    && !pending.has_newer_pending(topic, 0, control, now)
+            });
+            let time = Timestamp::default();
+            if let Some(retained) = retained {
+                let subscription_id = NonZeroU32::new(message.subscription_id);
+                let target = Target::new(session, message.qos, true, subscription_id);
+                let (stamp, wall_now) = (LogStamp { position, time }, shared.clock.wall_now());
+                let outcome = self.deliver(target, topic, &retained, wall_now, Some(stamp));
+                if outcome == DeliveryOutcome::Deferred {
+                    break;
+                }
+            } else if message.qos == QoS::ExactlyOnce
+                && let Some(persistent) = &self.sessions[session].persistent
+                && persistent.may_have_been_sent(position, time)
+            {
+                // The client may hold the packet ID, and would take its next use for a duplicate.
+                self.sessions[session].session.release_unsent(position);
+                self.sessions
+                    .notify(session, Input::Writable, self.connections, self.turn);
+            }
+            if let Some(window) = self.sessions[session].replay_window() {
+                window.mark_sent();
+            }
+        }
+        let entry = &mut self.sessions[session];
+        if let Some(persistent) = &mut entry.persistent
+            && let Some(window) = &mut persistent.replay
+        {
+            window.trim(&mut entry.session);
+        }
+    }
+
+    fn advance_scans(&mut self, session: SessionKey) {
+        let Some(mut cursors) = self.sessions[session].retained_cursors.take() else {
+            return;
+        };
+        while self.can_scan(session)
+            && let Some((filter, cursor, delivered_live)) = cursors.current()
+        {
+            let shared = self.shared;
+            let control = &*shared.control;
+            let (pending, now) = (&shared.pending_retained, self.turn.now());
+            let blocking_sequence = match self.awaits_hints() {
+                true => Some(HINTS_SEQUENCE),
+                false => pending.find_blocking(filter, cursor.wait_for_seq, control, now),
+            };
+            if self.replays.scan_budget == 0 || blocking_sequence.is_some() {
+                if !cursors.is_scheduled {
+                    cursors.is_scheduled = true;
+                    self.replays
+                        .wait(self.sessions.handle(session), blocking_sequence);
+                }
+                break;
+            }
+            if self.scan_retained(session, filter, cursor, delivered_live) {
+                cursors.finish_current();
+            }
+        }
+        if !cursors.is_empty() {
+            self.sessions[session].retained_cursors = Some(cursors);
+        }
+    }
+
+    /// Performs one step of a replay. Returns true when the replay is complete.
+    fn scan_retained(
+        &mut self,
+        session: SessionKey,
+        filter: &TopicFilter,
+        cursor: &mut RetainedCursor,
+        delivered_live: &DeliveredLive,
+    ) -> bool {
+        if cursor.is_scan_done {
+            return self.replay_deferred_topics(session, cursor, delivered_live);
+        }
+        let control = &*self.shared.control;
+        let wall_now = self.shared.clock.wall_now();
+        let after = cursor.last_topic.take();
+        // If this node has no view at present, the closure is not called and the scan ends here.
+        let mut scan = ScanResult {
+            visited: 0,
+            stopped_at: None,
+        };
+        control.view(&mut |view| {
+            let after = after.as_ref();
+            // The closure returns whether to continue scanning.
+            scan = view.for_each_retained(filter, after, MAX_TOPICS_PER_SCAN, |topic, retained| {
+                let shared = self.shared;
+                // This node has proposed a newer retained message on the topic, which has not
+                // committed yet, so skip the old one. The client does not miss the new message: if
+                // it subscribed before the publish, it received the message live. A later
+                // subscription commits after the message, so its replay finds that in the view.
+                if shared.proposals.is_retain_pending(topic) {
+                    return self.can_scan(session);
+                }
+                // A persistent session gets QoS 1 and 2 messages published after it subscribed from
+                // the message log.
+                if cursor.is_delivered_by_log(retained) {
+                    return self.can_scan(session);
+                }
+                if cursor.deferred_topics.len() < MAX_DEFERRED_TOPICS
+                    && shared.pending_retained.contains_topic(topic)
+                {
+                    // A newer message is pending, and the client may already have received it.
+                    // Defer the topic so that this older message does not follow it.
+                    cursor.deferred_topics.push(topic.clone());
+                } else if !delivered_live.covers(topic, retained, cursor) {
+                    self.send_retained(session, cursor, topic, retained, wall_now);
+                }
+                self.can_scan(session)
+            });
+        });
+        self.replays.charge(scan.visited + SCAN_OVERHEAD_TOPICS);
+        cursor.last_topic = scan.stopped_at;
+        if cursor.last_topic.is_some() {
+            return false;
+        }
+        // The deferred topics are sent once all messages that are pending now have reached the
+        // view.
+        cursor.is_scan_done = true;
+        cursor.wait_for_seq = self.shared.pending_retained.last_seq();
+        cursor.deferred_topics.is_empty()
+    }
+
+    /// Sends the topics that the scan deferred. Returns true when none is left.
+    fn replay_deferred_topics(
+        &mut self,
+        session: SessionKey,
+        cursor: &mut RetainedCursor,
+        delivered_live: &DeliveredLive,
+    ) -> bool {
+        let control = &*self.shared.control;
+        let wall_now = self.shared.clock.wall_now();
+        while self.can_scan(session)
+            && let Some(topic) = cursor.deferred_topics.pop()
+        {
+            let pending_retained = &self.shared.pending_retained;
+            if pending_retained.has_newer_pending(
+                &topic,
+                cursor.wait_for_seq,
+                control,
+                self.turn.now(),
+            ) {
+                // An even newer message is pending. If the client has received a live message on
+                // this topic, it needs no retained one, so skip the topic. Otherwise wait for the
+                // view again.
+                if !delivered_live.contains_topic(&topic, cursor) {
+                    cursor.deferred_topics.push(topic);
+                    cursor.wait_for_seq = pending_retained.last_seq();
+                    return false;
+                }
+                continue;
+            }
+            let mut retained = None;
+            control.view(&mut |view| retained = view.retained(&topic).cloned());
+            if let Some(retained) = retained
+                && !cursor.is_delivered_by_log(&retained)
+                && !delivered_live.covers(&topic, &retained, cursor)
+            {
+                self.send_retained(session, cursor, &topic, &retained, wall_now);
+            }
+            self.replays.charge(1);
+        }
+        cursor.deferred_topics.is_empty()
+    }
+
+    /// Whether the session can take the next message that a scan finds.
+    fn can_scan(&self, session: SessionKey) -> bool {
+        let persistent = self.sessions[session].persistent.as_ref();
+        let window = persistent.and_then(|persistent| persistent.replay.as_deref());
+        self.can_send_now(session) && window.is_none_or(ReplayWindow::has_room)
+    }
+
+    /// Whether a message would be sent at once rather than queued.
+    fn can_send_now(&self, session: SessionKey) -> bool {
+        let entry = &self.sessions[session];
+        let connection = entry.connection;
+        let connection = connection.and_then(|key| self.connections.get(key));
+        let has_output_space = connection.is_some_and(Connection::has_capacity);
+        has_output_space && entry.session.queued_messages() == 0
+    }
+
+    fn send_retained(
+        &mut self,
+        session: SessionKey,
+        cursor: &RetainedCursor,
+        topic: &TopicName,
+        retained: &Retained,
+        wall_now: Timestamp,
+    ) {
+        let qos = cursor.qos.min(retained.message.qos);
+        match &mut self.sessions[session].persistent {
+            Some(persistent) if qos != QoS::AtMostOnce => {
+                let window = persistent.replay.get_or_insert_default();
+                window.push(ReplayedMessage {
+                    topic: topic.clone(),
+                    revision: retained.revision,
+                    qos,
+                    subscription_id: cursor.subscription_id.map_or(0, NonZeroU32::get),
+                });
+            }
+            _ => {
+                let target = Target::new(session, qos, true, cursor.subscription_id);
+                self.deliver(target, topic, retained, wall_now, None);
+            }
+        }
+    }
+
+    fn deliver(
+        &mut self,
+        mut target: Target,
+        topic: &TopicName,
+        retained: &Retained,
+        wall_now: Timestamp,
+        stamp: Option<LogStamp>,
+    ) -> DeliveryOutcome {
+        let message = &retained.message;
+        // The view stores the expiry as wall-clock time, but sessions use the monotonic clock.
+        let expires = match message.expires {
+            None => MonotonicTime::NEVER,
+            Some(expires) => self.turn.now().plus_millis(expires.millis_since(wall_now)),
+        };
+        let meta = MessageMeta {
+            qos: message.qos,
+            retain: true,
+            expires,
+            publisher: None,
+        };
+        let topic = topic.as_str();
+        let message_ref = MessageRef::new(meta, topic, &message.properties, &message.payload);
+        let mut delivery = handler!(self => DeliveryHandler {
+            shared, turn, connections, sessions, delivery
+        });
+        let outcome = delivery.deliver_to_session(&message_ref, &mut target, stamp);
+        delivery.count_dropped(target.session, outcome);
+        outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::fixture::Fixture;
+
+    #[test]
+    fn replay_waits_for_its_pending_message_and_for_budget() {
+        let mut fixture = Fixture::new();
+        let keys = ["a", "b"].map(|client| fixture.session(client));
+        let [first, second] = keys.map(|key| fixture.sessions.handle(key));
+        let mut replays = Replays::default();
+        replays.wait(first, Some(1));
+        replays.wait(second, Some(2));
+        replays.unblock(|sequence| sequence == 1);
+        assert_eq!(replays.next_scheduled(), None);
+        replays.start_turn();
+        assert_eq!(replays.next_scheduled(), Some(second));
+        assert!(replays.has_blocked() && !replays.has_scheduled());
+        replays.unblock(|_| false);
+        replays.charge(MAX_SCANNED_TOPICS_PER_TURN + 1);
+        assert_eq!(replays.next_scheduled(), None);
+        replays.start_turn();
+        assert_eq!(replays.next_scheduled(), Some(first));
+    }
+}

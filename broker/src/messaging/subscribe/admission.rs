@@ -1,0 +1,169 @@
+//! Decides whether a session may have a subscription.
+
+use quorate_model::limits::{Resource, Scope};
+use quorate_model::quota::{Exceeded, SMALL_USAGE_BYTES};
+use quorate_model::retained::QoS;
+use quorate_model::routing::route_bytes;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::shape::{MAX_DEEP_BYTES, Shape, is_deep_wildcard};
+use quorate_mqtt::limits::Limits;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::shared::Shared;
+use crate::state::session::{FilterSet, SessionEntry, group_cost};
+
+/// Limits the sum of `group_cost` over one client's filters. A single message can match all of its
+/// groups, and then costs a delivery for each and is forwarded with all of their names.
+const MAX_GROUP_COST: usize = 320 * 1024;
+
+/// The reason code for a filter that exceeds a limit per client, and the name of that limit.
+type ClientLimit = (ReasonCode, &'static str);
+
+/// The one place that admits a SUBSCRIBE. Returns the reason to refuse a well-formed filter.
+/// `is_overloaded` is set if too many others await their SUBACK. Locks the router and the view.
+pub(super) fn admit(
+    entry: &SessionEntry,
+    (filter, qos): (&TopicFilter, QoS),
+    is_overloaded: bool,
+    shared: &Shared,
+    now: MonotonicTime,
+) -> Result<(), ReasonCode> {
+    if is_overloaded {
+        return Err(ReasonCode::QuotaExceeded);
+    }
+    let limits = &*shared.limits.get();
+    if filter.share_group().is_some() && !limits.shared_subscriptions {
+        return Err(ReasonCode::SharedSubscriptionsNotSupported);
+    }
+    if filter.is_wildcard() && !limits.wildcard_subscriptions {
+        return Err(ReasonCode::WildcardSubscriptionsNotSupported);
+    }
+    let (client, filters) = (entry.session.client_id(), &entry.filters);
+    let refuse = |(reason, limit): ClientLimit| {
+        shared.quotas.report_filter(client, limit, now);
+        reason
+    };
+    check_form(filter, limits).map_err(refuse)?;
+    // Replacing an existing subscription uses no further quota.
+    if !filters.contains(filter) {
+        check_client_limits(filters, filter, shared).map_err(refuse)?;
+        let quotas = check_complex_shapes(filters, filter, shared)
+            .and_then(|()| check_routes(filters, filter, shared));
+        if let Err(exceeded) = quotas {
+            shared.quotas.report(exceeded, now);
+            return Err(ReasonCode::QuotaExceeded);
+        }
+    }
+    match entry.access.may_subscribe(client, filter, qos) {
+        true => Ok(()),
+        false => Err(ReasonCode::NotAuthorized),
+    }
+}
+
+fn check_form(filter: &TopicFilter, limits: &Limits) -> Result<(), ClientLimit> {
+    let pattern = filter.pattern();
+    let limit = if limits.has_too_many_levels(pattern) {
+        "mqtt.max_topic_levels"
+    } else if limits.forbids_text(filter.as_str()) {
+        "mqtt.allow_control_characters"
+    } else if pattern.len() > MAX_DEEP_BYTES && is_deep_wildcard(pattern) {
+        "the limit of 2KB on a wildcard filter with more than 8 levels"
+    } else {
+        return Ok(());
+    };
+    Err((ReasonCode::TopicFilterInvalid, limit))
+}
+
+fn check_client_limits(
+    filters: &FilterSet,
+    filter: &TopicFilter,
+    shared: &Shared,
+) -> Result<(), ClientLimit> {
+    let (limits, bytes) = (shared.limits.get(), filter.as_str().len());
+    let max_shapes = shared.limits.key(|mqtt| mqtt.max_filter_shapes) as usize;
+    let limit = if filters.len() >= limits.max_subscriptions {
+        "mqtt.max_subscriptions"
+    } else if filters.bytes() + bytes > limits.max_subscription_bytes {
+        "mqtt.max_subscription_bytes"
+    } else if filter.share_group().is_some()
+        && filters.group_cost() + group_cost(filter) > MAX_GROUP_COST
+    {
+        "the limit of 10,240 shared subscriptions and 320KB of group names per client"
+    } else if filters.len() >= max_shapes
+        && filter.is_wildcard()
+        && filters.shapes().len() >= max_shapes
+        && !filters.shapes().contains(&Shape::of(filter.pattern()))
+    {
+        "mqtt.max_filter_shapes"
+    } else {
+        return Ok(());
+    };
+    Err((ReasonCode::QuotaExceeded, limit))
+}
+
+/// Checks the client's and this node's complex shapes. The cluster checks those of all persistent
+/// sessions, which can move between nodes.
+fn check_complex_shapes(
+    filters: &FilterSet,
+    filter: &TopicFilter,
+    shared: &Shared,
+) -> Result<(), Exceeded> {
+    let shape = Shape::if_complex(filter.pattern());
+    let Some(shape) = shape.filter(|shape| !filters.shapes().contains(shape)) else {
+        return Ok(());
+    };
+    let (quotas, resource) = (shared.cluster_quotas(), Resource::ComplexShapes);
+    let own = filters.shapes().complex_count();
+    quotas.check(resource, Scope::Client, own as u64 + 1)?;
+    let router = shared.router.read();
+    let on_node = router.deep_shapes();
+    match on_node.contains(&shape) {
+        true => Ok(()),
+        false => quotas.check_new_shape(on_node.complex_count(), || own == 0),
+    }
+}
+
+/// Checks the principal's share of the routes. Its clients are assumed to subscribe to as much on
+/// each of the other nodes as they do here, unless that is more than all routes together.
+fn check_routes(
+    filters: &FilterSet,
+    filter: &TopicFilter,
+    shared: &Shared,
+) -> Result<(), Exceeded> {
+    let growth = route_bytes(filter) as u64;
+    let local = filters.principal_route_bytes() + growth;
+    let mut result = Ok(());
+    // The cluster itself checks the ceiling, which is the only limit on a small principal.
+    if local > SMALL_USAGE_BYTES {
+        shared.control.view(&mut |view| {
+            let members = view.members();
+            let serving = members.filter(|member| member.is_up() && member.roles.is_replicant());
+            let total = view.route_bytes() + growth;
+            let own = (local * serving.count() as u64).min(total).max(local);
+            result = view.quotas().check_growth(Resource::RouteBytes, total, own);
+        });
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::fixture::Fixture;
+
+    #[test]
+    fn full_session_may_only_replace_subscriptions() {
+        let mut fixture = Fixture::new();
+        let session = fixture.session("a");
+        let (entry, shared) = (&mut fixture.sessions[session], &fixture.shared);
+        let [first, second, third] = ["1", "2", "3"].map(|name| TopicFilter::new(name).unwrap());
+        let (qos, now) = (QoS::AtMostOnce, fixture.turn.now());
+        let refused = Err(ReasonCode::QuotaExceeded);
+        assert_eq!(admit(entry, (&first, qos), true, shared, now), refused);
+        entry.filters.insert(first.clone());
+        entry.filters.insert(second);
+        assert_eq!(admit(entry, (&third, qos), false, shared, now), refused);
+        assert_eq!(admit(entry, (&first, qos), false, shared, now), Ok(()));
+    }
+}

@@ -1,0 +1,370 @@
+//! What the admin API can ask of a running broker: reports on its sessions, traces, publishing,
+//! new limits, and moving clients to other nodes.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures::future::join_all;
+use quorate_conf::Config;
+use quorate_model::access::{Coverage, UserName};
+use quorate_model::ids::{Epoch, NodeId, Timestamp};
+use quorate_model::retained::QoS;
+use quorate_model::session::Subscription;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::event::DisconnectCause;
+use quorate_model::session::report::SubscriptionSelector;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::codec::write_properties;
+use quorate_mqtt::message::{Message, MessageMeta};
+use quorate_mqtt::packet::PublishProperties;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{NegotiatedLimits, PendingMessage};
+use quorate_mqtt::time::MonotonicTime;
+use tokio::sync::oneshot;
+
+use crate::internode::peers::LinkFault;
+use crate::shared::Shared;
+use crate::state::connection::Connections;
+use crate::state::mailbox::{Inspection, PublishRequest, ReactorEvent};
+use crate::state::session::{SessionEntry, Sessions};
+use crate::telemetry::disconnects::Disconnect;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::trace::Tracer;
+use crate::util::ids::{ReactorNumber, SessionAddr};
+use crate::util::random_bytes;
+
+const MAX_REPORTED_SUBSCRIPTIONS: usize = 1_000;
+/// Filters can be 64 KiB long, so their total length in a report is limited too.
+const MAX_REPORTED_FILTER_BYTES: usize = 256 * 1024;
+const MAX_REPORTED_MESSAGES: usize = 20;
+/// Limits how long a search for subscribers occupies a reactor.
+const MAX_SCANNED_FILTERS: usize = 200_000;
+
+/// A handle to a broker for the admin API. Its futures never complete if a reactor is hung or has
+/// stopped, so callers must apply a timeout.
+#[derive(Clone)]
+pub struct BrokerAdmin(pub(super) Arc<Shared>);
+
+#[derive(Debug)]
+pub struct ClientReport {
+    pub client: ClientId,
+    /// `None` if the client is offline.
+    pub address: Option<SocketAddr>,
+    pub user: Option<UserName>,
+    pub listener: String,
+    pub negotiated: NegotiatedLimits,
+    pub expiry_s: u32,
+    pub epoch: Epoch,
+    /// When the client connected or, if it is offline, disconnected.
+    pub since: Timestamp,
+    pub disconnect_cause: Option<DisconnectCause>,
+    pub subscription_count: usize,
+    pub queued: usize,
+    pub inflight: usize,
+    /// The first subscriptions and messages. Empty unless details were requested.
+    pub subscriptions: Vec<SubscriptionReport>,
+    pub messages: Vec<PendingMessage>,
+}
+
+#[derive(Debug)]
+pub struct SubscriptionReport {
+    pub client: ClientId,
+    pub is_connected: bool,
+    pub subscription: Subscription,
+    pub is_persistent: bool,
+    /// Whether the ACL rules let the client receive the queried topic, or any topic of the filter.
+    pub is_allowed: bool,
+}
+
+impl BrokerAdmin {
+    /// Whether the broker refuses clients because it has no valid lease.
+    pub fn is_fenced(&self) -> bool {
+        !self.0.lease.is_valid_at(self.0.clock.now())
+    }
+
+    pub fn metrics(&self) -> &Metrics {
+        &self.0.metrics
+    }
+
+    pub fn tracer(&self) -> &Tracer {
+        &self.0.tracer
+    }
+
+    pub fn subscription_count(&self) -> usize {
+        self.0.router.read().subscription_count()
+    }
+
+    pub fn member_count(&self, group: &TopicFilter) -> usize {
+        self.0.router.read().member_count(group)
+    }
+
+    pub fn degraded_links(&self) -> Vec<(NodeId, LinkFault)> {
+        self.0.peers.degraded_links()
+    }
+
+    /// Adopts the keys of `config` that can change without a restart. It must have the listeners
+    /// that the broker was started with.
+    pub fn set_limits(&self, config: &Config) {
+        self.0.limits.set(&config.mqtt);
+        self.0.mailboxes.broadcast(|| ReactorEvent::LimitsChanged);
+        for (listener, config) in self.0.listeners.iter().zip(&config.listeners.enabled) {
+            listener.set_limits(config);
+        }
+    }
+
+    /// Disconnects up to `count` clients with the reason Use Another Server. Returns their number.
+    pub async fn redirect(&self, count: usize) -> usize {
+        let (mailboxes, mut moved) = (&self.0.mailboxes, 0);
+        // A random start spreads small counts over the reactors too.
+        let (reactors, first) = (
+            mailboxes.len(),
+            usize::from(u16::from_le_bytes(random_bytes())),
+        );
+        // The first pass takes even shares, and the second what is still missing.
+        let shares = (1..=reactors).rev().chain(std::iter::repeat_n(1, reactors));
+        for (index, shares) in shares.enumerate() {
+            if moved == count {
+                break;
+            }
+            let (count, (reply, result)) = ((count - moved).div_ceil(shares), oneshot::channel());
+            mailboxes[(first + index) % reactors].push(ReactorEvent::RedirectSome { count, reply });
+            moved += result.await.unwrap_or(0);
+        }
+        moved
+    }
+
+    /// Returns up to `limit` recent disconnects, newest first.
+    pub fn disconnects(&self, client: Option<&ClientId>, limit: usize) -> Vec<Disconnect> {
+        self.0.disconnects.newest(client, limit)
+    }
+
+    /// Reports on those of `clients` that have a session on this node.
+    pub async fn describe(
+        &self,
+        clients: Vec<ClientId>,
+        include_details: bool,
+    ) -> Vec<ClientReport> {
+        let reports = self.inspect(move |tables| {
+            let reports = clients
+                .iter()
+                .filter_map(|client| tables.describe(client, include_details));
+            reports.collect::<Vec<_>>()
+        });
+        reports.await.into_iter().flatten().collect()
+    }
+
+    /// Returns up to `limit` matching subscriptions per reactor, and their total number.
+    pub async fn subscribers(
+        &self,
+        selector: SubscriptionSelector,
+        limit: usize,
+    ) -> (Vec<SubscriptionReport>, usize) {
+        let found = self
+            .inspect(move |tables| tables.subscribers(&selector, limit))
+            .await;
+        let total = found.iter().map(|(_, total)| total).sum();
+        (
+            found.into_iter().flat_map(|(reports, _)| reports).collect(),
+            total,
+        )
+    }
+
+    /// Runs `query` on every reactor.
+    async fn inspect<T: Send + 'static>(
+        &self,
+        query: impl Fn(&Tables<'_>) -> T + Send + Sync + 'static,
+    ) -> Vec<T> {
+        let query = Arc::new(query);
+        let results = self.0.mailboxes.iter().enumerate().map(|(index, mailbox)| {
+            // Weak, because the mailbox of a stopped reactor keeps the closure.
+            let (shared, query) = (Arc::downgrade(&self.0), Arc::clone(&query));
+            let (reply, result) = oneshot::channel();
+            let inspect = move |sessions: &Sessions, connections: &Connections| {
+                if let Some(shared) = &shared.upgrade().filter(|_| !reply.is_closed()) {
+                    let reactor = ReactorNumber::new(index);
+                    let _ = reply.send(query(&Tables {
+                        shared,
+                        reactor,
+                        sessions,
+                        connections,
+                    }));
+                }
+            };
+            mailbox.push(ReactorEvent::Inspect(Inspection(Box::new(inspect))));
+            result
+        });
+        join_all(results).await.into_iter().flatten().collect()
+    }
+
+    /// Publishes a message, subject to the limits for clients but not to ACL rules. Completes when
+    /// a PUBACK would be sent, with whether the message had subscribers.
+    pub async fn publish(
+        &self,
+        topic: &TopicName,
+        (qos, retain): (QoS, bool),
+        properties: &PublishProperties<'_>,
+        payload: &[u8],
+    ) -> Result<bool, ReasonCode> {
+        let (shared, topic, mut encoded) = (&self.0, topic.as_str(), Vec::new());
+        let limits = &shared.limits.get();
+        write_properties(properties, &mut encoded);
+        if topic.split('/').next() == Some("$SYS") {
+            return Err(ReasonCode::NotAuthorized);
+        } else if limits.has_too_many_levels(topic) || limits.forbids_text(topic) {
+            return Err(ReasonCode::TopicNameInvalid);
+        } else if limits.forbids_properties(properties) {
+            return Err(ReasonCode::MalformedPacket);
+        } else if topic.len() + encoded.len() + payload.len() > limits.max_packet_bytes as usize {
+            return Err(ReasonCode::PacketTooLarge);
+        } else if qos > limits.max_qos {
+            return Err(ReasonCode::QoSNotSupported);
+        } else if retain && !limits.retain_available {
+            return Err(ReasonCode::RetainNotSupported);
+        } else if shared.mailboxes.is_any_congested()
+            || shared.metrics.health.is_refusing()
+            || shared.metrics.is_shutting_down.load(Ordering::Relaxed)
+        {
+            return Err(ReasonCode::ServerUnavailable);
+        }
+        let expiry = |seconds| shared.clock.now().plus_seconds(seconds);
+        let expires = properties.expiry_s.map_or(MonotonicTime::NEVER, expiry);
+        let meta = MessageMeta {
+            qos,
+            retain,
+            expires,
+            publisher: None,
+        };
+        let message = Arc::new(Message::new(meta, topic, &encoded, payload));
+        let (size, (reply, result)) = (message.memory_size(), oneshot::channel());
+        // Always the same reactor, so that consecutive messages stay in order.
+        let event = ReactorEvent::Publish(PublishRequest { message, reply });
+        shared.mailboxes[0].push_with_size(event, size);
+        result.await.unwrap_or(Err(ReasonCode::ServerUnavailable))
+    }
+
+    /// Sets the values of topics under `$SYS/broker/`, and sends the changed ones to this node's
+    /// subscribers. Does nothing while a reactor is congested.
+    pub fn set_statistics(&self, values: Vec<(String, String)>) {
+        if self.0.mailboxes.is_any_congested() {
+            return;
+        }
+        let changed = self.0.statistics.update(values);
+        let size = changed.iter().map(|message| message.memory_size()).sum();
+        self.0.mailboxes[0].push_with_size(ReactorEvent::Statistics(changed), size);
+    }
+}
+
+/// What a query can read on one reactor.
+struct Tables<'a> {
+    shared: &'a Shared,
+    reactor: ReactorNumber,
+    sessions: &'a Sessions,
+    connections: &'a Connections,
+}
+
+impl Tables<'_> {
+    fn describe(&self, client: &ClientId, include_details: bool) -> Option<ClientReport> {
+        let session = self.sessions.find(client)?;
+        let (addr, entry) = (
+            SessionAddr {
+                reactor: self.reactor,
+                session,
+            },
+            &self.sessions[session],
+        );
+        let connection = entry.connection.and_then(|key| self.connections.get(key));
+        let listener = &self.shared.listeners[usize::from(entry.access.identity().listener)];
+        let limit = |limit| if include_details { limit } else { 0 };
+        let mut bytes = 0;
+        let filters = entry
+            .filters
+            .iter()
+            .take(limit(MAX_REPORTED_SUBSCRIPTIONS))
+            .take_while(|filter| {
+                bytes += filter.as_str().len();
+                bytes <= MAX_REPORTED_FILTER_BYTES
+            });
+        let report =
+            |filter: &TopicFilter| self.subscription(addr, entry, filter, filter.pattern());
+        Some(ClientReport {
+            client: client.clone(),
+            address: connection.map(|connection| connection.peer),
+            user: entry.access.user().cloned(),
+            listener: listener.config.id.to_string(),
+            negotiated: *entry.session.negotiated(),
+            expiry_s: entry.session.session_expiry_s(),
+            epoch: entry.epoch,
+            since: entry.since,
+            disconnect_cause: entry.disconnect_cause,
+            subscription_count: entry.filters.len(),
+            queued: entry.session.queued_messages(),
+            inflight: entry.session.inflight_messages(),
+            subscriptions: filters.filter_map(report).collect(),
+            messages: entry.session.pending_messages(limit(MAX_REPORTED_MESSAGES)),
+        })
+    }
+
+    fn subscribers(
+        &self,
+        selector: &SubscriptionSelector,
+        limit: usize,
+    ) -> (Vec<SubscriptionReport>, usize) {
+        let (mut addresses, mut total) = (BTreeSet::new(), 0);
+        self.shared
+            .router
+            .read()
+            .for_each_selected(selector, |addr| {
+                if addr.reactor == self.reactor {
+                    total += 1;
+                    if addresses.len() < limit {
+                        addresses.insert(addr);
+                    }
+                }
+            });
+        // The router does not keep the text of filters, so they are taken from the sessions.
+        let filters = addresses.into_iter().flat_map(|addr| {
+            let entry = &self.sessions[addr.session];
+            entry
+                .filters
+                .iter()
+                .map(move |filter| (addr, entry, filter))
+        });
+        let selected = filters
+            .take(MAX_SCANNED_FILTERS)
+            .filter(|(_, _, filter)| selector.selects(filter));
+        let reports = selected.filter_map(|(addr, entry, filter)| {
+            let topics = match selector {
+                SubscriptionSelector::Matching(topic) => topic.as_str(),
+                SubscriptionSelector::Exactly(_) => filter.pattern(),
+            };
+            self.subscription(addr, entry, filter, topics)
+        });
+        (reports.take(limit).collect(), total)
+    }
+
+    /// `topics` is the topic or pattern for which the ACL rules are checked.
+    fn subscription(
+        &self,
+        addr: SessionAddr,
+        entry: &SessionEntry,
+        filter: &TopicFilter,
+        topics: &str,
+    ) -> Option<SubscriptionReport> {
+        let (client, suspended) = (entry.session.client_id(), entry.access.suspended(filter));
+        let active = self.shared.router.read().subscription(addr, filter);
+        let subscription = active.or_else(|| suspended.cloned())?;
+        let coverage = entry
+            .access
+            .coverage(client, topics, subscription.params.qos);
+        Some(SubscriptionReport {
+            client: client.clone(),
+            is_connected: entry.connection.is_some(),
+            subscription,
+            is_persistent: entry.persistent.is_some(),
+            is_allowed: suspended.is_none() && coverage != Coverage::None,
+        })
+    }
+}

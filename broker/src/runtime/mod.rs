@@ -1,0 +1,23 @@
+//! The broker's threads, and the handles by which a node controls them.
+//!
+//! - `stepped` runs a broker without threads, for the simulator.
+//! - `handle` starts and stops a broker.
+//! - `admin` serves the admin API's requests about this node's clients.
+//! - `monitor` watches the broker's health and memory.
+//! - `quic_host` passes QUIC connections to the reactors.
+//! - `reactor` is the event loop, which calls the handlers of all other subjects.
+//! - `fixture` is a reactor's state without a loop, for the unit tests of all subjects.
+
+mod admin;
+#[cfg(test)]
+pub(crate) mod fixture;
+mod handle;
+mod monitor;
+mod quic_host;
+mod reactor;
+mod stepped;
+
+pub use admin::{BrokerAdmin, ClientReport, SubscriptionReport};
+pub use handle::{Broker, StartError};
+pub use monitor::Monitor;
+pub use stepped::SteppedBroker;

@@ -1,0 +1,1587 @@
+//! The reactor: a broker thread whose event loop serves its own MQTT connections and sessions.
+//!
+//! One iteration of the loop is a *turn*. A turn handles all input before it writes, so that socket
+//! writes and proposals are batched:
+//!
+//! ```text
+//! poll --> read, decode, session, route --> output buffers --> propose, forward, write
+//!   ^      mailbox events, timers                                        |
+//!   `--------------------------------------------------------------------'
+//! ```
+//!
+//! The reactor owns the components and passes each input to the handler that it concerns. It is the
+//! only place that sees them all, so it also runs their [`Effect`]s, and it holds the loops that
+//! must stop between two items to do so. A session never leaves its reactor; reactors interact only
+//! through their mailboxes and the parts in [`Shared`].
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::Duration;
+use std::{io, mem};
+
+use mio::{Events, Poll, Token};
+use quorate_model::ids::{Epoch, Revision};
+use quorate_model::message_log::LogAlarm;
+use quorate_model::quota::Exceeded;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::notice::Notice;
+use quorate_model::state::reply::{Rejection, Reply};
+use quorate_mqtt::codec::decode;
+use quorate_mqtt::codec::frame::Frame;
+use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{DisconnectReason, Input, Output, Redispatch};
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::clients::connect::{ClaimHandler, HandshakeHandler, Handshakes, WaitingClaims};
+use crate::clients::ingress::{
+    AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandler, is_congested,
+};
+use crate::clients::ownership::{self, LifecycleHandler, Ownership, OwnershipHandler, Releases};
+use crate::clients::revocation::{RevocationHandler, Sweep};
+use crate::clients::shedding::Shedder;
+use crate::cluster::DeliveredQos2;
+use crate::internode::message_log::TailBatch;
+use crate::internode::peers::{BatchEntry, ReceivedBatch, read_entries_while};
+use crate::internode::proposals::{Continuation, ProposalResult};
+use crate::messaging::delivery::{self, DeliveryHandler, LocalDelivery};
+use crate::messaging::forwarding::{ForwardHandler, Forwarder};
+use crate::messaging::persistent::{
+    Appender, CheckpointHandler, Checkpoints, GroupConsumers, GroupHandler, LogReader, ReadHandler,
+};
+use crate::messaging::publish::{PublishHandler, Publishes};
+use crate::messaging::retained::{ReplayHandler, Replays};
+use crate::messaging::subscribe::{self, DeferredBatches, SubscribeHandler, Subscriptions};
+use crate::shared::Shared;
+use crate::state::connection::{Connections, PauseReason, Received, Resource, key_for_token};
+use crate::state::mailbox::{Dispatch, GroupResponse, ReactorEvent, Recipient};
+use crate::state::session::{Loss, Sessions};
+use crate::state::turn::{Effect, Timer, Turn};
+use crate::telemetry::health::Pressure;
+use crate::util::handler;
+use crate::util::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
+
+/// Poll token of the mailbox's waker.
+pub(crate) const WAKER: Token = Token(usize::MAX);
+const MAX_EVENTS_PER_POLL: usize = 1024;
+/// Non-blocking polls made before writing, so that input arriving meanwhile shares the writes.
+const EXTRA_POLLS_PER_TURN: usize = 2;
+/// The work of handling a packet, apart from its deliveries, in the units of `Turn::add_work`.
+const PACKET_WORK: usize = 4;
+/// The length of topic that takes one unit of work to check and match.
+const TOPIC_BYTES_PER_WORK: usize = 32;
+/// How often to poll for conditions that have no wake-up, such as progress during shutdown.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a reactor without connections waits for the other conditions in `is_finished`, counted
+/// from when all reactors have drained.
+const MAX_DRAIN_WAIT_MS: u64 = 1_000;
+/// Bounds the search of a client's old connection for a DISCONNECT, in reads of up to 64 KiB.
+const MAX_READS_BEFORE_TAKEOVER: usize = 16;
+
+/// The components are listed from the lowest layer up.
+pub(crate) struct Reactor {
+    poll: Poll,
+    shared: Arc<Shared>,
+    turn: Turn,
+    connections: Connections,
+    sessions: Sessions,
+    delivery: LocalDelivery,
+    forwarder: Forwarder,
+    replays: Replays,
+    appender: Appender,
+    /// When the messages that linger in the log's writers are due. Too soon for a timer.
+    log_write_due: MonotonicTime,
+    checkpoints: Checkpoints,
+    log_reader: LogReader,
+    groups: GroupConsumers,
+    publishes: Publishes,
+    subscriptions: Subscriptions,
+    deferred_batches: DeferredBatches,
+    releases: Releases,
+    ownership: Ownership,
+    handshakes: Handshakes,
+    claims: WaitingClaims,
+    acceptor: Acceptor,
+    sweep: Sweep,
+    shedder: Shedder,
+    /// False while a connection's input must be handled regardless of the turn's work budget.
+    may_yield: bool,
+    /// The connection whose buffered input `handle_input` has taken.
+    reading: Option<ConnectionKey>,
+    /// The connection that `interrupt` closes once `handle_input` has returned its input.
+    interrupted: Option<ConnectionKey>,
+    is_redispatching: bool,
+    /// Group messages that a redispatch has displaced or failed to place. See `redispatch`.
+    postponed_redispatches: Vec<Redispatch>,
+    /// Messages from the log that are held back while this node is fenced, because other nodes may
+    /// own their sessions by now.
+    withheld_events: Vec<ReactorEvent>,
+    /// Events taken from the mailbox that the work budget has left for a later turn. No more are
+    /// taken meanwhile, so that the mailbox becomes congested and its senders pause.
+    unhandled_events: VecDeque<ReactorEvent>,
+    /// Peer batches that have passed `deferred_batches`. They precede `unhandled_events`.
+    admitted_batches: VecDeque<ReceivedBatch>,
+    /// The mailbox has woken this reactor, and does not do so again until it has been emptied.
+    has_mail: bool,
+    /// When this reactor found that every reactor had drained or failed.
+    all_drained_at: MonotonicTime,
+    drain_guard: Option<DrainGuard>,
+}
+
+/// When dropped, tells the other reactors that this one has drained or failed. They do not exit
+/// before that, because this one may still send them messages.
+struct DrainGuard(Arc<Shared>);
+
+impl Drop for DrainGuard {
+    fn drop(&mut self) {
+        self.0.mailboxes.mark_drained();
+    }
+}
+
+impl Reactor {
+    pub(crate) fn new(
+        number: ReactorNumber,
+        poll: Poll,
+        shared: Arc<Shared>,
+        listeners: Vec<ListenerSocket>,
+    ) -> io::Result<Self> {
+        let config = &shared.config;
+        Ok(Self {
+            turn: Turn::new(number, shared.clock.now(), Arc::clone(&shared.proposals)),
+            connections: Connections::new(
+                poll.registry().try_clone()?,
+                config,
+                Arc::clone(&shared.listeners),
+                &shared.partial_packets,
+                Arc::clone(&shared.metrics),
+            ),
+            sessions: Sessions::new(
+                config.hash_seed,
+                &shared.limits.get(),
+                Arc::clone(&shared.tracer),
+            ),
+            delivery: LocalDelivery::new(number, shared.mailboxes.len()),
+            forwarder: Forwarder::new(),
+            replays: Replays::default(),
+            appender: Appender::default(),
+            log_write_due: MonotonicTime::NEVER,
+            checkpoints: Checkpoints::default(),
+            log_reader: LogReader::default(),
+            groups: GroupConsumers::default(),
+            publishes: Publishes::new(),
+            subscriptions: Subscriptions::default(),
+            deferred_batches: DeferredBatches::default(),
+            releases: Releases::default(),
+            ownership: Ownership::default(),
+            handshakes: Handshakes::default(),
+            claims: WaitingClaims::default(),
+            acceptor: Acceptor::new(listeners, poll.registry())?,
+            sweep: Sweep::default(),
+            shedder: Shedder::default(),
+            may_yield: true,
+            reading: None,
+            interrupted: None,
+            is_redispatching: false,
+            postponed_redispatches: Vec::new(),
+            withheld_events: Vec::new(),
+            unhandled_events: VecDeque::new(),
+            admitted_batches: VecDeque::new(),
+            has_mail: false,
+            all_drained_at: MonotonicTime::NEVER,
+            drain_guard: Some(DrainGuard(Arc::clone(&shared))),
+            poll,
+            shared,
+        })
+    }
+
+    pub(crate) fn spawn(self) -> io::Result<JoinHandle<io::Result<()>>> {
+        std::thread::Builder::new()
+            .name(format!("reactor-{}", self.turn.reactor().index()))
+            .spawn(move || self.run())
+    }
+
+    /// Runs turns until the reactor has drained, that is, disconnected its clients for shutdown.
+    fn run(mut self) -> io::Result<()> {
+        quorate_sync::assign_shard(self.turn.reactor().index());
+        let mut events = Events::with_capacity(MAX_EVENTS_PER_POLL);
+        while !self.is_finished() {
+            self.run_turn(&mut events, self.poll_timeout())?;
+            self.shared.metrics.health.record_turn(self.turn.reactor());
+            self.track_drain();
+        }
+        self.shared.metrics.reactors.fetch_sub(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Must follow each turn. During shutdown, tells the other reactors that this one has drained,
+    /// and notes when all have.
+    pub(crate) fn track_drain(&mut self) {
+        if self.turn.is_draining() {
+            drop(self.drain_guard.take());
+            if self.shared.mailboxes.are_all_drained() {
+                self.all_drained_at = self.all_drained_at.min(self.shared.clock.now());
+            }
+        }
+    }
+
+    /// Runs one turn: waits up to `timeout` for events, handles them and writes the output.
+    pub(crate) fn run_turn(
+        &mut self,
+        events: &mut Events,
+        timeout: Option<Duration>,
+    ) -> io::Result<()> {
+        self.poll(events, timeout)?;
+        self.replays.start_turn();
+        self.sweep.start_turn();
+        self.turn.start();
+        let yielded = self.connections.take_paused(PauseReason::Yielded);
+        self.handle_events(events, yielded);
+        self.serve_waiters();
+        for _ in 0..EXTRA_POLLS_PER_TURN {
+            if self.turn.is_over_budget() {
+                break;
+            }
+            self.poll(events, Some(Duration::ZERO))?;
+            if events.is_empty() {
+                break;
+            }
+            self.handle_events(events, Vec::new());
+        }
+        self.run_expired_timers();
+        self.advance_sweep();
+        let postponed = mem::take(&mut self.postponed_redispatches);
+        self.redispatch(postponed);
+        self.replay_handler().advance_scheduled();
+        self.run_effects();
+        for key in self.connections.take_woken() {
+            self.drain_packet_queue(key);
+        }
+        for session in self.delivery.take_overflowed() {
+            self.evict(session, Loss::QueueFull);
+        }
+        self.checkpoint_handler().run_urgent();
+        // After the checkpoints, because some SUBACKs rely on the barrier to wait for one.
+        self.subscriptions.propose_barrier(&mut self.turn);
+        self.send_queued();
+        // A connection is *dirty* if it has output to write. A write can let its session send more,
+        // which makes it dirty again.
+        while let Some(dirty) = self.connections.take_dirty() {
+            dirty.into_iter().for_each(|key| self.write(key));
+        }
+        // Writing may have closed connections, which can queue more commands and messages.
+        self.send_queued();
+        self.log_reader
+            .start_catch_up_reads(self.turn.reactor(), &self.shared);
+        // Connections move last, when nothing else refers to them.
+        self.connections.migrate(|owner, connection| {
+            let event = ReactorEvent::MigratedConnection(Box::new(connection));
+            self.shared.mailboxes[owner.index()].push(event);
+        });
+        self.turn
+            .counters()
+            .flush_to(&self.shared.metrics, &self.shared.clock);
+        Ok(())
+    }
+
+    fn poll(&mut self, events: &mut Events, timeout: Option<Duration>) -> io::Result<()> {
+        match self.poll.poll(events, timeout) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                events.clear();
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Returns `None` to block until an event arrives.
+    fn poll_timeout(&self) -> Option<Duration> {
+        let reactor = self.turn.reactor();
+        let has_room = |resource| !is_congested(&self.shared, resource, reactor);
+        if self.connections.has_pending_input()
+            || self.connections.awaited_resources().any(has_room)
+            || self.replays.has_scheduled()
+            || self.checkpoints.has_urgent()
+            || self.subscriptions.needs_barrier()
+            || self.sweep.is_active()
+            || self.has_unhandled_mail()
+            || !self.postponed_redispatches.is_empty()
+        {
+            return Some(Duration::ZERO);
+        }
+        let now = self.shared.clock.now();
+        let log_write = Some(self.log_write_due).filter(|due| *due != MonotonicTime::NEVER);
+        let next_timer = self.turn.next_deadline().into_iter().chain(log_write).min();
+        let next_timer =
+            next_timer.map(|deadline| Duration::from_millis(now.millis_until(deadline)));
+        // No event signals that the other reactors have drained, that a replay is unblocked, or
+        // that a queue is no longer congested.
+        let has_waiters = self.connections.awaited_resources().next().is_some();
+        let must_poll = self.turn.is_draining() || self.replays.has_blocked() || has_waiters;
+        next_timer
+            .into_iter()
+            .chain(must_poll.then_some(POLL_INTERVAL))
+            .min()
+    }
+
+    /// Whether the event loop can exit: all connections are closed, persistent sessions have been
+    /// marked offline, published wills have been removed, and the other reactors have stopped
+    /// choosing this one's sessions for shared subscription messages that a peer could take.
+    pub(crate) fn is_finished(&self) -> bool {
+        if self.all_drained_at == MonotonicTime::NEVER || !self.connections.is_empty() {
+            return false;
+        }
+        let is_idle = self.shared.mailboxes[self.turn.reactor().index()].is_empty()
+            && !self.has_unhandled_mail()
+            && self.postponed_redispatches.is_empty()
+            && !self.releases.has_active_wills()
+            && !self.sessions.is_any_going_offline();
+        // The timeout is needed because the reactor may never become idle: peers can keep filling
+        // the mailbox, and marking a session offline requires a quorum.
+        is_idle || self.turn.now() >= self.all_drained_at.plus_millis(MAX_DRAIN_WAIT_MS)
+    }
+
+    /// `yielded` are the connections that the previous turn left with unhandled input.
+    fn handle_events(&mut self, events: &Events, yielded: Vec<ConnectionKey>) {
+        let now = self.shared.clock.now();
+        self.turn.set_now(now);
+        self.turn.set_polled_at(self.shared.clock.precise_now());
+        if !self.turn.is_fenced() && !self.shared.lease.is_valid_at(now) {
+            self.set_fenced(true);
+        }
+        self.check_policy_freshness();
+        // Leftover events go first, because unlike connections they have no allowance.
+        self.drain_mailbox();
+        for key in yielded {
+            self.resume(key, PauseReason::Yielded);
+        }
+        for event in events {
+            if event.token() == WAKER {
+                self.has_mail = true;
+                self.drain_mailbox();
+            } else if let Some(key) = key_for_token(event.token()) {
+                if self.connections.on_event(key, event, &mut self.turn) {
+                    self.read(key);
+                }
+            } else {
+                self.accept_handler().accept(event.token().0);
+            }
+        }
+        for key in self.connections.take_readable() {
+            self.read(key);
+        }
+    }
+
+    // From the socket to the handler of a packet.
+
+    /// Reads once from the connection and handles all complete packets. Returns whether there was
+    /// any input.
+    fn read(&mut self, key: ConnectionKey) -> bool {
+        if self.packet_handler().pause_if_full(key) {
+            return false;
+        }
+        let mut buffers = self.connections.take_read_buffers();
+        let received = self.connections.read(key, &mut buffers, &mut self.turn);
+        let has_input = received.is_some();
+        if let Some(received) = received {
+            self.handle_input(key, received);
+        }
+        self.connections.recycle_read_buffers(buffers);
+        self.settle();
+        has_input
+    }
+
+    fn resume_reads(&mut self, key: ConnectionKey) {
+        if let Some(received) = self.connections.take_buffered_input(key, self.turn.now()) {
+            self.handle_input(key, received);
+        }
+    }
+
+    fn handle_input(&mut self, key: ConnectionKey, received: Received<'_>) {
+        // The process may have been suspended since the poll, and this input sent much later.
+        self.check_policy_freshness();
+        let (bytes, mut consumed) = (received.bytes(), 0);
+        let started_at = self.turn.work();
+        let outer = self.reading.replace(key);
+        while consumed < bytes.len() {
+            self.yield_if_over_budget(key, started_at);
+            match self.packet_handler().next(key, &bytes[consumed..]) {
+                Next::Packet { frame, len } => {
+                    self.handle_packet(key, frame);
+                    consumed += len;
+                }
+                Next::Skip(len) => consumed += len,
+                Next::Wait => break,
+                Next::Malformed(error) => {
+                    self.handshake_handler().on_decode_error(key, error);
+                    self.run_effects();
+                    consumed = bytes.len();
+                }
+            }
+        }
+        let evicted = self.packet_handler().finish(key, received, consumed);
+        self.reading = outer;
+        if self.interrupted.take_if(|other| *other == key).is_some() {
+            self.interrupt(key);
+        }
+        self.disconnect_each(evicted, DisconnectReason::new(ReasonCode::QuotaExceeded));
+        self.run_effects();
+    }
+
+    /// Leaves a client's remaining packets for the next turn if this one has done enough work.
+    #[inline]
+    fn yield_if_over_budget(&mut self, key: ConnectionKey, started_at: usize) {
+        if self.turn.must_yield(started_at)
+            && self.may_yield
+            && self.connections.session(key).is_some()
+        {
+            self.connections
+                .pause(key, PauseReason::Yielded, &self.turn);
+        }
+    }
+
+    /// Handles the input that a connection has left for the next turn, and runs `then`, without
+    /// yielding. The connection is about to end, and that input may include a DISCONNECT.
+    fn finish_input(&mut self, key: ConnectionKey, then: impl FnOnce(&mut Self)) {
+        let may_yield = mem::replace(&mut self.may_yield, false);
+        self.resume(key, PauseReason::Yielded);
+        then(self);
+        self.may_yield = may_yield;
+    }
+
+    /// Gives the connections that wait for a shared queue their turn while it has room.
+    fn serve_waiters(&mut self) {
+        let resources: Vec<Resource> = self.connections.awaited_resources().collect();
+        for resource in resources {
+            // Serve one even if the budget is spent, so that other work cannot starve them.
+            while self.serve_next_waiter(resource) && !self.turn.is_over_budget() {}
+        }
+    }
+
+    fn serve_next_waiter(&mut self, resource: Resource) -> bool {
+        let must_wait = is_congested(&self.shared, resource, self.turn.reactor());
+        let Some(key) = self
+            .connections
+            .next_waiter(resource, must_wait, self.turn.now())
+        else {
+            return false;
+        };
+        let had_slice = self.subscribe_handler().handle_next_slice(key);
+        self.run_effects();
+        if self
+            .connections
+            .get(key)
+            .is_some_and(|connection| !connection.is_paused())
+        {
+            self.connections.replace_has_turn(key, !had_slice);
+            self.drain_packet_queue(key);
+            self.resume_reads(key);
+            self.connections.replace_has_turn(key, false);
+            self.settle();
+        }
+        true
+    }
+
+    /// Handles a packet, and applies backpressure if it added to a full proposal queue.
+    #[inline]
+    fn handle_packet(&mut self, key: ConnectionKey, frame: Frame<'_>) {
+        self.turn.counters().packets_received += 1;
+        // Clear the cost, so that the check below sees only this packet's proposals.
+        self.turn.take_proposed_cost();
+        self.turn.add_work(match frame.is_subscription_change() {
+            true => PACKET_WORK + frame.body.len(),
+            false => PACKET_WORK,
+        });
+        let session = self.connections.session(key);
+        match session {
+            Some(session) => self.handle_session_packet(key, session, frame),
+            None => self.handshake_handler().on_packet(key, frame),
+        }
+        self.run_effects();
+        if let Some(session) = session.filter(|_| self.interrupted.is_none()) {
+            // An acknowledgement may have let the session send more of its queue.
+            self.on_session_progress(session, frame.is_acknowledgement());
+        }
+        let cost = self.turn.take_proposed_cost();
+        if cost > 0 {
+            self.connections
+                .charge(key, Resource::Proposals, cost, self.turn.now());
+            if self.shared.proposals.is_full() {
+                self.connections
+                    .pause(key, PauseReason::NodeFull, &self.turn);
+            }
+        }
+    }
+
+    #[inline]
+    fn handle_session_packet(&mut self, key: ConnectionKey, session: SessionKey, frame: Frame<'_>) {
+        let version = self.sessions[session].session.negotiated().version;
+        let input = match decode(version, frame) {
+            Ok(packet) => Input::Packet(packet),
+            Err(error) => return self.handshake_handler().on_decode_error(key, error),
+        };
+        match self
+            .sessions
+            .drive(session, input, &mut self.connections, self.turn.now())
+        {
+            Output::Nothing => {}
+            Output::Publish(inbound) => {
+                // With a topic alias, a packet of a few bytes can name a topic of 64 KB.
+                self.turn
+                    .add_work(inbound.topic().len() / TOPIC_BYTES_PER_WORK);
+                self.publish_handler().on_publish(session, &inbound);
+            }
+            Output::Subscribe(request) => self
+                .subscribe_handler()
+                .on_subscribe(key, session, &request),
+            Output::Unsubscribe(request) => {
+                // The messages that a resumed session has buffered must not follow the UNSUBACK.
+                self.read_handler().flush_merge(session);
+                self.subscribe_handler()
+                    .on_unsubscribe(key, session, &request);
+            }
+            Output::Authenticate(auth) => self
+                .handshake_handler()
+                .on_reauthenticate(key, session, &auth),
+            Output::Release(ack_token, reason) => {
+                if !self
+                    .checkpoint_handler()
+                    .hold_pubcomp(session, ack_token, reason)
+                {
+                    self.publish_handler().release(session, ack_token, reason);
+                }
+            }
+            Output::CheckpointNeeded => self
+                .checkpoints
+                .schedule_urgent(self.sessions.handle(session)),
+            Output::ResumeDelivery => {
+                self.log_reader
+                    .resume(session, &mut self.sessions, &self.shared);
+            }
+            Output::Close(_) => self.lifecycle_handler().close(key),
+            output => panic!("unexpected session output for a packet: {output:?}"),
+        }
+    }
+
+    /// Reports the session's queue to its groups, and continues its replays.
+    #[inline]
+    fn on_session_progress(&mut self, session: SessionKey, has_acked: bool) {
+        if let Some(entry) = self.sessions.get_mut(session) {
+            let acked_at = has_acked.then_some(self.turn.now());
+            delivery::report_queue(&self.shared, self.turn.addr(session), entry, acked_at);
+            if entry.is_replaying() {
+                self.replay_handler().advance(session);
+                self.run_effects();
+            }
+        }
+    }
+
+    /// Handles queued packets until one must wait or backpressure sets in.
+    fn drain_packet_queue(&mut self, key: ConnectionKey) {
+        let was_stalled = self.connections.unpause(key, PauseReason::Stalled);
+        let started_at = self.turn.work();
+        while let Some(packet) = self.packet_handler().next_queued(key) {
+            self.handle_packet(key, packet.frame());
+            self.settle();
+            self.yield_if_over_budget(key, started_at);
+        }
+        if self.connections.is_close_deferred(key) && !self.connections.has_queued_packets(key) {
+            self.run_effect(Effect::Close(key));
+        } else if was_stalled {
+            self.resume_reads(key);
+        }
+    }
+
+    /// Handles the queued packets of a connection that is about to end, as far as backpressure
+    /// allows. If the connection's close was deferred, also closes it.
+    fn flush_packet_queue(&mut self, key: ConnectionKey) {
+        self.finish_input(key, |reactor| {
+            if reactor.connections.has_queued_packets(key) {
+                reactor.connections.set_flushing(key, true);
+                reactor.drain_packet_queue(key);
+                reactor.connections.set_flushing(key, false);
+                if reactor.connections.is_close_deferred(key) {
+                    reactor.run_effect(Effect::Close(key));
+                }
+            }
+        });
+    }
+
+    /// Handles the input of `client`'s current connection before a newer one takes over.
+    /// `is_superseded` is given the local session's epoch, and returns false if the takeover is
+    /// outdated.
+    fn flush_before_takeover(
+        &mut self,
+        client: &ClientId,
+        is_superseded: impl FnOnce(Epoch) -> bool,
+    ) {
+        if let Some(session) = self.sessions.find(client)
+            && is_superseded(self.sessions[session].epoch)
+            && let Some(key) = self.sessions[session].connection
+        {
+            let is_persistent = self.sessions[session].persistent.is_some();
+            // The unread input may end in a DISCONNECT, which cancels the will.
+            for _ in 0..MAX_READS_BEFORE_TAKEOVER {
+                if !self.read(key) {
+                    break;
+                }
+            }
+            // A client with a persistent session retransmits its queued QoS 2 messages to the new
+            // owner, so flushing them here would duplicate them.
+            if !(is_persistent && self.connections.has_queued_qos2(key)) {
+                self.flush_packet_queue(key);
+            }
+            self.look_for_disconnect(key);
+        }
+    }
+
+    fn look_for_disconnect(&mut self, key: ConnectionKey) {
+        self.packet_handler().look_for_disconnect(key);
+        self.run_effects();
+    }
+
+    /// Closes a connection after searching its unhandled input for a DISCONNECT. If `handle_input`
+    /// holds that input, the close follows the current packet.
+    fn interrupt(&mut self, key: ConnectionKey) {
+        if self.reading == Some(key) {
+            self.connections
+                .pause(key, PauseReason::Yielded, &self.turn);
+            self.interrupted = Some(key);
+        } else {
+            self.look_for_disconnect(key);
+            self.run_effect(Effect::Close(key));
+        }
+    }
+
+    fn unpause(&mut self, reason: PauseReason) {
+        for key in self.connections.take_paused(reason) {
+            self.resume(key, reason);
+        }
+    }
+
+    fn resume(&mut self, key: ConnectionKey, reason: PauseReason) {
+        if self.connections.unpause(key, reason) {
+            self.connections.wake(key);
+            self.resume_reads(key);
+            self.settle();
+        }
+    }
+
+    // From the output buffers to the sockets.
+
+    /// Sends what the turn has queued for the cluster state, the log, other reactors and peers.
+    fn send_queued(&mut self) {
+        self.shared.proposer.submit();
+        self.log_write_due = self.shared.log.write(self.turn.now());
+        self.delivery.dispatches().flush(&self.shared.mailboxes);
+        self.forward_handler().send_batches();
+        self.run_effects();
+        self.sessions.drops.flush_to(&self.shared.metrics);
+    }
+
+    fn write(&mut self, key: ConnectionKey) {
+        if let Some(written) = self.connections.write(key, &mut self.turn) {
+            if let Some(session) = written.flushed_session {
+                self.on_writable(session);
+            }
+            if self.connections.finish_write(key, &written) {
+                self.sessions
+                    .extend_keep_alive(key, &mut self.connections, &mut self.turn);
+            }
+        }
+    }
+
+    /// Lets the session send its retransmissions and queued messages.
+    fn on_writable(&mut self, session: SessionKey) {
+        if self.sessions[session].session.has_unsent_messages() {
+            self.sessions.notify(
+                session,
+                Input::Writable,
+                &mut self.connections,
+                &mut self.turn,
+            );
+            self.run_effects();
+        }
+        self.on_session_progress(session, false);
+    }
+
+    /// Runs the effects, and writes large output buffers early, so that their connections can take
+    /// more messages in this turn.
+    #[inline]
+    fn settle(&mut self) {
+        self.run_effects();
+        if let Some(large) = self.connections.take_large_outputs() {
+            large.into_iter().for_each(|key| self.write(key));
+        }
+    }
+
+    // Effects, timers, events and proposal results.
+
+    #[inline]
+    fn run_effects(&mut self) {
+        if let Some(mut effects) = self.turn.take_effects() {
+            effects.drain(..).for_each(|effect| self.run_effect(effect));
+            self.turn.recycle_effects(effects);
+        }
+    }
+
+    fn run_effect(&mut self, effect: Effect) {
+        match effect {
+            Effect::Close(key) => self.lifecycle_handler().close(key),
+            Effect::Interrupt(key) => self.interrupt(key),
+            Effect::Abort(key) => self.lifecycle_handler().abort(key),
+            Effect::Claim(key) => self.claim(key),
+            Effect::ResumeLogReads(session) => {
+                if self.sessions.contains(session) {
+                    self.log_reader
+                        .resume(session.key, &mut self.sessions, &self.shared);
+                }
+            }
+            Effect::Checkpoint(session) => self.checkpoints.schedule_urgent(session),
+            Effect::WentOffline(session) => {
+                if self.sessions.contains(session) {
+                    self.checkpoints.schedule_if_following(
+                        session.key,
+                        &mut self.sessions,
+                        &mut self.turn,
+                    );
+                    self.ownership_handler().on_offline(session);
+                }
+            }
+            Effect::ResumePublishers => {
+                self.forwarder.forget_congestion();
+                self.unpause(PauseReason::DestinationCongested);
+            }
+            Effect::Redispatch(undelivered) => self.redispatch(undelivered),
+            // The node's routes and rules may be outdated.
+            Effect::PublishWill(will) if self.turn.is_fenced() => {
+                self.ownership_handler().postpone_will(will);
+            }
+            Effect::PublishWill(will) => {
+                if self.releases.begin_will(will.id()) {
+                    self.publish_handler().publish_will(&will);
+                }
+            }
+            Effect::PublishEvent(event) => self.publish_handler().publish_event(&event),
+            Effect::WillSettled(id) => _ = self.releases.begin_will(id),
+            Effect::WillFailed(id) => _ = self.releases.end_will(&id),
+            Effect::ReviewSubscriptions(session) => self.revocation_handler().review(session),
+            Effect::ConfirmPublish {
+                ack_id,
+                fallback_peers,
+            } => self
+                .publish_handler()
+                .confirm_and_expect(ack_id, fallback_peers),
+            Effect::Abandon(continuation) => self.on_proposal_result(ProposalResult {
+                continuation,
+                reply: None,
+                revision: Revision::default(),
+            }),
+        }
+        self.run_effects();
+    }
+
+    /// Passes messages to other members of their groups. The chosen member may have lost its rights
+    /// too, and hand back messages in turn. Those wait for the next call from `run_turn`: recursion
+    /// would go as deep as the group is large, and could choose the same member for ever while the
+    /// effect that removes it is still queued.
+    fn redispatch(&mut self, undelivered: Vec<Redispatch>) {
+        if mem::replace(&mut self.is_redispatching, true) {
+            return self.postponed_redispatches.extend(undelivered);
+        }
+        for redispatch in undelivered {
+            let message = MessageRef::from_shared(&redispatch.message);
+            self.forward_handler()
+                .deliver_to_group(&message, &redispatch.group.filter, 0);
+            self.run_effects();
+        }
+        self.is_redispatching = false;
+    }
+
+    fn run_expired_timers(&mut self) {
+        while let Some(timers) = self.turn.take_expired_timers() {
+            timers.into_iter().for_each(|timer| self.on_timer(timer));
+        }
+    }
+
+    fn on_timer(&mut self, timer: Timer) {
+        match timer {
+            Timer::Listener(listener) => self.accept_handler().on_timer(usize::from(listener)),
+            Timer::Connect(key) => self.handshake_handler().on_timer(key),
+            Timer::RateLimit(key) => {
+                self.connections.end_throttle(key);
+                self.resume_reads(key);
+            }
+            Timer::DeferredClose(key) => self.flush_packet_queue(key),
+            Timer::QueuedChanges(key) => {
+                if self.packet_handler().refuse_overdue_changes(key) {
+                    self.drain_packet_queue(key);
+                }
+            }
+            Timer::FailedSocket(key) => self.lifecycle_handler().abort(key),
+            Timer::Linger(key) => self.connections.on_linger_timer(key, self.turn.now()),
+            Timer::Session(session, _) => {
+                if self.sessions.disarm_timer(session, timer) {
+                    self.lifecycle_handler().tick(session);
+                }
+            }
+            Timer::ResyncRetry => self.ownership_handler().on_retry_timer(),
+            Timer::Subscribe => {
+                self.subscribe_handler().on_timer();
+                self.order_after_subscribes();
+            }
+            Timer::DeferredBatches => {
+                let batches = self.deferred_batches.on_timer(&self.shared, &mut self.turn);
+                self.admitted_batches.extend(batches);
+            }
+            Timer::UnsubscribeRetry => self.subscribe_handler().on_retry_timer(),
+            Timer::ResumeMerge(session, _) => self.read_handler().on_merge_timer(session, timer),
+            Timer::Checkpoint => self.checkpoint_handler().on_timer(),
+            Timer::Unload => self.ownership_handler().unload_offline_sessions(),
+            Timer::GroupFetch => self.group_handler().on_timer(),
+        }
+        self.run_effects();
+    }
+
+    /// Keeps the publishes that overtake a SUBACK behind its subscription on the other nodes.
+    fn order_after_subscribes(&mut self) {
+        let sessions = self.subscriptions.take_overtakable();
+        match self.subscriptions.awaits_visibility() {
+            true => self.forward_handler().order_after_subscriptions(sessions),
+            false => self.forward_handler().end_ordering(),
+        }
+    }
+
+    fn has_unhandled_mail(&self) -> bool {
+        self.has_mail || !self.unhandled_events.is_empty() || !self.admitted_batches.is_empty()
+    }
+
+    /// Handles events in order until the work budget is spent. A batch of messages that spends it
+    /// returns its remainder to the front of its queue.
+    fn drain_mailbox(&mut self) {
+        while !self.turn.is_over_budget() {
+            if let Some(batch) = self.admitted_batches.pop_front() {
+                self.on_peer_batch(batch);
+            } else if let Some(event) = self.unhandled_events.pop_front() {
+                self.on_mailbox_event(event);
+            } else if mem::take(&mut self.has_mail) {
+                self.take_mail();
+            } else {
+                break;
+            }
+        }
+    }
+
+    fn take_mail(&mut self) {
+        let batch = self.shared.mailboxes[self.turn.reactor().index()].take();
+        if batch.was_congested {
+            // Senders may have paused because this mailbox was full.
+            self.shared
+                .peers
+                .notify_capacity_available(&self.shared.mailboxes);
+        }
+        self.unhandled_events = batch.events;
+    }
+
+    fn on_mailbox_event(&mut self, event: ReactorEvent) {
+        match event {
+            _ if self.turn.is_fenced() && event.is_for_persistent_sessions() => {
+                self.withheld_events.push(event);
+            }
+            ReactorEvent::NewSocket(socket) => self.accept_handler().on_quic_accepted(socket),
+            ReactorEvent::MigratedConnection(connection) => {
+                if let Some(key) = self.connections.adopt(*connection, &mut self.turn) {
+                    self.resume_reads(key);
+                }
+            }
+            ReactorEvent::LoginChecked {
+                connection,
+                verdict,
+            } => self
+                .handshake_handler()
+                .on_login_checked(connection, verdict),
+            ReactorEvent::CapacityAvailable => {
+                self.delivery
+                    .dispatches()
+                    .refresh_congestion(&self.shared.mailboxes);
+                self.unpause(PauseReason::NodeFull);
+            }
+            ReactorEvent::BackpressureChanged => self.turn.emit(Effect::ResumePublishers),
+            ReactorEvent::ProposalResults(results) => {
+                results
+                    .into_iter()
+                    .for_each(|result| self.on_proposal_result(result));
+                self.forward_handler().forward_to_late_subscribers();
+            }
+            ReactorEvent::ReplyCountMismatch { commands, replies } => {
+                panic!(
+                    "cluster sent {replies} replies to {commands} commands; expected \
+                     a reply for each command"
+                )
+            }
+            ReactorEvent::VisibilityWaitEnded(revision) => {
+                self.subscribe_handler().on_visibility_wait_ended(revision);
+                self.order_after_subscribes();
+            }
+            ReactorEvent::Dispatches(dispatches) => self.on_dispatches(dispatches),
+            ReactorEvent::PeerBatch(batch) => {
+                let deferred = &mut self.deferred_batches;
+                let admitted = deferred.admit(batch, &self.shared, &mut self.turn);
+                self.admitted_batches.extend(admitted);
+            }
+            ReactorEvent::PeerAcked(ack_ids) => {
+                let mut handler = self.publish_handler();
+                ack_ids.into_iter().for_each(|id| handler.confirm(id));
+            }
+            ReactorEvent::UnackedBatches(batches) => {
+                for batch in batches {
+                    self.forward_handler().redispatch_unacked(batch);
+                }
+            }
+            ReactorEvent::MessagesLost => self.on_messages_lost(),
+            ReactorEvent::LogWriteDone {
+                shard,
+                mut waiters,
+                is_written,
+            } => {
+                if !is_written {
+                    self.publish_handler()
+                        .add_later_appends(shard, &mut waiters);
+                }
+                for waiter in waiters {
+                    self.publish_handler().on_log_written(waiter, is_written);
+                    self.run_effects();
+                }
+            }
+            ReactorEvent::LogEndKnown => self.claim_handler().on_log_end_known(),
+            ReactorEvent::TailBatch(batch) => self.on_tail_batch(&batch, 0),
+            ReactorEvent::TailRemainder(batch, delivered) => self.on_tail_batch(&batch, delivered),
+            ReactorEvent::CatchUp { shard, response } => {
+                self.read_handler().on_catch_up(shard, response.as_ref());
+            }
+            ReactorEvent::GroupResponse(response) => self.on_group_response(*response),
+            ReactorEvent::GroupOutcomes { shard } => self.group_handler().on_outcomes(shard),
+            ReactorEvent::GroupChanged(group) => self.group_handler().on_group_changed(&group),
+            ReactorEvent::GroupOverflowed(group) => {
+                let reactor = self.turn.reactor();
+                let members = self.shared.router.read().members_on(group, reactor);
+                self.disconnect_each(members, DisconnectReason::new(ReasonCode::QuotaExceeded));
+            }
+            ReactorEvent::Notice(notice, _guard) => self.on_notice(notice),
+            ReactorEvent::MembersChanged => self.claim_handler().review_handovers(false),
+            ReactorEvent::AccessChanged => {
+                self.sweep.restart(self.sessions.slot_count());
+                self.advance_sweep();
+            }
+            ReactorEvent::Inspect(inspection) => inspection.0(&self.sessions, &self.connections),
+            ReactorEvent::Publish(request) => self.publish_handler().publish_request(request),
+            ReactorEvent::Statistics(messages) => {
+                for message in &messages {
+                    self.delivery_handler()
+                        .deliver_locally(&MessageRef::from_shared(message));
+                    self.run_effects();
+                }
+            }
+            ReactorEvent::Resync(guard) => {
+                // Peers drop their QoS 2 releases for a node that is marked down. A message that
+                // is still remembered could then hide a new one with the same packet ID.
+                *self.shared.delivered_qos2.lock() = DeliveredQos2::default();
+                // These publishes may have missed subscribers on other nodes.
+                for ack_id in self.publishes.take_withheld() {
+                    self.publish_handler().fail(ack_id);
+                    self.run_effects();
+                }
+                self.ownership_handler().resync(&guard);
+                self.claim_handler().review_handovers(true);
+            }
+            // The event may be stale, so check the lease against the current time.
+            ReactorEvent::LeaseChanged => {
+                self.set_fenced(!self.shared.lease.is_valid_at(self.shared.clock.now()));
+                self.check_policy_freshness();
+            }
+            ReactorEvent::Probe => self.on_probe(),
+            ReactorEvent::RedirectClients => {
+                self.send_away(self.sessions.handles(), ReasonCode::UseAnotherServer);
+            }
+            ReactorEvent::RedirectSome { count, reply } => {
+                let sessions = self.sessions.next_connected(count);
+                let _ = reply.send(sessions.len());
+                self.send_away(sessions, ReasonCode::UseAnotherServer);
+            }
+            ReactorEvent::LimitsChanged => self.sessions.set_limits(&self.shared.limits.get()),
+            ReactorEvent::Drain => self.drain(),
+        }
+        self.run_effects();
+    }
+
+    fn on_notice(&mut self, notice: Notice) {
+        match notice {
+            // `epoch` is that of the new owner.
+            Notice::TakenOver { client, epoch } => {
+                self.flush_before_takeover(&client, |local_epoch| local_epoch < epoch);
+                self.ownership_handler().on_takeover(&client, epoch);
+            }
+            // Here `epoch` is this node's own.
+            Notice::HandoverRequested { client, epoch } => {
+                self.flush_before_takeover(&client, |local_epoch| local_epoch == epoch);
+                self.ownership_handler()
+                    .on_handover_requested(client, epoch);
+            }
+            Notice::HandoverComplete {
+                client,
+                revision,
+                current,
+            } => self
+                .claim_handler()
+                .on_handover_done(&client, revision, current),
+            Notice::WillDue {
+                client,
+                epoch,
+                will,
+            } => ownership::request_orphaned_will(client, epoch, &will, &mut self.turn),
+            Notice::Kicked { client, epoch } => self.ownership_handler().on_kicked(&client, epoch),
+        }
+        self.run_effects();
+    }
+
+    /// Resumes the operation that waited for a command.
+    fn on_proposal_result(&mut self, result: ProposalResult) {
+        let ProposalResult {
+            continuation,
+            reply,
+            revision,
+        } = result;
+        if let Some(Reply::Rejected(Rejection::TooLarge { kind, limit })) = reply {
+            let exceeded = Exceeded { kind, limit };
+            self.shared.quotas.report(exceeded, self.turn.now());
+            if let Continuation::Route(slot) | Continuation::Subscription(slot) = continuation {
+                self.subscribe_handler().on_quota_exceeded(slot);
+            }
+        }
+        let is_granted = !matches!(reply, None | Some(Reply::Rejected(_)));
+        match continuation {
+            Continuation::Nothing => {}
+            Continuation::Claim { connection, client } => {
+                self.on_claim_reply(connection, client.clone(), reply, revision);
+                self.end_claim(client);
+            }
+            Continuation::Reclaim(reclaim) => {
+                let client = reclaim.client.clone();
+                self.ownership_handler().on_reclaim_result(reclaim, reply);
+                self.end_claim(client);
+            }
+            Continuation::WillRemoval(id) => {
+                self.ownership_handler().on_will_removed(id, reply.as_ref());
+            }
+            Continuation::Will(will) => self
+                .ownership_handler()
+                .on_will_result(*will, reply.as_ref()),
+            Continuation::ResyncRoute { filter, guard } => {
+                if is_granted {
+                    subscribe::record_route(&filter, revision, &self.shared);
+                }
+                self.ownership_handler()
+                    .on_route_result(filter, guard, reply.as_ref());
+            }
+            Continuation::Route(slot) => self
+                .subscribe_handler()
+                .on_route_result(slot, is_granted.then_some(revision)),
+            Continuation::Subscription(slot) => {
+                self.subscribe_handler()
+                    .on_subscription_result(slot, reply.as_ref(), revision);
+            }
+            Continuation::Barrier(slots) => self
+                .subscribe_handler()
+                .on_barrier_result(slots, is_granted),
+            Continuation::Unsubscription(removal) => self
+                .subscribe_handler()
+                .on_unsubscribe_result(*removal, is_granted),
+            Continuation::ReactorCursor if reply.is_none() => {
+                self.checkpoint_handler().retry_reactor_cursor();
+            }
+            Continuation::ReactorCursor => {}
+            Continuation::Checkpoint {
+                session,
+                checkpoint_seq,
+                dedup_since,
+            } => {
+                let released = self.checkpoint_handler().on_result(
+                    session,
+                    checkpoint_seq,
+                    dedup_since,
+                    reply.as_ref(),
+                );
+                for pubcomp in released {
+                    self.publish_handler()
+                        .release(session.key, pubcomp.ack_token, pubcomp.reason);
+                }
+                if self.sessions.contains(session) {
+                    self.replay_handler().advance(session.key);
+                }
+            }
+            Continuation::Retain {
+                append_slot,
+                publisher,
+                detached_ack,
+                forwarded_to,
+            } => {
+                if let Some(slot) = append_slot {
+                    self.publish_handler().unblock_append(slot);
+                    self.run_effects();
+                }
+                self.publish_handler()
+                    .on_retain_result(publisher, forwarded_to, reply.as_ref());
+                if let Some(ack_id) = detached_ack {
+                    self.publish_handler()
+                        .on_detached_retained(ack_id, reply.as_ref());
+                }
+            }
+        }
+        self.run_effects();
+    }
+
+    // Batches of messages, during which large outputs are written.
+
+    fn on_dispatches(&mut self, dispatches: Vec<Dispatch>) {
+        let mut dispatches = dispatches.into_iter();
+        while !self.turn.is_over_budget()
+            && let Some(Dispatch { message, recipient }) = dispatches.next()
+        {
+            let message = MessageRef::from_shared(&message);
+            match recipient {
+                Recipient::Subscribers => self.delivery_handler().deliver_dispatched(&message),
+                Recipient::GroupMember {
+                    target,
+                    session_number,
+                } => self
+                    .forward_handler()
+                    .deliver_to_member(&message, target, session_number),
+            }
+            self.settle();
+        }
+        if !dispatches.as_slice().is_empty() {
+            let remainder = ReactorEvent::Dispatches(dispatches.collect());
+            self.unhandled_events.push_front(remainder);
+        }
+    }
+
+    fn on_peer_batch(&mut self, mut batch: ReceivedBatch) {
+        let from = batch.key.receiver.node;
+        let result = read_entries_while(&batch.messages, self.turn.now(), |entry| {
+            match entry {
+                BatchEntry::Message(received) => {
+                    self.forward_handler().receive(from, &received);
+                    self.settle();
+                }
+                BatchEntry::Release(id) => self.forward_handler().receive_release(from, id),
+            }
+            !self.turn.is_over_budget()
+        });
+        match result {
+            Ok(read) if read < batch.messages.len() => {
+                batch.messages = batch.messages.slice(read..);
+                return self.admitted_batches.push_front(batch);
+            }
+            Ok(_) => {}
+            Err(error) => self.shared.peer_context.report_rejected_frame(from, &error),
+        }
+        // Ack without waiting for messages passed on to a third node: two nodes waiting for each
+        // other would deadlock.
+        self.shared.peers.ack_batch(&batch.key);
+    }
+
+    /// Disconnects the subscribers that may have missed messages, so that they notice. Persistent
+    /// sessions get their QoS 1 and 2 messages from the log.
+    fn on_messages_lost(&mut self) {
+        // The lost batches may have held releases of QoS 2 messages.
+        *self.shared.delivered_qos2.lock() = DeliveredQos2::default();
+        let mut subscribers = self.sessions.handles();
+        subscribers.retain(|session| {
+            let entry = &self.sessions[session.key];
+            entry.persistent.is_none() && entry.filters.len() > 0
+        });
+        let reason = DisconnectReason::new(ReasonCode::UseAnotherServer);
+        self.disconnect_each(subscribers, reason);
+    }
+
+    fn on_tail_batch(&mut self, batch: &Arc<TailBatch>, delivered: usize) {
+        self.read_handler().start_tail_batch(batch);
+        for (index, fetched) in batch.batch.messages().enumerate().skip(delivered) {
+            if self.turn.is_over_budget() {
+                let remainder = ReactorEvent::TailRemainder(Arc::clone(batch), index);
+                return self.unhandled_events.push_front(remainder);
+            }
+            self.read_handler().deliver_tail_message(batch, &fetched);
+            self.settle();
+        }
+        self.read_handler().finish_tail_batch(batch);
+    }
+
+    fn on_group_response(&mut self, response: GroupResponse) {
+        let shard = response.shard;
+        if let Some(assignment) = self.group_handler().on_response(response) {
+            let mut messages = assignment.batch.messages().peekable();
+            for deliveries in assignment.deliveries.chunk_by(|a, b| a.offset == b.offset) {
+                let offset = deliveries[0].offset;
+                while messages.next_if(|next| next.offset < offset).is_some() {}
+                let fetched = messages.next_if(|next| next.offset == offset);
+                self.group_handler()
+                    .deliver(shard, &assignment.groups, deliveries, fetched);
+                self.settle();
+            }
+        }
+        self.group_handler().send_requests(shard);
+    }
+
+    // Sequences that alternate between components and a connection's packets.
+
+    fn claim(&mut self, key: ConnectionKey) {
+        if let Some(previous) = self.claim_handler().admit(key) {
+            // An unread DISCONNECT on the client's previous connection would otherwise be missed,
+            // and its will published by mistake.
+            self.finish_input(previous, |reactor| {
+                reactor.read(previous);
+            });
+            if self.connections.is_close_deferred(previous) {
+                self.flush_packet_queue(previous);
+            }
+            self.look_for_disconnect(previous);
+        }
+        self.claim_handler().claim(key);
+    }
+
+    /// Handles a handover request that arrived before the reply to the client's claim.
+    fn end_claim(&mut self, client: ClientId) {
+        self.run_effects();
+        if let Some(epoch) = self.ownership.end_claim(&client) {
+            self.on_notice(Notice::HandoverRequested { client, epoch });
+        }
+    }
+
+    fn on_claim_reply(
+        &mut self,
+        key: ConnectionKey,
+        client: ClientId,
+        reply: Option<Reply>,
+        revision: Revision,
+    ) {
+        if let Some(epoch) = reply.as_ref().and_then(ownership::granted_epoch)
+            && self.connections.pending_connect(key).is_some()
+        {
+            self.flush_before_takeover(&client, |local_epoch| local_epoch < epoch);
+        }
+        let Some(granted) = self.claim_handler().on_reply(key, client, reply, revision) else {
+            return;
+        };
+        // The previous connection's messages go to other members while the client is offline.
+        self.run_effects();
+        let Some((session, session_present)) = self.claim_handler().attach(key, granted) else {
+            return;
+        };
+        self.run_effects();
+        if self.connections.session(key).is_none() {
+            // The client's credentials were revoked just now, and its session may have ended.
+            return;
+        }
+        self.on_writable(session);
+        self.log_reader
+            .resume(session, &mut self.sessions, &self.shared);
+        if session_present {
+            self.log_reader
+                .start_merge(session, &mut self.sessions, &mut self.turn);
+        }
+        // Handle the packets that the client has sent after its CONNECT.
+        self.resume_reads(key);
+    }
+
+    fn set_fenced(&mut self, is_fenced: bool) {
+        if self.turn.is_fenced() != is_fenced {
+            // Queued packets may have waited for the lease, or may overtake others without it.
+            self.connections.wake_all();
+        }
+        self.turn.set_fenced(is_fenced);
+        if is_fenced {
+            return self.claim_handler().refuse_all();
+        }
+        for ack_id in self.publishes.take_withheld() {
+            self.publish_handler().confirm(ack_id);
+        }
+        for event in mem::take(&mut self.withheld_events).into_iter().rev() {
+            self.unhandled_events.push_front(event);
+        }
+    }
+
+    /// Holds back publishes while a revocation may have completed without this node: its lease has
+    /// expired, and other nodes may be serving.
+    #[inline]
+    fn check_policy_freshness(&mut self) {
+        let shared = &self.shared;
+        let awaits_policy = shared.policy.is_in_use() && {
+            let now = shared.clock.now();
+            !shared.lease.is_valid_at(now) && !shared.policy.is_outage_at(now)
+        };
+        if self.turn.awaits_policy() && !awaits_policy {
+            self.connections.wake_all();
+        }
+        self.turn.set_awaits_policy(awaits_policy);
+    }
+
+    fn advance_sweep(&mut self) {
+        while self.revocation_handler().sweep_next() {
+            self.run_effects();
+        }
+    }
+
+    /// Answers the monitor, and acts on the memory pressure.
+    fn on_probe(&mut self) {
+        let (shared, now) = (Arc::clone(&self.shared), self.turn.now());
+        let health = &shared.metrics.health;
+        if self.turn.reactor().index() == 0 {
+            // The monitor must not wait for the lock on the view itself.
+            shared.control.view(&mut |view| {
+                health
+                    .is_log_full
+                    .store(LogAlarm::is_log_full(view), Ordering::Relaxed);
+            });
+        }
+        for session in self
+            .shedder
+            .choose(&shared, &self.connections, &self.sessions, now)
+        {
+            self.shed(session);
+        }
+        self.sessions.drops.report(now);
+        health.answer_probe(self.turn.reactor());
+        if health.pressure() < Pressure::Critical {
+            self.unpause(PauseReason::MemoryLow);
+        }
+    }
+
+    /// Disconnects the session's client, if any, and frees its buffers and the messages that are
+    /// also in the log.
+    fn shed(&mut self, session: SessionHandle) {
+        let entry = self.sessions.resolve(session);
+        if let Some(key) = entry.and_then(|entry| entry.connection) {
+            self.evict(session, Loss::MemoryLimit);
+            self.write(key);
+            self.connections.reset_if_blocked(key);
+            let health = &self.shared.metrics.health;
+            health.shed_clients.fetch_add(1, Ordering::Relaxed);
+        }
+        let entry = self.sessions.resolve(session);
+        if entry.is_some_and(|entry| !entry.session.is_attached()) {
+            let now = self.shared.clock.wall_now();
+            self.log_reader
+                .defer_inflight(session.key, &mut self.sessions, now);
+        }
+    }
+
+    /// Disconnects a client because of the messages held for it, which count as lost to `loss`.
+    fn evict(&mut self, session: SessionHandle, loss: Loss) {
+        let entry = self.sessions.resolve(session);
+        if let Some(key) = entry.and_then(|entry| entry.connection) {
+            self.look_for_disconnect(key);
+        }
+        if self.sessions.contains(session) {
+            self.sessions.drops.close_reason = loss;
+            let reason = DisconnectReason::new(ReasonCode::QuotaExceeded);
+            self.lifecycle_handler().disconnect(session.key, reason);
+            self.sessions.drops.close_reason = Loss::default();
+            self.run_effects();
+        }
+    }
+
+    fn disconnect_each(&mut self, sessions: Vec<SessionHandle>, reason: DisconnectReason<'_>) {
+        for session in sessions {
+            if self.sessions.contains(session) {
+                self.lifecycle_handler().disconnect(session.key, reason);
+                self.run_effects();
+            }
+        }
+    }
+
+    /// Disconnects clients that are to continue on another node, after handling their queued
+    /// packets.
+    fn send_away(&mut self, sessions: Vec<SessionHandle>, reason: ReasonCode) {
+        let server_reference = self.shared.limits.key(|mqtt| mqtt.server_reference.clone());
+        let disconnect = DisconnectReason {
+            server_reference: server_reference.as_deref(),
+            ..DisconnectReason::new(reason)
+        };
+        for &session in &sessions {
+            if let Some(key) = self
+                .sessions
+                .resolve(session)
+                .and_then(|entry| entry.connection)
+            {
+                self.flush_packet_queue(key);
+                self.look_for_disconnect(key);
+            }
+        }
+        self.disconnect_each(sessions, disconnect);
+    }
+
+    /// Starts shutdown: stops accepting connections and disconnects all clients.
+    fn drain(&mut self) {
+        self.turn.start_draining();
+        self.acceptor.close(self.poll.registry());
+        self.send_away(self.sessions.handles(), ReasonCode::ServerShuttingDown);
+        // Connected clients are now `Closing`; the others have not completed their CONNECT.
+        for key in self
+            .connections
+            .keys_where(|connection| !connection.is_closing())
+        {
+            self.connections.remove(key);
+        }
+    }
+
+    // Each handler borrows its own component and those of the lower layers that it calls.
+
+    fn delivery_handler(&mut self) -> DeliveryHandler<'_> {
+        handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
+    }
+
+    fn forward_handler(&mut self) -> ForwardHandler<'_> {
+        handler!(self => ForwardHandler {
+            shared, turn, connections, sessions, delivery, forwarder
+        })
+    }
+
+    fn replay_handler(&mut self) -> ReplayHandler<'_> {
+        handler!(self => ReplayHandler { shared, turn, connections, sessions, delivery, replays })
+    }
+
+    fn checkpoint_handler(&mut self) -> CheckpointHandler<'_> {
+        CheckpointHandler {
+            turn: &mut self.turn,
+            connections: &mut self.connections,
+            sessions: &mut self.sessions,
+            dispatched: self.log_reader.dispatched(),
+            checkpoints: &mut self.checkpoints,
+        }
+    }
+
+    fn read_handler(&mut self) -> ReadHandler<'_> {
+        handler!(self => ReadHandler {
+            shared, turn, connections, sessions, delivery, checkpoints, log_reader
+        })
+    }
+
+    fn group_handler(&mut self) -> GroupHandler<'_> {
+        handler!(self => GroupHandler { shared, turn, connections, sessions, delivery, groups })
+    }
+
+    fn publish_handler(&mut self) -> PublishHandler<'_> {
+        handler!(self => PublishHandler {
+            shared, turn, connections, sessions, delivery, forwarder, appender, log_reader,
+            publishes
+        })
+    }
+
+    fn subscribe_handler(&mut self) -> SubscribeHandler<'_> {
+        SubscribeHandler {
+            shared: &self.shared,
+            turn: &mut self.turn,
+            connections: &mut self.connections,
+            sessions: &mut self.sessions,
+            delivery: &mut self.delivery,
+            replays: &mut self.replays,
+            dispatched: self.log_reader.dispatched(),
+            subscriptions: &mut self.subscriptions,
+        }
+    }
+
+    fn lifecycle_handler(&mut self) -> LifecycleHandler<'_> {
+        handler!(self => LifecycleHandler {
+            shared, turn, connections, sessions, log_reader, releases
+        })
+    }
+
+    fn ownership_handler(&mut self) -> OwnershipHandler<'_> {
+        handler!(self => OwnershipHandler {
+            shared, turn, connections, sessions, log_reader, releases, ownership
+        })
+    }
+
+    fn handshake_handler(&mut self) -> HandshakeHandler<'_> {
+        handler!(self => HandshakeHandler { shared, turn, connections, sessions, handshakes })
+    }
+
+    fn claim_handler(&mut self) -> ClaimHandler<'_> {
+        handler!(self => ClaimHandler {
+            shared, turn, connections, sessions, log_reader, releases, ownership, claims
+        })
+    }
+
+    fn revocation_handler(&mut self) -> RevocationHandler<'_> {
+        handler!(self => RevocationHandler { shared, turn, connections, sessions, sweep })
+    }
+
+    fn accept_handler(&mut self) -> AcceptHandler<'_> {
+        handler!(self => AcceptHandler { shared, turn, connections, acceptor })
+    }
+
+    fn packet_handler(&mut self) -> PacketHandler<'_> {
+        PacketHandler {
+            shared: &self.shared,
+            turn: &mut self.turn,
+            connections: &mut self.connections,
+            sessions: &mut self.sessions,
+            log_reader: &self.log_reader,
+            is_mailbox_congested: self.delivery.dispatches().is_congested(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::retained::QoS;
+    use quorate_model::session::{Subscription, SubscriptionParams};
+    use quorate_model::topic::filter::TopicFilter;
+
+    use super::*;
+    use crate::runtime::fixture::{Fixture, message};
+
+    #[test]
+    fn fan_out_of_mailbox_events_stops_at_the_work_budget_and_resumes_in_order() {
+        let mut fixture = Fixture::new();
+        for number in 0..64 {
+            let session = fixture.session(&format!("c{number}"));
+            let subscription = Subscription {
+                filter: TopicFilter::new("t").unwrap(),
+                since: Revision::default(),
+                params: SubscriptionParams {
+                    qos: QoS::AtMostOnce,
+                    no_local: false,
+                    retain_as_published: false,
+                    was_logged: false,
+                    id: 0,
+                },
+            };
+            let (entry, turn) = (&mut fixture.sessions[session], &mut fixture.turn);
+            subscribe::restore_subscription(session, entry, subscription, &fixture.shared, turn);
+        }
+        let (shared, poll) = (Arc::new(fixture.shared), Poll::new().unwrap());
+        let number = ReactorNumber::new(0);
+        let mut reactor = Reactor::new(number, poll, Arc::clone(&shared), Vec::new()).unwrap();
+        reactor.sessions = fixture.sessions;
+        // These messages take 1.5 times one turn's work budget to deliver.
+        let dispatches = (0..3 * 1024).map(|_| Dispatch {
+            message: message(QoS::AtMostOnce, b"x").to_shared(),
+            recipient: Recipient::Subscribers,
+        });
+        shared.mailboxes[0].push(ReactorEvent::Dispatches(dispatches.collect()));
+        shared.mailboxes[0].push(ReactorEvent::Drain);
+        reactor.has_mail = true;
+
+        reactor.drain_mailbox();
+        assert_eq!(reactor.turn.work(), 64 * 2 * 1024);
+        assert!(!reactor.turn.is_draining());
+        assert_eq!(reactor.poll_timeout(), Some(Duration::ZERO));
+        reactor.turn.start();
+        reactor.drain_mailbox();
+        assert_eq!(reactor.turn.work(), 64 * 1024);
+        assert!(reactor.turn.is_draining() && !reactor.has_unhandled_mail());
+    }
+}

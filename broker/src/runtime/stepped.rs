@@ -1,0 +1,121 @@
+//! A broker without threads, for the deterministic simulator. It runs the production reactors, but
+//! each advances only when the caller steps it.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mio::Events;
+use quorate_listener::{Listener, Socket};
+use quorate_model::ids::Timestamp;
+use tokio::sync::oneshot;
+
+use super::handle::{StartError, create_polls};
+use super::reactor::Reactor;
+use crate::cluster::Peers;
+use crate::config::BrokerConfig;
+use crate::internode::control_plane::ControlPlane;
+use crate::shared::Shared;
+use crate::state::mailbox::{AcceptedSocket, ReactorEvent};
+use crate::util::Clock;
+use crate::util::ids::ReactorNumber;
+
+/// Maximum number of I/O readiness events handled in one turn.
+const EVENT_CAPACITY: usize = 256;
+
+/// A broker that is driven by calls to [`SteppedBroker::turn`].
+///
+/// It uses the clock of the tokio runtime in which it is created and stepped, so time can be
+/// paused. It binds no sockets: clients are attached with [`SteppedBroker::accept`].
+pub struct SteppedBroker {
+    shared: Arc<Shared>,
+    reactors: Vec<Reactor>,
+    events: Events,
+}
+
+impl SteppedBroker {
+    /// Creates the broker and its reactors without starting any thread. `wall_clock` replaces the
+    /// system's time of day.
+    pub fn start(
+        config: BrokerConfig,
+        control: Arc<dyn ControlPlane>,
+        peers: Peers,
+        wall_clock: fn() -> Timestamp,
+    ) -> Result<Self, StartError> {
+        let authenticator = config.authenticator()?;
+        let listeners = config.listeners.iter().cloned().map(Listener::new);
+        let listeners = listeners.collect::<Result<_, _>>()?;
+        let (polls, mailboxes) = create_polls(config.threads())?;
+        let clock = Clock::with_wall_clock(wall_clock);
+        let shared = Arc::new(Shared::new(
+            config,
+            listeners,
+            control,
+            authenticator,
+            mailboxes,
+            peers,
+            clock,
+        ));
+        let reactors = polls.into_iter().enumerate().map(|(index, poll)| {
+            let reactor = ReactorNumber::new(index);
+            Reactor::new(reactor, poll, Arc::clone(&shared), Vec::new())
+        });
+        let reactors = reactors.collect::<io::Result<_>>()?;
+        shared.peers.attach(&shared.peer_context, &*shared.control);
+        Ok(Self {
+            shared,
+            reactors,
+            events: Events::with_capacity(EVENT_CAPACITY),
+        })
+    }
+
+    /// Serves `stream` as a client connection of the first listener. The client holds the other
+    /// end.
+    pub fn accept(&self, stream: UnixStream) -> io::Result<()> {
+        stream.set_nonblocking(true)?;
+        // `Socket::Bridge` normally connects a reactor to a task that relays a QUIC connection.
+        // There is no such task here, so nothing waits for the guard to be dropped.
+        let (drop_guard, _) = oneshot::channel();
+        let config = &self.shared.listeners[0].config.common;
+        let timeout = config.first_packet_timeout.get();
+        let now = self.shared.clock.now();
+        self.shared.mailboxes[0].push(ReactorEvent::NewSocket(AcceptedSocket {
+            listener_index: 0,
+            socket: Socket::Bridge {
+                stream: mio::net::UnixStream::from_std(stream),
+                client_names: None,
+                _drop_guard: drop_guard,
+            },
+            peer: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            connect_deadline: now.plus_millis(timeout.as_millis() as u64),
+        }));
+        Ok(())
+    }
+
+    pub const fn reactor_count(&self) -> usize {
+        self.reactors.len()
+    }
+
+    /// Runs one iteration of a reactor's event loop without blocking.
+    pub fn turn(&mut self, reactor: usize) -> io::Result<()> {
+        let reactor = &mut self.reactors[reactor];
+        reactor.run_turn(&mut self.events, Some(Duration::ZERO))?;
+        reactor.track_drain();
+        Ok(())
+    }
+
+    /// Makes the next turns disconnect all clients, as a node does when it is asked to stop.
+    pub fn start_draining(&self) {
+        self.shared.mailboxes.broadcast(|| ReactorEvent::Drain);
+    }
+
+    /// Whether the reactors have drained, and all the work that they queued has been handed over.
+    pub fn is_drained(&self) -> bool {
+        let shared = &self.shared;
+        self.reactors.iter().all(Reactor::is_finished)
+            && shared.proposals.is_empty()
+            && shared.is_flushed()
+    }
+}

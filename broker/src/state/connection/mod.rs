@@ -1,0 +1,263 @@
+//! Client connections. [`Connections`] owns those of one reactor and moves their bytes; it does not
+//! interpret packets.
+//!
+//! The socket, its protocol layers and the output buffer come from `quorate_listener`.
+//!
+//! - `pending_connect`: a client between CONNECT and CONNACK.
+//! - `sequencer`: a queue for incoming packets that cannot be processed yet.
+//! - `fair_share`: makes the heaviest users of a congested queue wait for their turn.
+//! - `outbox`: how a session writes to the output buffer.
+//! - `partial_packets`: limits the memory for partly received packets.
+
+mod fair_share;
+mod identity;
+mod outbox;
+mod partial_packets;
+mod pending_connect;
+mod sequencer;
+mod table;
+
+use std::net::SocketAddr;
+
+pub(crate) use fair_share::Resource;
+use fair_share::Usage;
+pub(crate) use identity::Identity;
+pub(crate) use outbox::{ConnectionOutbox, NullOutbox, OutputPool};
+pub(crate) use partial_packets::PartialPacketTotals;
+pub(crate) use pending_connect::{AuthStage, Authenticating, LoginBudget, PendingConnect};
+use quorate_listener::{ClientNames, Layers, Output, Peeked, Socket};
+use quorate_mqtt::time::MonotonicTime;
+use sequencer::Sequencer;
+pub(crate) use sequencer::{Barriers, QueuedPacket};
+pub(crate) use table::{Connections, Received, key_for_token};
+
+use crate::util::ids::{ConnectionKey, SessionKey};
+
+/// The first byte of a DISCONNECT.
+const DISCONNECT_HEADER: u8 = 0xe0;
+/// The packet type of a PUBLISH, in the upper four bits of its first byte.
+const PUBLISH_TYPE: u8 = 3;
+
+#[derive(Debug)]
+pub(crate) struct Connection {
+    key: ConnectionKey,
+    /// Index of the accepting listener in the configuration.
+    listener: u16,
+    socket: Socket,
+    /// The client's address, taken from the PROXY header if there is one.
+    pub(crate) peer: SocketAddr,
+    /// `None` for plain MQTT without a rate limit.
+    layers: Option<Box<Layers>>,
+    pub(crate) phase: Phase,
+    /// Unprocessed input: a partial packet, or packets that were read before reads were paused.
+    input: Vec<u8>,
+    /// `None` while there is nothing to send.
+    output: Option<Box<Output>>,
+    /// Whether the connection is in the reactor's list of connections to flush.
+    is_dirty: bool,
+    /// The socket may have unread data, so it must be read again without waiting for an event.
+    may_have_unread: bool,
+    /// Set while reads are paused by backpressure. `input` may then contain complete packets.
+    pause: Option<PauseReason>,
+    /// Packets that have been read but must wait for earlier ones to complete. For example, a
+    /// PUBLISH waits until the client's preceding SUBSCRIBE has been acknowledged.
+    pub(crate) sequencer: Sequencer,
+    pub(crate) usage: Usage,
+    /// The client has closed its sending side, so the connection ends once the socket is drained.
+    /// This is recorded because the socket reports it only once, possibly together with the last
+    /// bytes.
+    is_half_closed: bool,
+    /// The socket was reset or a write failed. Nothing more is written, but input that has
+    /// already arrived is still read.
+    has_failed: bool,
+    /// The connection is closing, but the client must not see that yet.
+    is_close_held: bool,
+}
+
+/// Why a connection is not read. The first reason holds until it ends; any other that applies by
+/// then pauses the connection again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PauseReason {
+    /// The proposal queue or another reactor's mailbox is full.
+    NodeFull,
+    /// The client publishes faster than a peer or the message log can absorb.
+    DestinationCongested,
+    /// The client waits for its turn at a congested queue, or for the next slice of a large
+    /// SUBSCRIBE or UNSUBSCRIBE.
+    AwaitingTurn,
+    /// The reactor's turn has used up its work budget. Reading continues in the next one.
+    Yielded,
+    /// The next packet is a PUBLISH, and the node is about to run out of memory.
+    MemoryLow,
+    /// The next packet must wait, and the connection's packet queue cannot take it.
+    Stalled,
+}
+
+/// The lifecycle phase of a connection.
+#[derive(Debug)]
+pub(crate) enum Phase {
+    /// No CONNECT has been received yet.
+    AwaitingConnect {
+        /// The connection is dropped if no CONNECT has arrived by this time.
+        deadline: MonotonicTime,
+    },
+    /// The CONNECT has arrived, and the connection is moving to the reactor that handles its client
+    /// ID.
+    Migrating {
+        /// The deadline of `AwaitingConnect`, to which the connection returns on the new reactor.
+        deadline: MonotonicTime,
+    },
+    /// A check of credentials or an enhanced authentication exchange is in progress.
+    Authenticating(Box<Authenticating>),
+    /// The node is asking the cluster to record it as the one node that serves this client ID.
+    /// Reads are paused until the result arrives.
+    Claiming(Box<PendingConnect>),
+    /// The CONNECT has been accepted, and the connection serves this session.
+    Connected(SessionKey),
+    /// The remaining output is being flushed before the socket is closed.
+    Closing {
+        /// The output has been flushed and the socket's write side shut down.
+        is_write_shut_down: bool,
+        /// The connection is dropped at this time, even if output remains or the client has not
+        /// closed its side.
+        deadline: MonotonicTime,
+    },
+}
+
+impl Connection {
+    /// The client must send its CONNECT by `deadline`.
+    pub(crate) fn new(
+        listener: usize,
+        socket: Socket,
+        peer: SocketAddr,
+        layers: Option<Box<Layers>>,
+        deadline: MonotonicTime,
+    ) -> Self {
+        Self {
+            // The key is assigned when a reactor adopts the connection.
+            key: ConnectionKey {
+                slot: u32::MAX,
+                generation: 0,
+            },
+            listener: listener as u16,
+            socket,
+            peer,
+            layers,
+            phase: Phase::AwaitingConnect { deadline },
+            input: Vec::new(),
+            output: None,
+            is_dirty: false,
+            may_have_unread: false,
+            pause: None,
+            sequencer: Sequencer::default(),
+            usage: Usage::default(),
+            is_half_closed: false,
+            has_failed: false,
+            is_close_held: false,
+        }
+    }
+
+    /// Only QUIC connections reach the reactor through a bridge.
+    pub(crate) const fn is_quic(&self) -> bool {
+        self.socket.is_bridge()
+    }
+
+    pub(crate) const fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    pub(crate) const fn is_closing(&self) -> bool {
+        matches!(self.phase, Phase::Closing { .. })
+    }
+
+    /// Whether input is held up by the handling of CONNECT or DISCONNECT, or by backpressure.
+    pub(crate) fn is_input_blocked(&self) -> bool {
+        self.phase.blocks_input() || self.is_paused() || self.is_close_held
+    }
+
+    /// Whether a packet is waiting, either in the packet queue or because it could not be queued.
+    fn has_waiting_packet(&self) -> bool {
+        self.sequencer.has_queued_packets() || self.pause == Some(PauseReason::Stalled)
+    }
+
+    /// Whether a client that awaits its CONNACK has closed the connection or sent DISCONNECT. If
+    /// its next packet is known to be a PUBLISH, returns false even after a close, so that the
+    /// message is still handled.
+    pub(crate) fn has_hung_up(&self) -> bool {
+        // With layers, the socket's bytes need not be MQTT, so peeking at it would not help.
+        let peeked = match self.input.first() {
+            Some(byte) => Peeked::Byte(*byte),
+            None if self.layers.is_some() => Peeked::Unknown,
+            None => self.socket.peek(),
+        };
+        match peeked {
+            Peeked::Eof | Peeked::Byte(DISCONNECT_HEADER) => true,
+            Peeked::Byte(byte) => self.is_half_closed && byte >> 4 != PUBLISH_TYPE,
+            Peeked::Unknown => self.is_half_closed,
+        }
+    }
+
+    /// Whether the client closed the connection during its login, and left no packet to handle.
+    fn has_abandoned_login(&self) -> bool {
+        matches!(self.phase, Phase::Authenticating(_))
+            && self.is_half_closed
+            && self.input.is_empty()
+            && self.socket.peek() == Peeked::Eof
+    }
+
+    /// The identity of the client before it has authenticated.
+    pub(crate) const fn anonymous_identity(&self) -> Identity {
+        Identity::anonymous(self.peer.ip(), self.listener)
+    }
+
+    /// The names in the client's certificate, if this node or its proxy has verified one.
+    pub(crate) fn client_names(&self) -> Option<&ClientNames> {
+        let from_layers = || self.layers.as_ref()?.client_names();
+        self.socket.client_names().or_else(from_layers)
+    }
+
+    /// Whether the output buffer can take more messages.
+    pub(crate) fn has_capacity(&self) -> bool {
+        outbox::has_capacity(self.output.as_deref())
+    }
+
+    /// The bytes in the connection's input and output buffers and its packet queue.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.input.len() + self.sequencer.queued_bytes() + self.pending_bytes()
+    }
+
+    /// Number of bytes waiting to be sent.
+    fn pending_bytes(&self) -> usize {
+        self.output
+            .as_ref()
+            .map_or(0, |output| output.pending_bytes())
+    }
+
+    pub(crate) const fn session(&self) -> Option<SessionKey> {
+        match self.phase {
+            Phase::Connected(session) => Some(session),
+            Phase::AwaitingConnect { .. }
+            | Phase::Migrating { .. }
+            | Phase::Authenticating(_)
+            | Phase::Claiming(_)
+            | Phase::Closing { .. } => None,
+        }
+    }
+}
+
+impl Phase {
+    /// Temporary value for moving a phase out with `mem::replace`.
+    const PLACEHOLDER: Self = Self::Closing {
+        is_write_shut_down: false,
+        deadline: MonotonicTime::NEVER,
+    };
+
+    /// Whether input must wait for a migration, a check of credentials or a claim to finish.
+    fn blocks_input(&self) -> bool {
+        match self {
+            Self::Migrating { .. } | Self::Claiming(_) => true,
+            Self::Authenticating(authenticating) => authenticating.stage.is_check(),
+            Self::AwaitingConnect { .. } | Self::Connected(_) | Self::Closing { .. } => false,
+        }
+    }
+}

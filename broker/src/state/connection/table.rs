@@ -1,0 +1,1127 @@
+//! The connections of one reactor, and their socket I/O.
+//!
+//! Output is collected during a turn and written once at its end, to batch system calls. A packet
+//! that must wait for earlier ones goes to its connection's *packet queue*. To *wake* a queue is to
+//! schedule a *drain*, which handles the packets that can now proceed; draining at once could
+//! re-enter packet handling. When a connection is ending, its queue can be *flushed*: the packets
+//! are handled without waiting any longer.
+//!
+//! A connection's *layers* are the optional stages between its socket and MQTT: the rate limit, the
+//! PROXY header, TLS and WebSocket. A connection is *stalled* if its next packet must wait and its
+//! packet queue cannot take it.
+
+use std::borrow::Cow;
+use std::io::{self, Read};
+use std::mem;
+use std::net::Shutdown;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use mio::event::Event;
+use mio::{Interest, Registry, Token};
+use quorate_listener::{Listener, Peeked, WriteStatus};
+use quorate_mqtt::codec::frame::Frame;
+use quorate_mqtt::packet::{ConnAck, Packet};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{NegotiatedLimits, Outbox};
+use quorate_mqtt::time::MonotonicTime;
+use quorate_mqtt::version::Version;
+
+use super::fair_share::Waiters;
+use super::partial_packets::{PRE_CONNECT_LIMIT_BYTES, PartialPacketBudget};
+use super::sequencer::{PacketQueueBudget, Sequencer};
+use super::{
+    Authenticating, Barriers, Connection, ConnectionOutbox, OutputPool, PartialPacketTotals,
+    PauseReason, PendingConnect, Phase, QueuedPacket, Resource,
+};
+use crate::config::BrokerConfig;
+use crate::state::turn::{Effect, Timer, Turn};
+use crate::telemetry::metrics::Metrics;
+use crate::util::ids::{ConnectionKey, ReactorNumber, SessionKey};
+use crate::util::{LogThrottle, Slab};
+
+/// Poll tokens below this value identify listeners; the rest identify connections.
+const FIRST_CONNECTION_TOKEN: usize = 1 << 16;
+/// Size of the read buffer, which limits a single read from one connection.
+const READ_BUFFER_BYTES: usize = 64 * 1024;
+/// The maximum number of reads in one call of `read_ahead`, which also stops once the connection
+/// has buffered this many times `READ_BUFFER_BYTES`.
+const MAX_READS_AHEAD: usize = 4;
+/// An output buffer of this size is written without waiting for the end of the turn.
+const EARLY_FLUSH_BYTES: usize = 64 * 1024;
+/// The *remainder* is the input left over from the previous read, usually a partial packet. Up to
+/// this size, it is copied to the front of the reactor's shared read buffer before the next read. A
+/// larger remainder grows in the connection's own buffer, `input`.
+const SMALL_REMAINDER_BYTES: usize = READ_BUFFER_BYTES / 4;
+/// How long a closing connection stays open for the client to read its final packets.
+const LINGER_MS: u64 = 2_000;
+/// The longest time that `hold_close` keeps a socket open. Covers an election.
+const MAX_CLOSE_HOLD_MS: u64 = 2_000;
+/// How long a rate limit may delay the remaining input of a failed socket.
+const FAILED_SOCKET_GRACE_MS: u64 = 2_000;
+/// How long a packet queue, or input that backpressure delays, may outlive its client. Longer than
+/// a SUBACK takes.
+const CLOSE_TIMEOUT_MS: u64 = 20_000;
+
+pub(crate) struct Connections {
+    slots: Slab<Connection>,
+    next_generation: u32,
+    registry: Registry,
+    listeners: Arc<[Listener]>,
+    metrics: Arc<Metrics>,
+    /// Replaces `LINGER_MS` during shutdown.
+    drain_timeout_ms: u64,
+    /// Connections with output to write.
+    dirty: Vec<ConnectionKey>,
+    /// Some output buffer has reached `EARLY_FLUSH_BYTES`.
+    needs_early_flush: bool,
+    /// Connections whose socket may hold unread data; read again after the next poll.
+    readable: Vec<ConnectionKey>,
+    /// Paused connections, except those in `yielded` or `waiters` and the stalled ones. A stalled
+    /// connection needs no list, because it resumes when its packet queue is woken.
+    paused: Vec<(ConnectionKey, PauseReason)>,
+    /// Connections that were paused until the next turn, usually because of the work budget.
+    yielded: Vec<ConnectionKey>,
+    waiters: Waiters,
+    /// Connections whose packet queue may be able to proceed.
+    woken: Vec<ConnectionKey>,
+    /// Connections to move, at the end of the turn, to the reactor that their client ID hashes to.
+    migrating: Vec<(ConnectionKey, ReactorNumber)>,
+    queue_budget: PacketQueueBudget,
+    /// Clients that have not completed CONNECT have a budget of their own for partial packets, so
+    /// that they cannot cause connected clients to be evicted.
+    pre_connect_budget: PartialPacketBudget,
+    connected_budget: PartialPacketBudget,
+    eviction_warning: Arc<LogThrottle>,
+    read_buffers: Option<ReadBuffers>,
+    /// Spare output buffers. A connection holds one only while it has something to send.
+    outputs: OutputPool,
+}
+
+/// The buffers that all connections of a reactor read into.
+pub(crate) struct ReadBuffers {
+    raw: Vec<u8>,
+    /// Input after TLS decryption.
+    plaintext: Vec<u8>,
+}
+
+/// A connection's unhandled MQTT bytes. Return them with [`Connections::keep_remainder`].
+pub(crate) struct Received<'a> {
+    /// Borrowed from the read buffers, unless the bytes continue a large remainder.
+    bytes: Cow<'a, [u8]>,
+    /// How many of the bytes the message rate limit allows to be handled now.
+    allowed: usize,
+    /// Some of the bytes have just arrived. Traffic of the layers themselves, such as a WebSocket
+    /// ping, does not count.
+    is_fresh: bool,
+    is_pre_connect: bool,
+}
+
+impl<'a> Received<'a> {
+    fn new(
+        connection: &mut Connection,
+        bytes: Cow<'a, [u8]>,
+        is_fresh: bool,
+        now: MonotonicTime,
+    ) -> Self {
+        let layers = connection.layers.as_mut();
+        Self {
+            allowed: layers.map_or(bytes.len(), |layers| layers.allowed_prefix_len(&bytes, now)),
+            bytes,
+            is_fresh,
+            is_pre_connect: connection.session().is_none(),
+        }
+    }
+
+    /// The bytes that may be handled now.
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes[..self.allowed]
+    }
+
+    pub(crate) const fn is_fresh(&self) -> bool {
+        self.is_fresh
+    }
+}
+
+/// The result of a write. Pass it to [`Connections::finish_write`].
+pub(crate) struct Written {
+    /// The connection's session, if all of its output has been written.
+    pub(crate) flushed_session: Option<SessionKey>,
+    /// The unsent bytes before the write, if the socket may hold unread input.
+    pending_before: Option<usize>,
+}
+
+impl Connections {
+    pub(crate) fn new(
+        registry: Registry,
+        config: &BrokerConfig,
+        listeners: Arc<[Listener]>,
+        totals: &PartialPacketTotals,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let connected_limit = config.mqtt.max_partial_packet_bytes.bytes() as usize;
+        let budget = |limit, total| PartialPacketBudget::new(limit, Arc::clone(total));
+        Self {
+            slots: Slab::new(),
+            next_generation: 0,
+            registry,
+            listeners,
+            metrics,
+            drain_timeout_ms: config.mqtt.drain_timeout.get().as_millis() as u64,
+            dirty: Vec::new(),
+            needs_early_flush: false,
+            readable: Vec::new(),
+            paused: Vec::new(),
+            yielded: Vec::new(),
+            waiters: Waiters::default(),
+            woken: Vec::new(),
+            migrating: Vec::new(),
+            queue_budget: PacketQueueBudget::default(),
+            pre_connect_budget: budget(PRE_CONNECT_LIMIT_BYTES, &totals.pre_connect),
+            connected_budget: budget(connected_limit, &totals.connected),
+            eviction_warning: Arc::clone(&totals.eviction_warning),
+            read_buffers: None,
+            outputs: OutputPool::default(),
+        }
+    }
+
+    /// Returns `None` if the connection has closed, even if its slot has been reused.
+    #[inline]
+    pub(crate) fn get(&self, key: ConnectionKey) -> Option<&Connection> {
+        let connection = self.slots.get(key.slot)?;
+        (connection.key == key).then_some(connection)
+    }
+
+    #[inline]
+    pub(crate) fn session(&self, key: ConnectionKey) -> Option<SessionKey> {
+        self.get(key)?.session()
+    }
+
+    pub(crate) fn keys_where(&self, keep: impl Fn(&Connection) -> bool) -> Vec<ConnectionKey> {
+        let connections = self.slots.iter().filter(|(_, connection)| keep(connection));
+        connections.map(|(_, connection)| connection.key).collect()
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// Whether there is input to handle without waiting for an event.
+    pub(crate) const fn has_pending_input(&self) -> bool {
+        !self.readable.is_empty() || !self.woken.is_empty() || !self.yielded.is_empty()
+    }
+
+    // Opening and closing.
+
+    /// Registers a new or migrated connection. Returns its key if it has buffered input to handle.
+    pub(crate) fn adopt(
+        &mut self,
+        mut connection: Connection,
+        turn: &mut Turn,
+    ) -> Option<ConnectionKey> {
+        let key = ConnectionKey {
+            slot: self.slots.next_index(),
+            generation: self.next_generation,
+        };
+        self.next_generation = self.next_generation.wrapping_add(1);
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        let source = connection.socket.source();
+        let registration = self.registry.register(source, token_for_key(key), interest);
+        if let Err(error) = &registration {
+            tracing::warn!(%error, "failed to register connection for polling");
+        }
+        if registration.is_err() || turn.is_draining() {
+            self.uncount(&connection);
+            return None;
+        }
+        let (Phase::AwaitingConnect { deadline } | Phase::Migrating { deadline }) =
+            connection.phase
+        else {
+            panic!("connection migrated after its CONNECT was handled: {connection:?}");
+        };
+        connection.phase = Phase::AwaitingConnect { deadline };
+        connection.key = key;
+        // The flag may refer to the previous reactor's list.
+        connection.is_dirty = false;
+        let has_input = !connection.input.is_empty();
+        self.slots.insert(connection);
+        turn.set_timer(deadline, Timer::Connect(key));
+        self.mark_dirty(key);
+        has_input.then_some(key)
+    }
+
+    /// Schedules a connection that awaits its CONNECT to move to `owner`.
+    pub(crate) fn schedule_migration(&mut self, key: ConnectionKey, owner: ReactorNumber) {
+        if let Some(connection) = lookup(&mut self.slots, key)
+            && let Phase::AwaitingConnect { deadline } = connection.phase
+        {
+            connection.phase = Phase::Migrating { deadline };
+            self.migrating.push((key, owner));
+        }
+    }
+
+    /// Removes the connections that are scheduled to move, and passes each to `transfer`.
+    pub(crate) fn migrate(&mut self, mut transfer: impl FnMut(ReactorNumber, Connection)) {
+        for (key, owner) in mem::take(&mut self.migrating) {
+            if let Some(mut connection) = self.take(key) {
+                // Only this reactor tracks the pause and the rate limit's timer, so the new reactor
+                // would never resume reading.
+                connection.pause = None;
+                if let Some(layers) = &mut connection.layers {
+                    layers.end_throttle();
+                }
+                transfer(owner, connection);
+            }
+        }
+    }
+
+    pub(crate) fn set_phase(&mut self, key: ConnectionKey, phase: Phase) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.phase = phase;
+        }
+    }
+
+    pub(crate) fn pending_connect(&self, key: ConnectionKey) -> Option<&PendingConnect> {
+        match &self.get(key)?.phase {
+            Phase::Claiming(pending) => Some(pending),
+            _ => None,
+        }
+    }
+
+    /// Takes the pending connect out of a connection that awaits its claim. The caller must then
+    /// set a new phase or close the connection.
+    pub(crate) fn take_pending_connect(
+        &mut self,
+        key: ConnectionKey,
+    ) -> Option<Box<PendingConnect>> {
+        let connection = lookup(&mut self.slots, key)?;
+        let phase = &mut connection.phase;
+        match mem::replace(phase, Phase::PLACEHOLDER) {
+            Phase::Claiming(pending) => Some(pending),
+            other => {
+                *phase = other;
+                None
+            }
+        }
+    }
+
+    /// Takes the authentication state out of the connection. The caller must then set a new phase
+    /// or close the connection. Returns `None` if the connection is gone or is in another phase.
+    pub(crate) fn take_authenticating(&mut self, key: ConnectionKey) -> Option<Authenticating> {
+        let connection = lookup(&mut self.slots, key)?;
+        let phase = &mut connection.phase;
+        match mem::replace(phase, Phase::PLACEHOLDER) {
+            Phase::Authenticating(authenticating) => Some(*authenticating),
+            other => {
+                *phase = other;
+                None
+            }
+        }
+    }
+
+    /// Sends an error CONNACK and closes the connection. An MQTT 3 client gets no CONNACK if
+    /// `reason` has no equivalent return code.
+    pub(crate) fn refuse(
+        &mut self,
+        key: ConnectionKey,
+        version: Version,
+        reason: ReasonCode,
+        turn: &mut Turn,
+    ) {
+        if version.is_v5() || reason.has_v3_return_code() {
+            let connack = Packet::ConnAck(ConnAck::new(reason));
+            if let Some(mut outbox) = self.outbox(key, (version, u32::MAX)) {
+                outbox.send(&connack);
+            }
+            self.schedule_write(key);
+        }
+        self.close(key, turn);
+    }
+
+    /// Closes the socket once the remaining output has been sent. Returns the connection's session,
+    /// which the caller must detach at once.
+    pub(crate) fn close(&mut self, key: ConnectionKey, turn: &mut Turn) -> Option<SessionKey> {
+        let linger_ms = match turn.is_draining() {
+            true => self.drain_timeout_ms,
+            false => LINGER_MS,
+        };
+        let deadline = turn.now().plus_millis(linger_ms);
+        let connection = lookup(&mut self.slots, key)?;
+        let session = connection.session();
+        connection.phase = Phase::Closing {
+            is_write_shut_down: false,
+            deadline,
+        };
+        connection.is_close_held = false;
+        connection.sequencer.clear(&mut self.queue_budget);
+        connection.input = Vec::new();
+        // Protocol layers such as TLS and WebSocket may have closing messages of their own to send.
+        let has_final_output = connection.output.is_some() || connection.layers.is_some();
+        if let Some(layers) = &mut connection.layers {
+            layers.close();
+        }
+        if has_final_output {
+            self.charge_partial_packet(key, (0, 0));
+            self.mark_dirty(key);
+            turn.set_timer(deadline, Timer::Linger(key));
+        } else {
+            // This is usual in MQTT 3, where the server sends no DISCONNECT.
+            self.remove(key);
+        }
+        session
+    }
+
+    /// Stops handling the connection's packets, but keeps its socket open until `close` is called
+    /// or `MAX_CLOSE_HOLD_MS` has passed, so that the removal of a cancelled will can commit first.
+    /// The caller must detach the connection's session at once.
+    pub(crate) fn hold_close(&mut self, key: ConnectionKey, turn: &mut Turn) {
+        let Some(connection) = lookup(&mut self.slots, key) else {
+            return;
+        };
+        let deadline = turn.now().plus_millis(MAX_CLOSE_HOLD_MS);
+        connection.phase = Phase::Closing {
+            is_write_shut_down: false,
+            deadline,
+        };
+        connection.is_close_held = true;
+        connection.sequencer.clear(&mut self.queue_budget);
+        connection.input = Vec::new();
+        self.charge_partial_packet(key, (0, 0));
+        turn.set_timer(deadline, Timer::Linger(key));
+    }
+
+    pub(crate) fn on_linger_timer(&mut self, key: ConnectionKey, now: MonotonicTime) {
+        if let Some(connection) = self.get(key)
+            && matches!(connection.phase, Phase::Closing { deadline, .. } if deadline <= now)
+        {
+            self.remove(key);
+        }
+    }
+
+    /// Closes the socket at once. Returns the connection's session, which the caller must detach.
+    pub(crate) fn remove(&mut self, key: ConnectionKey) -> Option<SessionKey> {
+        let connection = self.take(key)?;
+        self.uncount(&connection);
+        connection.session()
+    }
+
+    /// Resets a closing connection whose client does not take its output, instead of lingering.
+    pub(crate) fn reset_if_blocked(&mut self, key: ConnectionKey) {
+        if let Some(connection) = self.get(key)
+            && connection.is_closing()
+            && connection.pending_bytes() > 0
+        {
+            connection.socket.reset_on_close();
+            self.remove(key);
+        }
+    }
+
+    fn take(&mut self, key: ConnectionKey) -> Option<Connection> {
+        self.get(key)?;
+        let mut connection = self.slots.remove(key.slot);
+        connection.sequencer.clear(&mut self.queue_budget);
+        // Closing deregisters the socket only if no other handle to it is open.
+        let _ = self.registry.deregister(connection.socket.source());
+        self.charge_partial_packet(key, (0, 0));
+        Some(connection)
+    }
+
+    fn uncount(&self, connection: &Connection) {
+        // A QUIC connection's own task decrements the listener's count.
+        if !connection.is_quic() {
+            self.listeners[usize::from(connection.listener)].remove_connection();
+        }
+        self.metrics.connections.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Handles a reset or a failed write. Input that has already arrived may end in a DISCONNECT,
+    /// so the socket of a client with a session is read until EOF or a timeout. Repeated calls do
+    /// not extend that time.
+    fn on_socket_error(&mut self, key: ConnectionKey, turn: &mut Turn) {
+        let connection = lookup(&mut self.slots, key);
+        let Some(connection) = connection.filter(|connection| connection.session().is_some())
+        else {
+            self.remove(key);
+            return;
+        };
+        if !mem::replace(&mut connection.has_failed, true) {
+            // Force EOF after the buffered input: some write errors leave the socket open.
+            let _ = connection.socket.shutdown(Shutdown::Both);
+            // Schedule a read, and end the connection once the socket has no more input.
+            connection.is_half_closed = true;
+            self.readable.push(key);
+            let config = &self.listeners[usize::from(connection.listener)]
+                .config
+                .common;
+            let has_rate_limit =
+                config.max_bytes_rate.is_some() || config.max_messages_rate.is_some();
+            let timeout_ms = match has_rate_limit {
+                true => FAILED_SOCKET_GRACE_MS,
+                false => CLOSE_TIMEOUT_MS,
+            };
+            turn.set_timer_in(timeout_ms, Timer::FailedSocket(key));
+        }
+        self.unblock_failed_socket(key, turn);
+    }
+
+    // Reading.
+
+    /// Records a readiness event, and returns whether the connection must be read.
+    pub(crate) fn on_event(&mut self, key: ConnectionKey, event: &Event, turn: &mut Turn) -> bool {
+        let Some(connection) = lookup(&mut self.slots, key) else {
+            return false;
+        };
+        connection.is_half_closed |= event.is_read_closed();
+        if connection.is_paused() && (event.is_error() || event.is_write_closed()) {
+            // A paused connection is not read, so no read would report the error.
+            self.on_socket_error(key, turn);
+            return false;
+        }
+        if event.is_writable() {
+            self.mark_dirty(key);
+        }
+        event.is_readable() || event.is_read_closed() || event.is_error()
+    }
+
+    pub(crate) fn take_readable(&mut self) -> Vec<ConnectionKey> {
+        mem::take(&mut self.readable)
+    }
+
+    /// Lends the read buffers. A CONNECT makes the reactor read the client's previous connection
+    /// while they are on loan, and that read gets temporary ones.
+    pub(crate) fn take_read_buffers(&mut self) -> ReadBuffers {
+        self.read_buffers.take().unwrap_or_else(|| ReadBuffers {
+            raw: vec![0; READ_BUFFER_BYTES],
+            plaintext: Vec::new(),
+        })
+    }
+
+    pub(crate) fn recycle_read_buffers(&mut self, buffers: ReadBuffers) {
+        self.read_buffers = Some(buffers);
+    }
+
+    /// Reads once from the socket, as far as the rate limit allows, and decodes the layers.
+    pub(crate) fn read<'a>(
+        &mut self,
+        key: ConnectionKey,
+        buffers: &'a mut ReadBuffers,
+        turn: &mut Turn,
+    ) -> Option<Received<'a>> {
+        let connection = lookup(&mut self.slots, key)?;
+        // Reads pause while too much output is unsent. A failed socket is exempt: its output will
+        // never be sent, and its remaining input is bounded by the receive buffer.
+        let waits_for_output = !connection.has_capacity() && !connection.has_failed;
+        if connection.is_input_blocked() || waits_for_output {
+            if connection.has_abandoned_login() {
+                turn.emit(Effect::Abort(key));
+            }
+            connection.may_have_unread = true;
+            return None;
+        }
+        self.read_socket(key, buffers, turn)
+    }
+
+    /// Reads a connected client's socket regardless of backpressure, and returns its unhandled
+    /// input. That input stays buffered until the connection's pause ends.
+    pub(crate) fn read_ahead(&mut self, key: ConnectionKey, turn: &mut Turn) -> &[u8] {
+        // Reading the end of the stream would close the connection ahead of its buffered input.
+        let may_read = |connection: &Connection| {
+            connection.input.len() < MAX_READS_AHEAD * READ_BUFFER_BYTES
+                && matches!(connection.socket.peek(), Peeked::Byte(_))
+        };
+        for _ in 0..MAX_READS_AHEAD {
+            if !self.get(key).is_some_and(may_read) {
+                break;
+            }
+            self.pause(key, PauseReason::Yielded, turn);
+            let mut buffers = self.take_read_buffers();
+            if let Some(received) = self.read_socket(key, &mut buffers, turn) {
+                self.keep_remainder(key, received, 0);
+            }
+            self.recycle_read_buffers(buffers);
+        }
+        let input = self.get(key).map(|connection| connection.input.as_slice());
+        input.unwrap_or_default()
+    }
+
+    fn read_socket<'a>(
+        &mut self,
+        key: ConnectionKey,
+        buffers: &'a mut ReadBuffers,
+        turn: &mut Turn,
+    ) -> Option<Received<'a>> {
+        let ReadBuffers { raw, plaintext } = buffers;
+        let connection = lookup(&mut self.slots, key)?;
+        let (is_closing, remainder_len) = (connection.is_closing(), connection.input.len());
+        let (start, end) = match &mut connection.layers {
+            None if remainder_len <= SMALL_REMAINDER_BYTES => (remainder_len, raw.len()),
+            // A closing connection's input is discarded, so the rate limit does not apply.
+            Some(layers) if !is_closing => (0, layers.read_budget(turn.now()).min(raw.len())),
+            _ => (0, raw.len()),
+        };
+        if end == 0 {
+            // The rate limit is exhausted. Read again when its timer fires.
+            connection.may_have_unread = true;
+            return None;
+        }
+        let filled = match connection.socket.read(&mut raw[start..end]) {
+            Ok(bytes_read @ 1..) => {
+                turn.counters().bytes_received += bytes_read as u64;
+                start + bytes_read
+            }
+            Err(error) if is_transient(&error) => return None,
+            _ => {
+                turn.emit(Effect::Abort(key));
+                return None;
+            }
+        };
+        // Polling is edge-triggered, so no new event will report the rest of the input or an EOF
+        // that is already pending. Schedule another read.
+        if filled == end || connection.is_half_closed {
+            self.readable.push(key);
+        }
+        if is_closing {
+            return None;
+        }
+        if start > 0 {
+            raw[..start].copy_from_slice(&mem::take(&mut connection.input));
+        }
+        let fresh = match &mut connection.layers {
+            None => &raw[..filled],
+            Some(layers) => {
+                layers.charge_bytes(filled);
+                let had_certificate = layers.client_names().is_some();
+                let decoded = layers.decode(&mut raw[..filled], plaintext, &mut connection.peer);
+                if !had_certificate && let Some(names) = layers.client_names() {
+                    let peer = connection.peer;
+                    tracing::debug!(%peer, ?names, "client presented a certificate");
+                }
+                // A layer may have data of its own to send, such as a TLS handshake message.
+                if layers.wants_write() && !mem::replace(&mut connection.is_dirty, true) {
+                    self.dirty.push(key);
+                }
+                decoded
+            }
+        };
+        let mut remainder = mem::take(&mut connection.input);
+        let bytes = if remainder.is_empty() {
+            Cow::Borrowed(fresh)
+        } else {
+            remainder.extend_from_slice(fresh);
+            Cow::Owned(remainder)
+        };
+        Some(Received::new(
+            connection,
+            bytes,
+            !fresh.is_empty(),
+            turn.now(),
+        ))
+    }
+
+    /// Takes the input buffered during a pause, and schedules a read if the socket may have more.
+    pub(crate) fn take_buffered_input(
+        &mut self,
+        key: ConnectionKey,
+        now: MonotonicTime,
+    ) -> Option<Received<'static>> {
+        let connection = lookup(&mut self.slots, key)?;
+        if mem::take(&mut connection.may_have_unread) {
+            self.readable.push(key);
+        }
+        let bytes = Cow::Owned(mem::take(&mut connection.input));
+        Some(Received::new(connection, bytes, false, now))
+    }
+
+    /// Stores what follows the first `consumed` bytes. Returns whether that was charged to a memory
+    /// budget; the caller must then call `evict_over_budget`.
+    pub(crate) fn keep_remainder(
+        &mut self,
+        key: ConnectionKey,
+        received: Received<'_>,
+        consumed: usize,
+    ) -> bool {
+        let Some(connection) = lookup(&mut self.slots, key) else {
+            return false;
+        };
+        if let Some(layers) = &mut connection.layers {
+            layers.charge_messages(&received.bytes[..consumed]);
+        }
+        let is_large = received.bytes.len() - consumed > SMALL_REMAINDER_BYTES;
+        // Until CONNECT is accepted, even small buffers count.
+        let is_charged =
+            received.is_pre_connect || is_large || matches!(received.bytes, Cow::Owned(_));
+        connection.input = match received.bytes {
+            // The allocation is reused while a large packet is arriving and freed afterwards.
+            Cow::Owned(mut bytes) if consumed == 0 || is_large => {
+                bytes.drain(..consumed);
+                bytes
+            }
+            bytes => bytes[consumed..].to_vec(),
+        };
+        if is_charged {
+            // Layers such as TLS and WebSocket buffer input of their own.
+            let layers = connection.layers.as_ref();
+            let buffered =
+                connection.input.len() + layers.map_or(0, |layers| layers.buffered_bytes());
+            let charges = match connection.phase {
+                Phase::Closing { .. } => (0, 0),
+                Phase::Connected(_) if buffered <= SMALL_REMAINDER_BYTES => (0, 0),
+                Phase::Connected(_) => (0, buffered),
+                _ => (buffered, 0),
+            };
+            self.charge_partial_packet(key, charges);
+        }
+        is_charged
+    }
+
+    fn charge_partial_packet(
+        &mut self,
+        key: ConnectionKey,
+        (pre_connect, connected): (usize, usize),
+    ) {
+        self.pre_connect_budget.set(key.slot, pre_connect);
+        self.connected_budget.set(key.slot, connected);
+    }
+
+    /// Evicts the connections with the most buffered input while a budget is exceeded. Returns the
+    /// sessions of the connected ones, which the caller must disconnect.
+    pub(crate) fn evict_over_budget(&mut self, now: MonotonicTime) -> Vec<SessionKey> {
+        while let Some(slot) = self.pre_connect_budget.largest_above_limit() {
+            let largest = self.report_eviction(slot, "pre-connect", now);
+            self.remove(largest);
+        }
+        let mut sessions = Vec::new();
+        while let Some(slot) = self.connected_budget.largest_above_limit() {
+            let largest = self.report_eviction(slot, "connected", now);
+            sessions.extend(self.session(largest));
+            self.charge_partial_packet(largest, (0, 0));
+        }
+        sessions
+    }
+
+    fn report_eviction(&self, slot: u32, budget: &str, now: MonotonicTime) -> ConnectionKey {
+        let Connection { key, peer, .. } = &self.slots[slot];
+        if self.eviction_warning.should_log(now) {
+            tracing::warn!(%peer, budget, "partial packet budget exceeded; closing connection");
+        }
+        *key
+    }
+
+    /// Returns whether a layer has ended, for example with a WebSocket close frame, and all earlier
+    /// packets have been handled. Otherwise sets a timer if the rate limit is exceeded.
+    pub(crate) fn check_layers(&mut self, key: ConnectionKey, turn: &mut Turn) -> bool {
+        let connection = lookup(&mut self.slots, key);
+        let Some(connection) = connection.filter(|connection| !connection.is_closing()) else {
+            return false;
+        };
+        let (peer, is_blocked) = (connection.peer, connection.is_input_blocked());
+        let Some(layers) = &mut connection.layers else {
+            return false;
+        };
+        let throttled_until = layers.begin_throttle(turn.now());
+        let has_unhandled_input = is_blocked || layers.has_delayed_packets();
+        if !has_unhandled_input && let Some(reason) = layers.close_reason() {
+            tracing::debug!(%peer, %reason, "closing connection: transport layer ended");
+            return true;
+        }
+        if let Some(resume_at) = throttled_until {
+            turn.set_timer(resume_at, Timer::RateLimit(key));
+        }
+        false
+    }
+
+    pub(crate) fn end_throttle(&mut self, key: ConnectionKey) {
+        if let Some(connection) = lookup(&mut self.slots, key)
+            && let Some(layers) = &mut connection.layers
+        {
+            layers.end_throttle();
+        }
+    }
+
+    // Backpressure.
+
+    pub(crate) fn pause(&mut self, key: ConnectionKey, reason: PauseReason, turn: &Turn) {
+        let Some(connection) = lookup(&mut self.slots, key) else {
+            return;
+        };
+        connection.may_have_unread = true;
+        if !connection.is_paused() {
+            connection.pause = Some(reason);
+            match reason {
+                PauseReason::Stalled => self.unblock_failed_socket(key, turn),
+                PauseReason::Yielded => self.yielded.push(key),
+                PauseReason::AwaitingTurn => {}
+                _ => self.paused.push((key, reason)),
+            }
+        }
+    }
+
+    /// Returns the connections paused for `reason`. The caller must `unpause` each.
+    pub(crate) fn take_paused(&mut self, reason: PauseReason) -> Vec<ConnectionKey> {
+        if reason == PauseReason::Yielded {
+            return mem::take(&mut self.yielded);
+        }
+        let paused = self.paused.extract_if(.., |(_, other)| *other == reason);
+        paused.map(|(key, _)| key).collect()
+    }
+
+    /// Ends a pause for `reason`. Returns whether there was one, which may have buffered input.
+    pub(crate) fn unpause(&mut self, key: ConnectionKey, reason: PauseReason) -> bool {
+        lookup(&mut self.slots, key)
+            .is_some_and(|connection| connection.pause.take_if(|other| *other == reason).is_some())
+    }
+
+    // Fair shares.
+
+    /// Records that the connection has added `cost` to a shared queue.
+    pub(crate) fn charge(
+        &mut self,
+        key: ConnectionKey,
+        resource: Resource,
+        cost: usize,
+        now: MonotonicTime,
+    ) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.usage.charge(resource, cost, now);
+        }
+    }
+
+    /// Makes a connection wait for admission to a congested queue, until `next_waiter` returns it.
+    /// The connection must not be paused already. `cost` is what it is about to add to the queue.
+    pub(crate) fn await_turn(
+        &mut self,
+        key: ConnectionKey,
+        resource: Resource,
+        cost: usize,
+        turn: &Turn,
+    ) {
+        let now = turn.now();
+        let usage = self.get(key).map(|connection| &connection.usage);
+        let due_at = usage.map_or(now, |usage| usage.due_at(resource, cost, now));
+        self.waiters.add(resource, due_at, key);
+        self.pause(key, PauseReason::AwaitingTurn, turn);
+    }
+
+    pub(crate) fn awaited_resources(&self) -> impl Iterator<Item = Resource> {
+        self.waiters.resources()
+    }
+
+    /// Ends the pause of the connection whose turn it is, and returns it. It may have closed.
+    pub(crate) fn next_waiter(
+        &mut self,
+        resource: Resource,
+        is_congested: bool,
+        now: MonotonicTime,
+    ) -> Option<ConnectionKey> {
+        let key = self.waiters.pop(resource, is_congested, now)?;
+        self.unpause(key, PauseReason::AwaitingTurn);
+        Some(key)
+    }
+
+    /// Sets whether the connection's next packet is exempt from waiting, and returns the previous
+    /// value.
+    pub(crate) fn replace_has_turn(&mut self, key: ConnectionKey, has_turn: bool) -> bool {
+        lookup(&mut self.slots, key)
+            .is_some_and(|connection| mem::replace(&mut connection.usage.has_turn, has_turn))
+    }
+
+    // Packet queues.
+
+    /// Returns false if the queue is full.
+    pub(crate) fn enqueue(&mut self, key: ConnectionKey, frame: Frame<'_>) -> bool {
+        self.slots[key.slot]
+            .sequencer
+            .push(frame, &mut self.queue_budget)
+    }
+
+    /// Removes the oldest queued packet, unless it still has to wait.
+    pub(crate) fn dequeue(
+        &mut self,
+        key: ConnectionKey,
+        barriers: Barriers,
+    ) -> Option<QueuedPacket> {
+        self.slots[key.slot]
+            .sequencer
+            .pop(barriers, &mut self.queue_budget)
+    }
+
+    pub(crate) fn retain_queued(
+        &mut self,
+        key: ConnectionKey,
+        keep: impl FnMut(Frame<'_>) -> bool,
+    ) {
+        self.slots[key.slot]
+            .sequencer
+            .retain(&mut self.queue_budget, keep);
+    }
+
+    pub(crate) fn sequencer(&mut self, key: ConnectionKey) -> Option<&mut Sequencer> {
+        lookup(&mut self.slots, key).map(|connection| &mut connection.sequencer)
+    }
+
+    /// Holds back the connection's later publishes until `end_subscription_change` is called.
+    pub(crate) fn begin_subscription_change(&mut self, key: ConnectionKey) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.sequencer.begin_change();
+        }
+    }
+
+    pub(crate) fn end_subscription_change(&mut self, key: ConnectionKey) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.sequencer.end_change();
+            self.wake(key);
+        }
+    }
+
+    /// Counts memory that a SUBSCRIBE of the connection holds until `release_subscribe` is called.
+    pub(crate) fn charge_subscribe(&mut self, key: ConnectionKey, bytes: usize) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.sequencer.charge_subscribe(bytes);
+        }
+    }
+
+    pub(crate) fn release_subscribe(&mut self, key: ConnectionKey, bytes: usize) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.sequencer.release_subscribe(bytes);
+            self.wake(key);
+        }
+    }
+
+    pub(crate) fn wake(&mut self, key: ConnectionKey) {
+        if self.get(key).is_some_and(Connection::has_waiting_packet)
+            && self.woken.last() != Some(&key)
+        {
+            self.woken.push(key);
+        }
+    }
+
+    pub(crate) fn wake_all(&mut self) {
+        let waiting = self.keys_where(Connection::has_waiting_packet);
+        self.woken.extend(waiting);
+    }
+
+    pub(crate) fn take_woken(&mut self) -> Vec<ConnectionKey> {
+        mem::take(&mut self.woken)
+    }
+
+    pub(crate) fn set_flushing(&mut self, key: ConnectionKey, is_flushing: bool) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.sequencer.set_flushing(is_flushing);
+        }
+    }
+
+    /// Whether the client has gone, and the connection remains only for its queued packets.
+    pub(crate) fn is_close_deferred(&self, key: ConnectionKey) -> bool {
+        self.get(key).is_some_and(|connection| {
+            connection.session().is_some() && connection.sequencer.is_closed()
+        })
+    }
+
+    pub(crate) fn has_queued_packets(&self, key: ConnectionKey) -> bool {
+        self.get(key)
+            .is_some_and(|connection| connection.sequencer.has_queued_packets())
+    }
+
+    pub(crate) fn has_queued_qos2(&self, key: ConnectionKey) -> bool {
+        self.get(key)
+            .is_some_and(|connection| connection.sequencer.has_queued_qos2())
+    }
+
+    /// Records that the client has gone. The connection closes once its packet queue has drained or
+    /// `CLOSE_TIMEOUT_MS` has passed.
+    pub(crate) fn defer_close(&mut self, key: ConnectionKey, should_flush: bool, turn: &mut Turn) {
+        let sequencer = &mut self.slots[key.slot].sequencer;
+        if !sequencer.is_closed() {
+            sequencer.set_flushing(should_flush);
+            sequencer.close();
+            turn.set_timer_in(CLOSE_TIMEOUT_MS, Timer::DeferredClose(key));
+            self.wake(key);
+        }
+    }
+
+    /// Flushes the packet queue if the connection is stalled and its socket has failed, so that the
+    /// input that has already arrived can be read: it may end in a DISCONNECT. A fenced node skips
+    /// this, because flushing would drop the queued QoS 2 messages.
+    fn unblock_failed_socket(&mut self, key: ConnectionKey, turn: &Turn) {
+        let connection = &mut self.slots[key.slot];
+        let is_stalled = connection.pause == Some(PauseReason::Stalled);
+        if connection.has_failed && is_stalled && !turn.is_fenced() {
+            connection.sequencer.set_flushing(true);
+            self.wake(key);
+        }
+    }
+
+    // Writing.
+
+    /// Returns an outbox that adds packets to the connection's output, or `None` if the connection
+    /// has closed. Call `schedule_write` afterwards.
+    #[inline]
+    pub(crate) fn outbox(
+        &mut self,
+        key: ConnectionKey,
+        (version, max_packet_bytes): (Version, u32),
+    ) -> Option<ConnectionOutbox<'_>> {
+        Some(ConnectionOutbox {
+            version,
+            max_packet_bytes,
+            output: &mut lookup(&mut self.slots, key)?.output,
+            pool: &mut self.outputs,
+        })
+    }
+
+    /// Schedules a write of the connection's output, if it has any, for this turn.
+    #[inline]
+    pub(crate) fn schedule_write(&mut self, key: ConnectionKey) {
+        if let Some(connection) = lookup(&mut self.slots, key)
+            && let Some(buffer) = &connection.output
+        {
+            self.needs_early_flush |= buffer.pending_bytes() >= EARLY_FLUSH_BYTES;
+            if !connection.is_dirty {
+                connection.is_dirty = true;
+                self.dirty.push(connection.key);
+            }
+        }
+    }
+
+    /// Sends a packet that does not come from the session's state machine.
+    pub(crate) fn send(
+        &mut self,
+        key: ConnectionKey,
+        negotiated: &NegotiatedLimits,
+        packet: &Packet<'_>,
+    ) {
+        let format = (negotiated.version, negotiated.max_packet_bytes);
+        if let Some(mut outbox) = self.outbox(key, format) {
+            outbox.send(packet);
+        }
+        self.schedule_write(key);
+    }
+
+    fn mark_dirty(&mut self, key: ConnectionKey) {
+        if let Some(connection) = lookup(&mut self.slots, key)
+            && !mem::replace(&mut connection.is_dirty, true)
+        {
+            self.dirty.push(key);
+        }
+    }
+
+    /// Returns the connections with output to write, if there are any.
+    pub(crate) fn take_dirty(&mut self) -> Option<Vec<ConnectionKey>> {
+        (!self.dirty.is_empty()).then(|| mem::take(&mut self.dirty))
+    }
+
+    /// Returns the connections whose output is too large to wait for the end of the turn.
+    #[inline]
+    pub(crate) fn take_large_outputs(&mut self) -> Option<Vec<ConnectionKey>> {
+        mem::take(&mut self.needs_early_flush).then(|| {
+            let is_large = |key: &mut ConnectionKey| {
+                let connection = lookup(&mut self.slots, *key);
+                connection.is_some_and(|connection| connection.pending_bytes() >= EARLY_FLUSH_BYTES)
+            };
+            self.dirty.extract_if(.., is_large).collect()
+        })
+    }
+
+    /// Writes the pending output, along with the layers' own data. Returns `None` if the connection
+    /// has closed or failed.
+    pub(crate) fn write(&mut self, key: ConnectionKey, turn: &mut Turn) -> Option<Written> {
+        let connection = lookup(&mut self.slots, key)?;
+        connection.is_dirty = false;
+        let pending_bytes = connection.pending_bytes();
+        let pending_before = connection.may_have_unread.then_some(pending_bytes);
+        let status = match (&mut connection.layers, connection.output.as_deref_mut()) {
+            _ if connection.has_failed => None,
+            (Some(layers), output) => layers.write(output, &mut connection.socket).ok(),
+            (None, Some(output)) => output.write_to(&mut connection.socket).ok(),
+            (None, None) => Some(WriteStatus::Complete),
+        };
+        let Some(status) = status else {
+            self.on_socket_error(key, turn);
+            return None;
+        };
+        let counters = turn.counters();
+        counters.bytes_sent += pending_bytes.saturating_sub(connection.pending_bytes()) as u64;
+        counters.packets_sent += mem::take(&mut self.outputs.packets);
+        if let Some(output) = connection.output.take_if(|output| output.is_empty()) {
+            self.outputs.recycle(output);
+        }
+        let is_flushed = status == WriteStatus::Complete;
+        // A closing connection is removed when the client closes its side or the linger time ends.
+        if is_flushed
+            && !connection.is_close_held
+            && let Phase::Closing {
+                is_write_shut_down, ..
+            } = &mut connection.phase
+            && !mem::replace(is_write_shut_down, true)
+            && connection.socket.shutdown(Shutdown::Write).is_err()
+        {
+            self.remove(key);
+            return None;
+        }
+        Some(Written {
+            flushed_session: connection.session().filter(|_| is_flushed),
+            pending_before,
+        })
+    }
+
+    /// Resumes reading if the output buffer has space, and returns whether the write counts as
+    /// activity: reads pause while a client is slow to take its output, so its PINGREQs go unseen.
+    pub(crate) fn finish_write(&mut self, key: ConnectionKey, written: &Written) -> bool {
+        let Some(connection) = lookup(&mut self.slots, key) else {
+            return false;
+        };
+        if connection.may_have_unread
+            && connection.has_capacity()
+            && !connection.phase.blocks_input()
+        {
+            connection.may_have_unread = false;
+            self.readable.push(key);
+        }
+        written
+            .pending_before
+            .is_some_and(|before| connection.pending_bytes() < before)
+    }
+}
+
+/// Borrows only `slots`, so that the other fields of `Connections` stay available.
+#[inline]
+fn lookup(slots: &mut Slab<Connection>, key: ConnectionKey) -> Option<&mut Connection> {
+    let connection = slots.get_mut(key.slot)?;
+    (connection.key == key).then_some(connection)
+}
+
+fn is_transient(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
+    )
+}
+
+/// Packs the key's generation into the high 32 bits and its slot, offset past the listeners'
+/// tokens, into the low 32 bits.
+const fn token_for_key(key: ConnectionKey) -> Token {
+    Token((key.generation as usize) << 32 | (key.slot as usize + FIRST_CONNECTION_TOKEN))
+}
+
+/// Returns `None` for a listener's token.
+pub(crate) fn key_for_token(token: Token) -> Option<ConnectionKey> {
+    let slot = (token.0 & 0xffff_ffff).checked_sub(FIRST_CONNECTION_TOKEN)?;
+    Some(ConnectionKey {
+        slot: slot as u32,
+        generation: (token.0 >> 32) as u32,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connection_tokens_round_trip_and_differ_from_listener_tokens() {
+        for (slot, generation) in [(0, 0), (7, u32::MAX), (1 << 24, 3)] {
+            let key = ConnectionKey { slot, generation };
+            assert_eq!(key_for_token(token_for_key(key)), Some(key));
+        }
+        assert_eq!(key_for_token(Token(FIRST_CONNECTION_TOKEN - 1)), None);
+    }
+}

@@ -1,0 +1,193 @@
+//! The events that other threads send to a reactor.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use quorate_auth::Verdict;
+use quorate_listener::Socket;
+use quorate_model::ids::Revision;
+use quorate_model::message_log::{Assignment, MessageBatch};
+
+use quorate_model::state::notice::Notice;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::message::{Message, SessionNumber};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::GroupNumber;
+use quorate_mqtt::time::MonotonicTime;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::internode::message_log::{LogWaiter, TailBatch};
+use crate::internode::peers::{ReceivedBatch, UnackedBatch};
+use crate::internode::proposals::{ProposalResult, ResyncGuard};
+use crate::state::connection::{Connection, Connections};
+use crate::state::session::{Sessions, Target};
+use crate::util::ids::{ConnectionKey, PendingAckId};
+
+#[derive(Debug)]
+pub(crate) enum ReactorEvent {
+    /// The outcomes of the commands that this reactor proposed.
+    ProposalResults(Vec<ProposalResult>),
+    /// The cluster did not return exactly one reply per proposed command. The reactor panics.
+    ReplyCountMismatch { commands: usize, replies: usize },
+    /// The visibility watermark has reached this revision, or the wait for it has timed out.
+    VisibilityWaitEnded(Revision),
+    /// Messages from another reactor, for sessions on this one.
+    Dispatches(Vec<Dispatch>),
+    /// A connection moved here because its client ID hashes to this reactor.
+    MigratedConnection(Box<Connection>),
+    /// The queue of commands to propose, or a reactor's mailbox, is no longer congested, so paused
+    /// reads can resume.
+    CapacityAvailable,
+    /// The result of a login that was checked on another thread.
+    LoginChecked {
+        connection: ConnectionKey,
+        verdict: Verdict,
+    },
+    /// A newly accepted socket for this reactor to serve.
+    NewSocket(AcceptedSocket),
+    /// A batch of messages forwarded by another node. Posted by `receive_loop` in
+    /// `cluster/peers/driver.rs`.
+    PeerBatch(ReceivedBatch),
+    /// Another node has acknowledged forwarded batches. The IDs identify the publishes that were
+    /// waiting for that acknowledgement. Posted by the same loop, through `notify_reactors`.
+    PeerAcked(Vec<PendingAckId>),
+    /// Batches that this reactor forwarded to a node that went down before acknowledging them.
+    /// Their group messages are passed to other members.
+    UnackedBatches(Vec<UnackedBatch>),
+    /// Messages that a peer had acknowledged to their publishers will never be delivered on this
+    /// node, so subscribers without a persistent session must be disconnected.
+    MessagesLost,
+    /// A write to the message log has finished. If `is_written` is false, its outcome is unknown.
+    LogWriteDone {
+        shard: u8,
+        /// The PUBLISH and PUBREL packets whose acknowledgements were waiting for the write.
+        waiters: Vec<LogWaiter>,
+        is_written: bool,
+    },
+    /// The end offset of a log shard has been fetched. A new persistent session starts reading
+    /// there, so the CONNECTs that waited for the offset can proceed.
+    LogEndKnown,
+    /// New messages from a log shard, for the sessions that are up to date with it.
+    TailBatch(Arc<TailBatch>),
+    /// A tail batch of which an earlier turn has delivered this many messages.
+    TailRemainder(Arc<TailBatch>, usize),
+    /// The response to a log read for sessions that lag behind; `None` if the read failed.
+    CatchUp {
+        shard: u8,
+        response: Option<MessageBatch>,
+    },
+    /// A shard's response to this reactor's long poll for messages of its logged groups, or to its
+    /// report of their acks and returned messages.
+    GroupResponse(Box<GroupResponse>),
+    /// Group members have acked or returned messages that this reactor fetched from the shard.
+    GroupOutcomes { shard: u8 },
+    /// The local members of this group have changed, or it may have become logged.
+    GroupChanged(TopicFilter),
+    /// No member of this group had room for a QoS 1 message, so all of them must be disconnected.
+    GroupOverflowed(GroupNumber),
+    /// Congestion has changed on a link to another node or in the queue of writes to a log shard,
+    /// so paused publishers may be able to resume.
+    BackpressureChanged,
+    /// An event from the cluster about one client. For a takeover, dropping the sender signals that
+    /// it has been handled.
+    Notice(Notice, Option<mpsc::Sender<()>>),
+    /// A node may have gone down, so CONNECTs that wait for it to hand over a client can proceed.
+    MembersChanged,
+    /// A query of the admin API.
+    Inspect(Inspection),
+    /// A message from the admin API.
+    Publish(PublishRequest),
+    /// Changed statistics under `$SYS/broker/`, for this node's subscribers only.
+    Statistics(Vec<Arc<Message>>),
+    /// Users, rules or bans have changed.
+    AccessChanged,
+    /// Register all of this reactor's clients and their topic filters with the cluster again, for
+    /// example after the node has rejoined. The guard is dropped when that is done.
+    Resync(ResyncGuard),
+    /// This node's lease may have expired or been renewed.
+    LeaseChanged,
+    /// The monitor checks that the reactor is running, and the memory pressure may have changed.
+    Probe,
+    /// Disconnect all clients and tell them to use another server.
+    RedirectClients,
+    /// The same for up to `count` clients. The reply is their number.
+    RedirectSome {
+        count: usize,
+        reply: oneshot::Sender<usize>,
+    },
+    /// `Shared::limits` has changed.
+    LimitsChanged,
+    /// Shut down: accept no new clients and disconnect the existing ones.
+    Drain,
+}
+
+impl ReactorEvent {
+    /// Returns whether the event carries messages from the log for persistent sessions.
+    pub(crate) const fn is_for_persistent_sessions(&self) -> bool {
+        matches!(
+            self,
+            Self::TailBatch(_) | Self::TailRemainder(..) | Self::CatchUp { .. }
+        )
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct GroupResponse {
+    pub(crate) shard: u8,
+    /// The fetch session of the request.
+    pub(crate) session: u64,
+    pub(crate) is_poll: bool,
+    /// `None` if the request failed.
+    pub(crate) assignment: Option<Assignment>,
+}
+
+type Inspect = dyn FnOnce(&Sessions, &Connections) + Send;
+
+/// A function that reads a reactor's tables.
+pub(crate) struct Inspection(pub(crate) Box<Inspect>);
+
+impl fmt::Debug for Inspection {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Inspection")
+    }
+}
+
+/// Receives whether the message had subscribers, or why it was refused.
+pub(crate) type PublishReply = oneshot::Sender<Result<bool, ReasonCode>>;
+
+#[derive(Debug)]
+pub(crate) struct PublishRequest {
+    pub(crate) message: Arc<Message>,
+    pub(crate) reply: PublishReply,
+}
+
+/// A message handed from one reactor to another for delivery.
+#[derive(Debug)]
+pub(crate) struct Dispatch {
+    pub(crate) message: Arc<Message>,
+    pub(crate) recipient: Recipient,
+}
+
+#[derive(Debug)]
+pub(crate) enum Recipient {
+    /// All matching non-shared subscribers on the receiving reactor.
+    Subscribers,
+    /// The chosen member of a shared subscription.
+    GroupMember {
+        target: Target,
+        /// Identifies the session that was chosen, so that the receiving reactor can detect whether
+        /// it has since been removed or replaced.
+        session_number: SessionNumber,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct AcceptedSocket {
+    /// The listener's index in the configuration.
+    pub(crate) listener_index: usize,
+    pub(crate) socket: Socket,
+    pub(crate) peer: SocketAddr,
+    /// When to close the socket if CONNECT has not completed.
+    pub(crate) connect_deadline: MonotonicTime,
+}

@@ -1,0 +1,20 @@
+//! The in-memory state on which the handlers of `clients` and `messaging` work.
+//!
+//! Each reactor has its own:
+//!
+//! - `mailbox`: the events that other threads send to it.
+//! - `session`: its sessions.
+//! - `connection`: its sockets and their buffers.
+//! - `turn`: the current iteration of its event loop, with its effects and timers.
+//!
+//! The reactors share:
+//!
+//! - `routing`: the subscriptions of this node, indexed for matching topics.
+//! - `quotas`: what each principal uses on this node.
+
+pub(crate) mod connection;
+pub(crate) mod mailbox;
+pub(crate) mod quotas;
+pub(crate) mod routing;
+pub(crate) mod session;
+pub(crate) mod turn;

@@ -1,0 +1,128 @@
+//! The result of routing one message on one reactor (broker thread): the local sessions to deliver
+//! it to, and the other reactors to pass it to.
+
+use std::sync::Arc;
+
+use quorate_model::stable_hash::ClientHash;
+use quorate_mqtt::message::{MessageRef, SessionNumber};
+use quorate_mqtt::session::{DeliveryLease, GroupIdentity, GroupNumber};
+
+use super::group::Member;
+use super::subscriber::Subscriber;
+use crate::state::session::{Sessions, Target};
+use crate::util::ids::{ReactorNumber, ReactorSet};
+
+#[derive(Debug, Default)]
+pub(crate) struct Recipients {
+    /// The sessions of this reactor, each with the options under which it gets the message.
+    pub(crate) targets: Vec<Target>,
+    /// Other reactors with matching non-shared subscribers.
+    pub(crate) other_reactors: ReactorSet,
+    /// The chosen shared subscription members that live on other reactors.
+    pub(crate) remote_members: Vec<RemoteMember>,
+}
+
+/// A shared subscription member on another reactor of this node.
+#[derive(Debug)]
+pub(crate) struct RemoteMember {
+    pub(crate) reactor: ReactorNumber,
+    pub(crate) target: Target,
+    /// Detects whether the session has been removed or replaced by the time the message arrives.
+    pub(crate) session_number: SessionNumber,
+}
+
+impl Recipients {
+    /// Returns whether the message has any recipient.
+    pub(crate) const fn is_matched(&self) -> bool {
+        !self.targets.is_empty()
+            || !self.remote_members.is_empty()
+            || !self.other_reactors.is_empty()
+    }
+
+    /// Adds sessions of this reactor, honouring No Local. If several filters match the message,
+    /// pass the same `stamp`, a number unique to the message, in each call: a session's overlapping
+    /// subscriptions are then merged into one target.
+    pub(super) fn add(
+        &mut self,
+        subscribers: &[Subscriber],
+        message: &MessageRef<'_>,
+        stamp: Option<u32>,
+        sessions: &mut Sessions,
+    ) {
+        let publisher = message.meta.publisher;
+        for subscriber in subscribers {
+            let session = subscriber.addr.session;
+            if subscriber.options.no_local
+                && publisher
+                    == Some(ClientHash::from_client(
+                        sessions[session].session.client_id(),
+                    ))
+            {
+                continue;
+            }
+            // `Sessions::stamp` returns the index of the session's target if it already has one
+            // for this message.
+            let existing_index =
+                stamp.and_then(|stamp| sessions.stamp(session, stamp, self.targets.len()));
+            match existing_index {
+                Some(existing_index) => subscriber.merge_into(&mut self.targets[existing_index]),
+                None => self.targets.push(subscriber.target(None)),
+            }
+        }
+    }
+
+    /// The shared subscriptions for which a member was chosen.
+    pub(crate) fn groups(&self) -> Vec<GroupNumber> {
+        let remote = self.remote_members.iter().map(|member| &member.target);
+        let targets = self.targets.iter().chain(remote);
+        targets.filter_map(Target::group_number).collect()
+    }
+
+    /// Removes all recipients except the members chosen for `groups`, which must be sorted.
+    pub(crate) fn keep_only_groups(&mut self, groups: &[GroupNumber]) {
+        let is_kept = |target: &Target| {
+            target
+                .group_number()
+                .is_some_and(|group| groups.binary_search(&group).is_ok())
+        };
+        self.targets.retain(is_kept);
+        self.remote_members.retain(|member| is_kept(&member.target));
+        self.other_reactors = ReactorSet::default();
+    }
+
+    /// Attaches `lease` to every target. The lease stands for one shared subscription message that
+    /// was fetched from the replicated message store. If it is dropped without an ack, the message
+    /// is redelivered.
+    pub(crate) fn attach_lease(&mut self, lease: &Arc<DeliveryLease>) {
+        for target in self.all_targets_mut() {
+            target.lease = Some(Arc::clone(lease));
+        }
+    }
+
+    /// The targets on this reactor and on others.
+    pub(super) fn all_targets_mut(&mut self) -> impl Iterator<Item = &mut Target> {
+        let remote = self.remote_members.iter_mut();
+        self.targets
+            .iter_mut()
+            .chain(remote.map(|member| &mut member.target))
+    }
+
+    /// Adds the member chosen to get the message for the shared subscription `group`.
+    pub(super) fn add_member(
+        &mut self,
+        member: &Member,
+        group: &Arc<GroupIdentity>,
+        this_reactor: ReactorNumber,
+    ) {
+        let target = member.subscriber.target(Some(Arc::clone(group)));
+        let reactor = member.subscriber.addr.reactor;
+        match reactor == this_reactor {
+            true => self.targets.push(target),
+            false => self.remote_members.push(RemoteMember {
+                reactor,
+                target,
+                session_number: member.session_number,
+            }),
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Who a session's client is, and what the policy allows it.
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use quorate_model::access::{Coverage, Permissions, Policy, UserName, is_reserved};
+use quorate_model::retained::QoS;
+use quorate_model::session::Subscription;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::time::MonotonicTime;
+
+use super::Target;
+use crate::state::connection::Identity;
+
+const MAX_CACHED_TOPIC_BYTES: usize = 128;
+
+/// The checks take the session's client ID, which is stored elsewhere.
+#[derive(Debug)]
+pub(crate) struct SessionAccess {
+    /// That of the latest connection.
+    identity: Identity,
+    /// When the client's token or login expires.
+    expires: MonotonicTime,
+    /// The version of the policy that `restrictions` reflects; 0 for none.
+    policy_version: u64,
+    /// `None` if the client may do anything, and has never been restricted.
+    restrictions: Option<Box<Restrictions>>,
+    /// False if the client may receive everything that its subscriptions match.
+    checks_deliveries: bool,
+}
+
+#[derive(Debug)]
+struct Restrictions {
+    permissions: Permissions,
+    /// The permissions belong to an earlier connection.
+    is_outdated: bool,
+    /// Subscriptions that are kept out of the router until they are allowed again.
+    suspended: BTreeMap<TopicFilter, Subscription>,
+    /// The topic, QoS and RETAIN flag of the last allowed publish. Most clients repeat them. The
+    /// topic is empty if there is none.
+    last_allowed: (String, QoS, bool),
+}
+
+impl SessionAccess {
+    pub(crate) const fn new(identity: Identity) -> Self {
+        Self {
+            identity,
+            expires: MonotonicTime::NEVER,
+            policy_version: 0,
+            restrictions: None,
+            checks_deliveries: false,
+        }
+    }
+
+    /// Adopts the identity of a new connection. Call `update` before the next check.
+    pub(crate) fn set_identity(&mut self, identity: Identity) {
+        (self.identity, self.policy_version) = (identity, 0);
+        if let Some(restrictions) = &mut self.restrictions {
+            restrictions.is_outdated = true;
+        }
+    }
+
+    pub(crate) const fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    pub(crate) fn user(&self) -> Option<&UserName> {
+        self.identity.user()
+    }
+
+    pub(crate) const fn expires(&self) -> MonotonicTime {
+        self.expires
+    }
+
+    pub(crate) const fn set_expires(&mut self, expires: MonotonicTime) {
+        self.expires = expires;
+    }
+
+    pub(crate) const fn policy_version(&self) -> u64 {
+        self.policy_version
+    }
+
+    /// Takes the client's permissions from `policy`. If they may have changed, returns true and
+    /// checks every delivery until `on_reviewed` is called.
+    pub(crate) fn update(&mut self, id: &ClientId, policy: &Policy, version: u64) -> bool {
+        self.policy_version = version;
+        let permissions = policy.permissions(self.identity.client(id));
+        match &mut self.restrictions {
+            None if permissions.is_unrestricted() => return false,
+            None => {
+                self.restrictions = Some(Box::new(Restrictions {
+                    permissions,
+                    is_outdated: false,
+                    suspended: BTreeMap::new(),
+                    last_allowed: (String::new(), QoS::AtMostOnce, false),
+                }));
+            }
+            Some(current) => {
+                let is_outdated = mem::take(&mut current.is_outdated);
+                if !is_outdated && current.permissions.is_same_as(&permissions) {
+                    return false;
+                }
+                current.permissions = permissions;
+                current.last_allowed.0.clear();
+            }
+        }
+        self.checks_deliveries = true;
+        true
+    }
+
+    /// Records whether the client may receive everything that its subscriptions match.
+    pub(crate) const fn on_reviewed(&mut self, may_receive_all: bool) {
+        self.checks_deliveries = !may_receive_all;
+    }
+
+    #[inline]
+    pub(crate) fn may_publish(
+        &mut self,
+        id: &ClientId,
+        topic: &str,
+        qos: QoS,
+        retain: bool,
+    ) -> bool {
+        let Some(restrictions) = &mut self.restrictions else {
+            return !is_reserved(topic, id.as_str());
+        };
+        let last = &mut restrictions.last_allowed;
+        if (last.0.as_str(), last.1, last.2) == (topic, qos, retain) {
+            return true;
+        }
+        let (permissions, client) = (&restrictions.permissions, self.identity.client(id));
+        let is_allowed = permissions.publish(client, topic, qos, retain).is_allowed();
+        if is_allowed && topic.len() <= MAX_CACHED_TOPIC_BYTES {
+            topic.clone_into(&mut last.0);
+            (last.1, last.2) = (qos, retain);
+        }
+        is_allowed
+    }
+
+    pub(crate) fn may_subscribe(&self, id: &ClientId, filter: &TopicFilter, qos: QoS) -> bool {
+        self.restrictions.as_ref().is_none_or(|restrictions| {
+            let (permissions, client) = (&restrictions.permissions, self.identity.client(id));
+            permissions.subscribe(client, filter, qos).is_allowed()
+        })
+    }
+
+    /// Which of the messages on a topic, or on the topics of a filter, the client may receive.
+    pub(crate) fn coverage(&self, id: &ClientId, topics: &str, qos: QoS) -> Coverage {
+        self.restrictions
+            .as_ref()
+            .map_or(Coverage::All, |restrictions| {
+                let client = self.identity.client(id);
+                restrictions
+                    .permissions
+                    .receive(client, topics, qos)
+                    .coverage
+            })
+    }
+
+    /// Whether a message that matches one of the session's subscriptions may be delivered. A
+    /// group's message is always checked: another reactor may have chosen this session before it
+    /// unsubscribed, in which case no review has covered the group's filter.
+    #[inline]
+    pub(crate) fn may_receive(&self, id: &ClientId, topic: &str, target: &Target) -> bool {
+        let must_check = self.checks_deliveries || target.group.is_some();
+        !must_check || self.coverage(id, topic, target.qos) == Coverage::All
+    }
+
+    /// Whether the rules can deny a non-shared subscription whose messages the client may receive.
+    pub(crate) fn has_literal_rules(&self, id: &ClientId) -> bool {
+        self.restrictions.as_ref().is_some_and(|restrictions| {
+            let client = self.identity.client(id);
+            restrictions.permissions.has_literal_rules(client)
+        })
+    }
+
+    /// Must be called for every subscription that is granted.
+    pub(crate) fn on_subscribed(&mut self, id: &ClientId, filter: &TopicFilter, qos: QoS) {
+        self.checks_deliveries |= self.coverage(id, filter.pattern(), qos) != Coverage::All;
+        self.forget_suspended(filter);
+    }
+
+    pub(crate) fn suspend(&mut self, subscription: Subscription) {
+        let Some(restrictions) = &mut self.restrictions else {
+            panic!("an unrestricted client cannot lose a subscription");
+        };
+        let filter = subscription.filter.clone();
+        restrictions.suspended.insert(filter, subscription);
+    }
+
+    pub(crate) fn suspended(&self, filter: &TopicFilter) -> Option<&Subscription> {
+        self.restrictions.as_ref()?.suspended.get(filter)
+    }
+
+    pub(crate) fn take_suspended(&mut self) -> Vec<Subscription> {
+        let restrictions = self.restrictions.as_mut();
+        restrictions.map_or_else(Vec::new, |restrictions| {
+            mem::take(&mut restrictions.suspended)
+                .into_values()
+                .collect()
+        })
+    }
+
+    pub(crate) fn forget_suspended(&mut self, filter: &TopicFilter) {
+        if let Some(restrictions) = &mut self.restrictions {
+            restrictions.suspended.remove(filter);
+        }
+    }
+}

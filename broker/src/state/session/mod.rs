@@ -1,0 +1,737 @@
+//! The sessions of one reactor, indexed by key and by client ID. A client ID has at most one.
+//!
+//! [`Sessions`] feeds each session's state machine and connects it to its client's output buffer.
+//! The other modules hold the parts of a [`SessionEntry`], which higher layers advance.
+
+mod access;
+mod drops;
+mod filter_set;
+mod forwarded_qos2;
+mod packet_trace;
+mod persistent;
+mod replay_window;
+mod resume_merge;
+mod retained_cursor;
+mod target;
+
+use std::hash::BuildHasher;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use access::SessionAccess;
+use drops::Drops;
+pub(crate) use drops::Loss;
+pub(crate) use filter_set::{FilterSet, group_cost};
+use foldhash::fast::FixedState;
+pub(crate) use forwarded_qos2::PendingRelease;
+use hashbrown::HashTable;
+use packet_trace::TracingOutbox;
+pub(crate) use packet_trace::trace_packet;
+pub(crate) use persistent::{
+    PendingPubcomp, PersistentSession, ReadState, awaiting_pubrel, qos2_positions,
+};
+use quorate_auth::scram::Exchange;
+use quorate_model::ids::{Epoch, Timestamp};
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::event::DisconnectCause;
+use quorate_model::session::replay::ReplayCheckpoint;
+use quorate_model::state::command::Command;
+use quorate_mqtt::limits::Limits;
+use quorate_mqtt::message::SessionNumber;
+use quorate_mqtt::packet::Packet;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{Context, DisconnectReason, Input, Output, Session};
+use quorate_mqtt::time::MonotonicTime;
+pub(crate) use replay_window::ReplayWindow;
+pub(crate) use resume_merge::{LogStamp, ResumeMerge};
+use retained_cursor::RetainedCursors;
+pub(crate) use retained_cursor::{DeliveredLive, RetainedCursor};
+pub(crate) use target::Target;
+
+use crate::internode::proposals::Continuation;
+use crate::state::connection::{ConnectionOutbox, Connections, Identity, NullOutbox, PauseReason};
+use crate::state::turn::{Effect, Timer, Turn};
+use crate::telemetry::trace::{TraceKind, Tracer};
+use crate::util::Slab;
+use crate::util::ids::{ConnectionKey, SessionHandle, SessionKey};
+
+/// The furthest ahead that a session's timer is set; `arm_timer` explains why.
+const MAX_TIMER_DELAY_S: u32 = 600;
+
+/// How far a group member's queue may exceed its limits for a message that no other member can
+/// take. That absorbs the backlog of members that leave.
+const RESERVE_FACTOR: usize = 4;
+
+/// Numbers the sessions of all reactors, starting at 1.
+#[derive(Debug, Default)]
+pub(crate) struct SessionNumbers(AtomicU64);
+
+impl SessionNumbers {
+    pub(crate) fn allocate(&self) -> SessionNumber {
+        SessionNumber(self.0.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+}
+
+/// A session together with what the reactor tracks about it.
+#[derive(Debug)]
+pub(crate) struct SessionEntry {
+    /// The MQTT protocol state machine.
+    pub(crate) session: Session,
+    /// `None` while the client is offline.
+    pub(crate) connection: Option<ConnectionKey>,
+    /// The sequence number of the session's latest CONNECT, used to order racing connections.
+    pub(crate) connect_seq: u64,
+    /// When the client connected or, if it is offline, disconnected.
+    pub(crate) since: Timestamp,
+    /// When the client last published. `NEVER` before its first publish.
+    pub(crate) published_at: MonotonicTime,
+    /// Why the latest connection ended. `None` while it lasts.
+    pub(crate) disconnect_cause: Option<DisconnectCause>,
+    pub(crate) access: SessionAccess,
+    /// The re-authentication exchange in progress, if any.
+    pub(crate) reauthentication: Option<Box<Exchange>>,
+    /// The epoch of this node's claim of the client ID.
+    pub(crate) epoch: Epoch,
+    /// The client ID is being claimed again, so `epoch` is about to change.
+    pub(crate) is_reclaiming: bool,
+    /// Whether the cluster state holds the client's will under `epoch`.
+    pub(crate) has_stored_will: bool,
+    /// Present if the session is stored in the cluster state.
+    pub(crate) persistent: Option<Box<PersistentSession>>,
+    /// Set when a shared subscription's message has to be queued for this session, and cleared when
+    /// the queue is empty. Meanwhile, other members of the group are preferred. The time is
+    /// refreshed periodically while the client keeps acknowledging messages.
+    pub(crate) busy_since: Option<MonotonicTime>,
+    /// The filters under which the session is registered in the node's subscription table.
+    pub(crate) filters: FilterSet,
+    /// For each new subscription, how far the sending of retained messages has progressed.
+    pub(crate) retained_cursors: Option<Box<RetainedCursors>>,
+    /// The deadline of the session's earliest pending timer, or `NEVER` once a timer has fired.
+    next_timer: MonotonicTime,
+    /// The *stamp* (a number assigned to each routed message) of the last message that matched this
+    /// session. It reveals a second match, so that overlapping subscriptions yield one delivery.
+    match_stamp: u32,
+    /// This session's position in that message's list of recipients.
+    target_index: u32,
+}
+
+impl SessionEntry {
+    /// Adopts the epoch of a new claim. A persistent session also forgets which cursors it last
+    /// saved, because the cluster may have rejected that save under the old epoch.
+    pub(crate) fn set_epoch(&mut self, epoch: Epoch) {
+        self.epoch = epoch;
+        if let Some(persistent) = &mut self.persistent {
+            persistent.last_checkpoint.cursors.clear();
+        }
+    }
+
+    /// Returns the epoch, or `None` while the client ID is being claimed again.
+    pub(crate) fn stable_epoch(&self) -> Option<Epoch> {
+        (!self.is_reclaiming).then_some(self.epoch)
+    }
+
+    /// Removes the stored will if the session no longer has one, as after a normal DISCONNECT.
+    pub(crate) fn drop_cancelled_will(&mut self, turn: &mut Turn) {
+        // During a reclaim, the epoch that `RemoveWill` must carry is not known yet.
+        if !self.is_reclaiming && self.has_stored_will && self.session.will().is_none() {
+            self.drop_stored_will(turn);
+        }
+    }
+
+    /// Removes the will from the cluster state without publishing it.
+    pub(crate) fn drop_stored_will(&mut self, turn: &mut Turn) {
+        self.has_stored_will = false;
+        turn.remove_will((self.session.client_id().clone(), self.epoch));
+    }
+
+    /// Proposes a command that carries the session's epoch. While the session is being reclaimed,
+    /// the command is deferred until the new epoch is known.
+    pub(crate) fn propose(
+        &mut self,
+        command: Command,
+        continuation: Continuation,
+        turn: &mut Turn,
+    ) {
+        match &mut self.persistent {
+            Some(persistent) if self.is_reclaiming => {
+                persistent.deferred_commands.push((command, continuation));
+            }
+            _ => turn.propose(command, continuation),
+        }
+    }
+
+    pub(crate) fn take_deferred_commands(&mut self) -> Vec<(Command, Continuation)> {
+        let persistent = self.persistent.as_mut();
+        persistent.map_or_else(Vec::new, |persistent| {
+            std::mem::take(&mut persistent.deferred_commands)
+        })
+    }
+
+    /// Whether retained messages have yet to be sent or, in a persistent session, acknowledged.
+    pub(crate) fn is_replaying(&self) -> bool {
+        let persistent = self.persistent.as_ref();
+        self.retained_cursors.is_some() || persistent.is_some_and(|state| state.replay.is_some())
+    }
+
+    pub(crate) fn replay_window(&mut self) -> Option<&mut ReplayWindow> {
+        self.persistent.as_mut()?.replay.as_deref_mut()
+    }
+
+    /// The progress of a persistent session's replays, for a checkpoint.
+    pub(crate) fn replay_checkpoint(&mut self) -> Option<Box<ReplayCheckpoint>> {
+        let (session, cursors) = (&mut self.session, self.retained_cursors.as_deref());
+        match &mut self.persistent.as_mut()?.replay {
+            Some(window) => window.checkpoint(session, cursors),
+            None => ReplayWindow::default().checkpoint(session, Some(cursors?)),
+        }
+    }
+
+    /// Resumes the replays in the checkpoint from which the session was restored. Its subscriptions
+    /// must have been restored first.
+    pub(crate) fn restore_replays(&mut self) {
+        let Some(persistent) = &mut self.persistent else {
+            return;
+        };
+        let Some(checkpoint) = persistent.last_checkpoint.replay.clone() else {
+            return;
+        };
+        let window = ReplayWindow::restore(&checkpoint, &mut self.session);
+        persistent.replay = Some(Box::new(window));
+        for scan in &checkpoint.scans {
+            if self.filters.contains(&scan.filter) {
+                let cursors = self.retained_cursors.get_or_insert_default();
+                cursors.insert(scan.filter.clone(), RetainedCursor::from_scan(scan));
+            }
+        }
+    }
+
+    /// Returns the deadline of a timer that the caller must set for the session's next timeout,
+    /// such as its keep-alive. Returns `None` if there is no timeout or a pending timer fires soon
+    /// enough. The delay is capped because timers cannot be cancelled: a removed session's timer
+    /// stays queued until it fires.
+    fn arm_timer(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
+        let mut timeout = self.session.next_timeout();
+        if self.connection.is_some() {
+            timeout = timeout.min(self.access.expires());
+        }
+        if timeout == MonotonicTime::NEVER {
+            return None;
+        }
+        let deadline = timeout.min(now.plus_seconds(MAX_TIMER_DELAY_S));
+        if deadline >= self.next_timer {
+            return None;
+        }
+        self.next_timer = deadline;
+        Some(deadline)
+    }
+}
+
+pub(crate) struct Sessions {
+    entries: Slab<SessionEntry>,
+    /// The keys of `entries`, hashed by client ID. The IDs are stored only in the entries.
+    by_client: HashTable<SessionKey>,
+    hasher: FixedState,
+    /// The stamp that `next_match_stamp` last returned. Zero is never a message's stamp.
+    last_match_stamp: u32,
+    limits: Limits,
+    /// `limits` with the larger queue of `drive_with_reserve`.
+    reserve_limits: Limits,
+    /// The slot at which `next_connected` continues.
+    rotation: u32,
+    pub(crate) drops: Drops,
+    tracer: Arc<Tracer>,
+}
+
+fn with_reserve(limits: &Limits) -> Limits {
+    Limits {
+        max_queue_bytes: limits.max_queue_bytes.saturating_mul(RESERVE_FACTOR),
+        max_queue_messages: limits.max_queue_messages.saturating_mul(RESERVE_FACTOR),
+        ..limits.clone()
+    }
+}
+
+impl Sessions {
+    #[allow(clippy::disallowed_methods, reason = "in-memory table")]
+    pub(crate) fn new(hash_seed: u64, limits: &Limits, tracer: Arc<Tracer>) -> Self {
+        Self {
+            entries: Slab::new(),
+            by_client: HashTable::new(),
+            hasher: FixedState::with_seed(hash_seed),
+            last_match_stamp: 0,
+            limits: limits.clone(),
+            reserve_limits: with_reserve(limits),
+            rotation: 0,
+            drops: Drops::new(Arc::clone(&tracer)),
+            tracer,
+        }
+    }
+
+    /// # Panics
+    /// If the client already has a session.
+    pub(crate) fn insert(
+        &mut self,
+        session: Session,
+        epoch: Epoch,
+        identity: Identity,
+    ) -> SessionKey {
+        let hash = self.hasher.hash_one(session.client_id());
+        assert!(
+            self.find(session.client_id()).is_none(),
+            "client already has a session"
+        );
+        let key = self.entries.insert(SessionEntry {
+            session,
+            connection: None,
+            connect_seq: 0,
+            since: Timestamp::default(),
+            published_at: MonotonicTime::NEVER,
+            disconnect_cause: None,
+            access: SessionAccess::new(identity),
+            reauthentication: None,
+            epoch,
+            is_reclaiming: false,
+            busy_since: None,
+            has_stored_will: false,
+            persistent: None,
+            filters: FilterSet::new(),
+            retained_cursors: None,
+            next_timer: MonotonicTime::NEVER,
+            match_stamp: 0,
+            target_index: 0,
+        });
+        let key = SessionKey(key);
+        let (entries, hasher) = (&self.entries, &self.hasher);
+        self.by_client.insert_unique(hash, key, |key| {
+            hasher.hash_one(entries[key.0].session.client_id())
+        });
+        key
+    }
+
+    pub(crate) fn find(&self, client_id: &ClientId) -> Option<SessionKey> {
+        let hash = self.hasher.hash_one(client_id);
+        let has_client_id = |key: &SessionKey| self.entries[key.0].session.client_id() == client_id;
+        self.by_client.find(hash, has_client_id).copied()
+    }
+
+    pub(crate) fn remove(&mut self, key: SessionKey) -> SessionEntry {
+        let entry = self.entries.remove(key.0);
+        let loss = match entry.session.is_attached() {
+            true => self.drops.close_reason,
+            false => Loss::SessionExpired,
+        };
+        self.drops
+            .record(&entry.session, loss, entry.session.volatile_messages());
+        let hash = self.hasher.hash_one(entry.session.client_id());
+        if let Ok(occupied) = self
+            .by_client
+            .find_entry(hash, |candidate| *candidate == key)
+        {
+            occupied.remove();
+        }
+        entry
+    }
+
+    /// Counts and logs messages that the session will never get.
+    pub(crate) fn record_loss(&mut self, key: SessionKey, loss: Loss, messages: usize) {
+        self.drops
+            .record(&self.entries[key.0].session, loss, messages);
+    }
+
+    /// Like `record_loss`, for one message whose delivery has already been traced.
+    pub(crate) fn count_loss(&mut self, key: SessionKey, loss: Loss) {
+        self.drops.count(&self.entries[key.0].session, loss, 1);
+    }
+
+    pub(crate) fn get(&self, key: SessionKey) -> Option<&SessionEntry> {
+        self.entries.get(key.0)
+    }
+
+    pub(crate) fn get_mut(&mut self, key: SessionKey) -> Option<&mut SessionEntry> {
+        self.entries.get_mut(key.0)
+    }
+
+    pub(crate) fn handle(&self, key: SessionKey) -> SessionHandle {
+        let number = self[key].session.number();
+        SessionHandle { key, number }
+    }
+
+    /// Returns `None` if the session has ended.
+    pub(crate) fn resolve(&self, handle: SessionHandle) -> Option<&SessionEntry> {
+        let entry = self.get(handle.key);
+        entry.filter(|entry| entry.session.number() == handle.number)
+    }
+
+    pub(crate) fn resolve_mut(&mut self, handle: SessionHandle) -> Option<&mut SessionEntry> {
+        let entry = self.get_mut(handle.key);
+        entry.filter(|entry| entry.session.number() == handle.number)
+    }
+
+    pub(crate) fn contains(&self, handle: SessionHandle) -> bool {
+        self.resolve(handle).is_some()
+    }
+
+    /// An upper bound on the session keys in use.
+    pub(crate) fn slot_count(&self) -> u32 {
+        self.entries.slot_count()
+    }
+
+    pub(crate) fn handles(&self) -> Vec<SessionHandle> {
+        let keys = self.entries.iter().map(|(key, _)| SessionKey(key));
+        keys.map(|key| self.handle(key)).collect()
+    }
+
+    /// Returns up to `count` connected sessions, continuing where the previous call stopped.
+    pub(crate) fn next_connected(&mut self, count: usize) -> Vec<SessionHandle> {
+        let slots = (self.rotation..self.slot_count()).chain(0..self.rotation);
+        let is_connected = |slot: &u32| {
+            self.entries
+                .get(*slot)
+                .is_some_and(|entry| entry.connection.is_some())
+        };
+        let slots: Vec<u32> = slots.filter(is_connected).take(count).collect();
+        self.rotation = slots.last().map_or(0, |last| last + 1);
+        slots
+            .into_iter()
+            .map(|slot| self.handle(SessionKey(slot)))
+            .collect()
+    }
+
+    pub(crate) const fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    pub(crate) fn set_limits(&mut self, limits: &Limits) {
+        (self.limits, self.reserve_limits) = (limits.clone(), with_reserve(limits));
+    }
+
+    /// Whether a client has disconnected and the cluster has not been told yet.
+    pub(crate) fn is_any_going_offline(&self) -> bool {
+        let mut persistent = self
+            .entries
+            .iter()
+            .filter_map(|(_, entry)| entry.persistent.as_ref());
+        persistent.any(|persistent| persistent.is_going_offline)
+    }
+
+    /// Feeds an input to a session's state machine, and returns the action that it requests. The
+    /// packets that it sends go to its connection, if it has one.
+    #[inline]
+    pub(crate) fn drive<'a>(
+        &mut self,
+        key: SessionKey,
+        input: Input<'a>,
+        connections: &mut Connections,
+        now: MonotonicTime,
+    ) -> Output<'a> {
+        let SessionEntry {
+            session,
+            connection,
+            ..
+        } = &mut self.entries[key.0];
+        let context = Context {
+            now,
+            limits: &self.limits,
+        };
+        let negotiated = session.negotiated();
+        let format = (negotiated.version, negotiated.max_packet_bytes);
+        if matches!(input, Input::Closed) {
+            let loss = self.drops.close_reason;
+            self.drops
+                .record(session, loss, session.unreliable_messages());
+        }
+        // `input` and `output` are large. Passing them through a closure would copy both.
+        let output = match connection.and_then(|key| connections.outbox(key, format)) {
+            Some(outbox) if self.tracer.is_active() => {
+                handle_traced(session, context, input, outbox, &self.tracer)
+            }
+            Some(mut outbox) => session.handle(context, input, &mut outbox),
+            None => session.handle(context, input, &mut NullOutbox),
+        };
+        if let Some(key) = *connection {
+            connections.schedule_write(key);
+        }
+        if let Some(late) = session.take_late_drops() {
+            self.drops
+                .record(session, Loss::Expired, late.expired as usize);
+            self.drops
+                .record(session, Loss::TooLarge, late.too_large as usize);
+        }
+        output
+    }
+
+    /// Like `drive`, but lets the session's queue grow to `RESERVE_FACTOR` times its limits.
+    pub(crate) fn drive_with_reserve<'a>(
+        &mut self,
+        key: SessionKey,
+        input: Input<'a>,
+        connections: &mut Connections,
+        now: MonotonicTime,
+    ) -> Output<'a> {
+        std::mem::swap(&mut self.limits, &mut self.reserve_limits);
+        let output = self.drive(key, input, connections, now);
+        std::mem::swap(&mut self.limits, &mut self.reserve_limits);
+        output
+    }
+
+    /// Like `drive`, for the inputs whose only consequences are effects: any but a packet, a
+    /// delivery, a tick and a closed connection. The session is not removed before the effects run.
+    pub(crate) fn notify(
+        &mut self,
+        key: SessionKey,
+        input: Input<'_>,
+        connections: &mut Connections,
+        turn: &mut Turn,
+    ) {
+        match self.drive(key, input, connections, turn.now()) {
+            Output::Nothing => {}
+            Output::Close(reason) => {
+                if let Some(connection) = self[key].connection {
+                    turn.emit(match reason {
+                        ReasonCode::ServerBusy | ReasonCode::QuotaExceeded => {
+                            Effect::Interrupt(connection)
+                        }
+                        _ => Effect::Close(connection),
+                    });
+                }
+            }
+            Output::ResumeDelivery => turn.emit(Effect::ResumeLogReads(self.handle(key))),
+            output => panic!("unexpected session output: {output:?}"),
+        }
+    }
+
+    /// Sends a DISCONNECT where the protocol has one, and closes the connection in an effect.
+    pub(crate) fn disconnect(
+        &mut self,
+        key: SessionKey,
+        reason: ReasonCode,
+        connections: &mut Connections,
+        turn: &mut Turn,
+    ) {
+        let input = Input::Disconnect(DisconnectReason::new(reason));
+        self.notify(key, input, connections, turn);
+    }
+
+    /// Restarts the keep-alive timer of the connection's session although no packet was handled.
+    pub(crate) fn extend_keep_alive(
+        &mut self,
+        key: ConnectionKey,
+        connections: &mut Connections,
+        turn: &mut Turn,
+    ) {
+        if let Some(session) = connections.session(key) {
+            self.notify(session, Input::Activity, connections, turn);
+        }
+    }
+
+    /// Applies backpressure to a client that publishes faster than a peer or the log can absorb.
+    pub(crate) fn pause_publisher(
+        &self,
+        key: SessionKey,
+        connections: &mut Connections,
+        turn: &Turn,
+    ) {
+        if let Some(connection) = self.get(key).and_then(|entry| entry.connection) {
+            connections.pause(connection, PauseReason::DestinationCongested, turn);
+        }
+    }
+
+    /// Called when a client has gone. If its connection has queued packets, arranges to close it
+    /// after they have been handled, and returns true.
+    pub(crate) fn defer_close(
+        &self,
+        key: ConnectionKey,
+        connections: &mut Connections,
+        turn: &mut Turn,
+    ) -> bool {
+        let session = connections.session(key);
+        let Some(session) = session.filter(|_| connections.has_queued_packets(key)) else {
+            return false;
+        };
+        // Keep waiting for pending subscriptions only if the session outlives the connection and
+        // the node is not fenced.
+        let should_flush = self[session].session.session_expiry_s() == 0 || turn.is_fenced();
+        connections.defer_close(key, should_flush, turn);
+        true
+    }
+
+    /// Ensures that a timer fires no later than the session's next timeout.
+    pub(crate) fn arm_timer(&mut self, key: SessionKey, turn: &mut Turn) {
+        if let Some(deadline) = self[key].arm_timer(turn.now()) {
+            turn.set_timer(deadline, Timer::session(self.handle(key)));
+        }
+    }
+
+    /// Records that `timer` has fired, so that a new one can be armed. Returns false if it was set
+    /// for an earlier session with this key.
+    pub(crate) fn disarm_timer(&mut self, key: SessionKey, timer: Timer) -> bool {
+        let is_current = self.get(key).is_some() && timer == Timer::session(self.handle(key));
+        if is_current {
+            self[key].next_timer = MonotonicTime::NEVER;
+        }
+        is_current
+    }
+
+    /// Returns a stamp that no session carries yet, for routing one message.
+    pub(crate) fn next_match_stamp(&mut self) -> u32 {
+        self.last_match_stamp = self.last_match_stamp.wrapping_add(1);
+        if self.last_match_stamp == 0 {
+            // The counter wraps around once in four billion messages. Clear the old stamps, so that
+            // none can equal a new one.
+            self.entries
+                .iter_mut()
+                .for_each(|entry| entry.match_stamp = 0);
+            self.last_match_stamp = 1;
+        }
+        self.last_match_stamp
+    }
+
+    /// Records that the session is entry `target_index` in the list of recipients of the message
+    /// that `stamp` identifies, and returns `None`. If the session has already matched this
+    /// message, returns the earlier index instead.
+    pub(crate) fn stamp(
+        &mut self,
+        key: SessionKey,
+        stamp: u32,
+        target_index: usize,
+    ) -> Option<usize> {
+        let entry = &mut self.entries[key.0];
+        if entry.match_stamp == stamp {
+            return Some(entry.target_index as usize);
+        }
+        entry.match_stamp = stamp;
+        entry.target_index = target_index as u32;
+        None
+    }
+}
+
+#[cold]
+fn handle_traced<'a>(
+    session: &mut Session,
+    context: Context<'_>,
+    input: Input<'a>,
+    inner: ConnectionOutbox<'_>,
+    tracer: &Tracer,
+) -> Output<'a> {
+    let client = &session.client_id().clone();
+    if let Input::Packet(packet) = &input {
+        let mut packet = packet.clone();
+        if let Packet::Publish(publish) = &mut packet
+            && publish.topic.is_empty()
+        {
+            let topic = publish
+                .topic_alias
+                .and_then(|alias| session.aliased_topic(alias));
+            publish.topic = topic.unwrap_or_default();
+        }
+        trace_packet(tracer, TraceKind::Received, client, &packet);
+    }
+    session.handle(
+        context,
+        input,
+        &mut TracingOutbox {
+            inner,
+            tracer,
+            client,
+        },
+    )
+}
+
+impl std::ops::Index<SessionKey> for Sessions {
+    type Output = SessionEntry;
+
+    fn index(&self, key: SessionKey) -> &SessionEntry {
+        &self.entries[key.0]
+    }
+}
+
+impl std::ops::IndexMut<SessionKey> for Sessions {
+    fn index_mut(&mut self, key: SessionKey) -> &mut SessionEntry {
+        &mut self.entries[key.0]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_mqtt::packet::Connect;
+    use quorate_mqtt::session::ConnectParams;
+    use quorate_mqtt::version::Version;
+
+    use super::*;
+    use crate::runtime::fixture::epoch;
+
+    const START: MonotonicTime = MonotonicTime::from_millis(1_000);
+
+    /// Returns a session with the given keep-alive, and the time at which it times out.
+    fn session(keep_alive_s: u16) -> (Session, MonotonicTime) {
+        let mut connect = Connect::new(Version::V5, "client");
+        connect.keep_alive_s = keep_alive_s;
+        let params = ConnectParams::negotiate(&connect, &Limits::default(), || {
+            panic!("the CONNECT has a client ID")
+        });
+        let session = Session::open(params.unwrap(), SessionNumber(1), START);
+        let timeout = session.next_timeout();
+        (session, timeout)
+    }
+
+    /// Returns the deadlines of all timers set until the keep-alive times out.
+    fn timer_deadlines(keep_alive_s: u16) -> Vec<MonotonicTime> {
+        let (session, timeout) = session(keep_alive_s);
+        let mut table = Sessions::new(7, &Limits::default(), Arc::default());
+        let key = table.insert(session, epoch(1), crate::runtime::fixture::anonymous());
+        let entry = &mut table[key];
+        let mut deadlines = Vec::new();
+        let mut now = START;
+        while now < timeout
+            && let Some(deadline) = entry.arm_timer(now)
+        {
+            assert!(now < deadline && deadline <= timeout);
+            assert_eq!(entry.arm_timer(now), None, "timer was armed twice");
+            // Simulate the timer firing.
+            entry.next_timer = MonotonicTime::NEVER;
+            deadlines.push(deadline);
+            now = deadline;
+        }
+        deadlines
+    }
+
+    #[test]
+    fn handle_and_timer_of_an_ended_session_miss_its_successor() {
+        let mut table = Sessions::new(7, &Limits::default(), Arc::default());
+        let key = table.insert(
+            session(60).0,
+            epoch(1),
+            crate::runtime::fixture::anonymous(),
+        );
+        let current = table.handle(key);
+        let ended = SessionHandle {
+            key,
+            number: SessionNumber(0),
+        };
+        assert!(table.contains(current) && !table.contains(ended));
+        assert!(table.disarm_timer(key, Timer::session(current)));
+        assert!(!table.disarm_timer(key, Timer::session(ended)));
+        table.remove(key);
+        assert!(!table.contains(current));
+    }
+
+    #[test]
+    fn timer_fires_at_keep_alive_timeout() {
+        let (_, timeout) = session(60);
+        assert_eq!(timer_deadlines(60), [timeout]);
+        assert_eq!(timer_deadlines(0), []);
+    }
+
+    /// If timers were not capped, a client that keeps reconnecting with new sessions would pile up
+    /// stale timers.
+    #[test]
+    fn long_timeout_is_split_into_bounded_timers() {
+        let (_, timeout) = session(u16::MAX);
+        let deadlines = timer_deadlines(u16::MAX);
+        assert_eq!(deadlines.last(), Some(&timeout));
+        let mut previous = START;
+        for deadline in deadlines {
+            assert!(previous.millis_until(deadline) <= 600_000);
+            previous = deadline;
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! A delivery target: one session that receives a message, and the subscription options that apply.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::session::{DeliveryLease, GroupIdentity, GroupNumber};
+
+use crate::util::ids::SessionKey;
+
+/// One delivery of a message to a session, combining all of its matching subscriptions.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub(crate) session: SessionKey,
+    pub(crate) qos: QoS,
+    pub(crate) retain_as_published: bool,
+    pub(crate) subscription_id: Option<NonZeroU32>,
+    /// The identifiers of further matching subscriptions.
+    pub(crate) extra_subscription_ids: Vec<NonZeroU32>,
+    /// The shared subscription for which the session was chosen, if any.
+    pub(crate) group: Option<Arc<GroupIdentity>>,
+    /// Whether the session is persistent and reads this message from the replicated message log,
+    /// instead of getting it as it is published.
+    pub(crate) is_logged: bool,
+    /// How many members of the shared subscription have already failed to take the message.
+    pub(crate) attempts: u8,
+    /// Present if the shared subscription got the message from the message log. The lease reserves
+    /// the message for this delivery. Dropping the lease without an ack makes the message due for
+    /// redelivery.
+    pub(crate) lease: Option<Arc<DeliveryLease>>,
+}
+
+impl Target {
+    /// A delivery for one non-shared, live subscription.
+    pub(crate) const fn new(
+        session: SessionKey,
+        qos: QoS,
+        retain_as_published: bool,
+        subscription_id: Option<NonZeroU32>,
+    ) -> Self {
+        Self {
+            session,
+            qos,
+            retain_as_published,
+            subscription_id,
+            extra_subscription_ids: Vec::new(),
+            group: None,
+            is_logged: false,
+            attempts: 0,
+            lease: None,
+        }
+    }
+
+    pub(crate) fn group_number(&self) -> Option<GroupNumber> {
+        self.group.as_ref().map(|group| group.number)
+    }
+}

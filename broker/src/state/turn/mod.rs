@@ -1,0 +1,239 @@
+//! What every component of a reactor knows about the current *turn* (iteration) of the event loop,
+//! and the three ways in which it leaves work for later: effects, timers and proposals.
+
+mod effect;
+mod timer;
+
+use std::mem;
+use std::sync::Arc;
+
+pub(crate) use effect::Effect;
+use quorate_model::session::will::WillId;
+use quorate_model::state::command::Command;
+use quorate_mqtt::time::MonotonicTime;
+use timer::Deadlines;
+pub(crate) use timer::Timer;
+
+use crate::internode::proposals::{Continuation, Proposals};
+use crate::telemetry::metrics::LocalCounters;
+use crate::util::PreciseTime;
+use crate::util::ids::{ReactorNumber, SessionAddr, SessionKey};
+
+const RETRY_DELAY_MS: u64 = 200;
+/// A client is an occasional publisher if its previous publish was at least this long ago.
+const OCCASIONAL_INTERVAL_MS: u64 = 200;
+/// The *work* after which a turn should end, about 20 ms. One unit is the delivery of a message to
+/// one session. A smaller budget would cost throughput, because each turn writes to every socket.
+const WORK_BUDGET: usize = 128 * 1024;
+/// The work that each connection may still cause once the budget is spent.
+const WORK_ALLOWANCE: usize = 256;
+/// The work of adding or removing one subscription.
+pub(crate) const FILTER_WORK: usize = 32;
+
+/// Holds no component, so it gives no access to one.
+pub(crate) struct Turn {
+    reactor: ReactorNumber,
+    /// The time of the latest poll.
+    now: MonotonicTime,
+    /// The same time, for measuring latencies.
+    polled_at: PreciseTime,
+    is_fenced: bool,
+    awaits_policy: bool,
+    is_draining: bool,
+    effects: Vec<Effect>,
+    deadlines: Deadlines,
+    proposals: Arc<Proposals>,
+    proposed_cost: usize,
+    work: usize,
+    /// Whether all publishes of this turn have come from occasional publishers. `None` before the
+    /// first.
+    are_publishes_occasional: Option<bool>,
+    counters: LocalCounters,
+}
+
+impl Turn {
+    pub(crate) fn new(
+        reactor: ReactorNumber,
+        now: MonotonicTime,
+        proposals: Arc<Proposals>,
+    ) -> Self {
+        Self {
+            reactor,
+            now,
+            polled_at: PreciseTime::default(),
+            is_fenced: false,
+            awaits_policy: false,
+            is_draining: false,
+            effects: Vec::new(),
+            deadlines: Deadlines::default(),
+            proposals,
+            proposed_cost: 0,
+            work: 0,
+            are_publishes_occasional: None,
+            counters: LocalCounters::default(),
+        }
+    }
+
+    pub(crate) const fn reactor(&self) -> ReactorNumber {
+        self.reactor
+    }
+
+    /// The address that identifies one of this reactor's sessions throughout the node.
+    pub(crate) const fn addr(&self, session: SessionKey) -> SessionAddr {
+        SessionAddr {
+            reactor: self.reactor,
+            session,
+        }
+    }
+
+    pub(crate) const fn now(&self) -> MonotonicTime {
+        self.now
+    }
+
+    pub(crate) const fn set_now(&mut self, now: MonotonicTime) {
+        self.now = now;
+    }
+
+    pub(crate) const fn polled_at(&self) -> PreciseTime {
+        self.polled_at
+    }
+
+    pub(crate) const fn set_polled_at(&mut self, time: PreciseTime) {
+        self.polled_at = time;
+    }
+
+    /// Whether this node's lease may have expired, so that other nodes may own its clients.
+    pub(crate) const fn is_fenced(&self) -> bool {
+        self.is_fenced
+    }
+
+    pub(crate) const fn set_fenced(&mut self, is_fenced: bool) {
+        self.is_fenced = is_fenced;
+    }
+
+    /// Whether the cluster may have revoked rights without this node knowing, so that no publish
+    /// can be authorised.
+    pub(crate) const fn awaits_policy(&self) -> bool {
+        self.awaits_policy
+    }
+
+    pub(crate) const fn set_awaits_policy(&mut self, awaits_policy: bool) {
+        self.awaits_policy = awaits_policy;
+    }
+
+    /// Whether the broker is shutting down, and this reactor is disconnecting its clients.
+    pub(crate) const fn is_draining(&self) -> bool {
+        self.is_draining
+    }
+
+    pub(crate) const fn start_draining(&mut self) {
+        self.is_draining = true;
+    }
+
+    /// Metric increments, added to the shared metrics at the end of the turn.
+    pub(crate) const fn counters(&mut self) -> &mut LocalCounters {
+        &mut self.counters
+    }
+
+    pub(crate) fn emit(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    /// Removes the queued effects, if there are any. Return the buffer with `recycle_effects`.
+    #[inline]
+    pub(crate) fn take_effects(&mut self) -> Option<Vec<Effect>> {
+        (!self.effects.is_empty()).then(|| mem::take(&mut self.effects))
+    }
+
+    pub(crate) fn recycle_effects(&mut self, buffer: Vec<Effect>) {
+        assert!(self.effects.is_empty(), "effects were left unhandled");
+        self.effects = buffer;
+    }
+
+    pub(crate) fn set_timer(&mut self, deadline: MonotonicTime, timer: Timer) {
+        self.deadlines.add(deadline, timer);
+    }
+
+    pub(crate) fn set_timer_in(&mut self, delay_ms: u64, timer: Timer) {
+        self.set_timer(self.now.plus_millis(delay_ms), timer);
+    }
+
+    /// Adds `item` to the `retries` that are due when `timer` fires. The first one sets the timer.
+    pub(crate) fn retry_later<T>(&mut self, retries: &mut Vec<T>, item: T, timer: Timer) {
+        if retries.is_empty() {
+            self.set_timer_in(RETRY_DELAY_MS, timer);
+        }
+        retries.push(item);
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<MonotonicTime> {
+        self.deadlines.next_deadline()
+    }
+
+    /// Removes the timers of the earliest tick, if that tick has passed.
+    pub(crate) fn take_expired_timers(&mut self) -> Option<Vec<Timer>> {
+        self.deadlines.take_expired(self.now)
+    }
+
+    /// Queues a command, to be submitted to the cluster at the end of the turn.
+    pub(crate) fn propose(&mut self, command: Command, continuation: Continuation) {
+        self.proposed_cost += self.proposals.add(command, self.reactor, continuation);
+    }
+
+    /// Queues a command whose reply is ignored. `cost` counts towards the size of its proposal.
+    pub(crate) fn propose_with_cost(&mut self, command: Command, cost: usize) {
+        self.proposed_cost +=
+            self.proposals
+                .add_with_cost(command, cost, self.reactor, Continuation::Nothing);
+    }
+
+    /// Queues the removal of a will that has been published or cancelled.
+    pub(crate) fn remove_will(&mut self, id: WillId) {
+        let (client, epoch) = id.clone();
+        self.emit(Effect::WillSettled(id.clone()));
+        let continuation = Continuation::WillRemoval(id);
+        self.propose(Command::RemoveWill { client, epoch }, continuation);
+    }
+
+    /// The cost of the commands queued since the previous call.
+    pub(crate) fn take_proposed_cost(&mut self) -> usize {
+        mem::take(&mut self.proposed_cost)
+    }
+
+    pub(crate) const fn start(&mut self) {
+        self.work = 0;
+        self.are_publishes_occasional = None;
+    }
+
+    /// Records a publish from a client whose previous one was at `previous`.
+    pub(crate) fn record_publish(&mut self, previous: MonotonicTime) {
+        let is_occasional = previous.millis_until(self.now) >= OCCASIONAL_INTERVAL_MS;
+        *self.are_publishes_occasional.get_or_insert(true) &= is_occasional;
+    }
+
+    /// Whether the messages of this turn may *linger*: wait a few milliseconds for others, with
+    /// which they share a packet to a peer or a write to the log. A client that waits for each
+    /// acknowledgement publishes too often for that, so its throughput does not suffer.
+    pub(crate) fn may_linger(&self) -> bool {
+        self.are_publishes_occasional == Some(true)
+    }
+
+    pub(crate) const fn add_work(&mut self, work: usize) {
+        self.work += work;
+    }
+
+    /// The work done in this turn so far.
+    pub(crate) const fn work(&self) -> usize {
+        self.work
+    }
+
+    pub(crate) const fn is_over_budget(&self) -> bool {
+        self.work >= WORK_BUDGET
+    }
+
+    /// Whether a connection that has been served since `work` was `started_at` must leave its
+    /// remaining packets for the next turn.
+    pub(crate) const fn must_yield(&self, started_at: usize) -> bool {
+        self.is_over_budget() && self.work - started_at >= WORK_ALLOWANCE
+    }
+}

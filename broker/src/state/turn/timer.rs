@@ -1,0 +1,129 @@
+//! The timer queue of one reactor, with deadlines rounded up to coarse ticks.
+
+use std::collections::BTreeMap;
+
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::util::ids::{ConnectionKey, SessionHandle, SessionKey};
+
+/// Deadlines are rounded up to a multiple of this, so that nearby timers expire together.
+const TICK_MS: u64 = 64;
+
+/// What to check when a deadline passes.
+///
+/// Timers are never cancelled, so activity that postpones a deadline costs nothing here. The
+/// handler must expect that the timer's subject is gone or has nothing to do yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Timer {
+    /// Ends the time that a connection has to complete its CONNECT.
+    Connect(ConnectionKey),
+    /// Drops a closing connection whose client has not closed its side.
+    Linger(ConnectionKey),
+    /// A session's timeout. Keys are reused but session numbers are not, so the `u32` holds the low
+    /// 32 bits of the number to detect reuse. A rare collision only causes a harmless extra check.
+    Session(SessionKey, u32),
+    /// Ends a resumed session's wait for all log shards to return its offline messages, which it
+    /// merges before sending them. The fields are as for `Session`.
+    ResumeMerge(SessionKey, u32),
+    /// Resumes reading from a connection that exceeded its rate limit.
+    RateLimit(ConnectionKey),
+    /// Ends the wait for a disconnected client's queued packets to be processed.
+    DeferredClose(ConnectionKey),
+    /// Ends the wait of the SUBSCRIBEs and UNSUBSCRIBEs in a connection's packet queue.
+    QueuedChanges(ConnectionKey),
+    /// Aborts a connection whose socket has failed, if its remaining input is still being read.
+    FailedSocket(ConnectionKey),
+    /// Resumes accepting on a listener that exceeded its connection rate. Holds the listener's
+    /// index in this reactor.
+    Listener(u16),
+    /// Retries registering this node's clients and subscribed filters, where the cluster has not
+    /// confirmed them.
+    ResyncRetry,
+    /// Continues the pending SUBSCRIBEs whose wait has timed out.
+    Subscribe,
+    /// Checks whether the view has caught up with the batches that peers have forwarded.
+    DeferredBatches,
+    /// Retries removing subscriptions from the cluster state.
+    UnsubscribeRetry,
+    /// Commits the message log cursors of persistent sessions that have received messages.
+    Checkpoint,
+    /// Drops the sessions that have been offline longest from memory.
+    Unload,
+    /// Reviews the shared subscriptions that are, or may become, served from the message log.
+    GroupFetch,
+}
+
+/// Keep timers small: there is one per connection and one per session.
+const _: () = assert!(size_of::<Timer>() <= 12);
+
+impl Timer {
+    pub(crate) const fn session(session: SessionHandle) -> Self {
+        Self::Session(session.key, session.number.0 as u32)
+    }
+
+    pub(crate) const fn resume_merge(session: SessionHandle) -> Self {
+        Self::ResumeMerge(session.key, session.number.0 as u32)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Deadlines {
+    by_tick: BTreeMap<u64, Vec<Timer>>,
+}
+
+impl Deadlines {
+    pub(super) fn add(&mut self, deadline: MonotonicTime, timer: Timer) {
+        let tick = deadline.millis().div_ceil(TICK_MS);
+        self.by_tick.entry(tick).or_default().push(timer);
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<MonotonicTime> {
+        let (tick, _) = self.by_tick.first_key_value()?;
+        Some(MonotonicTime::from_millis(tick.saturating_mul(TICK_MS)))
+    }
+
+    /// Removes and returns the timers of the earliest tick, if that tick has passed.
+    pub(super) fn take_expired(&mut self, now: MonotonicTime) -> Option<Vec<Timer>> {
+        let first = self.by_tick.first_entry()?;
+        (first.key().saturating_mul(TICK_MS) <= now.millis()).then(|| first.remove())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn timer(index: u16) -> Timer {
+        Timer::Listener(index)
+    }
+
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
+    }
+
+    #[test]
+    fn timers_expire_together_per_tick_and_never_early() {
+        let mut deadlines = Deadlines::default();
+        assert_eq!(deadlines.next_deadline(), None);
+        deadlines.add(at(1_000), timer(1));
+        deadlines.add(at(1_001), timer(2));
+        deadlines.add(at(5_000), timer(3));
+        let first = deadlines.next_deadline().unwrap();
+        assert!(first >= at(1_000));
+        assert!(first.millis() < 1_000 + TICK_MS);
+        let before = at(first.millis() - 1);
+        assert_eq!(deadlines.take_expired(before), None);
+        let expired = deadlines.take_expired(first);
+        assert_eq!(expired, Some(vec![timer(1), timer(2)]));
+        assert_eq!(deadlines.take_expired(first), None);
+        assert_eq!(deadlines.take_expired(at(6_000)), Some(vec![timer(3)]));
+        assert_eq!(deadlines.next_deadline(), None);
+    }
+
+    #[test]
+    fn timer_set_to_never_does_not_expire() {
+        let mut deadlines = Deadlines::default();
+        deadlines.add(MonotonicTime::NEVER, timer(1));
+        assert_eq!(deadlines.take_expired(at(1 << 60)), None);
+    }
+}

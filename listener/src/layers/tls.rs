@@ -1,0 +1,180 @@
+//! The TLS layer of one client connection, built on rustls.
+//!
+//! ```text
+//! socket -> records -> plaintext, in a buffer shared by all connections of the thread
+//! socket <- records <- plaintext, encrypted only once earlier records have been sent
+//! ```
+
+use std::io::{self, BufRead, IoSlice, Write};
+use std::sync::Arc;
+
+use rustls::{ServerConfig, ServerConnection};
+
+use super::close_reason::LayerCloseReason;
+use crate::output::MAX_SLICES;
+use crate::tls::ClientNames;
+
+/// Limit on encrypted bytes waiting for the socket: four full records.
+const MAX_SEND_BUFFER_BYTES: usize = 64 * 1024;
+/// The most input that rustls buffers: a record, or the handshake messages that it reassembles.
+const MAX_BUFFERED_INPUT_BYTES: usize = 64 * 1024;
+
+#[derive(Debug)]
+pub(super) struct TlsLayer {
+    session: ServerConnection,
+    /// Estimate of the input that rustls is buffering until the rest of a record arrives.
+    buffered_bytes: usize,
+    /// `poll_established` has already reported the end of the handshake.
+    is_established: bool,
+}
+
+impl TlsLayer {
+    pub(super) fn new(config: Arc<ServerConfig>) -> Result<Self, rustls::Error> {
+        let mut session = ServerConnection::new(config)?;
+        session.set_buffer_limit(Some(MAX_SEND_BUFFER_BYTES));
+        Ok(Self {
+            session,
+            buffered_bytes: 0,
+            is_established: false,
+        })
+    }
+
+    /// Decrypts `records` and appends the result to `plaintext`. Returns a reason if the session
+    /// has closed or failed.
+    pub(super) fn decrypt(
+        &mut self,
+        mut records: &[u8],
+        plaintext: &mut Vec<u8>,
+    ) -> Option<LayerCloseReason> {
+        while !records.is_empty() {
+            let unread_before = records.len();
+            match self.session.read_tls(&mut records) {
+                Ok(0) => return Some(LayerCloseReason::Closed),
+                Ok(_) => {
+                    self.buffered_bytes = (self.buffered_bytes + unread_before - records.len())
+                        .min(MAX_BUFFERED_INPUT_BYTES);
+                }
+                // Reading from a slice cannot fail, so rustls's input buffer must be full.
+                Err(_) => return Some(LayerCloseReason::TlsTooLong),
+            }
+            let processed = self.session.process_new_packets();
+            let plaintext_before = plaintext.len();
+            self.drain_plaintext(plaintext);
+            match processed {
+                Err(error) => return Some(error.into()),
+                Ok(state) if state.peer_has_closed() => return Some(LayerCloseReason::Closed),
+                // New plaintext or a pending response means that rustls has consumed its buffered
+                // input.
+                Ok(state)
+                    if plaintext.len() > plaintext_before || state.tls_bytes_to_write() > 0 =>
+                {
+                    self.buffered_bytes = 0;
+                }
+                Ok(_) => {}
+            }
+        }
+        None
+    }
+
+    fn drain_plaintext(&mut self, plaintext: &mut Vec<u8>) {
+        let mut reader = self.session.reader();
+        while let Ok(chunk) = reader.fill_buf() {
+            if chunk.is_empty() {
+                return;
+            }
+            let length = chunk.len();
+            plaintext.extend_from_slice(chunk);
+            reader.consume(length);
+        }
+    }
+
+    /// Returns `Some` exactly once, after the handshake completes. The inner value holds the names
+    /// in the client's certificate, if it presented one.
+    pub(super) fn poll_established(&mut self) -> Option<Option<ClientNames>> {
+        if self.is_established || self.session.is_handshaking() {
+            return None;
+        }
+        self.is_established = true;
+        self.buffered_bytes = 0;
+        let chain = self.session.peer_certificates();
+        Some(
+            chain
+                .and_then(<[_]>::first)
+                .map(ClientNames::from_certificate),
+        )
+    }
+
+    #[inline]
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes
+    }
+
+    #[inline]
+    pub(super) fn wants_write(&self) -> bool {
+        self.session.wants_write()
+    }
+
+    /// Queues a `close_notify` alert. Repeated calls send only one.
+    pub(super) fn close(&mut self) {
+        self.session.send_close_notify();
+    }
+
+    pub(super) fn writer<'a, S: Write>(&'a mut self, socket: &'a mut S) -> TlsWriter<'a, S> {
+        TlsWriter { tls: self, socket }
+    }
+}
+
+/// Encrypts what is written to it and sends it to the socket. As with the socket itself, a write is
+/// short only when the socket is full.
+pub(super) struct TlsWriter<'a, S> {
+    tls: &'a mut TlsLayer,
+    socket: &'a mut S,
+}
+
+impl<S: Write> TlsWriter<'_, S> {
+    /// Sends all buffered records.
+    pub(super) fn send_records(&mut self) -> io::Result<()> {
+        while self.tls.session.wants_write() {
+            match self.tls.session.write_tls(self.socket) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<S: Write> Write for TlsWriter<'_, S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        let mut remaining = [IoSlice::new(&[]); MAX_SLICES];
+        let count = slices.len().min(MAX_SLICES);
+        remaining[..count].copy_from_slice(&slices[..count]);
+        let mut remaining = &mut remaining[..count];
+        let mut total = 0;
+        // Encrypt nothing more until the buffered records have been sent.
+        self.send_records()?;
+        loop {
+            let encrypted = self.tls.session.writer().write_vectored(remaining)?;
+            total += encrypted;
+            IoSlice::advance_slices(&mut remaining, encrypted);
+            match self.send_records() {
+                Ok(()) if encrypted > 0 && !remaining.is_empty() => {}
+                Ok(()) => return Ok(total),
+                // The socket is full. What was encrypted counts as written: rustls keeps the
+                // records for the next `send_records`.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(total),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.send_records()
+    }
+}

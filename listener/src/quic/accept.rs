@@ -1,0 +1,158 @@
+//! Accepts a QUIC connection: completes the handshake, waits for the first stream, and hands one
+//! end of a Unix socket pair to a reactor. The bridge then runs in the connection's task.
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use quinn::{Connection, ConnectionError, Incoming, RecvStream, SendStream};
+use quorate_mqtt::time::MonotonicTime;
+use rustls_pki_types::CertificateDer;
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+
+use super::bridge::{self, BridgeLimits};
+use super::host::QuicHost;
+use super::listener::ListenerCommand;
+use crate::socket::Socket;
+use crate::tls::ClientNames;
+
+/// With this many handshakes in progress, new clients must first validate their address by
+/// answering a QUIC Retry packet.
+const RETRY_THRESHOLD: usize = 64;
+
+/// State shared by the connection tasks of one QUIC listener.
+pub(super) struct AcceptState {
+    pub(super) host: Box<dyn QuicHost>,
+    /// Connections that have not yet opened their first stream.
+    pub(super) handshakes: AtomicUsize,
+}
+
+/// Counts a connection against the listener's connection limit until dropped.
+pub(super) struct ConnectionPermit(Arc<AcceptState>);
+
+/// Decrements `AcceptState::handshakes` when dropped.
+struct HandshakeGuard(Arc<AcceptState>);
+
+impl ConnectionPermit {
+    /// Returns `None` if the listener is at its connection limit.
+    pub(super) fn try_acquire(state: &Arc<AcceptState>) -> Option<Self> {
+        state
+            .host
+            .listener()
+            .try_add_connection()
+            .then(|| Self(Arc::clone(state)))
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.0.host.listener().remove_connection();
+    }
+}
+
+impl Drop for HandshakeGuard {
+    fn drop(&mut self) {
+        self.0.handshakes.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl AcceptState {
+    /// Whether the client must retry with an address validation token. Under load, this stops
+    /// spoofed addresses from causing handshake work or reflected traffic.
+    pub(super) fn requires_retry(&self, incoming: &Incoming) -> bool {
+        let handshakes = self.handshakes.load(Ordering::Relaxed);
+        handshakes >= RETRY_THRESHOLD && !incoming.remote_address_validated()
+    }
+
+    /// Hands `reactor_socket` to the host. CONNECT must arrive by `deadline`. The returned receiver
+    /// resolves when the reactor drops the connection.
+    fn dispatch_to_reactor(
+        &self,
+        reactor_socket: UnixStream,
+        connection: &Connection,
+        names: Option<ClientNames>,
+        deadline: MonotonicTime,
+    ) -> oneshot::Receiver<()> {
+        let (drop_guard, released) = oneshot::channel();
+        let socket = Socket::Bridge {
+            stream: mio::net::UnixStream::from_std(reactor_socket),
+            client_names: names.map(Box::new),
+            _drop_guard: drop_guard,
+        };
+        self.host
+            .adopt(socket, connection.remote_address(), deadline);
+        released
+    }
+}
+
+/// Serves a connection from its first packet until it closes.
+pub(super) async fn serve(
+    permit: ConnectionPermit,
+    incoming: Incoming,
+    mut commands: watch::Receiver<ListenerCommand>,
+) {
+    let state = Arc::clone(&permit.0);
+    let peer = incoming.remote_address();
+    let config = &state.host.listener().config;
+    let first_packet_timeout = config.common.first_packet_timeout.get();
+    let now = state.host.now();
+    let deadline = now.plus_millis(first_packet_timeout.as_millis() as u64);
+    state.handshakes.fetch_add(1, Ordering::Relaxed);
+    let handshake_guard = HandshakeGuard(Arc::clone(&state));
+    let result = tokio::select! {
+        result = timeout(first_packet_timeout, establish(incoming)) => result,
+        // Abandon the handshake if the listener stops accepting connections.
+        _ = commands.wait_for(|command| *command != ListenerCommand::Serve) => return,
+    };
+    drop(handshake_guard);
+    let (connection, streams) = match result {
+        Ok(Ok(established)) => established,
+        Ok(Err(error)) => return tracing::debug!(%peer, %error, "QUIC connection setup failed"),
+        Err(_) => return tracing::debug!(%peer, "timed out waiting for the first QUIC stream"),
+    };
+    let names = client_names(&connection);
+    if let Some(names) = &names {
+        tracing::debug!(%peer, ?names, "client certificate verified");
+    }
+    let (bridge_socket, reactor_socket) = match socket_pair() {
+        Ok(pair) => pair,
+        // Like a failed TCP accept, this affects only the one connection.
+        Err(error) => {
+            return tracing::warn!(%error, "failed to create socket pair for QUIC connection");
+        }
+    };
+    let reactor_released = state.dispatch_to_reactor(reactor_socket, &connection, names, deadline);
+    let limits = BridgeLimits {
+        max_packet_bytes: state.host.max_packet_bytes(),
+        hash_seed: state.host.hash_seed(),
+    };
+    bridge::run(connection, streams, bridge_socket, reactor_released, limits).await;
+}
+
+/// Completes the handshake and waits for the client to open its first stream, the control stream.
+async fn establish(
+    incoming: Incoming,
+) -> Result<(Connection, (SendStream, RecvStream)), ConnectionError> {
+    let connection = incoming.accept()?.await?;
+    let control = connection.accept_bi().await?;
+    Ok((connection, control))
+}
+
+fn socket_pair() -> io::Result<(tokio::net::UnixStream, UnixStream)> {
+    let (bridge_socket, reactor_socket) = UnixStream::pair()?;
+    bridge_socket.set_nonblocking(true)?;
+    reactor_socket.set_nonblocking(true)?;
+    Ok((
+        tokio::net::UnixStream::from_std(bridge_socket)?,
+        reactor_socket,
+    ))
+}
+
+/// The names in the client's certificate, if it presented one. The handshake has verified it.
+fn client_names(connection: &Connection) -> Option<ClientNames> {
+    let identity = connection.peer_identity()?;
+    let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+    chain.first().map(ClientNames::from_certificate)
+}

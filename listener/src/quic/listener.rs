@@ -1,0 +1,247 @@
+//! A QUIC listener: a thread that reads the socket and accepts connections, and *workers* that
+//! share with it the work of bridging the connections to reactors.
+//!
+//! Each thread has a Tokio runtime of its own. All tasks of a connection, including quinn's, run on
+//! one of them, so they never wake each other across threads.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::UdpSocket;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use quinn::{Endpoint, EndpointConfig, Incoming, TokioRuntime, VarInt};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::accept::{AcceptState, ConnectionPermit, serve};
+use super::bridge::propagate_panic;
+use super::config::server_config;
+use super::host::QuicHost;
+use crate::token_bucket::TokenBucket;
+
+/// Limit on each wait during shutdown: for connections to flush their output, then for the endpoint
+/// to become idle.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Handle to the listener thread. Dropping it also stops the thread and its workers.
+pub struct QuicListener {
+    endpoint: Endpoint,
+    commands: watch::Sender<ListenerCommand>,
+    thread: JoinHandle<io::Result<()>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ListenerCommand {
+    Serve,
+    /// Accept no new connections, but keep serving existing ones.
+    StopAccepting,
+    /// The reactors have stopped: close all connections and exit.
+    Shutdown,
+}
+
+impl QuicListener {
+    /// Serves a bound socket on `threads` threads. `index` distinguishes their names from those of
+    /// other listeners.
+    pub fn start(
+        socket: UdpSocket,
+        host: Box<dyn QuicHost>,
+        index: usize,
+        threads: usize,
+    ) -> io::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let endpoint = {
+            let _runtime_guard = runtime.enter();
+            let config = EndpointConfig::default();
+            Endpoint::new(config, None, socket, Arc::new(TokioRuntime))?
+        };
+        let (commands, receiver) = watch::channel(ListenerCommand::Serve);
+        let state = Arc::new(AcceptState {
+            host,
+            // Counts connections that have not yet opened their first stream.
+            handshakes: AtomicUsize::new(0),
+        });
+        if let Some(tls) = state.host.listener().tls() {
+            let config = server_config(&tls.current()).map_err(io::Error::other)?;
+            endpoint.set_server_config(Some(config));
+        }
+        let workers = (1..threads).map(|worker| {
+            Builder::new_multi_thread()
+                .worker_threads(1)
+                .thread_name(format!("quic-{index}-{worker}"))
+                .enable_all()
+                .build()
+        });
+        let workers = workers.collect::<io::Result<Vec<Runtime>>>()?;
+        let runtimes = workers.iter().chain([&runtime]).map(Runtime::handle);
+        let runtimes = runtimes.cloned().collect();
+        let acceptor = Acceptor::new(endpoint.clone(), state, receiver, runtimes);
+        let thread = std::thread::Builder::new()
+            .name(format!("quic-{index}"))
+            .spawn(move || {
+                let result = acceptor.run(&runtime);
+                drop(workers);
+                result
+            })?;
+        Ok(Self {
+            endpoint,
+            commands,
+            thread,
+        })
+    }
+
+    /// Replaces the TLS configuration for new connections.
+    pub fn set_tls(&self, tls: &Arc<rustls::ServerConfig>) -> Result<(), rustls::Error> {
+        self.endpoint.set_server_config(Some(server_config(tls)?));
+        Ok(())
+    }
+
+    /// Returns whether the thread has exited. Before `shutdown`, that means that it has failed.
+    pub fn is_finished(&self) -> bool {
+        self.thread.is_finished()
+    }
+
+    pub fn stop_accepting(&self) {
+        self.commands.send_replace(ListenerCommand::StopAccepting);
+    }
+
+    /// Requests shutdown and returns the thread, which exits once the remaining output is delivered
+    /// or times out.
+    pub fn shutdown(self) -> JoinHandle<io::Result<()>> {
+        self.commands.send_replace(ListenerCommand::Shutdown);
+        self.thread
+    }
+}
+
+/// Runs on the listener thread: accepts connections and owns the tasks that serve them.
+struct Acceptor {
+    endpoint: Endpoint,
+    /// Shared with the connection tasks.
+    state: Arc<AcceptState>,
+    commands: watch::Receiver<ListenerCommand>,
+    /// Limits the rate of new connections; each takes one token. `None` if there is no limit.
+    connect_limiter: Option<TokenBucket>,
+    connections: JoinSet<()>,
+    /// The runtimes of the workers and of this thread. The first gets the next connection.
+    runtimes: VecDeque<Handle>,
+}
+
+impl Acceptor {
+    fn new(
+        endpoint: Endpoint,
+        state: Arc<AcceptState>,
+        commands: watch::Receiver<ListenerCommand>,
+        runtimes: VecDeque<Handle>,
+    ) -> Self {
+        let rate = state.host.listener().config.common.max_connect_rate;
+        let now = state.host.now();
+        Self {
+            endpoint,
+            commands,
+            connect_limiter: rate.map(|rate| TokenBucket::full(rate, now)),
+            connections: JoinSet::new(),
+            runtimes,
+            state,
+        }
+    }
+
+    fn run(mut self, runtime: &Runtime) -> io::Result<()> {
+        runtime.block_on(async {
+            let result = self.accept_loop().await;
+            // Stop responding to new connection attempts.
+            self.endpoint.set_server_config(None);
+            if result.is_ok() {
+                self.drain().await;
+            }
+            self.close().await;
+            result
+        })
+    }
+
+    /// Accepts connections until told to stop. Fails if the endpoint closes.
+    async fn accept_loop(&mut self) -> io::Result<()> {
+        let mut commands = self.commands.clone();
+        loop {
+            tokio::select! {
+                _ = commands.wait_for(|command| *command != ListenerCommand::Serve) => return Ok(()),
+                Some(result) = self.connections.join_next() => propagate_panic(result),
+                incoming = next_incoming(&self.endpoint, &self.state, &mut self.connect_limiter) => match incoming {
+                    Some(incoming) => self.handle_incoming(incoming),
+                    None => return Err(io::Error::other("QUIC listener lost its socket")),
+                },
+            }
+        }
+    }
+
+    fn handle_incoming(&mut self, incoming: Incoming) {
+        let peer = incoming.remote_address();
+        // When many handshakes are in progress, make the client prove its address with a QUIC Retry
+        // first, so that spoofed addresses cause no handshake work.
+        if self.state.requires_retry(&incoming) {
+            if let Err(error) = incoming.retry() {
+                error.into_incoming().ignore();
+            }
+            return;
+        }
+        if let Some(connect_limiter) = &mut self.connect_limiter {
+            // `next_incoming` has waited for this token.
+            connect_limiter.take(1);
+        }
+        // The permit counts the connection towards the listener's connection limit.
+        match ConnectionPermit::try_acquire(&self.state) {
+            Some(permit) => {
+                let task = serve(permit, incoming, self.commands.clone());
+                self.connections.spawn_on(task, &self.runtimes[0]);
+                self.runtimes.rotate_left(1);
+            }
+            None => {
+                tracing::debug!(%peer, "connection refused: listener is at its connection limit");
+                incoming.refuse();
+            }
+        }
+    }
+
+    /// Waits for the shutdown command, then gives connections a limited time to finish.
+    async fn drain(&mut self) {
+        let mut commands = self.commands.clone();
+        let shutdown_requested = commands.wait_for(|command| *command == ListenerCommand::Shutdown);
+        let _ = shutdown_requested.await;
+        let all_finished = async {
+            while let Some(result) = self.connections.join_next().await {
+                propagate_panic(result);
+            }
+        };
+        let _ = timeout(SHUTDOWN_TIMEOUT, all_finished).await;
+    }
+
+    async fn close(&mut self) {
+        self.endpoint.close(VarInt::from_u32(0), b"");
+        let _ = timeout(SHUTDOWN_TIMEOUT, self.endpoint.wait_idle()).await;
+        self.connections.shutdown().await;
+    }
+}
+
+/// Returns the next connection attempt once the connect rate limit allows it, or `None` if the
+/// endpoint has closed.
+async fn next_incoming(
+    endpoint: &Endpoint,
+    state: &AcceptState,
+    connect_limiter: &mut Option<TokenBucket>,
+) -> Option<Incoming> {
+    if let Some(connect_limiter) = connect_limiter {
+        while connect_limiter.available(state.host.now()) == 0 {
+            let now = state.host.now();
+            let wait_ms = now.millis_until(connect_limiter.ready_at(1)).max(1);
+            sleep(Duration::from_millis(wait_ms)).await;
+        }
+    }
+    endpoint.accept().await
+}
+
+#[cfg(test)]
+#[path = "listener_tests.rs"]
+mod tests;

@@ -1,0 +1,39 @@
+//! MQTT over QUIC. Each QUIC connection is bridged through a Unix socket pair to a reactor
+//! (event-loop thread), which treats it like a TCP connection.
+//!
+//! ```text
+//!                  QuicListener: an endpoint, a thread per reactor
+//! client                 |                                      reactor
+//! control stream <-> Bridge <===== socket pair, MQTT as on TCP =====> Connection
+//! data streams   <->   | uplink:   merges complete packets from all streams
+//!                      | downlink: routes each packet to its stream
+//! ```
+//!
+//! A client's first stream is its *control stream*; any further ones are *data streams*. While the
+//! client uses only the control stream, bytes are relayed unchanged. Once it opens a data stream,
+//! the bridge splits the bytes into packets, and [`Demux`](demux::Demux) tracks which stream each
+//! packet belongs to. `docs/adr/0021-quic-bridge.md` specifies which packets are allowed on which
+//! stream.
+//!
+//! - `listener`, `accept`, `config`: accepting connections, on behalf of a `host`.
+//! - `bridge`, `uplink`, `downlink`, `data_stream`, `stream_queues`: relaying bytes.
+//! - `demux`, `subscriptions`: routing packets to streams.
+//! - `boundary`, `split`, `packet_head`: minimal MQTT parsing.
+
+mod accept;
+mod boundary;
+mod bridge;
+mod config;
+mod data_stream;
+mod demux;
+mod downlink;
+mod host;
+mod listener;
+mod packet_head;
+mod split;
+mod stream_queues;
+mod subscriptions;
+mod uplink;
+
+pub use host::QuicHost;
+pub use listener::QuicListener;

@@ -1,0 +1,126 @@
+//! The non-blocking socket under a client connection: TCP, or a Unix socket bridged to QUIC.
+
+use std::io::ErrorKind::{Interrupted, WouldBlock};
+use std::io::{self, IoSlice, Read, Write};
+use std::net::Shutdown;
+use std::time::Duration;
+
+use mio::event::Source;
+use mio::net::{TcpStream, UnixStream};
+use socket2::SockRef;
+use tokio::sync::oneshot;
+
+use crate::tls::ClientNames;
+
+#[derive(Debug)]
+pub enum Socket {
+    Tcp(TcpStream),
+    /// One end of a socket pair, held by the reactor (event-loop thread). At the other end, a
+    /// bridge task relays bytes to and from the streams of a QUIC connection.
+    Bridge {
+        stream: UnixStream,
+        /// The names in the certificate that the QUIC handshake verified.
+        client_names: Option<Box<ClientNames>>,
+        /// Dropping this tells the bridge that the reactor has released the connection.
+        _drop_guard: oneshot::Sender<()>,
+    },
+}
+
+/// The result of peeking at a socket's next byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Peeked {
+    Byte(u8),
+    Eof,
+    /// No data is available yet, or the socket is a bridge, which is not peeked.
+    Unknown,
+}
+
+impl Socket {
+    #[inline]
+    pub const fn is_bridge(&self) -> bool {
+        matches!(self, Self::Bridge { .. })
+    }
+
+    pub fn client_names(&self) -> Option<&ClientNames> {
+        match self {
+            Self::Tcp(_) => None,
+            Self::Bridge { client_names, .. } => client_names.as_deref(),
+        }
+    }
+
+    /// Makes closing the socket reset the connection, so that the kernel frees the unsent data.
+    pub fn reset_on_close(&self) {
+        if let Self::Tcp(stream) = self {
+            // On failure, the data is freed when the connection times out.
+            let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
+        }
+    }
+
+    /// Disables Nagle's algorithm, so that small packets such as acknowledgements are sent
+    /// immediately.
+    pub fn set_nodelay(&self) {
+        if let Self::Tcp(stream) = self {
+            let _ = stream.set_nodelay(true);
+        }
+    }
+
+    /// Returns the next byte without consuming it. A socket error counts as end of file.
+    pub fn peek(&self) -> Peeked {
+        let Self::Tcp(stream) = self else {
+            return Peeked::Unknown;
+        };
+        let mut byte = [0];
+        match stream.peek(&mut byte) {
+            Ok(0) => Peeked::Eof,
+            Ok(_) => Peeked::Byte(byte[0]),
+            Err(error) if matches!(error.kind(), WouldBlock | Interrupted) => Peeked::Unknown,
+            Err(_) => Peeked::Eof,
+        }
+    }
+
+    pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
+        match self {
+            Self::Tcp(stream) => stream.shutdown(how),
+            Self::Bridge { stream, .. } => stream.shutdown(how),
+        }
+    }
+
+    pub fn source(&mut self) -> &mut dyn Source {
+        match self {
+            Self::Tcp(stream) => stream,
+            Self::Bridge { stream, .. } => stream,
+        }
+    }
+}
+
+impl Read for Socket {
+    #[inline]
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Tcp(stream) => stream.read(buffer),
+            Self::Bridge { stream, .. } => stream.read(buffer),
+        }
+    }
+}
+
+impl Write for Socket {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::Tcp(stream) => stream.write(bytes),
+            Self::Bridge { stream, .. } => stream.write(bytes),
+        }
+    }
+
+    #[inline]
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        match self {
+            Self::Tcp(stream) => stream.write_vectored(slices),
+            Self::Bridge { stream, .. } => stream.write_vectored(slices),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
