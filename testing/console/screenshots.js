@@ -54,7 +54,7 @@ async function main(folder) {
   const browser = await launchBrowser();
   await capture(await Tab.open(browser, cluster), folder);
   await browser.close();
-  cluster.stop();
+  await cluster.stop();
 }
 
 main(process.argv[2]);

@@ -121,6 +121,9 @@ mod tests {
             "devices --persistent --publish-port 1884 --rate 0.5",
             "open-suite fan-in --size large --seconds 3",
             "fleet --ports 1883,1884 --kill 7@10 --kill 8@20.5 --no-create --worker 1",
+            "fleet --ports 1883,1884 --first-port 1884 --publish-port 1885 --in-turn",
+            "fleet --filters shared --topics 50 --topic-bytes 100 --denied-topic 0",
+            "login --flood 500 --until-stdin-closes",
         ] {
             let arguments = ["quorate-bench"].into_iter().chain(line.split(' '));
             Cli::try_parse_from(arguments).unwrap();

@@ -30,7 +30,6 @@
 //! MQTT and operation:
 //!
 //! - `clients`: interoperability with third-party MQTT clients, such as Mosquitto and Paho.
-//! - `fleet`: thousands of MQTT devices disconnect, fail over or catch up on missed messages.
 //! - `packet_order`: a client's packets take effect in the order in which it sent them.
 //! - `quic_listener`: MQTT over QUIC.
 //! - `admin_handlers`: the admin API endpoints that no other test calls on a real node.
@@ -59,7 +58,6 @@ mod crash_points;
 mod data_dir;
 mod dev;
 mod external_ca;
-mod fleet;
 mod message_log;
 mod monitoring;
 mod observability;

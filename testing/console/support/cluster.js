@@ -1,76 +1,45 @@
 // A real cluster of three cores and two replicants, with an API client and MQTT clients for it.
 const { spawn } = require('node:child_process');
-const dgram = require('node:dgram');
 const { once } = require('node:events');
-const fs = require('node:fs');
-const net = require('node:net');
-const os = require('node:os');
 const path = require('node:path');
+const readline = require('node:readline');
 const mqtt = require('mqtt');
-const { waitUntil } = require('./wait');
 
 const HOST = '127.0.0.1';
-/** A row of the node table that `quorate dev` prints. */
-const NODE_ROW = /^(\S+@\S+) +(?:core|replicant) +(\d+) +(\S+) +\S+ +(http\S+)/gm;
+const STARTER = path.join(__dirname, '../../cluster/cluster.py');
 
-// Exiting runs the handlers that stop the cluster and the browser.
+// Exiting stops the browser, and closes the starter's stdin, which stops the cluster.
 for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP']) process.on(signal, () => process.exit(1));
-
-/** Plans the nodes on free ports, so that they never use those of a developer's own cluster. */
-async function plan() {
-  const sockets = [];
-  const reserve = async (socket) => {
-    sockets.push(socket);
-    await once(socket, 'listening');
-    return socket.address().port;
-  };
-  const tcp = () => reserve(net.createServer().listen(0, HOST));
-  const udp = () => reserve(dgram.createSocket('udp4').bind(0, HOST));
-  const core = async (name) => ({ name, transport_port: await udp(), admin_port: await tcp() });
-  const replicant = async (name) => ({ ...(await core(name)), mqtt_port: await tcp() });
-  const cores = await Promise.all(['core1', 'core2', 'core3'].map(core));
-  const replicants = await Promise.all(['rep1', 'rep2'].map(replicant));
-  await Promise.all(sockets.map((socket) => once(socket.close(), 'close')));
-  return { cores, replicants };
-}
 
 class Cluster {
   /** The running nodes, as `{ name, pid, mqtt, url }`. */
   nodes = [];
   #clients = [];
-  #dev;
-  #dir;
+  #starter;
+  #exited;
 
-  /** Runs `quorate dev` with these options, and waits until it serves. */
+  /** Runs `quorate dev` with these options of the starter, and waits until it serves. */
   async start(...options) {
     const binary = process.env.TEST_QUORATE_BINARY;
     if (!binary) throw new Error('set TEST_QUORATE_BINARY to the path of the quorate binary');
-    this.#dir = fs.mkdtempSync(path.join(os.tmpdir(), 'quorate-console-'));
-    process.once('exit', () => this.stop());
-    const nodes = await plan();
-    fs.writeFileSync(path.join(this.#dir, 'dev.json'), JSON.stringify(nodes));
-    const port = String(nodes.replicants[0].mqtt_port);
-    this.#dev = spawn(binary, ['dev', '--dir', this.#dir, '--port', port, ...options]);
-    let output = '';
-    for (const stream of [this.#dev.stdout, this.#dev.stderr]) {
-      stream.on('data', (data) => (output += data));
-    }
-    await once(this.#dev, 'spawn');
-    const hasStarted = () => output.includes('Press Ctrl-C');
-    const isSettled = () => hasStarted() || this.#dev.exitCode !== null;
-    await waitUntil(isSettled, { timeoutMs: 120_000 }).catch(() => {});
-    if (!hasStarted()) throw new Error(`the cluster did not start:\n${output}`);
-    for (const [, name, pid, mqtt, url] of output.matchAll(NODE_ROW)) {
-      this.nodes.push({ name, pid: Number(pid), mqtt, url });
-    }
-    [, this.link, this.url, this.key] = output.match(/((http\S+)\/#key=(\S+))/);
+    const stdio = ['pipe', 'pipe', 'inherit'];
+    this.#starter = spawn(STARTER, [binary, '--dev', ...options], { stdio });
+    this.#exited = once(this.#starter, 'exit');
+    const output = once(readline.createInterface(this.#starter.stdout), 'line');
+    const [line] = await Promise.race([output, this.#exited]);
+    if (typeof line !== 'string') throw new Error('the cluster did not start');
+    const { nodes, console_link } = JSON.parse(line);
+    this.nodes = nodes.map(({ name, pid, mqtt_port, url }) => {
+      return { name, pid, mqtt: mqtt_port && `${HOST}:${mqtt_port}`, url };
+    });
+    this.link = console_link;
+    [this.url, this.key] = console_link.split('/#key=');
   }
 
-  stop() {
+  async stop() {
     for (const client of this.#clients.splice(0)) client.end(true);
-    this.#dev?.kill('SIGKILL');
-    for (const { name } of this.nodes) this.kill(name);
-    if (this.#dir) fs.rmSync(this.#dir, { recursive: true, force: true, maxRetries: 10 });
+    this.#starter?.stdin.end();
+    await this.#exited;
   }
 
   node(name) {

@@ -16,7 +16,7 @@ function suite({ options = [], prepare } = {}) {
     browser = await launchBrowser();
   });
   after(async () => {
-    cluster.stop();
+    await cluster.stop();
     await browser?.close();
   });
 

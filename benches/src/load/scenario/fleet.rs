@@ -7,12 +7,15 @@
 //!
 //! - `worker`: runs the phases in a child process.
 //! - `clients`: a worker's connections, which reconnect and retransmit.
+//! - `topics`: the devices' topics and filters.
 //! - `ledger`: what became of each message, and the totals that the workers report.
 
 mod clients;
 mod ledger;
+mod topics;
 mod worker;
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::ops::Range;
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -22,6 +25,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use self::ledger::Totals;
+use self::topics::Topics;
 use crate::load::options::{Protocol, PublishOptions, Target};
 use crate::load::process::{ProcessSet, kill};
 use crate::load::report::Report;
@@ -40,15 +44,21 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// publishers retransmit, so closed connections and duplicates are not errors.
 #[derive(Args, Clone, Debug)]
 pub struct Fleet {
-    /// Number of persistent sessions, each with three subscriptions
+    /// Number of persistent sessions
     #[arg(long, default_value_t = 2_000_000, value_name = "COUNT")]
     sessions: usize,
     /// Number of sessions that stay connected, at most --sessions
     #[arg(long, default_value_t = 50_000, value_name = "COUNT")]
     connected: usize,
-    /// Comma-separated MQTT ports of the nodes [default: --port and --publish-port]
+    #[command(flatten)]
+    topics: Topics,
+    /// Comma-separated MQTT ports of the nodes; with --publish-port, only devices use them
+    /// [default: --port and --publish-port]
     #[arg(long, value_name = "PORT", value_delimiter = ',')]
     ports: Vec<u16>,
+    /// Connect all devices to this one of the ports first, instead of spreading them
+    #[arg(long, value_name = "PORT")]
+    first_port: Option<u16>,
     /// Total QoS 1 commands per second
     #[arg(long, default_value_t = 2_000, value_name = "PER_SECOND")]
     rate: usize,
@@ -61,6 +71,15 @@ pub struct Fleet {
     /// Share of the commands that go to offline devices, if there are any
     #[arg(long, default_value_t = 10, value_name = "PERCENT")]
     offline_percent: usize,
+    /// Send commands to all devices and their topics in turn, instead of at random
+    #[arg(long, conflicts_with = "offline_percent")]
+    in_turn: bool,
+    /// Expect the broker to acknowledge the commands on this topic number, but not to deliver them
+    #[arg(long, value_name = "NUMBER")]
+    denied_topic: Option<usize>,
+    /// Run this shell command once the devices are connected
+    #[arg(long, value_name = "COMMAND")]
+    before_traffic: Option<String>,
     /// Send SIGKILL to a process this many seconds into the traffic; may be repeated
     #[arg(long = "kill", value_name = "PID@SECONDS", value_parser = parse_kill)]
     kills: Vec<Kill>,
@@ -121,8 +140,14 @@ impl Fleet {
             "--sessions must be at most {MAX_SESSIONS}"
         );
         ensure!(
-            self.connected_count().min(self.rate) >= workers.max(1),
-            "--sessions, --connected and --rate must be at least 1 per worker"
+            self.sessions.min(self.rate) >= workers.max(1),
+            "--sessions and --rate must be at least 1 per worker"
+        );
+        ensure!(self.topics.count > 0, "--topics must be at least 1");
+        ensure!(
+            self.first_port
+                .is_none_or(|port| self.ports.contains(&port)),
+            "--first-port must be one of --ports"
         );
         ensure!(
             (1..=MAX_WORKERS).contains(&workers),
@@ -150,10 +175,10 @@ impl Fleet {
 
     fn worker_count(&self) -> usize {
         let needed = self.connected_count().div_ceil(MAX_CONNECTED_PER_WORKER);
-        self.workers.unwrap_or(needed)
+        self.workers.unwrap_or(needed.max(1))
     }
 
-    fn all_ports(&self, target: &Target) -> Vec<u16> {
+    fn device_ports(&self, target: &Target) -> Vec<u16> {
         let mut ports = self.ports.clone();
         if ports.is_empty() {
             ports.push(target.port);
@@ -162,6 +187,11 @@ impl Fleet {
         ports.sort_unstable();
         ports.dedup();
         ports
+    }
+
+    /// Returns the port of all publishers, unless they use the same ports as the devices.
+    fn publisher_port(&self, target: &Target) -> Option<u16> {
+        target.publish_port.filter(|_| !self.ports.is_empty())
     }
 
     fn share(&self, worker: usize) -> Share {
@@ -194,6 +224,9 @@ impl Fleet {
         let (seconds, _) = workers.run_phase("connect")?;
         report.add_number("connect_s", "time to connect, s", seconds, 2);
 
+        if let Some(command) = &self.before_traffic {
+            run_shell_command(command)?;
+        }
         workers.start_phase("traffic")?;
         let cpu_s = self.watch_traffic(&target.broker_pid, &mut report);
         let mut acknowledged = 0_u64;
@@ -210,7 +243,9 @@ impl Fleet {
         for line in lines {
             totals.merge_json(&line)?;
         }
-        totals.add_to_report(&mut report, &self.all_ports(target));
+        let mut ports = BTreeSet::from_iter(self.device_ports(target));
+        ports.extend(self.publisher_port(target));
+        totals.add_to_report(&mut report, &ports);
         Ok(report)
     }
 
@@ -260,6 +295,17 @@ fn add_broker_usage(report: &mut Report, pids: &[u32], cpu_s: &[f64], messages: 
     let cpu_us = cpu_s.iter().sum::<f64>() * 1e6 / messages as f64;
     let label = "broker CPU time per message, µs";
     report.add_number("broker_cpu_us_per_message", label, cpu_us, 1);
+}
+
+fn run_shell_command(command: &str) -> Result<()> {
+    let status = Command::new("sh")
+        .args(["-c", command])
+        // Stdout is reserved for the report.
+        .stdout(std::io::stderr())
+        .status()
+        .context("cannot start a shell")?;
+    ensure!(status.success(), "`{command}` failed: {status}");
+    Ok(())
 }
 
 fn parse_kill(text: &str) -> Result<Kill> {

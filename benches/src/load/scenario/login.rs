@@ -2,6 +2,7 @@
 //! broker with wrong passwords. A refused client does not retry.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,9 @@ pub struct Login {
     /// Source address of the flood
     #[arg(long, default_value = "127.0.0.2", value_name = "IP")]
     pub flood_source: IpAddr,
+    /// After the logins, continue the flood until stdin is closed
+    #[arg(long)]
+    pub until_stdin_closes: bool,
 }
 
 /// The valid clients have the indexes below `clients`, and the flood has the rest.
@@ -89,6 +93,12 @@ impl Login {
             self.turn(&mut pool, &mut logins)?;
         }
         let usage = meter.stop()?;
+        if self.until_stdin_closes {
+            let reader = std::thread::spawn(|| io::copy(&mut io::stdin(), &mut io::sink()));
+            while !reader.is_finished() {
+                self.turn(&mut pool, &mut logins)?;
+            }
+        }
 
         let mut report = Report::for_target("login", target);
         report.add_count("accepted", "accepted", logins.latency.count());

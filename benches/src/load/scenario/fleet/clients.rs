@@ -24,7 +24,8 @@ use quorate_mqtt::version::Version;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
-use super::ledger::Ledger;
+use super::ledger::{Ledger, Route};
+use super::topics::Topics;
 use super::{Fleet, Share};
 use crate::load::handler::{ClientHandler, CloseCause};
 use crate::load::options::Target;
@@ -34,7 +35,8 @@ use crate::load::template::PublishTemplate;
 use crate::load::traffic::acknowledge;
 
 const SESSION_EXPIRY_S: u32 = 7 * 24 * 3_600;
-const DEVICES_PER_GROUP: usize = 1_000;
+/// Keeps a SUBSCRIBE with 16 KiB filters below the broker's default Maximum Packet Size.
+const FILTERS_PER_PACKET: usize = 50;
 /// Unacknowledged messages per publisher, unless the broker allows fewer.
 const MAX_INFLIGHT: u16 = 1_000;
 const TIMER_INTERVAL_NS: u64 = 50_000_000;
@@ -46,8 +48,14 @@ pub(super) struct Clients {
     target: Target,
     share: Share,
     addresses: Vec<SocketAddr>,
+    /// The address of all publishers, unless they use `addresses`.
+    publisher_address: Option<SocketAddr>,
+    /// The index into `addresses` at which all devices start, unless they are spread.
+    first_node: Option<usize>,
+    topics: Topics,
     payload_bytes: usize,
     offline_percent: usize,
+    in_turn: bool,
     max_connecting: usize,
     timeout_ns: u64,
     slots: Vec<Slot>,
@@ -79,6 +87,8 @@ struct Slot {
     deadline_ns: u64,
     /// Failures since the last successful attempt.
     failures: u32,
+    /// SUBSCRIBE packets on this connection that have no SUBACK yet.
+    pending_subscribes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,16 +116,23 @@ struct Publisher {
 impl Clients {
     pub(super) fn new(options: &Fleet, target: &Target, share: Share) -> Result<Self> {
         let ip = target.address()?.ip();
-        let ports = options.all_ports(target).into_iter();
-        let addresses: Vec<_> = ports.map(|port| SocketAddr::new(ip, port)).collect();
+        let ports = options.device_ports(target);
+        let first_node = ports
+            .iter()
+            .position(|port| Some(*port) == options.first_port);
+        let address = |port| SocketAddr::new(ip, port);
+        let addresses: Vec<_> = ports.into_iter().map(address).collect();
         let nodes = addresses.len();
         let first_visitor = nodes + share.connected;
         let slots = (0..first_visitor + options.at_once).map(|index| Slot {
             device: index.saturating_sub(nodes),
-            node: index % nodes,
+            node: first_node
+                .filter(|_| index >= nodes)
+                .unwrap_or(index % nodes),
             state: State::Idle,
             deadline_ns: NO_TIMEOUT,
             failures: 0,
+            pending_subscribes: 0,
         });
         let publisher = Publisher {
             unsent: VecDeque::new(),
@@ -125,13 +142,22 @@ impl Clients {
         };
         let seed = SystemTime::UNIX_EPOCH.elapsed()?.as_nanos() as u64;
         let mut rng = SplitMix64::seed_from_u64(seed);
-        let ledger = Ledger::new(rng.next_u32(), share.device_ids.len(), share.connected);
+        let ledger = Ledger::new(
+            rng.next_u32(),
+            share.device_ids.len(),
+            share.connected,
+            options.denied_topic,
+        );
         Ok(Self {
             target: target.clone(),
             share,
             addresses,
+            publisher_address: options.publisher_port(target).map(address),
+            first_node,
+            topics: options.topics,
             payload_bytes: options.payload,
             offline_percent: options.offline_percent,
+            in_turn: options.in_turn,
             max_connecting: options.at_once,
             timeout_ns: u64::from(options.timeout) * 1_000_000_000,
             slots: slots.collect(),
@@ -182,26 +208,57 @@ impl Clients {
         self.first_visitor() - self.ready
     }
 
-    /// Queues a command for a random device, if possible at a publisher on another node.
-    pub(super) fn queue_command(&mut self, intended_ns: u64) {
-        let (nodes, connected) = (self.addresses.len(), self.share.connected);
-        let offline = self.share.device_ids.len() - connected;
-        let (device, node) = if offline > 0 && self.random(100) < self.offline_percent {
-            let device = connected + self.random(offline);
-            (device, device % nodes)
+    /// Queues this worker's command number `index`.
+    pub(super) fn queue_command(&mut self, index: usize, intended_ns: u64) {
+        let (device, topic) = self.choose_recipient(index);
+        let publisher = self.choose_publisher(device);
+        let route = Route {
+            publisher,
+            device,
+            topic,
+        };
+        let sequence = self.ledger.add(route, intended_ns);
+        self.publishers[publisher].unsent.push_back(sequence);
+    }
+
+    /// Returns a device and the number of one of its topics.
+    fn choose_recipient(&mut self, index: usize) -> (usize, usize) {
+        let devices = self.share.device_ids.len();
+        if self.in_turn {
+            // Each device starts at another topic, so that one round reaches every topic number.
+            let device = index % devices;
+            let round = index / devices;
+            return (device, (device + round) % self.topics.count);
+        }
+        let connected = self.share.connected;
+        let offline = devices - connected;
+        let prefers_offline = offline > 0 && self.random(100) < self.offline_percent;
+        let device = if prefers_offline || connected == 0 {
+            connected + self.random(offline)
         } else {
-            let device = self.random(connected);
-            (device, self.slots[nodes + device].node)
+            self.random(connected)
+        };
+        (device, self.random(self.topics.count))
+    }
+
+    /// Prefers a connected publisher on another node than the device's.
+    fn choose_publisher(&self, device: usize) -> usize {
+        let nodes = self.addresses.len();
+        if self.publisher_address.is_some() {
+            // The device keeps its publisher, so the order is also checked across a failover.
+            return device % nodes;
+        }
+        let node = if device < self.share.connected {
+            self.slots[nodes + device].node
+        } else {
+            device % nodes
         };
         let mut publishers = (1..=nodes).map(|step| (node + step) % nodes);
         let publisher = publishers.find(|&index| {
             let slot = &self.slots[index];
             slot.state == State::Ready && slot.node != node
         });
-        let sequence = self.ledger.add(device, intended_ns);
-        self.publishers[publisher.unwrap_or(node)]
-            .unsent
-            .push_back(sequence);
+        publisher.unwrap_or(node)
     }
 
     /// Starts the connections and messages that are due, and runs one iteration of the event loop.
@@ -218,7 +275,7 @@ impl Clients {
             self.slots[slot].device = device;
             // Spread new sessions evenly. Later, a slot stays on its node, which is known to work.
             if self.is_creating {
-                self.slots[slot].node = device % self.addresses.len();
+                self.slots[slot].node = self.first_node.unwrap_or(device % self.addresses.len());
             }
             self.enqueue(slot);
         }
@@ -253,7 +310,8 @@ impl Clients {
 
     fn open(&mut self, pool: &mut ConnectionPool, slot: usize) {
         self.set_state(slot, State::Connecting, self.timeout_ns);
-        let address = self.addresses[self.slots[slot].node];
+        self.slots[slot].pending_subscribes = 0;
+        let address = self.address(slot);
         // Over loopback, each worker has its own source addresses. Together with resetting
         // connections, which avoids TIME_WAIT, this keeps ephemeral ports from running out.
         let source = Ipv4Addr::new(127, 1, self.share.worker as u8, 1 + (slot % 250) as u8);
@@ -281,8 +339,9 @@ impl Clients {
                 let packet_id = publisher.next_packet_id;
                 publisher.next_packet_id = packet_id.next();
                 publisher.inflight.push_back((packet_id, sequence));
-                let (device, header) = self.ledger.message(sequence);
-                let topic = command_topic(self.share.device_ids.start + device);
+                let (route, header) = self.ledger.message(sequence);
+                let device_id = self.share.device_ids.start + route.device;
+                let topic = self.topics.name(device_id, route.topic);
                 PublishTemplate::new(Version::V5, QoS::AtLeastOnce, &topic, self.payload_bytes)
                     .write(Some(packet_id), header, out);
             }
@@ -306,14 +365,12 @@ impl Clients {
         Ok(())
     }
 
-    fn write_subscribe(&self, slot: usize, out: &mut Vec<u8>) {
-        let id = self.device_id(slot);
-        let filters = vec![
-            command_topic(id),
-            format!("fleet/{id:08}/config/#"),
-            format!("fleet/group/{}", id / DEVICES_PER_GROUP),
-        ];
-        SubscribeQueue::new(filters, QoS::AtLeastOnce, usize::MAX).write_next(Version::V5, out);
+    fn write_subscribe(&mut self, slot: usize, out: &mut Vec<u8>) {
+        let filters = self.topics.filters(self.device_id(slot));
+        let mut queue = SubscribeQueue::new(filters, QoS::AtLeastOnce, FILTERS_PER_PACKET);
+        while queue.write_next(Version::V5, out) {
+            self.slots[slot].pending_subscribes += 1;
+        }
     }
 
     fn disconnect(&mut self, slot: usize, out: &mut Vec<u8>) {
@@ -347,6 +404,13 @@ impl Clients {
 
     fn first_visitor(&self) -> usize {
         self.publishers.len() + self.share.connected
+    }
+
+    fn address(&self, slot: usize) -> SocketAddr {
+        match self.publisher_address {
+            Some(address) if slot < self.publishers.len() => address,
+            _ => self.addresses[self.slots[slot].node],
+        }
     }
 
     fn device_id(&self, slot: usize) -> usize {
@@ -413,7 +477,10 @@ impl ClientHandler for Clients {
                 if let Some(reason) = suback.reasons.iter().find(|reason| reason.is_error()) {
                     return Err(CloseCause::SubscriptionRefused(reason));
                 }
-                if self.is_creating {
+                let pending = self.slots[slot].pending_subscribes.checked_sub(1);
+                let pending = pending.ok_or(CloseCause::UnexpectedPacket("SUBACK"))?;
+                self.slots[slot].pending_subscribes = pending;
+                if self.is_creating && pending == 0 {
                     self.disconnect(slot, out);
                 }
             }
@@ -441,12 +508,20 @@ impl ClientHandler for Clients {
             State::Ready => "closed",
             _ => "failed",
         };
+        let port = self.address(slot).port();
         let totals = &mut self.ledger.totals;
-        totals.add(&format!("{kind}_{}", self.addresses[node].port()), 1);
+        totals.add(&format!("{kind}_{port}"), 1);
+        if let CloseCause::ConnectRefused(
+            ReasonCode::BadUserNameOrPassword | ReasonCode::NotAuthorized,
+        ) = cause
+        {
+            totals.add("credentials_refused", 1);
+        }
         *totals.close_causes.entry(cause.to_string()).or_default() += 1;
         if let Some(publisher) = self.publishers.get_mut(slot) {
             while let Some((_, sequence)) = publisher.inflight.pop_back() {
                 publisher.unsent.push_front(sequence);
+                self.ledger.on_retransmit(sequence);
             }
         }
         // A random node spreads the clients of a dead one over all the others.
@@ -458,8 +533,4 @@ impl ClientHandler for Clients {
         let jitter_ns = self.rng.next_u64() % backoff_ns;
         self.set_state(slot, State::Backoff, backoff_ns + jitter_ns);
     }
-}
-
-fn command_topic(device_id: usize) -> String {
-    format!("fleet/{device_id:08}/command")
 }

@@ -1,7 +1,7 @@
-//! Records whether each message of a `fleet` worker was acknowledged and received, and sums up the
-//! results of all workers.
+//! Records whether each message of a `fleet` worker was acknowledged and received in order, and
+//! sums up the results of all workers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use anyhow::{Context, Result};
 
@@ -17,18 +17,33 @@ pub(super) struct Ledger {
     run_id: u32,
     /// Devices with a lower number stay connected.
     connected: usize,
+    /// Messages on this topic must not be delivered.
+    denied_topic: Option<usize>,
     messages: Vec<Message>,
+    /// The highest sequence number received on each route.
+    latest_received: HashMap<Route, u32>,
     /// For each device, the number of messages that it has yet to receive.
     outstanding: Vec<u32>,
     acknowledged: usize,
     received: usize,
+    denied: usize,
     pub(super) totals: Totals,
+}
+
+/// Where a message comes from and goes to. MQTT orders the messages of one route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Route {
+    pub(super) publisher: usize,
+    pub(super) device: usize,
+    pub(super) topic: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Message {
-    device: usize,
+    route: Route,
     sent_ns: u64,
+    is_denied: bool,
+    is_retransmitted: bool,
     is_acknowledged: bool,
     is_received: bool,
 }
@@ -49,39 +64,59 @@ pub(super) struct Totals {
 type EncodedTotals = ([BTreeMap<String, u64>; 2], [Vec<(u64, u64)>; 2]);
 
 impl Ledger {
-    pub(super) fn new(run_id: u32, devices: usize, connected: usize) -> Self {
+    pub(super) fn new(
+        run_id: u32,
+        devices: usize,
+        connected: usize,
+        denied_topic: Option<usize>,
+    ) -> Self {
         Self {
             run_id,
             connected,
+            denied_topic,
             messages: Vec::new(),
+            latest_received: HashMap::new(),
             outstanding: vec![0; devices],
             acknowledged: 0,
             received: 0,
+            denied: 0,
             totals: Totals::default(),
         }
     }
 
     /// Records a new message and returns its sequence number.
-    pub(super) fn add(&mut self, device: usize, sent_ns: u64) -> u32 {
-        self.outstanding[device] += 1;
+    pub(super) fn add(&mut self, route: Route, sent_ns: u64) -> u32 {
+        let is_denied = self.denied_topic == Some(route.topic);
+        if is_denied {
+            self.denied += 1;
+        } else {
+            self.outstanding[route.device] += 1;
+        }
         self.messages.push(Message {
-            device,
+            route,
             sent_ns,
+            is_denied,
+            is_retransmitted: false,
             is_acknowledged: false,
             is_received: false,
         });
         self.messages.len() as u32 - 1
     }
 
-    /// Returns the device that a message is for, and its payload header.
-    pub(super) fn message(&self, sequence: u32) -> (usize, PayloadHeader) {
+    /// Returns a message's route and its payload header.
+    pub(super) fn message(&self, sequence: u32) -> (Route, PayloadHeader) {
         let message = self.messages[sequence as usize];
         let header = PayloadHeader {
             publisher: self.run_id,
             sequence,
             sent_ns: message.sent_ns,
         };
-        (message.device, header)
+        (message.route, header)
+    }
+
+    /// Exempts a message from the order check, because its publisher's connection has ended.
+    pub(super) fn on_retransmit(&mut self, sequence: u32) {
+        self.messages[sequence as usize].is_retransmitted = true;
     }
 
     /// Call at most once per message.
@@ -99,12 +134,20 @@ impl Ledger {
             return self.totals.add("stale", 1);
         };
         let message = self.messages.get_mut(header.sequence as usize);
-        let Some(message) = message.filter(|message| message.device == device) else {
+        let Some(message) = message.filter(|message| message.route.device == device) else {
             return self.totals.add("misdelivered", 1);
         };
+        if message.is_denied {
+            return self.totals.add("denied_but_delivered", 1);
+        }
         if message.is_received {
             return self.totals.add("duplicates", 1);
         }
+        let latest = self.latest_received.entry(message.route).or_default();
+        if header.sequence < *latest && !message.is_retransmitted {
+            self.totals.add("reordered", 1);
+        }
+        *latest = header.sequence.max(*latest);
         message.is_received = true;
         self.received += 1;
         self.outstanding[device] -= 1;
@@ -123,7 +166,7 @@ impl Ledger {
     }
 
     pub(super) fn undelivered(&self) -> usize {
-        self.messages.len() - self.received
+        self.messages.len() - self.denied - self.received
     }
 
     pub(super) fn has_outstanding(&self, device: usize) -> bool {
@@ -132,7 +175,7 @@ impl Ledger {
 
     /// Returns the totals so far, and counts every acknowledged message not yet received as lost.
     pub(super) fn finish(&mut self) -> Totals {
-        let messages = self.messages.iter();
+        let messages = self.messages.iter().filter(|message| !message.is_denied);
         let lost = messages.filter(|message| message.is_acknowledged && !message.is_received);
         let mut totals = std::mem::take(&mut self.totals);
         totals.add("lost", lost.count() as u64);
@@ -173,7 +216,7 @@ impl Totals {
         Ok(())
     }
 
-    pub(super) fn add_to_report(&self, report: &mut Report, ports: &[u16]) {
+    pub(super) fn add_to_report(&self, report: &mut Report, ports: &BTreeSet<u16>) {
         for (key, label) in [
             ("published", "published"),
             ("acknowledged", "acknowledged"),
@@ -187,7 +230,10 @@ impl Totals {
             ("lost", "lost"),
             ("unacknowledged", "never acknowledged"),
             ("misdelivered", "delivered to the wrong device"),
+            ("reordered", "delivered out of order"),
+            ("denied_but_delivered", "delivered on the denied topic"),
             ("sessions_lost", "sessions lost"),
+            ("credentials_refused", "credentials refused"),
         ] {
             report.add_error_count(key, label, self.count(key));
         }
@@ -217,10 +263,42 @@ mod tests {
         ledger.message(sequence).1.to_bytes()
     }
 
+    fn route(device: usize, topic: usize) -> Route {
+        Route {
+            publisher: 0,
+            device,
+            topic,
+        }
+    }
+
+    #[test]
+    fn order_is_checked_per_topic_except_for_retransmissions() {
+        let mut ledger = Ledger::new(1, 1, 1, None);
+        let sequences = [0, 0, 1, 0].map(|topic| ledger.add(route(0, topic), 0));
+        ledger.on_retransmit(sequences[0]);
+        for sequence in sequences.into_iter().rev() {
+            ledger.on_received(0, &payload(&ledger, sequence), 9);
+        }
+        assert_eq!(ledger.finish().count("reordered"), 1);
+    }
+
+    #[test]
+    fn denied_message_is_not_awaited_and_must_not_arrive() {
+        let mut ledger = Ledger::new(1, 1, 1, Some(0));
+        let sequence = ledger.add(route(0, 0), 0);
+        ledger.on_acknowledged(sequence, 5);
+        assert_eq!(ledger.undelivered(), 0);
+        assert!(!ledger.has_outstanding(0));
+        ledger.on_received(0, &payload(&ledger, sequence), 9);
+        let totals = ledger.finish();
+        assert_eq!(totals.count("lost"), 0);
+        assert_eq!(totals.count("denied_but_delivered"), 1);
+    }
+
     #[test]
     fn only_acknowledged_messages_can_be_lost() {
-        let mut ledger = Ledger::new(1, 3, 1);
-        let [received, lost, _] = [0, 1, 2].map(|device| ledger.add(device, 0));
+        let mut ledger = Ledger::new(1, 3, 1, None);
+        let [received, lost, _] = [0, 1, 2].map(|device| ledger.add(route(device, 0), 0));
         ledger.on_acknowledged(received, 5);
         ledger.on_acknowledged(lost, 5);
         let bytes = payload(&ledger, received);
@@ -242,9 +320,9 @@ mod tests {
 
     #[test]
     fn message_of_earlier_run_is_not_a_delivery() {
-        let [mut earlier, mut ledger] = [1, 2].map(|run_id| Ledger::new(run_id, 1, 1));
-        let sequence = earlier.add(0, 0);
-        ledger.add(0, 0);
+        let [mut earlier, mut ledger] = [1, 2].map(|run_id| Ledger::new(run_id, 1, 1, None));
+        let sequence = earlier.add(route(0, 0), 0);
+        ledger.add(route(0, 0), 0);
         ledger.on_received(0, &payload(&earlier, sequence), 9);
         assert_eq!((ledger.undelivered(), ledger.totals.count("stale")), (1, 1));
     }

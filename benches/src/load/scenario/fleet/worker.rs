@@ -124,8 +124,8 @@ impl Worker {
         let mut schedule = Schedule::new(now_ns, rate);
         while now_ns < end_ns {
             now_ns = self.pool.now_ns();
-            while let Some((_, intended_ns)) = schedule.pop_due(now_ns.min(end_ns - 1)) {
-                self.clients.queue_command(intended_ns);
+            while let Some((index, intended_ns)) = schedule.pop_due(now_ns.min(end_ns - 1)) {
+                self.clients.queue_command(index as usize, intended_ns);
             }
             self.clients.turn(&mut self.pool, TRAFFIC_POLL_TIMEOUT)?;
         }
