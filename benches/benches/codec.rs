@@ -41,7 +41,7 @@ fn main() {
         b.iter(|| rkyv::access::<ArchivedBatch, Error>(black_box(&aligned)).is_ok());
     });
     group.bench_function("decode/rkyv, framed", |b| {
-        b.iter(|| wire::decode_batch(black_box(&rkyv_frame)));
+        b.iter(|| wire::decode_batch::<Command>(black_box(&rkyv_frame)));
     });
     group.finish();
     println!("{ROUTES} routes: {} bytes", rkyv_frame.len());

@@ -41,7 +41,7 @@ pub use cluster::{Peers, ServingLease};
 pub use config::BrokerConfig;
 pub use internode::control_plane::{
     AssignmentCallback, BRIEF_VISIBILITY_WAIT, Committed, ControlPlane, ProposalCallback,
-    ReadCallback, Unavailable,
+    ReadCallback, Unavailable, WriteCallback,
 };
 pub use internode::peers::LinkFault;
 pub use quorate_listener::{CertificateError, ListenerError};

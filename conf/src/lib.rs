@@ -24,7 +24,7 @@ mod sections;
 mod tests;
 mod value;
 
-pub use diagnostics::{ConfigError, Origin, Origins, Problem};
+pub use diagnostics::{ConfigError, Problem, ValueOrigin, ValueOrigins};
 pub use example::{ExampleKind, example};
 pub use load::{LoadedConfig, Sources, load};
 pub use sections::Config;

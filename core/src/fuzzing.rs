@@ -3,6 +3,7 @@
 
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
+use quorate_model::state::command::Command;
 
 use crate::raft::types::{SnapshotMeta, Vote};
 use crate::raft::wire::check;
@@ -36,7 +37,7 @@ pub fn peer_response(bytes: &[u8]) -> Result<(), String> {
     );
     // The result of a forwarded write has an encoding of its own, so decode that too.
     if let PeerResponse::Proposed { outcome } = response {
-        let decoded = wire::decode_outcome(&outcome);
+        let decoded = wire::decode_outcome::<Command>(&outcome);
         return decoded.map(drop).map_err(|error| error.to_string());
     }
     Ok(())
@@ -47,7 +48,7 @@ pub fn peer_response(bytes: &[u8]) -> Result<(), String> {
 fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
     match request {
         PeerRequest::Append(append) => {
-            check::check_append(from, &append)?;
+            check::check_append::<Command>(from, &append)?;
             for entry in append.entries {
                 drop(entry.into_entry());
             }
@@ -68,7 +69,7 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
         PeerRequest::TransferLeader { vote, .. } | PeerRequest::LogReverted { vote } => {
             check::check_leader(from, vote)?;
         }
-        PeerRequest::Propose { request } => drop(wire::decode_request(&request)?),
+        PeerRequest::Propose { request } => drop(wire::decode_request::<Command>(&request)?),
         PeerRequest::SnapshotChunk(_)
         | PeerRequest::SnapshotFinish { .. }
         | PeerRequest::ReadIndex

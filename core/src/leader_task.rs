@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_model::protocol::wire::RaftCommand;
+
 use crate::metrics::Role;
 use crate::raft::replica::Replica;
 
@@ -10,7 +12,7 @@ use crate::raft::replica::Replica;
 /// Each step receives the state that the previous one returned. The state is reset when the
 /// replica is not the leader, because it describes what this leader has observed.
 pub(crate) async fn leader_task<S: Default, F: Future<Output = S>>(
-    replica: &Replica,
+    replica: &Replica<impl RaftCommand>,
     interval: Duration,
     mut step: impl FnMut(S) -> F,
 ) {

@@ -5,24 +5,24 @@ use std::sync::atomic::AtomicU64;
 
 use openraft::ServerState;
 use quorate_model::histogram::{Distribution, Histogram};
-use quorate_model::ids::{NodeId, Offset, Revision};
+use quorate_model::ids::{NodeId, Offset};
 pub use quorate_model::protocol::control::Role;
 use std::ops::Range;
 
-/// The status of one Raft replica.
+/// The status of one Raft replica, of either kind of group. Indexes are those of its own log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoreMetrics {
     pub node: NodeId,
     pub role: Role,
     pub term: u64,
     pub leader: Option<NodeId>,
-    pub last_log: Option<Revision>,
+    pub last_log: Option<u64>,
     /// The last entry applied to the state machine.
-    pub applied: Option<Revision>,
+    pub applied: Option<u64>,
     /// The last entry covered by a snapshot.
-    pub snapshot: Option<Revision>,
+    pub snapshot: Option<u64>,
     /// The last entry deleted from the log.
-    pub purged: Option<Revision>,
+    pub purged: Option<u64>,
     /// All voters; during joint consensus, the union of the old and new sets.
     pub voters: BTreeSet<NodeId>,
     pub is_joint: bool,
@@ -30,7 +30,7 @@ pub struct CoreMetrics {
     /// Leader only: time since a quorum last acknowledged it.
     pub millis_since_quorum: Option<u64>,
     /// Leader only: the highest index known to be replicated on each node.
-    pub matched: BTreeMap<NodeId, Option<Revision>>,
+    pub matched: BTreeMap<NodeId, Option<u64>>,
     pub proposals: ProposalMetrics,
 }
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128_with_seed};
 
-use crate::ids::{Digest, Revision};
+use crate::ids::Digest;
 
 impl Digest {
     pub const EMPTY: Self = Self::new(0);
@@ -24,13 +24,13 @@ impl Digest {
         Self::new(self.get().wrapping_sub(row.get()))
     }
 
-    /// Extends the hash chain over the Raft log by the entry at index `revision`.
+    /// Extends the hash chain over a Raft log by the entry at `index`.
     #[must_use]
-    pub fn chained(self, revision: Revision, entry: &[u8]) -> Self {
+    pub fn chained(self, index: u64, entry: &[u8]) -> Self {
         let mut hasher = RowHasher::new(0);
         hasher.write_u64(self.get() as u64);
         hasher.write_u64((self.get() >> 64) as u64);
-        hasher.write_u64(revision.get());
+        hasher.write_u64(index);
         hasher.write_bytes(entry);
         hasher.finish()
     }

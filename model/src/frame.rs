@@ -107,6 +107,26 @@ impl Format {
     }
 }
 
+/// A type that rkyv can encode as the body of a frame and decode from one. Names the bounds of
+/// [`encode`] and [`decode`] for generic code.
+pub trait Encodable:
+    Sized
+    + for<'a> Serialize<HighSerializer<Vec<u8>, ArenaHandle<'a>, Panic>>
+    + Archive<
+        Archived: for<'a> CheckBytes<HighValidator<'a, Error>>
+                      + Deserialize<Self, HighDeserializer<Error>>,
+    >
+{
+}
+
+impl<T> Encodable for T
+where
+    T: Archive + for<'a> Serialize<HighSerializer<Vec<u8>, ArenaHandle<'a>, Panic>>,
+    T::Archived:
+        for<'a> CheckBytes<HighValidator<'a, Error>> + Deserialize<T, HighDeserializer<Error>>,
+{
+}
+
 /// Serialises `value` with rkyv into a frame.
 pub fn encode<T>(format: Format, value: &T) -> Vec<u8>
 where

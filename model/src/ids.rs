@@ -55,9 +55,14 @@ integer_newtype! {
     Incarnation(u64), "{}"
 }
 integer_newtype! {
-    /// The Raft log index of an applied entry of the cluster state. Totally orders all changes to
-    /// that state.
+    /// The index of an entry in the metadata group's Raft log. Totally orders all changes to the
+    /// cluster state.
     Revision(u64), "{}"
+}
+integer_newtype! {
+    /// The index of an entry in the Raft log of one shard of the message log. An entry holds any
+    /// number of messages, each of which has an [`Offset`].
+    ShardIndex(u64), "{}"
 }
 integer_newtype! {
     /// The sequence number of a request within one incarnation of a node; used to deduplicate
@@ -186,6 +191,11 @@ impl SessionId {
     }
 }
 impl Revision {
+    pub const fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}
+impl ShardIndex {
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }

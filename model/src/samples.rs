@@ -42,7 +42,7 @@ pub(crate) fn origin(node: u64, incarnation: u64) -> Origin {
     }
 }
 
-pub(crate) fn request(origin: Origin, sequence: u64, commands: Vec<Command>) -> Request {
+pub(crate) fn request<C>(origin: Origin, sequence: u64, commands: Vec<C>) -> Request<C> {
     Request {
         origin,
         sequence: Sequence::new(sequence),

@@ -7,11 +7,10 @@ use futures::future::BoxFuture;
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::{
     Assignment, GroupFetch, GroupFetchRequest, LogRead, LogReply, LogRequest, MessageBatch,
+    ShardCommand, ShardReply,
 };
 use quorate_model::protocol::feed::FeedRefusal;
-use quorate_model::state::command::Command;
-use quorate_model::state::reply::Replies;
-use quorate_transport::{LogClient, LogCores, Service, replicas_in};
+use quorate_transport::{LogCores, Service, ShardClient, replicas_in};
 
 use crate::identity_store::IdentityStore;
 use crate::readiness::Stage;
@@ -24,7 +23,7 @@ pub(crate) struct MessageLog {
     view: Arc<View>,
     upstream: Arc<Upstream>,
     status: Arc<Status>,
-    client: LogClient,
+    client: ShardClient,
 }
 
 impl MessageLog {
@@ -39,7 +38,7 @@ impl MessageLog {
             view,
             upstream,
             status,
-            client: LogClient::default(),
+            client: ShardClient::default(),
         }
     }
 
@@ -69,8 +68,8 @@ impl MessageLog {
     pub(crate) async fn write(
         &self,
         shard: u8,
-        commands: Vec<Command>,
-    ) -> Result<Replies, ProposeError> {
+        commands: Vec<ShardCommand>,
+    ) -> Result<Vec<ShardReply>, ProposeError> {
         let write = self
             .client
             .write(self, || self.identity.origin(), shard, commands);

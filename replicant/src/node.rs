@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
+use quorate_model::message_log::{
+    Assignment, GroupFetch, LogRead, MessageBatch, ShardCommand, ShardReply,
+};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::Command;
@@ -168,8 +170,8 @@ impl Replicant {
     pub async fn write_log(
         &self,
         shard: u8,
-        commands: Vec<Command>,
-    ) -> Result<Replies, ProposeError> {
+        commands: Vec<ShardCommand>,
+    ) -> Result<Vec<ShardReply>, ProposeError> {
         self.log.write(shard, commands).await
     }
 

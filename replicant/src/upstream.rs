@@ -9,6 +9,7 @@ use quorate_model::ids::NodeId;
 use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire;
+use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Replies, RequestRejection};
 use quorate_transport::{Backoff, Service, Transport};
 use tokio::sync::watch;
@@ -95,7 +96,7 @@ impl Upstream {
             // The three nested results say, from the outside in, whether the call succeeded,
             // whether the response could be decoded, and whether the core accepted the request.
             match response.map(|response| decode(&response)) {
-                Ok(Ok(Ok(outcome))) => match wire::decode_outcome(&outcome) {
+                Ok(Ok(Ok(outcome))) => match wire::decode_outcome::<Command>(&outcome) {
                     Ok(outcome) => return outcome.map_err(ProposeError::Rejected),
                     Err(error) => {
                         tracing::warn!(%core, %error, "failed to decode a proposal outcome; retrying");

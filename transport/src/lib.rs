@@ -20,7 +20,7 @@
 //!   find each other to form one.
 //! - `endpoint`: the `Transport` handle, which dials and accepts connections.
 //! - `forward`: the interface through which the broker receives forwarded messages.
-//! - `log_client`: chooses the core for each request to the message log, and retries it.
+//! - `shard_client`: chooses the core for each request to the message log, and retries it.
 
 pub mod admission;
 mod config;
@@ -28,11 +28,11 @@ mod connection;
 mod endpoint;
 mod environment;
 mod forward;
-mod log_client;
 mod pki;
 mod protocol;
 mod refusal_log;
 mod rpc;
+mod shard_client;
 mod tasks;
 
 pub use admission::connection::{JoinConnection, JoinConnectionError};
@@ -47,7 +47,6 @@ pub use endpoint::Transport;
 pub use endpoint::connector::{TransportError, TransportParts};
 pub use environment::{Environment, Resolve, SystemResolver};
 pub use forward::{ForwardHandler, NoForwarding, StreamRoute, dispatch_forwarded};
-pub use log_client::{LogClient, LogCores, replicas_in};
 pub use pki::authority::{
     CLOCK_SKEW, CaError, CertificateAuthority, NODE_LIFETIME, NodeKey, NodePublicKey,
 };
@@ -61,4 +60,5 @@ pub use rpc::link::{Link, LinkError};
 pub use rpc::memory_link::{MemoryLink, MemoryNetwork};
 pub use rpc::one_way::{OneWayError, OneWayReceiver, OneWaySender};
 pub use rpc::service::{Caller, KnownPeer, Serve, Service};
+pub use shard_client::{LogCores, ShardClient, replicas_in};
 pub use tasks::TaskGroup;

@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use quorate_model::ids::Offset;
-use quorate_model::message_log::{Assignment, GroupFetch, LogLayout, LogRead, MessageBatch};
+use quorate_model::message_log::{
+    Assignment, GroupFetch, LogLayout, LogRead, MessageBatch, ShardReply,
+};
 use quorate_model::session::Cursor;
-use quorate_model::state::reply::Reply;
 
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::internode::control_plane::{Committed, ControlPlane, Unavailable};
+use crate::internode::control_plane::{ControlPlane, Unavailable};
 use crate::internode::message_log::{
     FetchOutcome, FetchRequest, LogWaiter, LogWaiters, LogWriter, Tail,
 };
@@ -141,11 +142,11 @@ impl LogClient {
         shard: u8,
         mut bytes: usize,
         mut waiters: LogWaiters,
-        outcome: Result<Committed, Unavailable>,
+        outcome: Result<Vec<ShardReply>, Unavailable>,
     ) {
-        let is_rejected = |reply: &Reply| matches!(reply, Reply::Rejected(_));
+        let is_rejected = |reply: &ShardReply| matches!(reply, ShardReply::MalformedMessage { .. });
         let is_written = match &outcome {
-            Ok(committed) => !committed.replies.iter().any(is_rejected),
+            Ok(replies) => !replies.iter().any(is_rejected),
             Err(_) => false,
         };
         let log_shard = &self.shards()[usize::from(shard)];
@@ -159,8 +160,8 @@ impl LogClient {
                 "message log write failed; messages may not have been stored"
             );
         }
-        for reply in outcome.iter().flat_map(|committed| &committed.replies) {
-            if let Reply::Appended { end } = reply {
+        for reply in outcome.iter().flatten() {
+            if let ShardReply::Appended { end } = reply {
                 log_shard.appended.store(end.get(), Ordering::Release);
             }
         }

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use quorate_model::ids::Revision;
-use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
+use quorate_model::message_log::{
+    Assignment, GroupFetch, LogRead, MessageBatch, ShardCommand, ShardReply,
+};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
@@ -37,7 +39,7 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Commits `commands` to a shard of the message log, then calls `done` from any thread. At most
     /// one call per shard may be in flight. Must not be called until the view shows that the log
     /// has been created.
-    fn write_log(&self, _shard: u8, _commands: Vec<Command>, done: ProposalCallback) {
+    fn write_log(&self, _shard: u8, _commands: Vec<ShardCommand>, done: WriteCallback) {
         done(Err(no_log_error()));
     }
 
@@ -58,6 +60,9 @@ fn no_log_error() -> Unavailable {
         reason: String::from("the message log is not available"),
     }
 }
+
+/// Receives the result of [`ControlPlane::write_log`]: one reply per command, in the same order.
+pub type WriteCallback = Box<dyn FnOnce(Result<Vec<ShardReply>, Unavailable>) + Send>;
 
 /// Receives the result of [`ControlPlane::read_log`].
 pub type ReadCallback = Box<dyn FnOnce(Result<MessageBatch, Unavailable>) + Send>;

@@ -11,9 +11,8 @@ use std::time::Instant;
 
 use quorate_broker::{ControlPlane, SteppedBroker};
 use quorate_model::ids::Timestamp;
-use quorate_model::message_log::{MessageWriter, Record, StoredMessage};
+use quorate_model::message_log::{MessageWriter, Record, ShardCommand, StoredMessage};
 use quorate_model::retained::QoS;
-use quorate_model::state::command::Command;
 use quorate_mqtt::version::Version;
 
 use crate::support::{Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, persistent_connect};
@@ -108,7 +107,7 @@ impl Fixture {
                 body: &record.to_bytes(),
             });
         }
-        let append = Command::Append {
+        let append = ShardCommand::Append {
             view_revision: self.control_plane.watermark(),
             messages: writer.into_bytes(),
         };

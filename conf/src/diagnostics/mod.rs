@@ -4,6 +4,6 @@ mod origin;
 mod problem;
 mod suggest;
 
-pub use origin::{Origin, Origins};
+pub use origin::{ValueOrigin, ValueOrigins};
 pub use problem::{ConfigError, Problem};
 pub(crate) use suggest::closest_match;

@@ -8,13 +8,13 @@ use std::path::Path;
 /// A human-readable source of a value: `default`, `/etc/quorate.toml:3`, `env QUORATE_NODE__NAME`,
 /// `--set node.name` or `cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Origin(Cow<'static, str>);
+pub struct ValueOrigin(Cow<'static, str>);
 
 /// Maps a key path, such as `node.name`, to the origin of its value.
 #[derive(Clone, Debug, Default)]
-pub struct Origins(BTreeMap<String, Origin>);
+pub struct ValueOrigins(BTreeMap<String, ValueOrigin>);
 
-impl Origin {
+impl ValueOrigin {
     pub(crate) const DEFAULT: Self = Self(Cow::Borrowed("default"));
     pub(crate) const CLUSTER: Self = Self(Cow::Borrowed("cluster"));
     /// Origin of `transport.advertise` when it is not set explicitly.
@@ -38,14 +38,14 @@ impl Origin {
     }
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for ValueOrigin {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.0)
     }
 }
 
-impl Origins {
-    pub(crate) fn insert(&mut self, key: String, origin: Origin) {
+impl ValueOrigins {
+    pub(crate) fn insert(&mut self, key: String, origin: ValueOrigin) {
         self.0.insert(key, origin);
     }
 
@@ -62,7 +62,7 @@ impl Origins {
     }
 
     /// Returns the origin of `key`, or `default` if no source sets it.
-    pub fn get(&self, key: &str) -> &Origin {
-        self.0.get(key).unwrap_or(&Origin::DEFAULT)
+    pub fn get(&self, key: &str) -> &ValueOrigin {
+        self.0.get(key).unwrap_or(&ValueOrigin::DEFAULT)
     }
 }

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fmt;
 
-use super::origin::{Origin, Origins};
+use super::origin::{ValueOrigin, ValueOrigins};
 
 /// One error or warning, displayed on one line as `key: message (origin)`. The optional
 /// [`Problem::hint`] is not part of that line.
@@ -39,13 +39,13 @@ impl Problem {
     }
 
     /// Appends the source of the offending value to the message.
-    pub(crate) fn with_origin(mut self, origin: &Origin) -> Self {
+    pub(crate) fn with_origin(mut self, origin: &ValueOrigin) -> Self {
         self.message = format!("{} ({origin})", self.message);
         self
     }
 
     /// Names `key` and the origin of its value.
-    pub(crate) fn at(self, key: &str, origins: &Origins) -> Self {
+    pub(crate) fn at(self, key: &str, origins: &ValueOrigins) -> Self {
         self.for_key(key).with_origin(origins.get(key))
     }
 
@@ -120,7 +120,7 @@ mod tests {
     fn error_displays_each_problem_and_hint_on_its_own_line() {
         let first = Problem::new("is wrong")
             .for_key("node.name")
-            .with_origin(&Origin::DEFAULT)
+            .with_origin(&ValueOrigin::DEFAULT)
             .with_hint("fix it");
         let error = ConfigError::new(vec![first, Problem::new("more")]);
         assert_eq!(

@@ -2,7 +2,7 @@
 
 use super::layers::Layers;
 use super::unknown::{CLI_VARIABLES, unknown_variable};
-use crate::diagnostics::Origin;
+use crate::diagnostics::ValueOrigin;
 use crate::sections::schema::{self, PathKind, VARIABLE_PREFIX};
 
 /// Reads the `QUORATE_` variables and ignores all others. An unknown `QUORATE_` variable is an
@@ -17,7 +17,7 @@ pub(super) fn read(layers: &mut Layers, variables: &[(String, String)]) {
         match schema::lookup(&parts) {
             // Accept a known key only under its exact, upper-case variable name.
             PathKind::Key(key) if schema::variable_name(&path) == *variable => {
-                layers.set_text(&parts, key, text, &Origin::variable(variable));
+                layers.set_text(&parts, key, text, &ValueOrigin::variable(variable));
             }
             _ if CLI_VARIABLES.contains(&variable.as_str()) => {}
             _ if is_service_link(unprefixed, text) => {}

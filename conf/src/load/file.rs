@@ -8,7 +8,7 @@ use toml::de::{DeTable, DeValue};
 use super::layers::Layers;
 use super::secrets::{is_file_reference, permission_warning};
 use super::unknown::{section_as_key, unknown_path};
-use crate::diagnostics::{Origin, Problem};
+use crate::diagnostics::{Problem, ValueOrigin};
 use crate::sections::schema::{self, PathKind};
 
 /// Reads the file, which must be the first source. Fails only if it is unreadable or not valid
@@ -21,7 +21,7 @@ pub(super) fn read(layers: &mut Layers, path: &Path) -> Result<(), Problem> {
         ))
         .with_hint("`quorate config example core` prints an example to start from")
     })?;
-    let origin_at = |offset: usize| Origin::file(path, line_number(&text, offset));
+    let origin_at = |offset: usize| ValueOrigin::file(path, line_number(&text, offset));
     let table = DeTable::parse(&text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
         // Use only the message: the parser's full report quotes the line, which may hold a secret.
@@ -45,7 +45,7 @@ fn read_table(
     layers: &mut Layers,
     parent_path: &[&str],
     table: &DeTable<'_>,
-    origin_at: &dyn Fn(usize) -> Origin,
+    origin_at: &dyn Fn(usize) -> ValueOrigin,
 ) {
     for (name, value) in table {
         let offset = name.span().start;

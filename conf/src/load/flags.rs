@@ -4,7 +4,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::layers::{Layers, parse_lenient};
 use super::unknown::{section_as_key, unknown_path};
-use crate::diagnostics::{Origin, Problem};
+use crate::diagnostics::{Problem, ValueOrigin};
 use crate::sections::schema::{self, PathKind};
 use crate::value::syntax::ValueType;
 
@@ -27,7 +27,7 @@ fn read_flag(layers: &mut Layers, argument: &str) -> Result<(), Problem> {
             .with_hint("use --set key=value, such as --set node.name=core1@10.0.0.1")
     })?;
     let key = key.trim();
-    let origin = Origin::flag(key);
+    let origin = ValueOrigin::flag(key);
     let path = split_key(key).ok_or_else(|| {
         Problem::new(format!("`{key}` is not a valid key"))
             .with_origin(&origin)

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use toml::de::DeValue;
 use toml::{Spanned, Table, Value};
 
-use crate::diagnostics::{Origin, Origins, Problem};
+use crate::diagnostics::{Problem, ValueOrigin, ValueOrigins};
 use crate::sections::declare::Key;
 use crate::sections::schema::{self, entry_path};
 use crate::value::listener_id::ListenerId;
@@ -22,7 +22,7 @@ pub(super) struct Layers {
     values: Figment,
     /// Has no entry for a key that keeps its declared default. A listener's section has the origin
     /// of its first mention.
-    pub(super) origins: Origins,
+    pub(super) origins: ValueOrigins,
     /// Includes listeners whose section is empty.
     pub(super) listeners: BTreeSet<ListenerId>,
     /// Errors, any of which makes the configuration invalid.
@@ -32,7 +32,7 @@ pub(super) struct Layers {
 
 impl Layers {
     /// Creates the listener whose section is at `path`, if there is one.
-    pub(super) fn mention_section(&mut self, path: &[&str], origin: Origin) {
+    pub(super) fn mention_section(&mut self, path: &[&str], origin: ValueOrigin) {
         if let Some(id) = schema::listener_at(path)
             && self.listeners.insert(id)
         {
@@ -50,7 +50,7 @@ impl Layers {
         key: &Key,
         value: &DeValue<'_>,
         offset: usize,
-        origin_at: &dyn Fn(usize) -> Origin,
+        origin_at: &dyn Fn(usize) -> ValueOrigin,
     ) {
         if let Some((_, section)) = path.split_last() {
             self.mention_section(section, origin_at(offset));
@@ -67,7 +67,7 @@ impl Layers {
     }
 
     /// Assigns the value of a variable or flag to the key at `path`.
-    pub(super) fn set_text(&mut self, path: &[&str], key: &Key, text: &str, origin: &Origin) {
+    pub(super) fn set_text(&mut self, path: &[&str], key: &Key, text: &str, origin: &ValueOrigin) {
         let value = parse_lenient(key.syntax.value_type, text);
         self.set(path, key, &value, 0, &|_| origin.clone());
     }
@@ -78,7 +78,7 @@ impl Layers {
         key: &str,
         entry: &str,
         value: &DeValue<'_>,
-        origin: Origin,
+        origin: ValueOrigin,
     ) {
         let path = entry_path(key, entry);
         if let Some(value) = self.accept(&path, ValueType::String, value, origin) {
@@ -93,7 +93,7 @@ impl Layers {
         path: &str,
         expected: ValueType,
         value: &DeValue<'_>,
-        origin: Origin,
+        origin: ValueOrigin,
     ) -> Option<Value> {
         match stringify(expected, value) {
             Ok(value) => {
@@ -119,7 +119,7 @@ impl Layers {
     }
 
     /// Overrides the declared default of `key`, but not a value that the user set.
-    pub(super) fn derive(&mut self, key: &str, value: impl Display, origin: Origin) {
+    pub(super) fn derive(&mut self, key: &str, value: impl Display, origin: ValueOrigin) {
         if !self.origins.contains(key) {
             self.put(key, Value::from(value.to_string()));
             self.origins.insert(key.to_owned(), origin);

@@ -8,7 +8,7 @@ use toml::Value;
 use super::layers::Layers;
 use super::resolve::{self, SectionKey};
 use super::unknown::{section_as_key, unknown_path};
-use crate::diagnostics::{Origin, Problem};
+use crate::diagnostics::{Problem, ValueOrigin};
 use crate::sections::schema::{self, PathKind};
 
 /// The valid values of all sources, before the defaults that depend on other keys are derived.
@@ -36,7 +36,9 @@ impl Values {
         match parse(path, text) {
             Ok(value) if self.has_key(path) => {
                 self.layers.put(path, value);
-                self.layers.origins.insert(path.to_owned(), Origin::CLUSTER);
+                self.layers
+                    .origins
+                    .insert(path.to_owned(), ValueOrigin::CLUSTER);
             }
             Ok(_) => {}
             Err(problems) => self.layers.problems.extend(problems),
@@ -84,7 +86,7 @@ impl Values {
 }
 
 fn parse(path: &str, text: &str) -> Result<Value, Vec<Problem>> {
-    let (parts, origin) = (Vec::from_iter(path.split('.')), Origin::CLUSTER);
+    let (parts, origin) = (Vec::from_iter(path.split('.')), ValueOrigin::CLUSTER);
     let key = match schema::lookup(&parts) {
         PathKind::Key(key) if key.is_live => key,
         PathKind::Key(_) => {

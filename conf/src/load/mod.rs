@@ -28,7 +28,7 @@ use std::path::PathBuf;
 use self::layers::Layers;
 use self::live::Values;
 use self::show::Listing;
-use crate::diagnostics::{ConfigError, Origins, Problem};
+use crate::diagnostics::{ConfigError, Problem, ValueOrigins};
 use crate::sections::Config;
 
 /// Supplied by the caller: this crate never reads the process's environment or arguments itself.
@@ -48,7 +48,7 @@ pub struct LoadedConfig {
     pub config: Config,
     /// Problems that do not prevent the node from starting but should be fixed.
     pub warnings: Vec<Problem>,
-    pub origins: Origins,
+    pub origins: ValueOrigins,
     listing: Listing,
     values: Values,
 }
@@ -120,7 +120,7 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
 /// Extracts the sections from valid values. `check` returns errors and warnings.
 fn finish(
     mut values: Values,
-    check: impl FnOnce(&Config, &Origins) -> (Vec<Problem>, Vec<Problem>),
+    check: impl FnOnce(&Config, &ValueOrigins) -> (Vec<Problem>, Vec<Problem>),
 ) -> Result<LoadedConfig, ConfigError> {
     let mut layers = values.layers.clone();
     values.layers.warnings.clear();

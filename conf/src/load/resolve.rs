@@ -5,7 +5,7 @@ use toml::{Table, Value};
 
 use super::layers::Layers;
 use super::secrets::read_secret;
-use crate::diagnostics::{Origin, Problem};
+use crate::diagnostics::{Problem, ValueOrigin};
 use crate::sections::Config;
 use crate::sections::cluster::{ClusterConfig, DiscoveryStrategy};
 use crate::sections::declare::Key;
@@ -170,26 +170,30 @@ fn derive_defaults(layers: &mut Layers) -> Result<(), Problem> {
     let node: NodeConfig = layers.extract("node")?;
     let transport: TransportConfig = layers.extract("transport")?;
     let advertise = HostPort::for_node(&node.name, transport.bind.port());
-    layers.derive("transport.advertise", advertise, Origin::NAME_AND_BIND);
+    layers.derive("transport.advertise", advertise, ValueOrigin::NAME_AND_BIND);
 
     let k8s: K8sConfig = layers.extract("cluster.k8s")?;
     if k8s.address_type == PodAddress::Hostname {
-        layers.derive("cluster.k8s.suffix", "svc.cluster.local", Origin::DEFAULT);
+        layers.derive(
+            "cluster.k8s.suffix",
+            "svc.cluster.local",
+            ValueOrigin::DEFAULT,
+        );
     }
 
     let mqtt: MqttConfig = layers.extract("mqtt")?;
-    let origin = Origin::derived_from("mqtt.session_expiry_max");
+    let origin = ValueOrigin::derived_from("mqtt.session_expiry_max");
     layers.derive("mqtt.session_expiry_v3", mqtt.session_expiry_max, origin);
 
     for id in layers.listeners.clone() {
         let key = |name: &str| format!("{}.{name}", id.section());
         if id.kind.has_websocket() {
             let size = ByteSize::new(mqtt.max_packet_size.bytes() + WEBSOCKET_HEADROOM_BYTES);
-            let origin = Origin::derived_from("mqtt.max_packet_size");
+            let origin = ValueOrigin::derived_from("mqtt.max_packet_size");
             layers.derive(&key("max_message_size"), size, origin);
         }
         if layers.origins.contains(&key("client_ca")) {
-            let origin = Origin::derived_from(&key("client_ca"));
+            let origin = ValueOrigin::derived_from(&key("client_ca"));
             layers.derive(&key("verify"), Verify::Required.as_str(), origin);
         }
         if id.kind == ListenerKind::Quic {

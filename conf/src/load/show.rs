@@ -5,7 +5,7 @@ use toml::Value;
 
 use super::layers::Layers;
 use super::resolve::SectionKey;
-use crate::diagnostics::{ConfigError, Origins};
+use crate::diagnostics::{ConfigError, ValueOrigins};
 use crate::sections::cluster::DiscoveryStrategy;
 use crate::sections::schema::entry_path;
 
@@ -46,7 +46,7 @@ impl Listing {
         lines.map(|(section, name, value)| (format!("{section}.{name}"), value.to_string()))
     }
 
-    pub(super) fn render(&self, origins: Option<&Origins>) -> String {
+    pub(super) fn render(&self, origins: Option<&ValueOrigins>) -> String {
         let mut text = String::new();
         let mut current_section = "";
         for (section, name, value) in &self.0 {

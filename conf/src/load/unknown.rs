@@ -4,7 +4,7 @@
 //! A *path* is a dotted key split into segments. Listener sections are *named*: their third segment
 //! is chosen by the user, as in `listeners.tcp.NAME.bind`, and is `*` in the schema.
 
-use crate::diagnostics::{Origin, Problem, closest_match};
+use crate::diagnostics::{Problem, ValueOrigin, closest_match};
 use crate::sections::schema::{self, PathKind, SECTIONS, VARIABLE_PREFIX, children};
 use crate::value::listener_id::{ListenerName, ListenerNameError};
 
@@ -24,7 +24,7 @@ fn replacement(path: &[&str]) -> Option<String> {
 }
 
 /// The error for a `path` that matches no key or section.
-pub(super) fn unknown_path(path: &[&str], origin: &Origin) -> Problem {
+pub(super) fn unknown_path(path: &[&str], origin: &ValueOrigin) -> Problem {
     let noun = if path.len() == 1 { "section" } else { "key" };
     Problem::new(format!("unknown {noun} `{}`", path.join(".")))
         .with_origin(origin)
@@ -32,7 +32,7 @@ pub(super) fn unknown_path(path: &[&str], origin: &Origin) -> Problem {
 }
 
 /// The error for assigning a value to a section.
-pub(super) fn section_as_key(path: &[&str], origin: &Origin) -> Problem {
+pub(super) fn section_as_key(path: &[&str], origin: &ValueOrigin) -> Problem {
     let hint = if let Some(intended) = with_listener_name(path) {
         format!("the listener name is missing: did you mean `{intended}`?")
     } else if schema::section(path).is_some() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_model::ids::{NodeId, Revision};
+use quorate_model::ids::NodeId;
 
 use quorate_model::protocol::control::{
     ClientSelector, ControlRefusal, ControlRequest, ControlResponse, NodeReport,
@@ -187,8 +187,8 @@ impl ControlService {
             role,
             term: metrics.term,
             leader: metrics.leader,
-            applied: metrics.applied.map_or(0, Revision::get),
-            last_log: metrics.last_log.map_or(0, Revision::get),
+            applied: metrics.applied.unwrap_or(0),
+            last_log: metrics.last_log.unwrap_or(0),
             version: self.context.settings.version.clone(),
             authority: self.certificates.signing_ca_serial(),
             trusted: self.certificates.newest_trusted_ca_serial(),

@@ -311,8 +311,8 @@ impl Queries {
     ) -> Result<(), QueryError> {
         self.wait_formed().await;
         let timeout = self.context.settings.timing.query_timeout;
-        let replica = self.peers.core().replica();
-        let proposal = replica.propose_with_timeout(command.audited(audit), timeout);
+        let proposals = self.peers.core().proposals();
+        let proposal = proposals.propose_with_timeout(command.audited(audit), timeout);
         match proposal.await?.replies.into_iter().next() {
             Some(Reply::Rejected(rejection)) => Err(QueryError::Rejected(rejection)),
             _ => Ok(()),

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_model::ids::{NodeId, Revision, Timestamp};
+use quorate_model::ids::{NodeId, Revision, ShardIndex, Timestamp};
 use quorate_model::protocol::frame::{self, Format};
-use quorate_model::protocol::wire;
+use quorate_model::protocol::wire::{self, RaftCommand};
 use quorate_model::state::{ClusterState, StateSnapshot};
 use quorate_raft_store::LogReader;
 use quorate_raft_store::types::EntryPayload;
@@ -260,7 +260,7 @@ impl ExportService {
             }
             Purpose::Recovery => {
                 let log = shard.replica.log().map_err(|error| error.to_string())?;
-                log.last_log_id().map(|last| Revision::new(last.index))
+                log.last_log_id().map(|last| ShardIndex::new(last.index))
             }
         };
         Ok(Export::Shard(
@@ -298,7 +298,7 @@ impl Export {
 
 fn position(
     group: RaftGroup,
-    replica: &Replica,
+    replica: &Replica<impl RaftCommand>,
     time: Timestamp,
 ) -> Result<ReplicaPosition, String> {
     let last = replica

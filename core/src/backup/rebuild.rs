@@ -1,11 +1,11 @@
 //! Validates a stream of records, and writes it as the stores of a core that is the only voter of
 //! every Raft group. Only the cluster state is held in memory; messages pass through.
 
-use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Sequence};
+use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Sequence, ShardIndex};
 use quorate_model::limits::MAX_ENTRY_BYTES;
-use quorate_model::message_log::{Compaction, LogLayout, MessageBatch, ShardState};
+use quorate_model::message_log::{Compaction, LogLayout, MessageBatch, ShardCommand, ShardState};
 use quorate_model::protocol::wire;
-use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::state::command::{Batch, Request};
 use quorate_model::state::{ClusterState, Rebuild};
 use quorate_raft_store::{Seeder, StoreError};
 
@@ -153,7 +153,7 @@ pub(crate) fn write_stores(
         // new ones with the same offsets.
         let end = Offset::new(plan.beyond(seen_end.get()));
         write(copied_end, MessageBatch::empty(end))?;
-        let initial = ShardState::awaiting_messages(Revision::new(SHARD_SNAPSHOT_INDEX), end);
+        let initial = ShardState::awaiting_messages(ShardIndex::new(SHARD_SNAPSHOT_INDEX), end);
         let mut snapshot = initial.snapshot();
         seeder.finish(
             plan.node.get(),
@@ -179,7 +179,7 @@ fn encode_entry(plan: &Rebuild, sequence: Sequence, compaction: Compaction) -> V
             incarnation: Incarnation::default(),
         },
         sequence,
-        commands: vec![Command::Compact(Box::new(compaction))],
+        commands: vec![ShardCommand::Compact(Box::new(compaction))],
     };
     wire::compress_batch(wire::encode_batch(&Batch {
         time: plan.time,

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::feed::{FeedPoll, FeedRefusal, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
+use quorate_model::state::command::Request;
 use quorate_model::state::permissions::may_replicant_propose;
 use quorate_transport::{KnownPeer, RefusalLog};
 use tokio::sync::watch;
@@ -202,7 +203,7 @@ impl FeedServer {
     /// Relays a replicant's request to the leader. Retries are deduplicated and get the original
     /// outcome.
     async fn propose(&self, from: NodeId, bytes: &[u8]) -> Result<Vec<u8>, FeedRefusal> {
-        let request = wire::decode_request(bytes).map_err(FeedRefusal::malformed)?;
+        let request: Request = wire::decode_request(bytes).map_err(FeedRefusal::malformed)?;
         if request.origin.node != from {
             let detail = format!("node {from} cannot propose on behalf of {}", request.origin);
             return Err(FeedRefusal::NotAllowed { detail });

@@ -56,7 +56,7 @@ pub(crate) async fn run(
                 .await
                 .unwrap_or(leader_last_index);
         }
-        let applied_index = metrics.applied.map_or(0, |applied| applied.get());
+        let applied_index = metrics.applied.unwrap_or(0);
         let is_caught_up = is_up && applied_index >= leader_last_index && leader_last_index > 0;
         let operation = MembershipOperation {
             step: if is_caught_up {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_model::cluster::member::Member;
 use quorate_model::cluster::rules::{RaftMembership, ReconcileStep, next_step};
-use quorate_model::ids::{NodeId, Revision};
+use quorate_model::ids::NodeId;
 use quorate_model::message_log::{PlacementEvent, ReplicaState, ShardPlacement};
 use quorate_model::state::command::Command;
 use tokio::sync::watch;
@@ -23,8 +23,8 @@ use crate::message_log::Shard;
 use crate::message_log::shards::Shards;
 use crate::metrics::{CoreMetrics, Role};
 use crate::peers::client::Peers;
+use crate::raft::group::Group;
 use crate::raft::membership::{self, MembershipError};
-use crate::raft::replica::Replica;
 use crate::state::core::Core;
 use crate::state::members::name_or_id;
 
@@ -42,10 +42,17 @@ pub(crate) enum ReconciledGroup {
 }
 
 impl ReconciledGroup {
-    fn replica<'a>(&'a self, core: &'a Core) -> &'a Replica {
+    fn group<'a>(&'a self, core: &'a Core) -> &'a Arc<Group> {
         match self {
-            Self::Metadata => core.replica(),
-            Self::Shard(shard) => &shard.replica,
+            Self::Metadata => core.replica().group(),
+            Self::Shard(shard) => shard.replica.group(),
+        }
+    }
+
+    fn metrics(&self, core: &Core) -> CoreMetrics {
+        match self {
+            Self::Metadata => core.metrics(),
+            Self::Shard(shard) => shard.replica.metrics(),
         }
     }
 
@@ -107,7 +114,7 @@ impl Reconciler {
     /// Executes the next membership change that is safe now, if there is one.
     async fn reconcile_once(&self, target: &ReconciledGroup) -> RoundOutcome {
         let (peers, core) = (&self.peers, self.peers.core());
-        let metrics = target.replica(core).metrics();
+        let metrics = target.metrics(core);
         if metrics.role != Role::Leader {
             return RoundOutcome::Idle;
         }
@@ -175,7 +182,7 @@ impl Reconciler {
                     continue;
                 }
                 // A leader that demoted itself would leave the group to an election timeout.
-                let group = target.replica(core).group();
+                let group = target.group(core);
                 if leaving_voter == raft.leader && group.transfer_leadership().await {
                     return RoundOutcome::Blocked;
                 }
@@ -210,7 +217,7 @@ impl Reconciler {
                 );
             }
         }
-        let group = target.replica(core).group();
+        let group = target.group(core);
         let result = match &step {
             ReconcileStep::AddLearner(node) => membership::add_learner(group, *node).await,
             ReconcileStep::Promote { voters } | ReconcileStep::Demote { voters } => {
@@ -345,8 +352,8 @@ async fn remove_member(core: &Core, node: NodeId) -> RoundOutcome {
 }
 
 fn caught_up_nodes(metrics: &CoreMetrics) -> BTreeSet<NodeId> {
-    let last_index = metrics.last_log.map_or(0, |last| last.get());
-    let is_caught_up = |index: Revision| index.get() + MAX_PROMOTION_LAG >= last_index;
+    let last_index = metrics.last_log.unwrap_or(0);
+    let is_caught_up = |index: u64| index + MAX_PROMOTION_LAG >= last_index;
     let matched = metrics.matched.iter();
     let caught_up = matched.filter(|(_, index)| index.is_some_and(is_caught_up));
     caught_up.map(|(node, _)| *node).collect()

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::mem;
 
 use bytes::Bytes;
-use quorate_model::ids::{Offset, Revision, Timestamp};
+use quorate_model::ids::{Offset, Revision, ShardIndex, Timestamp};
 use quorate_model::message_log::{MessageBatch, MessageBatchWriter, Run, ShardState};
 use quorate_model::protocol::wire;
 use quorate_raft_store::types::EntryPayload;
@@ -29,8 +29,8 @@ pub(crate) struct ShardExport {
     /// The state at the last entry that has been replayed.
     replay: ShardState,
     /// Runs in earlier entries were purged, which happens only on a replica that is catching up.
-    first_entry: Revision,
-    last_entry: Revision,
+    first_entry: ShardIndex,
+    last_entry: ShardIndex,
     /// `None` once the last batch has been closed.
     open_batch: Option<MessageBatchWriter>,
     closed_batches: VecDeque<MessageBatch>,
@@ -51,7 +51,7 @@ impl Shard {
 
 impl ShardExport {
     /// Exports the applied entries, and any later ones up to `last_entry`.
-    pub(crate) fn new(shard: Shard, last_entry: Option<Revision>) -> Self {
+    pub(crate) fn new(shard: Shard, last_entry: Option<ShardIndex>) -> Self {
         // Take the hold before reading the purge point, so that the later entries stay in the log.
         let purge_hold = shard.purge_holds.subscribe();
         let (state_at_start, replay) = {
@@ -61,9 +61,9 @@ impl ShardExport {
         Self {
             shard,
             runs_read_to: state_at_start.trim_offset(),
-            first_entry: replay.revision().next(),
+            first_entry: replay.last_applied().next(),
             last_entry: state_at_start
-                .revision()
+                .last_applied()
                 .max(last_entry.unwrap_or_default()),
             state_at_start,
             replay,
@@ -79,7 +79,7 @@ impl ShardExport {
             let run = self.state_at_start.runs_after(self.runs_read_to).next();
             if let Some(run) = run {
                 self.read_run(run)?;
-            } else if self.replay.revision() < self.last_entry {
+            } else if self.replay.last_applied() < self.last_entry {
                 self.replay_entry()?;
             } else {
                 let end = self.replay.next_offset();
@@ -107,7 +107,7 @@ impl ShardExport {
     }
 
     fn replay_entry(&mut self) -> Result<(), String> {
-        let entry = self.replay.revision().next();
+        let entry = self.replay.last_applied().next();
         let Some(payload) = self.payload(entry)? else {
             self.replay.skip(entry);
             return Ok(());
@@ -125,7 +125,7 @@ impl ShardExport {
     }
 
     /// Returns `None` for a blank or membership entry.
-    fn payload(&self, entry: Revision) -> Result<Option<Bytes>, String> {
+    fn payload(&self, entry: ShardIndex) -> Result<Option<Bytes>, String> {
         let found = self
             .shard
             .replica

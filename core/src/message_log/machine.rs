@@ -1,16 +1,47 @@
 //! The Raft state machine of one shard: assigns consecutive offsets to messages and indexes them.
 //!
-//! The messages themselves stay in the Raft log, so a snapshot must not cover entries that are
-//! still needed. The machine keeps copies of its state at intervals (*snapshot points*) and
-//! snapshots the oldest of them. A `Revision` here is an index in the shard's own log.
+//! Three kinds of position meet here:
+//!
+//! - A [`ShardIndex`] is an entry in this shard's Raft log.
+//! - An [`Offset`] is a message in this shard. An entry holds any number of messages.
+//! - A [`Revision`] is an entry in the metadata group's log. Each message records the revision at
+//!   which it was routed, and a reader states the one at which it read its topic filters.
+//!
+//! The messages are stored only in the Raft log. A message is at first in the entry that appended
+//! it. If it is still needed when the messages around it are not, the leader copies it into a
+//! `Compact` command, where it keeps its offset. The range of offsets that such a command stands
+//! for is a *run*.
+//!
+//! ```text
+//! offsets:  trimmed | in runs, or dropped | in the entries that appended them |
+//!              trim_offset          compacted_to                         next_offset
+//! ```
+//!
+//! Raft purges the entries that a snapshot covers, so a snapshot of the current state would lose
+//! messages. The machine therefore keeps copies of its state at intervals (*snapshot points*), and
+//! snapshots the oldest, the *purge point*.
+//!
+//! # Invariants
+//!
+//! 1. There is at least one snapshot point. Their indexes ascend, and none is after the last
+//!    applied entry.
+//! 2. The purge point advances only past entries that hold no needed message: all messages that
+//!    they appended are below `compacted_to`, and none of them holds a run.
+//! 3. A replica that is restored from a snapshot lacks the entries up to it. By (2), later entries
+//!    trim or compact all their messages. Until it has applied those, it serves no offset below the
+//!    snapshot's end; see [`ShardMachine::is_readable`].
+//! 4. `offsets` and `topics` cover every message from `compacted_to` on, and `run_topics` every
+//!    run, except for those in the entries that (3) lacks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
-use quorate_model::ids::{Offset, Revision};
-use quorate_model::message_log::{RunSource, ShardSnapshot, ShardState, read_messages};
-use quorate_model::state::command::{Batch, Command};
+use quorate_model::ids::{Offset, Revision, ShardIndex};
+use quorate_model::message_log::{
+    RunSource, ShardCommand, ShardSnapshot, ShardState, read_messages,
+};
+use quorate_model::state::command::Batch;
 use quorate_raft_store::{Capture, Machine, MachineError, SnapshotDecoder, SnapshotEncoder};
 use tokio::sync::watch;
 
@@ -29,16 +60,16 @@ pub(crate) struct ShardMachine {
     /// The topics of each run of compacted messages.
     run_topics: BTreeMap<RunSource, Block>,
     /// The oldest entry that holds a run.
-    oldest_run_entry: Option<Revision>,
-    /// The revision and the end of the snapshot that this replica was restored from.
-    restored_at: (Revision, Offset),
-    /// Earlier states, oldest first. No entry up to the first point is needed.
+    oldest_run_entry: Option<ShardIndex>,
+    /// The last entry and the end offset of the snapshot that this replica was restored from.
+    restored_at: (ShardIndex, Offset),
+    /// Earlier states, oldest first. The first is the purge point.
     snapshot_points: VecDeque<SnapshotPoint>,
     /// Cumulative size of the applied entries.
     total_bytes: u64,
     /// A snapshot point is recorded after this many bytes.
     point_interval_bytes: u64,
-    batch_cache: Arc<BatchCache>,
+    batch_cache: Arc<BatchCache<ShardCommand>>,
     /// The number of applied entries.
     applied: watch::Sender<u64>,
 }
@@ -54,7 +85,10 @@ struct SnapshotPoint {
 struct ShardSnapshotEncoder(ShardSnapshot);
 
 impl ShardMachine {
-    pub(super) fn new(batch_cache: Arc<BatchCache>, point_interval_bytes: u64) -> Self {
+    pub(super) fn new(
+        batch_cache: Arc<BatchCache<ShardCommand>>,
+        point_interval_bytes: u64,
+    ) -> Self {
         Self {
             state: ShardState::default(),
             offsets: OffsetIndex::default(),
@@ -81,10 +115,12 @@ impl ShardMachine {
     /// Whether this replica can read the shard from `offset` on. After it has installed a
     /// snapshot, the older messages reappear only with the entries that compacted them.
     pub(super) fn is_readable(&self, offset: Offset) -> bool {
-        let (revision, end) = self.restored_at;
-        offset >= end
-            || self.state.compacted_to() >= end
-                && self.oldest_run_entry.is_none_or(|entry| entry > revision)
+        let (snapshot_index, snapshot_end) = self.restored_at;
+        let has_all_appends = self.state.compacted_to() >= snapshot_end;
+        let has_all_runs = self
+            .oldest_run_entry
+            .is_none_or(|entry| entry > snapshot_index);
+        offset >= snapshot_end || (has_all_appends && has_all_runs)
     }
 
     /// The next offsets that may match `filters`, which were read at `revision`. If none may, the
@@ -124,7 +160,7 @@ impl ShardMachine {
     }
 
     /// The oldest entry that keeps the Raft log from being purged, and its first needed offset.
-    pub(super) fn oldest_entry(&self) -> Option<(Revision, Offset)> {
+    pub(super) fn oldest_entry(&self) -> Option<(ShardIndex, Offset)> {
         let from = self.state.compacted_to();
         let appended = self
             .offsets
@@ -132,19 +168,18 @@ impl ShardMachine {
             .filter(|_| from < self.state.next_offset());
         let runs = self.state.runs_after(Offset::default());
         let runs = runs.map(|run| (run.source.entry, run.start));
-        runs.chain(appended.map(|entry| (entry.revision, from)))
-            .min()
+        runs.chain(appended.map(|entry| (entry.index, from))).min()
     }
 
     pub(super) fn watch_applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// The revision up to which the Raft log may be purged.
-    pub(super) fn purge_point(&self) -> Revision {
+    /// The entry up to which the Raft log may be purged.
+    pub(super) fn purge_point(&self) -> ShardIndex {
         self.snapshot_points
             .front()
-            .map_or_else(Revision::default, |point| point.state.revision())
+            .map_or_else(ShardIndex::default, |point| point.state.last_applied())
     }
 
     /// The state at the purge point.
@@ -164,13 +199,12 @@ impl ShardMachine {
     }
 
     /// Indexes an applied entry whose first message has the given offset.
-    fn index_topics(&mut self, entry: Revision, mut offset: Offset, batch: &Batch) {
+    fn index_topics(&mut self, entry: ShardIndex, mut offset: Offset, batch: &Batch<ShardCommand>) {
         let commands = batch.requests.iter().flat_map(|request| &request.commands);
         let mut may_have_changed_runs = false;
         for (position, command) in (0..).zip(commands) {
             match command {
-                // `view_revision` is a revision of the cluster state, not of this shard.
-                Command::Append {
+                ShardCommand::Append {
                     view_revision,
                     messages,
                 } => {
@@ -179,7 +213,7 @@ impl ShardMachine {
                         offset = offset.next();
                     }
                 }
-                Command::Compact(compaction) => {
+                ShardCommand::Compact(compaction) => {
                     let mut topics = Block::new(compaction.from);
                     for message in compaction.kept.messages() {
                         topics.add_message(message.view_revision, message.topic);
@@ -193,8 +227,8 @@ impl ShardMachine {
                     );
                     may_have_changed_runs = true;
                 }
-                Command::Trim { .. } => may_have_changed_runs = true,
-                _ => {}
+                ShardCommand::Trim { .. } => may_have_changed_runs = true,
+                ShardCommand::ReleaseIds { .. } => {}
             }
         }
         if may_have_changed_runs {
@@ -213,7 +247,7 @@ impl ShardMachine {
 
     /// Completes an entry of size `bytes`: records a snapshot point if one is due, drops the points
     /// that trimming has made obsolete, and publishes the number of applied entries.
-    fn finish_entry(&mut self, revision: Revision, bytes: usize) {
+    fn finish_entry(&mut self, index: ShardIndex, bytes: usize) {
         self.total_bytes += bytes.next_multiple_of(DISK_BLOCK_BYTES) as u64;
         let is_point_due = self
             .snapshot_points
@@ -225,15 +259,24 @@ impl ShardMachine {
                 total_bytes: self.total_bytes,
             });
         }
+        // Invariant 2: the second point becomes the purge point once no entry up to it is needed.
         while let Some(second) = self.snapshot_points.get(1)
             && second.state.next_offset() <= self.state.compacted_to()
             && self
                 .oldest_run_entry
-                .is_none_or(|entry| second.state.revision() < entry)
+                .is_none_or(|entry| second.state.last_applied() < entry)
         {
             self.snapshot_points.pop_front();
         }
-        self.applied.send_replace(revision.get() + 1);
+        assert!(
+            !self.snapshot_points.is_empty(),
+            "the purge point is missing"
+        );
+        assert!(
+            self.purge_point() <= index,
+            "the purge point is after entry {index}"
+        );
+        self.applied.send_replace(index.get() + 1);
     }
 }
 
@@ -243,24 +286,23 @@ impl Machine for ShardMachine {
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Outcomes, MachineError> {
         let batch = self.batch_cache.take_or_decode(index, payload)?;
-        let revision = Revision::new(index);
-        let mut applied = self.state.apply(revision, &batch, payload);
+        let entry = ShardIndex::new(index);
+        let mut applied = self.state.apply(entry, &batch, payload);
         let outcomes = std::mem::take(&mut applied.outcomes);
-        self.index_topics(revision, applied.first_offset, &batch);
-        self.offsets
-            .add(revision, applied, self.state.next_offset());
+        self.index_topics(entry, applied.first_offset, &batch);
+        self.offsets.add(entry, applied, self.state.next_offset());
         self.offsets.trim_before(self.state.compacted_to());
         self.topics.trim_before(self.state.compacted_to());
-        self.finish_entry(revision, payload.len());
-        Ok(Outcomes(outcomes))
+        self.finish_entry(entry, payload.len());
+        Ok(Outcomes::new::<ShardCommand>(outcomes))
     }
 
     fn skip(&mut self, index: u64) -> Outcomes {
-        // Revision 0 denotes the initial state, so there is nothing to advance.
+        // Index 0 denotes the initial state, so there is nothing to advance.
         if index > 0 {
-            self.state.skip(Revision::new(index));
+            self.state.skip(ShardIndex::new(index));
         }
-        self.finish_entry(Revision::new(index), 0);
+        self.finish_entry(ShardIndex::new(index), 0);
         Outcomes::default()
     }
 
@@ -274,22 +316,23 @@ impl Machine for ShardMachine {
         let oldest = self.oldest_state();
         Capture {
             encoder: Box::new(ShardSnapshotEncoder(oldest.snapshot())),
-            last_index: Some(oldest.revision().get()),
+            last_index: Some(oldest.last_applied().get()),
         }
     }
 
     fn is_snapshot_point(&self) -> bool {
         let newest = self.snapshot_points.back();
-        newest.is_some_and(|newest| newest.state.revision() == self.state.revision())
+        newest.is_some_and(|newest| newest.state.last_applied() == self.state.last_applied())
     }
 
     fn decoder(&self) -> SnapshotDecoder<ShardState> {
         Box::new(|last_index, chunks| {
             let restored = ShardState::restore(chunks).map_err(MachineError::new)?;
-            let (actual, expected) = (restored.revision(), Revision::new(last_index.unwrap_or(0)));
+            let actual = restored.last_applied();
+            let expected = ShardIndex::new(last_index.unwrap_or(0));
             if actual != expected {
                 return Err(MachineError::new(format!(
-                    "snapshot revision mismatch: expected {expected}, found {actual}"
+                    "snapshot index mismatch: expected {expected}, found {actual}"
                 )));
             }
             Ok(restored)
@@ -302,10 +345,11 @@ impl Machine for ShardMachine {
         self.snapshot_points = VecDeque::from([SnapshotPoint::initial(restored.clone())]);
         self.total_bytes = 0;
         self.run_topics.clear();
-        self.restored_at = (restored.revision(), restored.next_offset());
+        self.restored_at = (restored.last_applied(), restored.next_offset());
         let previous = std::mem::replace(&mut self.state, restored);
         self.oldest_run_entry = self.run_sources().first().map(|source| source.entry);
-        self.applied.send_replace(self.state.revision().get() + 1);
+        self.applied
+            .send_replace(self.state.last_applied().get() + 1);
         previous
     }
 }

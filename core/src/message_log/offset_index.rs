@@ -1,9 +1,8 @@
-//! Maps the message offsets of one shard to the Raft entries that contain them. A `Revision` here
-//! is an index in the shard's own log.
+//! Maps the message offsets of one shard to the Raft entries that contain them.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use quorate_model::ids::{Offset, Revision};
+use quorate_model::ids::{Offset, ShardIndex};
 use quorate_model::message_log::ShardApplied;
 
 #[derive(Debug, Default)]
@@ -17,18 +16,18 @@ pub(super) struct OffsetIndex {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IndexEntry {
-    pub(super) revision: Revision,
+    pub(super) index: ShardIndex,
     pub(super) first_offset: Offset,
 }
 
 impl OffsetIndex {
     /// Indexes an applied entry, unless it has no messages. `applied` is the result of applying
     /// the entry, and `next_offset` is the offset after its last message.
-    pub(super) fn add(&mut self, revision: Revision, applied: ShardApplied, next_offset: Offset) {
+    pub(super) fn add(&mut self, index: ShardIndex, applied: ShardApplied, next_offset: Offset) {
         let first_offset = applied.first_offset;
         if first_offset < next_offset {
             self.entries.push_back(IndexEntry {
-                revision,
+                index,
                 first_offset,
             });
             self.discarded.extend(applied.discarded);
@@ -48,18 +47,18 @@ impl OffsetIndex {
 
     /// Returns the entry that contains `offset`, or the nearest entry if `offset` is out of range.
     pub(super) fn find(&self, offset: Offset) -> Option<IndexEntry> {
-        let index = self
+        let position = self
             .entries
             .partition_point(|entry| entry.first_offset <= offset);
-        self.entries.get(index.saturating_sub(1)).copied()
+        self.entries.get(position.saturating_sub(1)).copied()
     }
 
-    /// Returns the revision of the first entry that starts at or after `offset`.
-    pub(super) fn first_entry_from(&self, offset: Offset) -> Option<Revision> {
-        let index = self
+    /// Returns the index of the first entry that starts at or after `offset`.
+    pub(super) fn first_entry_from(&self, offset: Offset) -> Option<ShardIndex> {
+        let position = self
             .entries
             .partition_point(|entry| entry.first_offset < offset);
-        self.entries.get(index).map(|entry| entry.revision)
+        self.entries.get(position).map(|entry| entry.index)
     }
 
     /// Returns the discarded offsets from `offset` on, in ascending order.
@@ -78,26 +77,26 @@ mod tests {
         assert_eq!(index.find(Offset::new(0)), None);
         // Entry N contains N messages, of which the first is discarded.
         let mut next_offset = 0;
-        for revision in 0..=5 {
+        for entry in 0..=5 {
             let applied = ShardApplied {
                 outcomes: Vec::new(),
                 first_offset: Offset::new(next_offset),
                 discarded: vec![Offset::new(next_offset)],
             };
-            next_offset += revision;
-            index.add(Revision::new(revision), applied, Offset::new(next_offset));
+            next_offset += entry;
+            index.add(ShardIndex::new(entry), applied, Offset::new(next_offset));
         }
         let find = |index: &OffsetIndex| {
             [0, 1, 2, 3, 9, 10, 14].map(|offset| {
                 let entry = index.find(Offset::new(offset));
-                entry.map_or(0, |entry| entry.revision.get())
+                entry.map_or(0, |entry| entry.index.get())
             })
         };
         // Entries 1 to 5 start at offsets 0, 1, 3, 6 and 10. A result of 0 stands for `None`.
         assert_eq!(find(&index), [1, 2, 2, 3, 4, 5, 5]);
         // A read of the messages before an offset can end at the first entry from that offset.
         let end = |offset| index.first_entry_from(Offset::new(offset));
-        let ends = [1, 2, 3, 10, 11].map(|offset| end(offset).map_or(0, Revision::get));
+        let ends = [1, 2, 3, 10, 11].map(|offset| end(offset).map_or(0, ShardIndex::get));
         assert_eq!(ends, [2, 3, 3, 5, 0]);
         index.trim_before(Offset::new(4));
         assert_eq!(find(&index), [3, 3, 3, 3, 4, 5, 5]);

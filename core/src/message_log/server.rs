@@ -13,15 +13,13 @@ use futures::future::BoxFuture;
 use quorate_model::ids::{NodeId, Offset, Revision};
 use quorate_model::message_log::{
     Assignment, BacklogQuery, GroupFetch, GroupFetchRequest, LogRead, LogReply, LogRequest,
-    LogResponse, MessageBatch, MessageBatchWriter, ShardBacklogs,
+    LogResponse, MessageBatch, MessageBatchWriter, ShardBacklogs, ShardCommand, ShardReply,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
-use quorate_model::state::command::Command;
-use quorate_model::state::reply::Replies;
 use quorate_raft_store::StoreError;
-use quorate_transport::{KnownPeer, LogClient, LogCores, Service, replicas_in};
+use quorate_transport::{KnownPeer, LogCores, Service, ShardClient, replicas_in};
 use tokio::time::Instant;
 
 use crate::health::Health;
@@ -53,7 +51,7 @@ pub(crate) struct LogServer {
     pub(crate) shards: Arc<Shards>,
     health: Arc<Health>,
     /// Sends this core's own requests, which may be for shards that it does not store.
-    client: LogClient,
+    client: ShardClient,
 }
 
 impl LogServer {
@@ -62,7 +60,7 @@ impl LogServer {
             peers,
             shards,
             health,
-            client: LogClient::default(),
+            client: ShardClient::default(),
         }
     }
 
@@ -121,7 +119,8 @@ impl LogServer {
         shard: u8,
         bytes: &[u8],
     ) -> Result<LogResponse, FeedRefusal> {
-        let request = wire::decode_request(bytes).map_err(FeedRefusal::malformed)?;
+        let request =
+            wire::decode_request::<ShardCommand>(bytes).map_err(FeedRefusal::malformed)?;
         let is_allowed = |from: &KnownPeer| {
             request.origin == from.origin()
                 && (from.roles.is_core() || request.commands.iter().all(may_replicant_propose))
@@ -230,12 +229,12 @@ impl LogServer {
     pub(crate) async fn write(
         &self,
         shard: u8,
-        commands: Vec<Command>,
-    ) -> Result<Replies, ProposeError> {
+        commands: Vec<ShardCommand>,
+    ) -> Result<Vec<ShardReply>, ProposeError> {
         let group = self.peers.core().replica().group();
         let write = async {
-            // `LogClient::write` holds a per-shard lock, which the leader's garbage collector also
-            // needs. An append that waited for space while holding it would deadlock.
+            // `ShardClient::write` holds a per-shard lock, which the leader's garbage collector
+            // also needs. An append that waited for space while holding it would deadlock.
             let must_wait = |shard: Shard| {
                 shard.replica.leader_term().is_some()
                     && backpressure::must_wait(self.peers.core(), &shard, &commands)
@@ -525,8 +524,11 @@ async fn tail(
 }
 
 /// The other commands are reserved for the shard's leader.
-const fn may_replicant_propose(command: &Command) -> bool {
-    matches!(command, Command::Append { .. } | Command::ReleaseIds { .. })
+const fn may_replicant_propose(command: &ShardCommand) -> bool {
+    matches!(
+        command,
+        ShardCommand::Append { .. } | ShardCommand::ReleaseIds { .. }
+    )
 }
 
 pub(crate) fn no_shard() -> FeedRefusal {

@@ -12,14 +12,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 #[cfg(test)]
 use quorate_model::ids::Digest;
-use quorate_model::ids::{NodeId, Offset, Revision};
+use quorate_model::ids::{NodeId, Offset, Revision, ShardIndex};
 use quorate_model::message_log::{
-    FetchedMessage, MessageBatch, MessageBatchWriter, Run, ShardChunkValidator, ShardState,
-    read_messages,
+    FetchedMessage, MessageBatch, MessageBatchWriter, Run, ShardChunkValidator, ShardCommand,
+    ShardState, read_messages,
 };
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
-use quorate_model::state::command::Command;
 use quorate_raft_store::{Engine, StoreError};
 use quorate_transport::Link;
 use tokio::sync::watch;
@@ -46,7 +45,7 @@ const MAX_SCAN_RESULT_BYTES: usize = 1 << 20;
 #[derive(Clone)]
 pub(crate) struct Shard {
     pub(crate) number: u8,
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) replica: Arc<Replica<ShardCommand>>,
     /// Assigns messages to shared subscriptions while this core leads the shard.
     pub(crate) dispatcher: Arc<SharedDispatcher>,
     pub(super) routed: Arc<RoutedCache>,
@@ -178,7 +177,7 @@ impl Shard {
     }
 
     /// The oldest entry that keeps the Raft log from being purged, and its first needed offset.
-    pub(crate) fn oldest_entry(&self) -> Option<(Revision, Offset)> {
+    pub(crate) fn oldest_entry(&self) -> Option<(ShardIndex, Offset)> {
         machine::read(&self.machine).oldest_entry()
     }
 
@@ -198,7 +197,6 @@ impl Shard {
         range: Range<Offset>,
         max_bytes: usize,
     ) -> Result<Option<EntryRange>, StoreError> {
-        // Unlike elsewhere in this file, the revisions here are indexes in the shard's Raft log.
         let (mut found, indexes) = {
             let machine = machine::read(&self.machine);
             let (state, offsets) = (machine.state(), machine.offsets());
@@ -231,7 +229,7 @@ impl Shard {
                 let end = offsets.first_entry_from(range.end);
                 (
                     found,
-                    first.revision..end.unwrap_or_else(|| state.revision().next()),
+                    first.index..end.unwrap_or_else(|| state.last_applied().next()),
                 )
             }
         };
@@ -391,7 +389,7 @@ impl EntryRange {
     ) -> Result<Offset, StoreError> {
         let mut offset = self.first_offset;
         for (index, payload) in &self.entries {
-            let batch = wire::decode_batch(payload)
+            let batch = wire::decode_batch::<ShardCommand>(payload)
                 .map_err(|error| StoreError::corrupt(format!("log entry {index}"), error))?;
             let commands = || {
                 batch.requests.iter().flat_map(|request| {
@@ -413,7 +411,7 @@ impl EntryRange {
             };
             if let Some(run) = self.run {
                 let command = commands().nth(run.source.command as usize);
-                let Some((_, Command::Compact(compaction))) = command else {
+                let Some((_, ShardCommand::Compact(compaction))) = command else {
                     let entry = format!("log entry {index}");
                     return Err(StoreError::corrupt(
                         entry,
@@ -428,7 +426,7 @@ impl EntryRange {
                 return Ok(refused.map_or(run.end, |message| message.offset));
             }
             for (node, command) in commands() {
-                let Command::Append {
+                let ShardCommand::Append {
                     view_revision,
                     messages,
                 } = command
@@ -457,10 +455,10 @@ impl EntryRange {
 }
 
 /// The uncompressed size of the messages in a command.
-fn message_bytes(command: &Command) -> usize {
+fn message_bytes(command: &ShardCommand) -> usize {
     match command {
-        Command::Append { messages, .. } => messages.len(),
-        Command::Compact(compaction) => compaction.kept.encoded_len(),
+        ShardCommand::Append { messages, .. } => messages.len(),
+        ShardCommand::Compact(compaction) => compaction.kept.encoded_len(),
         _ => 0,
     }
 }

@@ -10,10 +10,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::RwLock;
 use quorate_model::ids::NodeId;
-use quorate_model::message_log::{LogLayout, ReplicaState, ShardPlacement};
+use quorate_model::message_log::{LogLayout, ReplicaState, ShardCommand, ShardPlacement};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, ShardLeaderReport};
 use quorate_model::protocol::wire;
-use quorate_model::state::command::Command;
 use quorate_raft_store::types::EntryPayload;
 use quorate_transport::Service;
 use tokio::sync::Mutex;
@@ -281,9 +280,9 @@ fn appends_messages(request: &[u8]) -> bool {
         let EntryPayload::Normal(payload) = entry.into_entry().payload else {
             return false;
         };
-        wire::decode_batch(&payload.0).is_ok_and(|batch| {
+        wire::decode_batch::<ShardCommand>(&payload.0).is_ok_and(|batch| {
             let mut commands = batch.requests.iter().flat_map(|request| &request.commands);
-            commands.any(|command| matches!(command, Command::Append { .. }))
+            commands.any(|command| matches!(command, ShardCommand::Append { .. }))
         })
     })
 }

@@ -12,11 +12,11 @@ use quorate_model::cluster::event::Event;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp, TokenId};
-use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
+use quorate_model::message_log::{
+    Assignment, GroupFetch, LogRead, MessageBatch, ShardCommand, ShardReply,
+};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
 use quorate_model::protocol::feed::FeedRefusal;
-use quorate_model::state::command::Command;
-use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use quorate_transport::{JoinToken, Serve, Transport};
@@ -476,8 +476,8 @@ impl CoreNode {
     pub async fn write_log(
         &self,
         shard: u8,
-        commands: Vec<Command>,
-    ) -> Result<Replies, ProposeError> {
+        commands: Vec<ShardCommand>,
+    ) -> Result<Vec<ShardReply>, ProposeError> {
         let active = self.active().ok_or(ProposeError::Stopped)?;
         active.log_server.write(shard, commands).await
     }

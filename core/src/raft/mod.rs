@@ -1,5 +1,9 @@
 //! Runs one Raft group on top of openraft: the metadata group, or a shard of the message log.
 //!
+//! The write path is generic over the group's command type, `C`, but openraft sees only bytes.
+//! Log indexes are plain `u64`s here; the state machines turn them into a `Revision` or a
+//! `ShardIndex`.
+//!
 //! - `replica`: assembles the group and its tasks; start here.
 //! - `group`: state shared by those tasks, leader lookup and leader transfer.
 //! - `propose`: batches commands into Raft entries and applies each exactly once.

@@ -235,7 +235,7 @@ async fn response_to_an_earlier_append_does_not_confirm_a_read() {
     let raft = raft(&core);
     follower.hold(|_| true);
     for _ in 0..2 {
-        let batch = Batch {
+        let batch: Batch = Batch {
             time: core.entry_time(),
             requests: Vec::new(),
         };

@@ -6,15 +6,14 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, RwLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use quorate_model::histogram::Histogram;
-use quorate_model::ids::{NodeId, Revision, Timestamp};
+use quorate_model::ids::{NodeId, Timestamp};
 use quorate_model::protocol::feed::FeedRefusal;
+use quorate_model::protocol::wire::RaftCommand;
 use quorate_model::state::command::{Command, Request};
-use quorate_model::state::reply::Replies;
 use quorate_raft_store::{Engine, LogReader, Machine, StoreError, StoreMeter};
 use quorate_transport::Link;
 use tokio::sync::{Mutex, SetOnce, watch};
@@ -32,7 +31,7 @@ use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::propose::entry_time::EntryTime;
 use crate::raft::propose::entry_writer::EntryWriter;
 use crate::raft::propose::leader_queue::LeaderQueue;
-use crate::raft::propose::proposer::{ProposeError, Proposer};
+use crate::raft::propose::proposer::Proposer;
 use crate::raft::propose::queue::ProposalQueue;
 use crate::raft::propose::relay;
 use crate::raft::read::reader;
@@ -58,15 +57,14 @@ pub enum StartError {
 }
 
 /// A running replica. Stop it with [`Replica::shutdown`].
-pub(crate) struct Replica {
+pub(crate) struct Replica<C: RaftCommand> {
     group: Arc<Group>,
     /// Keeps the store open, so it is `None` after shutdown.
     log: parking_lot::Mutex<Option<LogReader>>,
-    server: PeerServer,
+    server: PeerServer<C>,
     /// Read-index requests that wait for this node to confirm its leadership.
     pub(crate) leader_reads: ReadRounds,
-    proposal_queue: Arc<ProposalQueue>,
-    leader_queue: Arc<LeaderQueue>,
+    leader_queue: Arc<LeaderQueue<C>>,
     counters: Arc<ProposalCounters>,
     sync_latency: Arc<Histogram>,
     entry_time: Arc<EntryTime>,
@@ -84,9 +82,9 @@ struct JoinHandles {
 }
 
 /// The state machine that the log is applied to, and the hooks that the replica needs into it.
-pub(crate) struct ReplicaState<M> {
+pub(crate) struct ReplicaState<C, M> {
     pub(crate) machine: Arc<RwLock<M>>,
-    pub(crate) batch_cache: Arc<BatchCache>,
+    pub(crate) batch_cache: Arc<BatchCache<C>>,
     /// The number of applied entries: the last applied index plus one.
     pub(crate) applied: watch::Receiver<u64>,
     /// Returns the latest timestamp of any applied entry.
@@ -95,19 +93,19 @@ pub(crate) struct ReplicaState<M> {
 }
 
 /// An opened replica to which more tasks can still be added.
-pub(crate) struct ReplicaBuilder {
-    pub(crate) replica: Replica,
+pub(crate) struct ReplicaBuilder<C: RaftCommand> {
+    pub(crate) replica: Replica<C>,
     pub(crate) supervisor: Supervisor,
     pub(crate) meter: StoreMeter,
     io: IoHandle,
 }
 
-impl ReplicaBuilder {
+impl<C: RaftCommand> ReplicaBuilder<C> {
     /// Opens the store in `engine`, restores the state machine and rejoins the Raft group recorded
     /// in the store, if any.
     pub(crate) async fn open<M: Machine<Reply = Outcomes>>(
         config: CoreConfig,
-        state: ReplicaState<M>,
+        state: ReplicaState<C, M>,
         engine: Arc<dyn Engine>,
         io: IoMode,
         link: Arc<dyn Link>,
@@ -142,7 +140,6 @@ impl ReplicaBuilder {
         quorum_gate.attach(&raft);
         let group = Arc::new(Group::new(config, raft, link, tie_break));
         let limits = &group.config.limits;
-        let proposal_queue = Arc::new(ProposalQueue::new(limits.clone()));
         let leader_queue = Arc::new(LeaderQueue::new(Arc::clone(&group)));
         let (leader_reads, round_runner) = ReadRounds::new(limits.waiting_reads);
         let entry_time = Arc::new(EntryTime::new(clock, state.state_time));
@@ -157,13 +154,6 @@ impl ReplicaBuilder {
             Arc::clone(&counters),
         );
         supervisor.spawn("entry writer", writer.run());
-        let proposer = Proposer::new(
-            Arc::clone(&group),
-            Arc::clone(&proposal_queue),
-            Arc::clone(&leader_queue),
-            Arc::clone(&counters),
-        );
-        supervisor.spawn("proposer", proposer.run());
         let read_group = Arc::clone(&group);
         let confirm = move || reader::confirm_leadership(Arc::clone(&read_group));
         let rounds = round_runner.run(group.stop.clone(), confirm);
@@ -182,7 +172,6 @@ impl ReplicaBuilder {
             group,
             log: parking_lot::Mutex::new(Some(log_reader)),
             leader_reads,
-            proposal_queue,
             leader_queue,
             counters,
             sync_latency,
@@ -199,7 +188,7 @@ impl ReplicaBuilder {
         })
     }
 
-    pub(crate) fn run(mut self) -> Arc<Replica> {
+    pub(crate) fn run(mut self) -> Arc<Replica<C>> {
         *self.replica.join_handles.get_mut() = Some(JoinHandles {
             supervisor: crate::spawn(self.supervisor.run()),
             io: self.io,
@@ -208,7 +197,23 @@ impl ReplicaBuilder {
     }
 }
 
-impl Replica {
+impl ReplicaBuilder<Command> {
+    /// Spawns the task that commits this node's own commands, and returns its queue.
+    pub(crate) fn spawn_proposer(&mut self) -> Arc<ProposalQueue> {
+        let replica = &self.replica;
+        let queue = Arc::new(ProposalQueue::new(replica.group.config.limits.clone()));
+        let proposer = Proposer::new(
+            Arc::clone(&replica.group),
+            Arc::clone(&queue),
+            Arc::clone(&replica.leader_queue),
+            Arc::clone(&replica.counters),
+        );
+        self.supervisor.spawn("proposer", proposer.run());
+        queue
+    }
+}
+
+impl<C: RaftCommand> Replica<C> {
     pub(crate) fn group(&self) -> &Arc<Group> {
         &self.group
     }
@@ -221,37 +226,16 @@ impl Replica {
         self.server.handle(from, &request).await
     }
 
-    pub(crate) async fn propose_with_timeout(
-        &self,
-        commands: Vec<Command>,
-        timeout: Duration,
-    ) -> Result<Replies, ProposeError> {
-        let mut handle = self.proposal_queue.push(commands)?;
-        match tokio::time::timeout(timeout, &mut handle.reply).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => Err(ProposeError::Stopped),
-            // Cancelling succeeds only while the commands are still queued.
-            Err(_) if self.proposal_queue.cancel(handle) => Err(ProposeError::NotSent),
-            Err(_) => Err(ProposeError::Timeout),
-        }
-    }
-
-    /// Waits, without a timeout, until the leader has applied the commands.
-    pub(crate) async fn propose(&self, commands: Vec<Command>) -> Result<Replies, ProposeError> {
-        let handle = self.proposal_queue.push(commands)?;
-        handle.reply.await.map_err(|_| ProposeError::Stopped)?
-    }
-
     /// Waits until this node has applied `count` entries. Fails if the state machine is gone.
     pub(crate) async fn wait_applied(&self, count: u64) -> bool {
         let mut applied = self.watch_applied();
         applied.wait_for(|applied| *applied >= count).await.is_ok()
     }
 
-    /// Forwards a replicant's request, received as `encoded`, and returns the encoded outcome.
+    /// Forwards a request, received as `encoded`, to the leader and returns the encoded outcome.
     pub(crate) async fn relay(
         &self,
-        request: Request,
+        request: Request<C>,
         encoded: &[u8],
     ) -> Result<Vec<u8>, FeedRefusal> {
         let relayed = relay::relay(&self.group, &self.leader_queue, request, encoded);
@@ -298,7 +282,7 @@ impl Replica {
 
     pub(crate) fn metrics(&self) -> CoreMetrics {
         let raft = self.group.raft.metrics().borrow_watched().clone();
-        let revision = |id: LogId| Revision::new(id.index);
+        let index = |id: LogId| id.index;
         let membership = raft.membership_config.membership();
         let matched = raft.replication.iter().flatten();
         CoreMetrics {
@@ -306,19 +290,20 @@ impl Replica {
             role: role_from_state(raft.state),
             term: raft.current_term,
             leader: self.group.leader(),
-            last_log: raft.last_log_index.map(Revision::new),
-            applied: raft.last_applied.map(revision),
-            snapshot: raft.snapshot.map(revision),
-            purged: raft.purged.map(revision),
+            last_log: raft.last_log_index,
+            applied: raft.last_applied.map(index),
+            snapshot: raft.snapshot.map(index),
+            purged: raft.purged.map(index),
             voters: membership.voter_ids().map(NodeId::new).collect(),
             learners: membership.non_write_voter_ids().map(NodeId::new).collect(),
             is_joint: membership.get_joint_config().len() > 1,
             millis_since_quorum: self.group.since_quorum_ack().map(millis),
             matched: matched
-                .map(|(node, id)| (NodeId::new(*node), id.map(revision)))
+                .map(|(node, id)| (NodeId::new(*node), id.map(index)))
                 .collect(),
             proposals: ProposalMetrics {
-                waiting_commands: self.proposal_queue.command_count() as u64,
+                // Only the metadata group has a proposal queue, and `Core::metrics` reports it.
+                waiting_commands: 0,
                 commands: self.counters.commands.load(Relaxed),
                 retries: self.counters.retries.load(Relaxed),
                 entries: self.counters.entries.load(Relaxed),

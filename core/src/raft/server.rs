@@ -13,7 +13,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use quorate_model::ids::NodeId;
-use quorate_model::protocol::wire;
+use quorate_model::protocol::wire::{self, RaftCommand};
 
 use crate::config::MAX_REQUEST_BYTES;
 use crate::raft::group::Group;
@@ -26,17 +26,17 @@ use crate::raft::wire::check;
 use crate::raft::wire::message::{Append, PeerRequest, PeerResponse, Refusal, SnapshotBegin};
 use crate::raft::wire::raft::{WireEntry, WireLogId, WireVote};
 
-pub(crate) struct PeerServer {
+pub(crate) struct PeerServer<C: RaftCommand> {
     group: Arc<Group>,
-    leader_queue: Arc<LeaderQueue>,
+    leader_queue: Arc<LeaderQueue<C>>,
     leader_reads: ReadRounds,
     installer: InstallerHandle,
 }
 
-impl PeerServer {
+impl<C: RaftCommand> PeerServer<C> {
     pub(crate) fn new(
         group: Arc<Group>,
-        leader_queue: Arc<LeaderQueue>,
+        leader_queue: Arc<LeaderQueue<C>>,
         leader_reads: ReadRounds,
         installer: InstallerHandle,
     ) -> Self {
@@ -117,7 +117,7 @@ impl PeerServer {
     }
 
     async fn append(&self, from: NodeId, append: Append) -> Result<PeerResponse, Refusal> {
-        check::check_append(from, &append)?;
+        check::check_append::<C>(from, &append)?;
         let entries = append.entries.into_iter().map(WireEntry::into_entry);
         let request = AppendEntriesRequest::<TypeConfig> {
             vote: append.vote.into(),
@@ -155,15 +155,15 @@ impl PeerServer {
     /// sender: peers also relay requests from nodes outside the Raft group.
     async fn propose(&self, bytes: &[u8]) -> Result<PeerResponse, Refusal> {
         Refusal::check_size(bytes.len(), MAX_REQUEST_BYTES)?;
-        let request = wire::decode_request(bytes)?;
-        let submission = self.leader_queue.submit(request, Some(bytes.len()));
+        let request = wire::decode_request::<C>(bytes)?;
+        let submission = self.leader_queue.submit(request, bytes.len());
         // After `call_timeout`, the sender gives up on this RPC and retries, so waiting longer is
         // pointless. The request stays queued: the queue recognises the retry as a duplicate and
         // gives it the original's outcome.
         let result = tokio::time::timeout(self.group.call_timeout(), submission).await;
         let outcome = result.map_err(|_| Refusal::NoQuorum)??;
         Ok(PeerResponse::Proposed {
-            outcome: wire::encode_outcome(&outcome),
+            outcome: wire::encode_outcome::<C>(&outcome),
         })
     }
 }

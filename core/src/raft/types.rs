@@ -1,7 +1,10 @@
 //! The openraft type configuration, and aliases for openraft's generic types.
 
+use std::any::Any;
+
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{EmptyNode, ServerState};
+use quorate_model::protocol::wire::RaftCommand;
 use quorate_model::state::reply::RequestOutcome;
 pub(crate) use quorate_raft_store::types::{LeaderId, LogId, Snapshot, SnapshotMeta, Vote};
 use quorate_raft_store::{Payload, StateMachineStore};
@@ -19,9 +22,25 @@ openraft::declare_raft_types!(
 );
 
 /// The result of applying one log entry, which holds a batch of requests from the cluster's nodes:
-/// one outcome per request. Empty for blank and membership entries.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Outcomes(pub Vec<RequestOutcome>);
+/// one outcome per request. The default value is for blank and membership entries.
+///
+/// The type of the outcomes is erased, so that openraft is compiled once for both kinds of group.
+#[derive(Debug, Default)]
+pub struct Outcomes(Option<Box<dyn Any + Send + Sync>>);
+
+impl Outcomes {
+    pub(crate) fn new<C: RaftCommand>(outcomes: Vec<RequestOutcome<C::Replies>>) -> Self {
+        Self(Some(Box::new(outcomes)))
+    }
+
+    /// Panics unless the entry was a batch of `C`.
+    pub(crate) fn into_vec<C: RaftCommand>(self) -> Vec<RequestOutcome<C::Replies>> {
+        match self.0.and_then(|outcomes| outcomes.downcast().ok()) {
+            Some(outcomes) => *outcomes,
+            None => panic!("the state machine returned no outcomes of the batch's command type"),
+        }
+    }
+}
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachineStore<TypeConfig>>;
 pub(crate) type RaftMetrics = openraft::RaftMetrics<TypeConfig>;

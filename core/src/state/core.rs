@@ -21,6 +21,7 @@ use crate::raft::compaction::Compactor;
 use crate::raft::io_mode::IoMode;
 use crate::raft::membership::{self, FormError, MembershipError};
 use crate::raft::propose::proposer::{Committed, ProposeError};
+use crate::raft::propose::queue::ProposalQueue;
 use crate::raft::read::reader::{self, Read, ReadError, Stale};
 use crate::raft::read::rounds::ReadRounds;
 use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState, StartError};
@@ -32,7 +33,8 @@ use crate::state::observer::ApplyObserver;
 /// A cloneable handle to a running core. Stop it with [`Core::shutdown`].
 #[derive(Clone)]
 pub struct Core {
-    replica: Arc<Replica>,
+    replica: Arc<Replica<Command>>,
+    proposals: Arc<ProposalQueue>,
     state: SharedState,
     /// Batches the read-index requests of this node's readers.
     local_reads: ReadRounds,
@@ -61,6 +63,7 @@ impl Core {
         };
         let mut builder =
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
+        let proposals = builder.spawn_proposer();
         let group = Arc::clone(builder.replica.group());
         let compactor = Compactor::new(Arc::clone(&group), builder.meter.clone(), applied);
         builder.supervisor.spawn("compaction", compactor.run());
@@ -73,6 +76,7 @@ impl Core {
         builder.supervisor.spawn("local read rounds", rounds);
         Ok(Self {
             replica: builder.run(),
+            proposals,
             state,
             local_reads,
         })
@@ -116,7 +120,7 @@ impl Core {
         timeout: Duration,
     ) -> Result<Committed, ProposeError> {
         self.check_version(std::slice::from_ref(&command))?;
-        let proposal = self.replica.propose_with_timeout(vec![command], timeout);
+        let proposal = self.proposals.propose_with_timeout(vec![command], timeout);
         let Replies { revision, replies } = proposal.await?;
         let Some(reply) = replies.into_iter().next() else {
             panic!("a command at revision {revision} has no reply");
@@ -129,7 +133,7 @@ impl Core {
     /// outcome is unknown.
     pub async fn propose_many(&self, commands: Vec<Command>) -> Result<Replies, ProposeError> {
         self.check_version(&commands)?;
-        let replies = self.replica.propose(commands).await?;
+        let replies = self.proposals.propose(commands).await?;
         // The leader responds before its followers have applied the entry.
         let is_applied = self.replica.wait_applied(replies.revision.get() + 1).await;
         is_applied.then_some(replies).ok_or(ProposeError::Stopped)
@@ -197,8 +201,12 @@ impl Core {
         &self.replica.group().config
     }
 
-    pub(crate) fn replica(&self) -> &Replica {
+    pub(crate) fn replica(&self) -> &Replica<Command> {
         &self.replica
+    }
+
+    pub(crate) fn proposals(&self) -> &ProposalQueue {
+        &self.proposals
     }
 
     pub(crate) fn entry_time(&self) -> Timestamp {
@@ -232,7 +240,9 @@ impl Core {
     }
 
     pub fn metrics(&self) -> CoreMetrics {
-        self.replica.metrics()
+        let mut metrics = self.replica.metrics();
+        metrics.proposals.waiting_commands = self.proposals.command_count() as u64;
+        metrics
     }
 
     /// Resolves when the core fails fatally, which may be never. The node must then stop.

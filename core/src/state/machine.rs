@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_model::ids::{NodeId, Revision};
+use quorate_model::state::command::Command;
 use quorate_model::state::reply::Applied;
 use quorate_model::state::{ClusterState, StateSnapshot};
 use quorate_model::version;
@@ -22,7 +23,7 @@ pub(crate) struct ClusterMachine {
     /// Has a lock of its own, so that readers bypass the store's lock on the machine.
     state: SharedState,
     observer: Arc<dyn ApplyObserver>,
-    batch_cache: Arc<BatchCache>,
+    batch_cache: Arc<BatchCache<Command>>,
     /// The number of applied entries: the last applied index plus one.
     applied: watch::Sender<u64>,
 }
@@ -53,7 +54,7 @@ impl ClusterMachine {
         Arc::clone(&self.state)
     }
 
-    pub(crate) fn batch_cache(&self) -> Arc<BatchCache> {
+    pub(crate) fn batch_cache(&self) -> Arc<BatchCache<Command>> {
         Arc::clone(&self.batch_cache)
     }
 
@@ -84,7 +85,7 @@ impl Machine for ClusterMachine {
             "entry {index}: expected one outcome per request"
         );
         self.notify_applied(&state, index, Some(&applied));
-        Ok(Outcomes(applied.outcomes))
+        Ok(Outcomes::new::<Command>(applied.outcomes))
     }
 
     fn skip(&mut self, index: u64) -> Outcomes {

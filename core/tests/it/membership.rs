@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use quorate_core::{Core, CoreConfig, MembershipError, Role};
 use quorate_model::cluster::event::EventKind;
-use quorate_model::ids::{NodeId, Revision};
+use quorate_model::ids::NodeId;
 
 use crate::support::*;
 
@@ -41,7 +41,7 @@ async fn learner_catches_up_by_snapshot_and_replaces_a_voter() {
     }
     let leader = find_leader(&cores).unwrap();
     wait_until("the leader to purge its log", || {
-        (leader.metrics().purged > Some(Revision::new(10))).then_some(())
+        (leader.metrics().purged > Some(10)).then_some(())
     })
     .await;
 

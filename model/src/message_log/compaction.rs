@@ -13,13 +13,13 @@ use std::ops::Bound;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::digest::RowHasher;
-use crate::ids::{Offset, Revision};
+use crate::ids::{Offset, ShardIndex};
 use crate::table::{Schema, Table};
 
 /// Locates a `Compact` command in the shard's Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct RunSource {
-    pub entry: Revision,
+    pub entry: ShardIndex,
     /// Counts the commands of all requests in the entry.
     pub command: u32,
 }

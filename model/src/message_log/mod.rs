@@ -15,17 +15,20 @@
 //! A `Batch` is one Raft entry, and holds requests from the nodes. `apply` accepts any batch, and
 //! is synchronous and deterministic, like that of [`ClusterState`](crate::state::ClusterState).
 //!
-//! - `state`, `compaction`, `snapshot`: the state machine of a shard and its snapshots.
+//! - `command`: what nodes propose to a shard, and the replies.
+//! - `state`, `schema`, `compaction`, `snapshot`: the state machine of a shard and its snapshots.
 //! - `record`: the binary encoding of the body of a stored message.
 //! - `protocol`, `group_fetch`, `backlog`: the RPCs with which nodes write and read the log.
 //! - `alarm`: the cluster settings that mark the log as full.
 
 mod alarm;
 mod backlog;
+mod command;
 mod compaction;
 mod group_fetch;
 mod protocol;
 mod record;
+mod schema;
 mod snapshot;
 mod state;
 #[cfg(test)]
@@ -33,6 +36,7 @@ mod tests;
 
 pub use alarm::LogAlarm;
 pub use backlog::{BacklogQuery, BacklogSpan, ShardBacklogs};
+pub use command::{ShardCommand, ShardOutcome, ShardReply};
 pub use compaction::{Run, RunSource};
 pub use group_fetch::{
     Assignment, ConsumerReport, GroupDelivery, GroupFetch, GroupFetchRequest, GroupReport,

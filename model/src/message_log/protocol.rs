@@ -1,5 +1,4 @@
-//! The RPC messages with which brokers write to and read from the message log. Revisions here are
-//! those of the cluster state, not indexes in the Raft log of a shard.
+//! The RPC messages with which brokers write to and read from the message log.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -52,8 +51,7 @@ impl LogRead {
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum LogResponse {
-    /// The response to `Propose`: an encoded
-    /// [`RequestOutcome`](crate::state::reply::RequestOutcome).
+    /// The response to `Propose`: an encoded [`ShardOutcome`](crate::message_log::ShardOutcome).
     Proposed {
         outcome: Vec<u8>,
     },

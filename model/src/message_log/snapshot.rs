@@ -10,24 +10,24 @@ use std::iter;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::{self, Format};
-use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
+use crate::ids::{Digest, Epoch, NodeId, Offset, SessionId, ShardIndex, Timestamp};
+use crate::message_log::schema::LastRequest;
 use crate::message_log::{Run, ShardState, UnreleasedId};
-use crate::state::schema::AppliedRequest;
-use crate::state::{ChunkKind, ChunkOrder, PendingChunks, Progress, RestoreError, pages};
+use crate::state::{ChunkKind, ChunkOrder, PendingChunks, RestoreError, pages};
 
 const CHUNK_FORMAT: Format = Format::new(*b"QSHD", 1);
 
 #[derive(Debug, Archive, Serialize, Deserialize)]
 enum Chunk {
     Header {
-        revision: Revision,
+        last_applied: ShardIndex,
         chain_hash: Digest,
         time: Timestamp,
         next_offset: Offset,
         trim_offset: Offset,
         compacted_to: Offset,
     },
-    Requests(Vec<(NodeId, AppliedRequest)>),
+    Requests(Vec<(NodeId, LastRequest)>),
     Publishers(Vec<(SessionId, Epoch)>),
     Unreleased(Vec<UnreleasedId>),
     Runs(Vec<(Offset, Run)>),
@@ -44,13 +44,13 @@ pub struct ShardSnapshot(PendingChunks<Chunk>);
 #[derive(Debug, Default)]
 pub struct ShardChunkValidator {
     order: ChunkOrder,
-    revision: Revision,
+    last_applied: ShardIndex,
 }
 
 impl ShardSnapshot {
     pub(super) fn new(state: &ShardState) -> Self {
         let header = Chunk::Header {
-            revision: state.revision(),
+            last_applied: state.last_applied(),
             chain_hash: state.chain_hash(),
             time: state.time(),
             next_offset: state.next_offset,
@@ -87,7 +87,7 @@ pub(super) fn restore(
         order.push(chunk.kind())?;
         match chunk {
             Chunk::Header {
-                revision,
+                last_applied,
                 chain_hash,
                 time,
                 next_offset,
@@ -95,11 +95,9 @@ pub(super) fn restore(
                 compacted_to,
             } => {
                 state.compacted_to = compacted_to;
-                state.progress = Progress {
-                    revision,
-                    chain_hash,
-                    time,
-                };
+                state.last_applied = last_applied;
+                state.chain_hash = chain_hash;
+                state.time = time;
                 (state.next_offset, state.trim_offset) = (next_offset, trim_offset);
             }
             Chunk::Requests(rows) => state.requests.extend(rows),
@@ -125,15 +123,15 @@ impl ShardChunkValidator {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes);
         let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
-        if let Chunk::Header { revision, .. } = chunk {
-            self.revision = revision;
+        if let Chunk::Header { last_applied, .. } = chunk {
+            self.last_applied = last_applied;
         }
         self.order.push(chunk.kind())
     }
 
-    /// Returns the snapshot's revision, or an error if chunks are missing.
-    pub fn finish(&self) -> Result<Revision, RestoreError> {
-        self.order.finish().map(|()| self.revision)
+    /// Returns the snapshot's last entry, or an error if chunks are missing.
+    pub fn finish(&self) -> Result<ShardIndex, RestoreError> {
+        self.order.finish().map(|()| self.last_applied)
     }
 }
 

@@ -4,30 +4,36 @@
 //! requests and QoS 2 messages. The messages themselves stay in the Raft log. Every decodable
 //! message in an entry consumes an offset, even if it is discarded.
 
-use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, Timestamp};
+use crate::ids::{Digest, NodeId, Offset, SessionId, ShardIndex, Timestamp};
 use crate::message_log::compaction::Runs;
+use crate::message_log::schema::{LastRequest, Publishers, ShardRequests, Unreleased};
 use crate::message_log::snapshot;
 use crate::message_log::{
-    Compaction, PublishId, Run, RunSource, ShardSnapshot, UnreleasedId, read_messages,
+    Compaction, PublishId, Run, RunSource, ShardCommand, ShardOutcome, ShardReply, ShardSnapshot,
+    UnreleasedId, read_messages,
 };
+use crate::state::RestoreError;
 use crate::state::apply::admission::check_command_count;
-use crate::state::command::{Batch, Command, Request};
-use crate::state::reply::{Rejection, Replies, Reply, RequestOutcome, RequestRejection};
-use crate::state::schema::{AppliedRequest, Publishers, Requests, Unreleased};
-use crate::state::{Progress, RestoreError};
+use crate::state::command::{Batch, Request};
+use crate::state::reply::RequestRejection;
 use crate::table::Table;
 
 /// The metadata of a shard. Cloning takes constant time and yields an independent copy.
 #[derive(Clone, Debug, Default)]
 pub struct ShardState {
-    pub(super) progress: Progress,
+    pub(super) last_applied: ShardIndex,
+    /// Hash chained over all entries up to `last_applied`.
+    pub(super) chain_hash: Digest,
+    /// The latest time carried by any entry. It never goes back, even though leaders' clocks
+    /// differ.
+    pub(super) time: Timestamp,
     pub(super) next_offset: Offset,
     pub(super) trim_offset: Offset,
     /// The messages before this offset are trimmed or in `runs`. Never below `trim_offset`.
     pub(super) compacted_to: Offset,
     pub(super) runs: Table<Runs>,
     /// The last request applied for each node, with its replies, to deduplicate retries.
-    pub(super) requests: Table<Requests>,
+    pub(super) requests: Table<ShardRequests>,
     /// The IDs of QoS 2 messages that were appended and still await PUBREL.
     pub(super) unreleased: Table<Unreleased>,
     /// The highest epoch seen for each session that publishes at QoS 2. A lower epoch marks a late
@@ -39,7 +45,7 @@ pub struct ShardState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardApplied {
     /// One outcome per request, in batch order.
-    pub outcomes: Vec<RequestOutcome>,
+    pub outcomes: Vec<ShardOutcome>,
     /// The offset of the entry's first message. The others follow consecutively.
     pub first_offset: Offset,
     /// Offsets of messages that must not be delivered, because they are duplicates or were
@@ -56,28 +62,33 @@ impl ShardState {
         snapshot::restore(chunks)
     }
 
-    /// The state at `revision` of a shard whose messages, all before `end`, follow in `Compact`
+    /// The state at `index` of a shard whose messages, all before `end`, follow in `Compact`
     /// commands.
-    pub fn awaiting_messages(revision: Revision, end: Offset) -> Self {
+    pub fn awaiting_messages(index: ShardIndex, end: Offset) -> Self {
         let mut state = Self {
             next_offset: end,
             ..Self::default()
         };
-        state.skip(revision);
+        state.skip(index);
         state
     }
 
-    /// Applies `batch`, the Raft entry at index `revision`. `entry` is its encoded form.
-    pub fn apply(&mut self, revision: Revision, batch: &Batch, entry: &[u8]) -> ShardApplied {
-        self.progress.advance(revision, entry);
-        self.progress.time = self.progress.time.max(batch.time);
+    /// Applies `batch`, the Raft entry at `index`. `entry` is its encoded form.
+    pub fn apply(
+        &mut self,
+        index: ShardIndex,
+        batch: &Batch<ShardCommand>,
+        entry: &[u8],
+    ) -> ShardApplied {
+        self.advance(index, entry);
+        self.time = self.time.max(batch.time);
         let mut applied = ShardApplied {
             outcomes: Vec::with_capacity(batch.requests.len()),
             first_offset: self.next_offset,
             discarded: Vec::new(),
         };
         let mut source = RunSource {
-            entry: revision,
+            entry: index,
             command: 0,
         };
         for request in &batch.requests {
@@ -89,21 +100,31 @@ impl ShardState {
     }
 
     /// Advances past an entry that contains no batch.
-    pub fn skip(&mut self, revision: Revision) {
-        self.progress.advance(revision, &[]);
+    pub fn skip(&mut self, index: ShardIndex) {
+        self.advance(index, &[]);
+    }
+
+    fn advance(&mut self, index: ShardIndex, entry: &[u8]) {
+        let previous = self.last_applied;
+        assert!(
+            index > previous,
+            "entry {index} cannot follow entry {previous}"
+        );
+        self.last_applied = index;
+        self.chain_hash = self.chain_hash.chained(index.get(), entry);
     }
 
     fn apply_request(
         &mut self,
-        request: &Request,
+        request: &Request<ShardCommand>,
         first: RunSource,
         discarded: &mut Vec<Offset>,
-    ) -> RequestOutcome {
+    ) -> ShardOutcome {
         let early_outcome = self.check_request(request).transpose();
         // A retry or a rejected request is not executed, but its messages still consume offsets.
         if let Some(outcome) = early_outcome {
             for command in &request.commands {
-                if let Command::Append { messages, .. } = command {
+                if let ShardCommand::Append { messages, .. } = command {
                     self.discard_all(messages, discarded);
                 }
             }
@@ -112,22 +133,22 @@ impl ShardState {
         let sources = (first.command..).map(|command| RunSource { command, ..first });
         let commands = request.commands.iter().zip(sources);
         let replies = commands.map(|(command, source)| self.execute(command, source, discarded));
-        let replies = Replies {
-            revision: first.entry,
-            replies: replies.collect(),
-        };
-        let applied = AppliedRequest {
+        let replies: Vec<ShardReply> = replies.collect();
+        let last = LastRequest {
             incarnation: request.origin.incarnation,
             sequence: request.sequence,
             replies: replies.clone(),
         };
-        self.requests.insert(request.origin.node, applied);
+        self.requests.insert(request.origin.node, last);
         Ok(replies)
     }
 
     /// Returns the cached replies if the request is a retry, `None` if it is new, and an error if
     /// it is stale or too large.
-    fn check_request(&self, request: &Request) -> Result<Option<Replies>, RequestRejection> {
+    fn check_request(
+        &self,
+        request: &Request<ShardCommand>,
+    ) -> Result<Option<Vec<ShardReply>>, RequestRejection> {
         check_command_count(request)?;
         let (node, incarnation) = (request.origin.node, request.origin.incarnation);
         let Some(last) = self.requests.get(&node) else {
@@ -155,13 +176,13 @@ impl ShardState {
 
     fn execute(
         &mut self,
-        command: &Command,
+        command: &ShardCommand,
         source: RunSource,
         discarded: &mut Vec<Offset>,
-    ) -> Reply {
+    ) -> ShardReply {
         match command {
-            Command::Append { messages, .. } => self.append(messages, discarded),
-            Command::ReleaseIds { ids } => {
+            ShardCommand::Append { messages, .. } => self.append(messages, discarded),
+            ShardCommand::ReleaseIds { ids } => {
                 // The publishers will not resend these QoS 2 messages, so their packet IDs may be
                 // reused. Ignore a former owner's release: the ID may belong to a new message by
                 // now.
@@ -170,9 +191,9 @@ impl ShardState {
                         self.unreleased.remove(&id.unreleased);
                     }
                 }
-                Reply::Done
+                ShardReply::Done
             }
-            Command::Trim {
+            ShardCommand::Trim {
                 before,
                 removed_nodes,
                 ended_sessions,
@@ -187,13 +208,12 @@ impl ShardState {
                 ended_sessions
                     .iter()
                     .for_each(|session| self.remove_session(*session));
-                Reply::Done
+                ShardReply::Done
             }
-            Command::Compact(compaction) => {
+            ShardCommand::Compact(compaction) => {
                 self.compact(compaction, source);
-                Reply::Done
+                ShardReply::Done
             }
-            _ => Reply::Rejected(Rejection::WrongRaftGroup),
         }
     }
 
@@ -220,18 +240,18 @@ impl ShardState {
     }
 
     /// Assigns offsets to `messages`. If any is malformed, all are discarded.
-    fn append(&mut self, messages: &[u8], discarded: &mut Vec<Offset>) -> Reply {
+    fn append(&mut self, messages: &[u8], discarded: &mut Vec<Offset>) -> ShardReply {
         if let Some(Err(error)) = read_messages(messages).find(Result::is_err) {
             self.discard_all(messages, discarded);
             let position = error.position as u64;
-            return Reply::Rejected(Rejection::MalformedMessage { position });
+            return ShardReply::MalformedMessage { position };
         }
         for message in read_messages(messages).flatten() {
             let is_discarded = message.id.is_some_and(|id| !self.register_publish(id));
             discarded.extend(is_discarded.then_some(self.next_offset));
             self.next_offset = self.next_offset.next();
         }
-        Reply::Appended {
+        ShardReply::Appended {
             end: self.next_offset,
         }
     }
@@ -276,16 +296,16 @@ impl ShardState {
         }
     }
 
-    pub fn revision(&self) -> Revision {
-        self.progress.revision
+    pub fn last_applied(&self) -> ShardIndex {
+        self.last_applied
     }
 
     pub fn chain_hash(&self) -> Digest {
-        self.progress.chain_hash
+        self.chain_hash
     }
 
     pub fn time(&self) -> Timestamp {
-        self.progress.time
+        self.time
     }
 
     /// The offset that the next message will get.
@@ -328,7 +348,7 @@ impl ShardState {
         self.unreleased.len()
     }
 
-    /// A hash of the tables, equal on all replicas at the same revision.
+    /// A hash of the tables, equal on all replicas at the same index.
     pub fn digest(&self) -> Digest {
         let requests = self.requests.digest();
         requests

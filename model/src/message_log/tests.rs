@@ -4,9 +4,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::ids::{Incarnation, NodeId, Offset, Revision, Sequence, SessionId, Timestamp};
+use crate::protocol::wire;
 use crate::samples::{epoch, origin, request};
 use crate::state::command::{Batch, Command, Request};
-use crate::state::reply::{Rejection, Reply, RequestRejection};
+use crate::state::reply::RequestRejection;
 
 fn publish_id(packet_id: u16) -> PublishId {
     publish_id_at_epoch(1, packet_id)
@@ -21,14 +22,14 @@ fn publish_id_at_epoch(revision: u64, packet_id: u16) -> PublishId {
 }
 
 /// An `Append` command with one message per packet ID. ID 0 yields a message without a QoS 2 ID.
-fn append(packet_ids: &[u16]) -> Command {
+fn append(packet_ids: &[u16]) -> ShardCommand {
     let ids = packet_ids
         .iter()
         .map(|packet_id| (*packet_id > 0).then(|| publish_id(*packet_id)));
     append_with_ids(&ids.collect::<Vec<_>>())
 }
 
-fn append_with_ids(ids: &[Option<PublishId>]) -> Command {
+fn append_with_ids(ids: &[Option<PublishId>]) -> ShardCommand {
     let mut messages = MessageWriter::default();
     for id in ids {
         messages.add(&StoredMessage {
@@ -37,33 +38,38 @@ fn append_with_ids(ids: &[Option<PublishId>]) -> Command {
             body: b"message body",
         });
     }
-    Command::Append {
+    ShardCommand::Append {
         view_revision: Revision::new(1),
         messages: messages.into_bytes(),
     }
 }
 
 /// Applies `request` as the next Raft entry and checks the state's invariants.
-fn apply(state: &mut ShardState, request: Request) -> ShardApplied {
+fn apply(state: &mut ShardState, request: Request<ShardCommand>) -> ShardApplied {
     let requests = vec![request];
-    let revision = state.revision().next();
-    let time = Timestamp::new(revision.get() * 10);
-    let applied = state.apply(revision, &Batch { time, requests }, b"entry");
+    let index = state.last_applied().next();
+    let time = Timestamp::new(index.get() * 10);
+    let applied = state.apply(index, &Batch { time, requests }, b"entry");
     state.validate();
     applied
 }
 
 /// Applies a request from the first incarnation of `node`.
-fn send(state: &mut ShardState, node: u64, sequence: u64, commands: Vec<Command>) -> ShardApplied {
+fn send(
+    state: &mut ShardState,
+    node: u64,
+    sequence: u64,
+    commands: Vec<ShardCommand>,
+) -> ShardApplied {
     apply(state, request(origin(node, 1), sequence, commands))
 }
 
-fn release(id: PublishId) -> Command {
-    Command::ReleaseIds { ids: vec![id] }
+fn release(id: PublishId) -> ShardCommand {
+    ShardCommand::ReleaseIds { ids: vec![id] }
 }
 
-fn trim(before: u64, removed_node: u64, ended_session: u64) -> Command {
-    Command::Trim {
+fn trim(before: u64, removed_node: u64, ended_session: u64) -> ShardCommand {
+    ShardCommand::Trim {
         before: Offset::new(before),
         removed_nodes: vec![NodeId::new(removed_node)],
         ended_sessions: vec![SessionId::new(ended_session)],
@@ -145,31 +151,32 @@ fn retried_and_stale_requests_have_no_effect() {
 fn malformed_message_rejects_whole_append() {
     let mut state = ShardState::default();
     let mut command = append(&[3, 4]);
-    let Command::Append { messages, .. } = &mut command else {
+    let ShardCommand::Append { messages, .. } = &mut command else {
         unreachable!();
     };
     let position = messages.len() as u64;
     // Two valid messages are followed by garbage.
     messages.extend([9; 20]);
     let applied = send(&mut state, 1, 1, vec![command]);
-    let replies = &applied.outcomes[0].as_ref().unwrap().replies;
-    assert_eq!(
-        *replies,
-        [Reply::Rejected(Rejection::MalformedMessage { position })]
-    );
+    let replies = applied.outcomes[0].as_ref().unwrap();
+    assert_eq!(*replies, [ShardReply::MalformedMessage { position }]);
     assert_eq!(discarded(&applied), [0, 1]);
     assert_eq!(state.unreleased_count(), 0);
 }
 
 #[test]
-fn cluster_state_command_is_rejected() {
-    let mut state = ShardState::default();
-    let command = Command::RemoveSetting {
-        key: String::from("key"),
-    };
-    let applied = send(&mut state, 1, 1, vec![command]);
-    let replies = &applied.outcomes[0].as_ref().unwrap().replies;
-    assert_eq!(*replies, [Reply::Rejected(Rejection::WrongRaftGroup)]);
+fn shard_and_metadata_group_do_not_decode_each_others_input() {
+    let for_shard = request(origin(1, 1), 1, vec![append(&[0])]);
+    let for_metadata = request(origin(1, 1), 1, vec![Command::Barrier]);
+    wire::decode_request::<Command>(&wire::encode_request(&for_shard)).unwrap_err();
+    wire::decode_request::<ShardCommand>(&wire::encode_request(&for_metadata)).unwrap_err();
+
+    let entry = wire::encode_batch(&Batch {
+        time: Timestamp::new(1),
+        requests: vec![for_shard],
+    });
+    wire::check_batch::<ShardCommand>(&entry).unwrap();
+    wire::check_batch::<Command>(&entry).unwrap_err();
 }
 
 #[test]
@@ -182,7 +189,7 @@ fn trim_offset_is_monotonic_and_capped_at_end() {
     }
 }
 
-fn requests() -> impl Strategy<Value = Vec<Request>> {
+fn requests() -> impl Strategy<Value = Vec<Request<ShardCommand>>> {
     let command = prop_oneof![
         4 => prop::collection::vec(0..6_u16, 0..4).prop_map(|packet_ids| append(&packet_ids)),
         1 => (1..6_u16).prop_map(|packet_id| release(publish_id(packet_id))),
@@ -207,10 +214,12 @@ proptest! {
         let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
         let mut validator = ShardChunkValidator::default();
         chunks.iter().for_each(|chunk| validator.push(chunk).unwrap());
-        prop_assert_eq!(validator.finish().unwrap(), state.revision());
+        prop_assert_eq!(validator.finish().unwrap(), state.last_applied());
         let restored = ShardState::restore(&chunks).unwrap();
         restored.validate();
-        prop_assert_eq!(restored.progress, state.progress);
+        prop_assert_eq!(restored.last_applied(), state.last_applied());
+        prop_assert_eq!(restored.chain_hash(), state.chain_hash());
+        prop_assert_eq!(restored.time(), state.time());
         prop_assert_eq!(restored.next_offset(), state.next_offset());
         prop_assert_eq!(restored.trim_offset(), state.trim_offset());
         prop_assert_eq!(restored.digest(), state.digest());

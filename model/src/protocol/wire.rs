@@ -1,19 +1,36 @@
 //! Encodes requests, batches and request outcomes as frames, and enforces size limits when decoding
 //! them.
 
-use crate::frame::{self, Format, FrameError};
+use crate::frame::{self, Encodable, Format, FrameError};
 use crate::ids::{Origin, Sequence};
 use crate::limits::{MAX_ENTRY_BYTES, MAX_REQUESTS};
 use crate::protocol::compression;
 use crate::state::command::{Batch, Command, Request};
-use crate::state::reply::RequestOutcome;
+use crate::state::reply::{Replies, RequestOutcome};
 
-const BATCH: Format = Format::new(*b"QBAT", 1);
-const REQUEST: Format = Format::new(*b"QREQ", 1);
-const OUTCOME: Format = Format::new(*b"QOUT", 1);
+/// The command type of one kind of Raft group: [`Command`] for the metadata group, and
+/// `ShardCommand` for a shard of the message log.
+///
+/// Each has frame kinds of its own, so a group cannot decode what was meant for the other.
+pub trait RaftCommand: Encodable + Clone + Send + Sync + 'static {
+    /// The replies to the commands of one request.
+    type Replies: Encodable + Clone + Send + Sync + 'static;
 
-pub fn encode_batch(batch: &Batch) -> Vec<u8> {
-    frame::encode(BATCH, batch)
+    const BATCH: Format;
+    const REQUEST: Format;
+    const OUTCOME: Format;
+}
+
+impl RaftCommand for Command {
+    type Replies = Replies;
+
+    const BATCH: Format = Format::new(*b"QBAT", 1);
+    const REQUEST: Format = Format::new(*b"QREQ", 1);
+    const OUTCOME: Format = Format::new(*b"QOUT", 1);
+}
+
+pub fn encode_batch<C: RaftCommand>(batch: &Batch<C>) -> Vec<u8> {
+    frame::encode(C::BATCH, batch)
 }
 
 /// Compresses an encoded batch, unless it is short or would shrink by less than an eighth.
@@ -22,48 +39,50 @@ pub fn compress_batch(encoded: Vec<u8>) -> Vec<u8> {
 }
 
 /// Decodes a batch, whether or not it is compressed.
-pub fn decode_batch(bytes: &[u8]) -> Result<Batch, FrameError> {
-    frame::check_size(BATCH, bytes, MAX_ENTRY_BYTES)?;
+pub fn decode_batch<C: RaftCommand>(bytes: &[u8]) -> Result<Batch<C>, FrameError> {
+    frame::check_size(C::BATCH, bytes, MAX_ENTRY_BYTES)?;
     let bytes = compression::decompress(bytes, MAX_ENTRY_BYTES)?;
-    let batch: Batch = frame::decode(BATCH, &bytes)?;
-    check_request_count(batch.requests.len())?;
+    let batch: Batch<C> = frame::decode(C::BATCH, &bytes)?;
+    check_request_count::<C>(batch.requests.len())?;
     Ok(batch)
 }
 
 /// Checks whether [`decode_batch`] would succeed, at less than half the cost.
-pub fn check_batch(bytes: &[u8]) -> Result<(), FrameError> {
-    frame::check_size(BATCH, bytes, MAX_ENTRY_BYTES)?;
+pub fn check_batch<C: RaftCommand>(bytes: &[u8]) -> Result<(), FrameError> {
+    frame::check_size(C::BATCH, bytes, MAX_ENTRY_BYTES)?;
     let bytes = compression::decompress(bytes, MAX_ENTRY_BYTES)?;
     let request_count =
-        frame::with_archived::<Batch, _>(BATCH, &bytes, |batch| batch.requests.len())?;
-    check_request_count(request_count)
+        frame::with_archived::<Batch<C>, _>(C::BATCH, &bytes, |batch| batch.requests.len())?;
+    check_request_count::<C>(request_count)
 }
 
-fn check_request_count(request_count: usize) -> Result<(), FrameError> {
+fn check_request_count<C: RaftCommand>(request_count: usize) -> Result<(), FrameError> {
     if request_count > MAX_REQUESTS {
         let detail = format!("more than {MAX_REQUESTS} requests in one entry");
-        return Err(BATCH.malformed(&detail));
+        return Err(C::BATCH.malformed(&detail));
     }
     Ok(())
 }
 
-pub fn encode_request(request: &Request) -> Vec<u8> {
-    frame::encode(REQUEST, request)
+pub fn encode_request<C: RaftCommand>(request: &Request<C>) -> Vec<u8> {
+    frame::encode(C::REQUEST, request)
 }
 
-pub fn decode_request(bytes: &[u8]) -> Result<Request, FrameError> {
-    frame::check_size(REQUEST, bytes, MAX_ENTRY_BYTES)?;
-    frame::decode(REQUEST, bytes)
+pub fn decode_request<C: RaftCommand>(bytes: &[u8]) -> Result<Request<C>, FrameError> {
+    frame::check_size(C::REQUEST, bytes, MAX_ENTRY_BYTES)?;
+    frame::decode(C::REQUEST, bytes)
 }
 
-pub fn encode_outcome(outcome: &RequestOutcome) -> Vec<u8> {
-    frame::encode(OUTCOME, outcome)
+pub fn encode_outcome<C: RaftCommand>(outcome: &RequestOutcome<C::Replies>) -> Vec<u8> {
+    frame::encode(C::OUTCOME, outcome)
 }
 
 /// Applies no size limit. Outcomes come from the leader and hold one reply per command of a request
 /// that was itself within the limits.
-pub fn decode_outcome(bytes: &[u8]) -> Result<RequestOutcome, FrameError> {
-    frame::decode(OUTCOME, bytes)
+pub fn decode_outcome<C: RaftCommand>(
+    bytes: &[u8],
+) -> Result<RequestOutcome<C::Replies>, FrameError> {
+    frame::decode(C::OUTCOME, bytes)
 }
 
 /// Numbers this node's requests to one Raft group, starting over for each incarnation.
@@ -74,7 +93,7 @@ pub struct Sequencer {
 }
 
 impl Sequencer {
-    pub fn encode_next(&mut self, origin: Origin, commands: Vec<Command>) -> Vec<u8> {
+    pub fn encode_next<C: RaftCommand>(&mut self, origin: Origin, commands: Vec<C>) -> Vec<u8> {
         if self.origin.replace(origin) != Some(origin) {
             self.last_sequence = Sequence::default();
         }

@@ -1,8 +1,8 @@
-//! The commands that nodes propose through Raft. Most change the cluster state; those marked "for a
-//! shard" go to the message log.
+//! The commands that nodes propose to the metadata group, which change the cluster state.
 //!
 //! A node (the *origin*) sends commands in a [`Request`]. The leader combines the waiting requests
-//! into one [`Batch`], which is one Raft entry. The entry's index is its *revision*.
+//! into one [`Batch`], which is one Raft entry. The entry's index is its *revision*. The shards of
+//! the message log use the same requests and batches for commands of their own.
 
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -18,37 +18,34 @@ use crate::cluster::log_layout::{LogLayout, PlacementEvent};
 use crate::cluster::member::Member;
 use crate::cluster::token::{TOKEN_KEY_BYTES, TokenRole};
 use crate::ids::{
-    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, SessionId,
-    Timestamp, TokenId,
+    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp, TokenId,
 };
 use crate::quota::{self, Quotas};
 use crate::retained::{Message, RetainedOwner};
 use crate::session::client_id::ClientId;
-use crate::session::publish_id::PublishId;
 use crate::session::will::Will;
 use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
-use crate::stored_message::Compaction;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 use crate::version;
 
 /// One Raft entry. `time` is the leader's wall clock; replicas never read their own.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Batch {
+pub struct Batch<C = Command> {
     pub time: Timestamp,
-    pub requests: Vec<Request>,
+    pub requests: Vec<Request<C>>,
 }
 
 /// The commands that one node has in flight. The node retries the request with the same sequence
 /// number until it gets a response, and the request is applied only once.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct Request {
+pub struct Request<C = Command> {
     pub origin: Origin,
     pub sequence: Sequence,
-    pub commands: Vec<Command>,
+    pub commands: Vec<C>,
 }
 
-/// One requested change.
+/// One requested change to the cluster state.
 ///
 /// Every archived command is as large as the largest variant, so large, rarely used fields are
 /// boxed. That size and the order of the variants are part of the format: add new ones at the end.
@@ -229,26 +226,6 @@ pub enum Command {
         decided_at: Revision,
     },
 
-    /// For a shard: appends messages encoded by a
-    /// [`MessageWriter`](crate::message_log::MessageWriter). `view_revision` is the cluster state
-    /// revision that the origin had applied; subscriptions made later do not receive the messages.
-    Append {
-        view_revision: Revision,
-        messages: Vec<u8>,
-    },
-    /// For a shard: forgets the IDs by which it deduplicates these QoS 2 messages, since their
-    /// publishers will not resend them.
-    ReleaseIds {
-        ids: Vec<PublishId>,
-    },
-    /// For a shard: marks the messages below `before` as no longer needed, and drops the
-    /// deduplication state of the given nodes and sessions.
-    Trim {
-        before: Offset,
-        removed_nodes: Vec<NodeId>,
-        ended_sessions: Vec<SessionId>,
-    },
-
     /// Claims a client ID and resumes or creates its persistent session. Any other kind of claim
     /// deletes the session.
     ClaimSession {
@@ -316,8 +293,6 @@ pub enum Command {
         shard: u8,
         event: PlacementEvent,
     },
-    /// Compacts a range of a message log shard, keeping only the messages that sessions still need.
-    Compact(Box<Compaction>),
     /// Raises the cluster version. Rejected if a member does not support it.
     FinalizeUpgrade {
         version: u16,

@@ -13,7 +13,6 @@ use crate::cluster::member::Member;
 use crate::cluster::token::TOKEN_KEY_BYTES;
 use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::state::command::Command;
-use crate::stored_message::Compaction;
 
 /// Allowance for the alignment padding and the pointer of each value that is stored outside the
 /// command itself.
@@ -85,13 +84,6 @@ fn heap_bytes(command: &Command) -> usize {
         }
         Command::Admin(command) => SLACK_BYTES * 8 + command.text_bytes(),
         Command::Audit { record, .. } => SLACK_BYTES * 8 + record.text_bytes(),
-        Command::Append { messages, .. } => messages.len(),
-        Command::ReleaseIds { ids } => size_of_val(ids.as_slice()),
-        Command::Trim {
-            removed_nodes,
-            ended_sessions,
-            ..
-        } => size_of_val(removed_nodes.as_slice()) + size_of_val(ended_sessions.as_slice()),
         Command::ClaimSession { client, request } => {
             client.as_str().len() + size_of::<SessionRequest>() + request.bytes()
         }
@@ -107,7 +99,6 @@ fn heap_bytes(command: &Command) -> usize {
         } => client.as_str().len() + size_of::<SessionCheckpoint>() + checkpoint.bytes(),
         Command::CommitReactorCursor { offsets, .. } => size_of_val(offsets.as_slice()),
         Command::UpdatePlacement { .. } => 0,
-        Command::Compact(compaction) => size_of::<Compaction>() + compaction.kept.bytes(),
         Command::AdvanceCursors { sessions, .. } => {
             let id_lengths = sessions.iter().map(|(client, _)| client.as_str().len());
             size_of_val(sessions.as_slice()) + id_lengths.sum::<usize>()
@@ -152,8 +143,7 @@ mod tests {
     use crate::cluster::ban::Ban;
     use crate::cluster::candidate::JoinCredential;
     use crate::cluster::token::TokenRole;
-    use crate::ids::{Incarnation, NodeId, Offset, Revision, SessionId, Timestamp, TokenId};
-    use crate::message_log::{PublishId, UnreleasedId};
+    use crate::ids::{Incarnation, NodeId, Offset, Revision, Timestamp, TokenId};
     use crate::protocol::wire;
     use crate::retained::{Message, QoS, RetainedOwner};
     use crate::samples::*;
@@ -199,10 +189,6 @@ mod tests {
             ..core(1)
         };
         let subject = BanSubject::Client(client(text));
-        let unreleased = UnreleasedId {
-            session: SessionId::new(1),
-            packet_id: 1,
-        };
         let message = Message {
             properties: text.into(),
             expires: Some(Timestamp::new(2)),
@@ -318,18 +304,6 @@ mod tests {
                 value: text.into(),
             },
             Command::RemoveSetting { key: text.into() },
-            Command::Append {
-                view_revision: Revision::new(1),
-                messages: text.into(),
-            },
-            Command::ReleaseIds {
-                ids: vec![PublishId { unreleased, epoch }; len],
-            },
-            Command::Trim {
-                before: Offset::new(1),
-                removed_nodes: vec![NodeId::new(1); len],
-                ended_sessions: vec![SessionId::new(1); len],
-            },
             Command::CommitCursors {
                 client: client(text),
                 epoch,

@@ -110,7 +110,7 @@ impl Progress {
             "entry {revision} cannot follow entry {previous}"
         );
         self.revision = revision;
-        self.chain_hash = self.chain_hash.chained(revision, entry);
+        self.chain_hash = self.chain_hash.chained(revision.get(), entry);
     }
 }
 

@@ -34,7 +34,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::CommitCursors { .. }
         | Command::CommitReactorCursor { .. }
         | Command::LeaveSession { .. } => true,
-        // Membership, credentials, users, rules, settings, maintenance and shard commands.
+        // Membership, credentials, users, rules, settings and maintenance.
         Command::Form { .. }
         | Command::AddMember { .. }
         | Command::ReplaceMember { .. }
@@ -53,12 +53,8 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::ExpireLease { .. }
         | Command::SetSetting { .. }
         | Command::RemoveSetting { .. }
-        | Command::Append { .. }
-        | Command::ReleaseIds { .. }
         | Command::UpdatePlacement { .. }
-        | Command::Compact(_)
         | Command::FinalizeUpgrade { .. }
-        | Command::Configure { .. }
-        | Command::Trim { .. } => false,
+        | Command::Configure { .. } => false,
     }
 }

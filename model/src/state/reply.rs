@@ -9,7 +9,7 @@ use crate::access::RuleId;
 use crate::access::command::AccessRejection;
 use crate::admin::AdminRejection;
 use crate::cluster::rules::{JoinRefusal, TokenRefusal};
-use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, TokenId};
+use crate::ids::{Epoch, Incarnation, NodeId, Origin, Revision, Sequence, TokenId};
 use crate::limits::MAX_CORES;
 use crate::quota::Exceeded;
 use crate::session::SessionGrant;
@@ -31,7 +31,8 @@ pub struct Applied {
     pub notices: Vec<(NodeId, Notice)>,
 }
 
-pub type RequestOutcome = Result<Replies, RequestRejection>;
+/// The replies to all commands of a request, or the reason why none was executed.
+pub type RequestOutcome<R = Replies> = Result<R, RequestRejection>;
 
 /// The replies to a request. They are cached so that a retry gets the same response.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -67,10 +68,6 @@ pub enum Reply {
     /// The subscription is stored and has been in effect since revision `since`.
     Subscribed {
         since: Revision,
-    },
-    /// `end` is an exclusive upper bound on the offsets of the appended messages in their shard.
-    Appended {
-        end: Offset,
     },
     RuleAdded {
         id: RuleId,
@@ -140,11 +137,6 @@ pub enum Rejection {
     /// The leader that found the lease expired was replaced before the command became an entry.
     #[error("the lease expiry is stale: the node may have renewed its lease since")]
     StaleLeaseExpiry,
-    #[error("malformed message at byte {position}")]
-    MalformedMessage { position: u64 },
-    /// A command for the message log was sent to the cluster state, or the reverse.
-    #[error("the command was sent to the wrong Raft group")]
-    WrongRaftGroup,
     #[error("the client ID belongs to another user")]
     UserMismatch,
     #[error("{0}")]

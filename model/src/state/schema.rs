@@ -16,10 +16,9 @@ use crate::cluster::event::{Event, EventKind};
 use crate::cluster::member::{Liveness, Member};
 use crate::cluster::token::Token;
 use crate::digest::RowHasher;
-use crate::ids::{Epoch, Incarnation, NodeId, Revision, Sequence, SessionId, TokenId};
+use crate::ids::{Incarnation, NodeId, Revision, Sequence, TokenId};
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
-use crate::session::publish_id::UnreleasedId;
 use crate::session::will::{PreviousWill, StoredWill, TakenWill, Will, WillId};
 use crate::session::{PersistentSession, PersistentSubscription};
 use crate::state::reply::{Rejection, Replies, Reply};
@@ -43,10 +42,6 @@ pub(crate) struct Wills;
 pub(crate) struct TakenWills;
 pub(crate) struct Sessions;
 pub(crate) struct Subscriptions;
-/// In a message log shard: the IDs of QoS 2 messages that await PUBREL.
-pub(crate) struct Unreleased;
-/// In a message log shard: the highest epoch seen for each publishing session.
-pub(crate) struct Publishers;
 
 /// The last applied request of a node, with its replies.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -195,10 +190,6 @@ impl Schema for Requests {
                     hasher.write_u64(5);
                     hasher.write_u64(holder.node.get());
                     hasher.write_u64(holder.incarnation.get());
-                }
-                Reply::Appended { end } => {
-                    hasher.write_u64(7);
-                    hasher.write_u64(end.get());
                 }
             }
         }
@@ -474,42 +465,10 @@ fn rejection_tag(rejection: &Rejection) -> u64 {
         Rejection::NoSuchWill => 15,
         Rejection::NoSuchClient => 16,
         Rejection::StaleLeaseExpiry => 17,
-        Rejection::MalformedMessage { .. } => 18,
-        Rejection::WrongRaftGroup => 19,
         Rejection::UserMismatch => 20,
         Rejection::Access(_) => 21,
         Rejection::Admin(_) => 22,
         Rejection::NodeTooOld { .. } => 23,
         Rejection::ConfigChanged => 24,
-    }
-}
-
-impl Schema for Unreleased {
-    const TAG: u8 = 14;
-    type Key = UnreleasedId;
-    type Value = ();
-
-    fn hash(id: &UnreleasedId, (): &(), hasher: &mut RowHasher) {
-        hasher.write_u64(id.session.get());
-        hasher.write_u64(u64::from(id.packet_id));
-    }
-
-    fn row_bytes(_: &UnreleasedId, (): &()) -> usize {
-        16
-    }
-}
-
-impl Schema for Publishers {
-    const TAG: u8 = 15;
-    type Key = SessionId;
-    type Value = Epoch;
-
-    fn hash(session: &SessionId, epoch: &Epoch, hasher: &mut RowHasher) {
-        hasher.write_u64(session.get());
-        hasher.write_u64(epoch.revision().get());
-    }
-
-    fn row_bytes(_: &SessionId, _: &Epoch) -> usize {
-        16
     }
 }

@@ -15,7 +15,12 @@ use quorate_model::cluster::candidate::JoinCredential;
 use quorate_model::cluster::member::{Member, Roles};
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
-    ClusterId, Digest, Epoch, Incarnation, NodeId, Revision, Timestamp, TokenId,
+    ClusterId, Digest, Epoch, Incarnation, NodeId, Offset, Revision, SessionId, ShardIndex,
+    Timestamp, TokenId,
+};
+use quorate_model::message_log::{
+    Compaction, FetchedMessage, MessageBatchWriter, MessageWriter, PublishId, ShardCommand,
+    ShardState, StoredMessage, UnreleasedId,
 };
 use quorate_model::protocol::feed::{self, FeedPoll, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
@@ -232,8 +237,8 @@ fn request_v1() {
 fn outcomes_v1() {
     for (index, outcome) in apply_batch().1.into_iter().enumerate() {
         let name = format!("outcome{index}.v1.bin");
-        let golden = assert_golden(&name, &wire::encode_outcome(&outcome));
-        assert_eq!(wire::decode_outcome(&golden).unwrap(), outcome);
+        let golden = assert_golden(&name, &wire::encode_outcome::<Command>(&outcome));
+        assert_eq!(wire::decode_outcome::<Command>(&golden).unwrap(), outcome);
     }
 }
 
@@ -346,5 +351,84 @@ fn feed_v1() {
     assert_eq!(
         feed::decode_changes(&feed::encode_changes(&changes)),
         Ok(changes)
+    );
+}
+
+/// An entry with every shard command, a duplicate QoS 2 message and a malformed message.
+fn shard_batch() -> Batch<ShardCommand> {
+    let time = Timestamp::new(1_790_000_000_000);
+    let view_revision = Revision::new(17);
+    let topic = "plant/7/temperature";
+    let body = b"body";
+    let id = |packet_id| PublishId {
+        unreleased: UnreleasedId {
+            session: SessionId::new(7),
+            packet_id,
+        },
+        epoch: Epoch::new(Revision::new(3)),
+    };
+    let mut messages = MessageWriter::default();
+    for id in [None, Some(id(1)), Some(id(2)), Some(id(2))] {
+        messages.add(&StoredMessage { id, topic, body });
+    }
+    let mut kept = MessageBatchWriter::default();
+    kept.add(&FetchedMessage {
+        offset: Offset::new(2),
+        view_revision,
+        time,
+        topic,
+        body,
+    });
+    let commands = vec![
+        ShardCommand::Append {
+            view_revision,
+            messages: messages.into_bytes(),
+        },
+        ShardCommand::Append {
+            view_revision,
+            messages: vec![9; 20],
+        },
+        ShardCommand::ReleaseIds { ids: vec![id(1)] },
+        ShardCommand::Trim {
+            before: Offset::new(1),
+            removed_nodes: vec![NodeId::new(4)],
+            ended_sessions: vec![SessionId::new(6)],
+        },
+        ShardCommand::Compact(Box::new(Compaction {
+            from: Offset::new(1),
+            kept: kept.finish(Offset::new(3)),
+        })),
+    ];
+    Batch {
+        time,
+        requests: vec![request(1, 1, 1, commands)],
+    }
+}
+
+#[test]
+fn shard_v1() {
+    let batch = shard_batch();
+    let entry = assert_golden("shard-batch.v1.bin", &wire::encode_batch(&batch));
+    assert_eq!(wire::decode_batch(&entry).as_ref(), Ok(&batch));
+
+    let request = &batch.requests[0];
+    let golden = assert_golden("shard-request.v1.bin", &wire::encode_request(request));
+    assert_eq!(wire::decode_request(&golden).as_ref(), Ok(request));
+
+    let mut state = ShardState::default();
+    let outcome = state
+        .apply(ShardIndex::new(5), &batch, &entry)
+        .outcomes
+        .remove(0);
+    let encoded = wire::encode_outcome::<ShardCommand>(&outcome);
+    let golden = assert_golden("shard-outcome.v1.bin", &encoded);
+    assert_eq!(wire::decode_outcome::<ShardCommand>(&golden), Ok(outcome));
+
+    let mut snapshot = state.snapshot();
+    let chunks: Vec<Vec<u8>> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
+    assert_golden("shard-snapshot.v1.bin", &chunks.concat());
+    assert_eq!(
+        ShardState::restore(&chunks).unwrap().digest(),
+        state.digest()
     );
 }

@@ -37,12 +37,12 @@ pub(crate) fn join(id: u64, roles: Roles, credential: JoinCredential) -> Command
     }
 }
 
-pub(crate) fn request(
+pub(crate) fn request<C>(
     node: u64,
     incarnation: u64,
     sequence: u64,
-    commands: Vec<Command>,
-) -> Request {
+    commands: Vec<C>,
+) -> Request<C> {
     Request {
         origin: Origin {
             node: NodeId::new(node),

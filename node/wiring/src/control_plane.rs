@@ -10,10 +10,10 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_broker::{
     AssignmentCallback, BRIEF_VISIBILITY_WAIT, Committed, ControlPlane, ProposalCallback,
-    ReadCallback,
+    ReadCallback, WriteCallback,
 };
 use quorate_model::ids::Revision;
-use quorate_model::message_log::{GroupFetch, LogRead};
+use quorate_model::message_log::{GroupFetch, LogRead, ShardCommand};
 use quorate_model::state::command::Command;
 use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::view::ClusterView;
@@ -21,7 +21,7 @@ use quorate_transport::Backoff;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use crate::handle::{ClusterHandle, committed, unavailable};
+use crate::handle::{ClusterHandle, unavailable};
 
 /// Proposals that may queue behind the one in flight. Each broker thread submits only a few at a
 /// time and batches the rest itself.
@@ -121,12 +121,12 @@ impl ControlPlane for ClusterControlPlane {
         });
     }
 
-    fn write_log(&self, shard: u8, commands: Vec<Command>, callback: ProposalCallback) {
+    fn write_log(&self, shard: u8, commands: Vec<ShardCommand>, callback: WriteCallback) {
         let cluster = self.cluster.clone();
         // Detached: the write is retried until it commits, or fails when the node stops.
         self.spawn(async move {
             let result = cluster.write_log(shard, commands).await;
-            callback(result.map(committed));
+            callback(result);
         });
     }
 

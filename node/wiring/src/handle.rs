@@ -10,7 +10,9 @@ use futures::stream::FuturesUnordered;
 use quorate_broker::{Committed, Unavailable};
 use quorate_core::CoreNode;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::{Assignment, GroupFetch, LogRead, MessageBatch};
+use quorate_model::message_log::{
+    Assignment, GroupFetch, LogRead, MessageBatch, ShardCommand, ShardReply,
+};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
@@ -89,8 +91,8 @@ impl ClusterHandle {
     pub async fn write_log(
         &self,
         shard: u8,
-        commands: Vec<Command>,
-    ) -> Result<Replies, Unavailable> {
+        commands: Vec<ShardCommand>,
+    ) -> Result<Vec<ShardReply>, Unavailable> {
         match self {
             Self::Core(node) => node.write_log(shard, commands).await.map_err(unavailable),
             Self::Replicant(node) => node.write_log(shard, commands).await.map_err(unavailable),
@@ -294,7 +296,7 @@ pub(crate) fn unavailable(reason: impl ToString) -> Unavailable {
     }
 }
 
-pub(crate) fn committed(Replies { revision, replies }: Replies) -> Committed {
+fn committed(Replies { revision, replies }: Replies) -> Committed {
     Committed { revision, replies }
 }
 

@@ -9,8 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 use quorate_model::ids::{Epoch, Revision, SessionId};
-use quorate_model::message_log::{MessageWriter, PublishId, StoredMessage};
-use quorate_model::state::command::Command;
+use quorate_model::message_log::{MessageWriter, PublishId, ShardCommand, StoredMessage};
 use quorate_mqtt::session::AckToken;
 
 use quorate_mqtt::time::MonotonicTime;
@@ -264,17 +263,17 @@ impl Queue {
 impl LogBatch {
     /// Converts the batch into commands for the shard. Releases go last: if a release with a newer
     /// epoch were applied first, the log would ignore the session's messages with an older epoch.
-    pub(crate) fn into_commands(self) -> Vec<Command> {
+    pub(crate) fn into_commands(self) -> Vec<ShardCommand> {
         let mut commands = Vec::new();
         if !self.messages.is_empty() {
-            commands.push(Command::Append {
+            commands.push(ShardCommand::Append {
                 view_revision: self.view_revision,
                 messages: self.messages.into_bytes(),
             });
         }
         if !self.released_ids.is_empty() {
             let ids = self.released_ids;
-            commands.push(Command::ReleaseIds { ids });
+            commands.push(ShardCommand::ReleaseIds { ids });
         }
         commands
     }
@@ -410,6 +409,6 @@ mod tests {
         assert!(waiters.len() == 2 && !writer.is_congested(reactor));
         assert_eq!(writer.queue.lock().bytes, RELEASE_BYTES);
         let commands = start_write(&writer, 0).unwrap().into_commands();
-        assert!(matches!(commands[..], [Command::ReleaseIds { .. }]));
+        assert!(matches!(commands[..], [ShardCommand::ReleaseIds { .. }]));
     }
 }

@@ -13,7 +13,7 @@ use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
 
 use super::plan::{Plan, RetainAction};
-use super::{Origin, PublishHandler, Waiter};
+use super::{PublishHandler, PublishOrigin, Waiter};
 use crate::internode::proposals::DueWill;
 use crate::messaging::authorization::{self, Denied};
 use crate::state::mailbox::PublishRequest;
@@ -45,9 +45,9 @@ impl PublishHandler<'_> {
         }
         let waiter = Waiter::Will(Box::new(due.id()));
         let ack_id = self.publishes.pending_acks.add(waiter, 0, false);
-        let origin = Origin {
+        let origin = PublishOrigin {
             detached_ack: Some(ack_id),
-            ..Origin::default()
+            ..PublishOrigin::default()
         };
         self.publish(&message, &origin, Some(will));
         self.confirm(ack_id);
@@ -63,9 +63,9 @@ impl PublishHandler<'_> {
         }
         self.publishes.unconfirmed_events += 1;
         let ack_id = self.publishes.pending_acks.add(Waiter::Event, 0, false);
-        let origin = Origin {
+        let origin = PublishOrigin {
             detached_ack: Some(ack_id),
-            ..Origin::default()
+            ..PublishOrigin::default()
         };
         self.publish(&MessageRef::from_shared(event), &origin, None);
         self.confirm(ack_id);
@@ -82,10 +82,10 @@ impl PublishHandler<'_> {
             is_matched: false,
         };
         let ack_id = self.publishes.pending_acks.add(waiter, 0, false);
-        let origin = Origin {
+        let origin = PublishOrigin {
             detached_ack: Some(ack_id),
             is_request: true,
-            ..Origin::default()
+            ..PublishOrigin::default()
         };
         self.publish(&MessageRef::from_shared(&message), &origin, None);
         self.confirm(ack_id);
@@ -168,7 +168,7 @@ mod tests {
             log_reader: &mut LogReader::default(),
             publishes: &mut Publishes::new(),
         };
-        handler.publish(&message, &Origin::default(), Some(&will));
+        handler.publish(&message, &PublishOrigin::default(), Some(&will));
         let topic = TopicName::new("t").unwrap();
         assert!(fixture.shared.proposals.is_retain_pending(&topic));
     }

@@ -112,7 +112,7 @@ pub(crate) fn admit(
 
 /// Where a message comes from.
 #[derive(Clone, Copy, Default)]
-struct Origin {
+struct PublishOrigin {
     session: Option<SessionKey>,
     /// `None` if no ack is expected.
     publisher: Option<Publisher>,
@@ -199,7 +199,7 @@ impl PublishHandler<'_> {
         properties.clear();
         write_properties(&publish.properties, &mut properties);
         let message = MessageRef::new(meta, inbound.topic(), &properties, publish.payload);
-        let origin = Origin {
+        let origin = PublishOrigin {
             session: Some(session),
             publisher: self.publisher(session, inbound),
             is_delivered: inbound.already_delivered,
@@ -258,7 +258,12 @@ impl PublishHandler<'_> {
         Some(forwarded.transmission(id, inbound.publish.duplicate))
     }
 
-    fn publish(&mut self, message: &MessageRef<'_>, origin: &Origin, will: Option<&ClientWill>) {
+    fn publish(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &PublishOrigin,
+        will: Option<&ClientWill>,
+    ) {
         let (shared, now) = (self.shared, self.turn.now());
         let is_event = origin.session.is_none() && will.is_none() && !origin.is_request;
         self.turn.counters().published += u64::from(!origin.is_delivered && !is_event);
@@ -302,7 +307,7 @@ impl PublishHandler<'_> {
     fn trace(
         &self,
         message: &MessageRef<'_>,
-        origin: &Origin,
+        origin: &PublishOrigin,
         will: Option<&ClientWill>,
         plan: &Result<Plan, Refusal>,
         router: &Router,
@@ -332,7 +337,7 @@ impl PublishHandler<'_> {
     fn plan(
         &mut self,
         message: &MessageRef<'_>,
-        origin: &Origin,
+        origin: &PublishOrigin,
         retain_action: RetainAction,
         router: &Router,
     ) -> Result<Plan, Refusal> {
@@ -365,7 +370,7 @@ impl PublishHandler<'_> {
     fn execute(
         &mut self,
         message: &MessageRef<'_>,
-        origin: &Origin,
+        origin: &PublishOrigin,
         plan: &Plan,
         retain: Option<Command>,
         router: ReadGuard<'_, Router>,
@@ -443,7 +448,7 @@ impl PublishHandler<'_> {
     fn route(
         &mut self,
         message: &MessageRef<'_>,
-        origin: &Origin,
+        origin: &PublishOrigin,
         plan: &Plan,
         router: &Router,
     ) -> bool {
@@ -513,7 +518,7 @@ impl PublishHandler<'_> {
         self.turn.propose(command, continuation);
     }
 
-    fn refuse(&mut self, origin: &Origin, refusal: Refusal) {
+    fn refuse(&mut self, origin: &PublishOrigin, refusal: Refusal) {
         if refusal == Refusal::OverRetainedQuota {
             self.count_not_retained();
         }

@@ -12,7 +12,8 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_broker::{
-    AssignmentCallback, Committed, ControlPlane, Peers, ProposalCallback, ReadCallback, Unavailable,
+    AssignmentCallback, Committed, ControlPlane, Peers, ProposalCallback, ReadCallback,
+    Unavailable, WriteCallback,
 };
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::candidate::{Candidate, JoinCredential};
@@ -21,7 +22,7 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
-use quorate_model::message_log::{GroupFetch, LogLayout, LogRead};
+use quorate_model::message_log::{GroupFetch, LogLayout, LogRead, ShardCommand};
 use quorate_model::protocol::control::SessionReport;
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
@@ -300,7 +301,7 @@ impl LocalControlPlane {
 }
 
 /// A Raft entry that holds one request from node 1.
-pub(super) fn single_request(incarnation: u64, sequence: u64, commands: Vec<Command>) -> Batch {
+pub(super) fn single_request<C>(incarnation: u64, sequence: u64, commands: Vec<C>) -> Batch<C> {
     Batch {
         time: Timestamp::new(1_000),
         requests: vec![Request {
@@ -364,7 +365,7 @@ impl ControlPlane for LocalControlPlane {
     }
 
     /// Ignores the shard number, because there is only one shard.
-    fn write_log(&self, _: u8, commands: Vec<Command>, done: ProposalCallback) {
+    fn write_log(&self, _: u8, commands: Vec<ShardCommand>, done: WriteCallback) {
         self.log.write(commands, done);
     }
 

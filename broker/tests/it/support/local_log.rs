@@ -6,14 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use quorate_broker::{AssignmentCallback, Committed, ProposalCallback, ReadCallback, Unavailable};
+use quorate_broker::{AssignmentCallback, ReadCallback, Unavailable, WriteCallback};
 use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{
     Assignment, FetchedMessage, GroupDelivery, GroupFetch, LogRead, MessageBatch,
-    MessageBatchWriter, ShardState, delivery_cost, read_messages,
+    MessageBatchWriter, ShardCommand, ShardReply, ShardState, delivery_cost, read_messages,
 };
 use quorate_model::protocol::wire;
-use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
@@ -81,14 +80,14 @@ impl LocalLog {
         self.0.lock().unwrap().released_id_count
     }
 
-    pub(crate) fn write(&self, commands: Vec<Command>, done: ProposalCallback) {
-        let (committed, completed_reads) = self.0.lock().unwrap().write(commands);
+    pub(crate) fn write(&self, commands: Vec<ShardCommand>, done: WriteCallback) {
+        let (replies, completed_reads) = self.0.lock().unwrap().write(commands);
         let is_lost = std::mem::take(&mut self.0.lock().unwrap().loses_next_reply);
         let reason = "reply dropped by the test".to_owned();
         done(if is_lost {
             Err(Unavailable { reason })
         } else {
-            Ok(committed)
+            Ok(replies)
         });
         for (batch, done) in completed_reads {
             done(Ok(batch));
@@ -146,21 +145,24 @@ impl StoredMessage {
 impl State {
     /// Applies `commands`. Also returns the pending reads with their results, for the caller to
     /// complete after releasing the lock.
-    fn write(&mut self, commands: Vec<Command>) -> (Committed, Vec<(MessageBatch, ReadCallback)>) {
+    fn write(
+        &mut self,
+        commands: Vec<ShardCommand>,
+    ) -> (Vec<ShardReply>, Vec<(MessageBatch, ReadCallback)>) {
         self.sequence += 1;
         self.is_stalled = false;
         let batch = single_request(1, self.sequence, commands.clone());
-        let revision = self.shard.revision().next();
+        let index = self.shard.last_applied().next();
         let entry = wire::encode_batch(&batch);
-        let applied = self.shard.apply(revision, &batch, &entry);
+        let applied = self.shard.apply(index, &batch, &entry);
         let mut offset = applied.first_offset;
         for command in &commands {
             let (view_revision, messages) = match command {
-                Command::Append {
+                ShardCommand::Append {
                     view_revision,
                     messages,
                 } => (view_revision, messages),
-                Command::ReleaseIds { ids } => {
+                ShardCommand::ReleaseIds { ids } => {
                     self.released_id_count += ids.len();
                     continue;
                 }
@@ -180,11 +182,11 @@ impl State {
             }
         }
         let outcome = applied.outcomes.into_iter().next().unwrap();
-        let replies = outcome.unwrap().replies;
+        let replies = outcome.unwrap();
         let pending_reads = std::mem::take(&mut self.pending_reads).into_iter();
         let completed_reads = pending_reads.map(|(read, done)| (self.read_batch(&read), done));
         let completed_reads = completed_reads.collect();
-        (Committed { revision, replies }, completed_reads)
+        (replies, completed_reads)
     }
 
     fn assign(&mut self, reactor: u8) -> Assignment {

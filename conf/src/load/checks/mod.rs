@@ -9,11 +9,11 @@ use std::fs::File;
 use std::path::Path;
 
 pub(super) use self::missing::missing_keys;
-use crate::diagnostics::{Origins, Problem};
+use crate::diagnostics::{Problem, ValueOrigins};
 use crate::sections::Config;
 
 /// Returns the errors and the warnings.
-pub(super) fn run(config: &Config, origins: &Origins) -> (Vec<Problem>, Vec<Problem>) {
+pub(super) fn run(config: &Config, origins: &ValueOrigins) -> (Vec<Problem>, Vec<Problem>) {
     let mut findings = Findings::new(origins);
     node::check(config, &mut findings);
     findings.errors.extend(sockets::collisions(config));
@@ -22,7 +22,7 @@ pub(super) fn run(config: &Config, origins: &Origins) -> (Vec<Problem>, Vec<Prob
 }
 
 /// Like [`run`], but only for the keys that can change while a node runs.
-pub(super) fn run_live(config: &Config, origins: &Origins) -> (Vec<Problem>, Vec<Problem>) {
+pub(super) fn run_live(config: &Config, origins: &ValueOrigins) -> (Vec<Problem>, Vec<Problem>) {
     let mut findings = Findings::new(origins);
     clients::check_mqtt(&config.mqtt, &mut findings);
     (findings.errors, findings.warnings)
@@ -30,13 +30,13 @@ pub(super) fn run_live(config: &Config, origins: &Origins) -> (Vec<Problem>, Vec
 
 /// The results of checks, each with the origin of the key that it concerns.
 struct Findings<'a> {
-    origins: &'a Origins,
+    origins: &'a ValueOrigins,
     errors: Vec<Problem>,
     warnings: Vec<Problem>,
 }
 
 impl<'a> Findings<'a> {
-    fn new(origins: &'a Origins) -> Self {
+    fn new(origins: &'a ValueOrigins) -> Self {
         Self {
             origins,
             errors: Vec::new(),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorate_model::cluster::member::Roles;
 
 use super::Findings;
-use crate::diagnostics::{Origin, Problem};
+use crate::diagnostics::{Problem, ValueOrigin};
 use crate::load::secrets::{cookie_weakness, permission_warning};
 use crate::sections::Config;
 use crate::sections::admin::AdminConfig;
@@ -188,7 +188,7 @@ fn check_shared_secrets(config: &Config, findings: &mut Findings<'_>) {
 
 fn check_transport(transport: &TransportConfig, findings: &mut Findings<'_>) {
     // A problem with a derived address is reported for the key that it came from.
-    let is_derived = *findings.origins.get("transport.advertise") == Origin::NAME_AND_BIND;
+    let is_derived = *findings.origins.get("transport.advertise") == ValueOrigin::NAME_AND_BIND;
     let (advertise, host) = (&transport.advertise, transport.advertise.host());
     if advertise.is_wildcard() && is_derived {
         findings.reject(

@@ -5,8 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_model::message_log::{LogAlarm, LogLayout};
-use quorate_model::state::command::Command;
+use quorate_model::message_log::{LogAlarm, LogLayout, ShardCommand};
 
 use crate::config::CoreConfig;
 use crate::message_log::Shard;
@@ -28,8 +27,8 @@ pub(super) const fn min_garbage_bytes(config: &CoreConfig) -> u64 {
 
 /// Whether `commands` must wait for garbage collection. Appends to a shard that is marked as full
 /// do not wait: brokers then reject new publishes, and those already in flight must complete.
-pub(crate) fn must_wait(core: &Core, shard: &Shard, commands: &[Command]) -> bool {
-    let is_append = |command: &Command| matches!(command, Command::Append { .. });
+pub(crate) fn must_wait(core: &Core, shard: &Shard, commands: &[ShardCommand]) -> bool {
+    let is_append = |command: &ShardCommand| matches!(command, ShardCommand::Append { .. });
     // The allowance ensures that even a very small shard has enough garbage to be compacted.
     let allowance = 2 * min_garbage_bytes(core.config());
     let bytes = shard.retained_bytes().saturating_sub(allowance);

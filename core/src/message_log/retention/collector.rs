@@ -17,10 +17,10 @@ use std::time::Duration;
 use quorate_conf::HumanDuration;
 use quorate_model::ids::{NodeId, Offset, Revision, SessionId, Timestamp};
 use quorate_model::message_log::{
-    BacklogSpan, Compaction, FetchedMessage, LogAlarm, MessageBatchWriter, Record, ShardState,
+    BacklogSpan, Compaction, FetchedMessage, LogAlarm, MessageBatchWriter, Record, ShardCommand,
+    ShardState,
 };
 use quorate_model::session::client_id::ClientId;
-use quorate_model::state::command::Command;
 use quorate_model::state::{ClusterState, SessionsSnapshot};
 use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
@@ -342,7 +342,7 @@ impl Step<'_> {
             || expires.is_some_and(|time| time < self.now.minus_millis(MESSAGE_EXPIRY_GRACE_MS))
     }
 
-    async fn commit(&self, command: Command) -> Result<(), String> {
+    async fn commit(&self, command: ShardCommand) -> Result<(), String> {
         let write = self.log.write(self.shard.number, vec![command]);
         let outcome = tokio::time::timeout(COMMIT_TIMEOUT, write).await;
         let outcome = outcome.map_err(|_| String::from("the shard did not commit in time"))?;
@@ -395,7 +395,7 @@ impl Step<'_> {
         let removed_nodes: Vec<NodeId> = removed_nodes.collect();
         if before > stored.start || !removed_nodes.is_empty() {
             let ended_sessions = Vec::new();
-            self.commit(Command::Trim {
+            self.commit(ShardCommand::Trim {
                 before,
                 removed_nodes,
                 ended_sessions,
@@ -450,7 +450,7 @@ impl Step<'_> {
         if ended.is_empty() {
             return Ok(());
         }
-        let trim = Command::Trim {
+        let trim = ShardCommand::Trim {
             before: Offset::default(),
             removed_nodes: Vec::new(),
             ended_sessions: ended.into_iter().take(MAX_ENDED_SESSIONS).collect(),
@@ -469,7 +469,7 @@ impl Step<'_> {
         while self.old_bytes() > live_bytes + self.min_garbage_bytes() / 2
             && self.shard.replica.leader_term().is_some()
             && let Some((entry, from)) = self.shard.oldest_entry()
-            && entry <= self.state.revision()
+            && entry <= self.state.last_applied()
             && from < self.horizon
         {
             let (mut kept, mut replaced_bytes, mut expired) = (MessageBatchWriter::default(), 0, 0);
@@ -502,7 +502,7 @@ impl Step<'_> {
                 break;
             }
             let kept = kept.finish(end);
-            self.commit(Command::Compact(Box::new(Compaction { from, kept })))
+            self.commit(ShardCommand::Compact(Box::new(Compaction { from, kept })))
                 .await?;
             dropped.messages += expired;
         }

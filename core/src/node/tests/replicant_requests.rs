@@ -12,11 +12,12 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::message_log::{
-    LogRead, LogReply, LogRequest, LogResponse, MessageBatch, MessageWriter, StoredMessage,
+    LogRead, LogReply, LogRequest, LogResponse, MessageBatch, MessageWriter, ShardCommand,
+    StoredMessage,
 };
 use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::{FeedRefusal, FeedRequest, FeedResponse};
-use quorate_model::protocol::wire;
+use quorate_model::protocol::wire::{self, RaftCommand};
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::{
@@ -87,7 +88,9 @@ impl Fixture {
     /// Proposes `command` as the replicant's first incarnation, and expects it to be committed.
     async fn commit(&self, sequence: u64, command: Command) -> Replies {
         match self.propose(request(REPLICANT, 1, sequence, command)).await {
-            FeedResponse::Proposed { outcome } => wire::decode_outcome(&outcome).unwrap().unwrap(),
+            FeedResponse::Proposed { outcome } => {
+                wire::decode_outcome::<Command>(&outcome).unwrap().unwrap()
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -104,7 +107,7 @@ impl Fixture {
     }
 }
 
-fn request(node: NodeId, incarnation: u64, sequence: u64, command: Command) -> Vec<u8> {
+fn request(node: NodeId, incarnation: u64, sequence: u64, command: impl RaftCommand) -> Vec<u8> {
     let incarnation = Incarnation::new(incarnation);
     wire::encode_request(&Request {
         origin: Origin { node, incarnation },
@@ -246,7 +249,7 @@ fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
     }
 }
 
-fn append(topics: &[&str]) -> Command {
+fn append(topics: &[&str]) -> ShardCommand {
     let mut messages = MessageWriter::default();
     for topic in topics {
         messages.add(&StoredMessage {
@@ -255,7 +258,7 @@ fn append(topics: &[&str]) -> Command {
             body: b"body",
         });
     }
-    Command::Append {
+    ShardCommand::Append {
         view_revision: Revision::new(1),
         messages: messages.into_bytes(),
     }
@@ -269,7 +272,7 @@ async fn read_of_an_idle_shard_moves_past_trimmed_messages() {
     fixture.commit(1, member_up(1)).await;
     let core = &fixture.member;
     wait_until("the message log is open", || core.is_message_log_open()).await;
-    let trim = Command::Trim {
+    let trim = ShardCommand::Trim {
         before: Offset::new(1),
         removed_nodes: Vec::new(),
         ended_sessions: Vec::new(),
@@ -301,7 +304,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
     let subscribe = subscribe(&client, session.epoch, "wanted/#");
     let replies = fixture.commit(3, subscribe).await.replies;
     assert!(matches!(replies[..], [Reply::Subscribed { .. }]));
-    let propose_to_log = async |node, sequence, command| {
+    let propose_to_log = async |node, sequence, command: ShardCommand| {
         let request = request(node, 1, sequence, command);
         let proposal = LogRequest::Propose { shard: 0, request };
         fixture.call_log(proposal).await
@@ -313,7 +316,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
         LogResponse::Proposed { .. }
     ) {}
     // Neither an append in the core's name nor a trim is allowed.
-    let trim = Command::Trim {
+    let trim = ShardCommand::Trim {
         before: Offset::new(9),
         removed_nodes: Vec::new(),
         ended_sessions: Vec::new(),

@@ -2,12 +2,15 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_model::ids::{Epoch, NodeId, Offset, Revision, SessionId};
-use quorate_model::message_log::{LogAlarm, MessageWriter, PublishId, StoredMessage, UnreleasedId};
-use quorate_model::state::command::Command;
-use quorate_model::state::reply::Reply;
+use quorate_model::ids::{Epoch, NodeId, Offset, Revision, Sequence, SessionId};
+use quorate_model::message_log::{
+    LogAlarm, MessageWriter, PublishId, ShardCommand, ShardReply, StoredMessage, UnreleasedId,
+};
+use quorate_model::protocol::wire;
+use quorate_model::state::command::Request;
 
 use super::support::*;
 use crate::DiskState;
@@ -36,7 +39,7 @@ async fn wait_until_settled(nodes: &[&Node]) {
 
 /// Builds an append of one message per topic. Topics that start with `once` get a QoS 2 publish ID,
 /// so that the shard deduplicates them.
-fn append_command(topics: &[impl AsRef<str>]) -> Command {
+fn append_command(topics: &[impl AsRef<str>]) -> ShardCommand {
     let mut messages = MessageWriter::default();
     for (packet_id, topic) in (1..).zip(topics) {
         let topic: &str = topic.as_ref();
@@ -53,7 +56,7 @@ fn append_command(topics: &[impl AsRef<str>]) -> Command {
             body: topic.as_bytes(),
         });
     }
-    Command::Append {
+    ShardCommand::Append {
         view_revision: Revision::new(5),
         messages: messages.into_bytes(),
     }
@@ -69,10 +72,28 @@ fn incompressible_string(seed: u64) -> String {
     (0..5_000).map(next_chunk).collect()
 }
 
+/// Commits `command` through this replica, retrying until the shard has a leader.
+async fn commit(shard: &Shard, command: ShardCommand) -> Vec<ShardReply> {
+    static SEQUENCE: AtomicU64 = AtomicU64::new(1);
+    let request = Request {
+        origin: shard.replica.group().origin(),
+        sequence: Sequence::new(SEQUENCE.fetch_add(1, Ordering::Relaxed)),
+        commands: vec![command],
+    };
+    let encoded = wire::encode_request(&request);
+    loop {
+        if let Ok(outcome) = shard.replica.relay(request.clone(), &encoded).await {
+            return wire::decode_outcome::<ShardCommand>(&outcome)
+                .unwrap()
+                .unwrap();
+        }
+        assert!(!shard.replica.group().stop.is_cancelled());
+    }
+}
+
 async fn write(shard: &Shard, topics: &[impl AsRef<str>]) {
-    let replies = shard.replica.propose(vec![append_command(topics)]).await;
-    let replies = replies.unwrap().replies;
-    assert!(matches!(replies[..], [Reply::Appended { .. }]));
+    let replies = commit(shard, append_command(topics)).await;
+    assert!(matches!(replies[..], [ShardReply::Appended { .. }]));
 }
 
 /// Writes `count` entries of four large messages each.
@@ -398,16 +419,16 @@ async fn raft_log_is_purged_after_trim() {
     let shard = first_shard(&node1).await;
     write_large_batches(&shard, 100).await;
     // Keep the last 10 of the 400 messages.
-    let trim = Command::Trim {
+    let trim = ShardCommand::Trim {
         before: Offset::new(390),
         removed_nodes: vec![NodeId::new(7)],
         ended_sessions: Vec::new(),
     };
-    shard.replica.propose(vec![trim]).await.unwrap();
+    commit(&shard, trim).await;
     // Most of the 100 appended entries are purged, but not those that hold the remaining messages.
     wait_until("the Raft log is purged", || {
         let metrics = shard.replica.metrics();
-        metrics.purged.is_some_and(|purged| purged.get() > 50)
+        metrics.purged.is_some_and(|purged| purged > 50)
     })
     .await;
     assert!(shard.replica.metrics().purged < shard.replica.metrics().applied);
@@ -459,7 +480,7 @@ async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
     let mut append = pin!(writer.write_log(0, vec![append_command(&["late"])]));
     let early = tokio::time::timeout(Duration::from_millis(500), &mut append).await;
     assert!(early.is_err(), "an overfull shard accepted a message");
-    let trim = Command::Trim {
+    let trim = ShardCommand::Trim {
         before: end,
         removed_nodes: Vec::new(),
         ended_sessions: Vec::new(),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_model::protocol::wire;
+use quorate_model::protocol::wire::{self, RaftCommand};
 use quorate_model::state::command::Batch;
 use quorate_raft_store::MachineError;
 
@@ -13,14 +13,14 @@ use quorate_raft_store::MachineError;
 /// entry's strings, such as topic filters, again; with the original batch, the state machine shares
 /// them with the code that proposed them.
 #[derive(Debug)]
-pub(crate) struct BatchCache {
+pub(crate) struct BatchCache<C> {
     /// Encoded entries and their batches, in write order.
-    pending: Mutex<VecDeque<(Bytes, Batch)>>,
+    pending: Mutex<VecDeque<(Bytes, Batch<C>)>>,
     /// The most batches kept. Equals the limit on Raft entries in flight.
     capacity: usize,
 }
 
-impl BatchCache {
+impl<C: RaftCommand> BatchCache<C> {
     pub(crate) fn new(capacity: usize) -> Self {
         Self {
             pending: Mutex::default(),
@@ -28,7 +28,7 @@ impl BatchCache {
         }
     }
 
-    pub(crate) fn put(&self, encoded: Bytes, batch: Batch) {
+    pub(crate) fn put(&self, encoded: Bytes, batch: Batch<C>) {
         let mut pending = self.pending.lock();
         if pending.len() >= self.capacity {
             pending.pop_front();
@@ -38,14 +38,18 @@ impl BatchCache {
 
     /// Removes and returns the batch that was encoded as `encoded`. Older batches are dropped:
     /// entries are applied in order, so any that are still here were never committed.
-    fn take(&self, encoded: &[u8]) -> Option<Batch> {
+    fn take(&self, encoded: &[u8]) -> Option<Batch<C>> {
         let mut pending = self.pending.lock();
         let index = pending.iter().position(|(bytes, _)| bytes == encoded)?;
         pending.drain(..=index).next_back().map(|(_, batch)| batch)
     }
 
     /// Returns the batch in entry `index`, decoding `payload` unless the batch is cached.
-    pub(crate) fn take_or_decode(&self, index: u64, payload: &[u8]) -> Result<Batch, MachineError> {
+    pub(crate) fn take_or_decode(
+        &self,
+        index: u64,
+        payload: &[u8],
+    ) -> Result<Batch<C>, MachineError> {
         let batch = self
             .take(payload)
             .map_or_else(|| wire::decode_batch(payload), Ok);

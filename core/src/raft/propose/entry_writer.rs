@@ -15,7 +15,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use quorate_model::limits::MAX_ENTRY_BYTES;
-use quorate_model::protocol::wire;
+use quorate_model::protocol::wire::{self, RaftCommand};
 use quorate_model::state::command::{Batch, Request};
 use quorate_raft_store::Payload;
 use tokio::time::Instant;
@@ -28,10 +28,10 @@ use crate::raft::propose::leader_queue::{LeaderQueue, RequestKey};
 use crate::raft::types::{Outcomes, ServerMetricsWatch, current_leader, leader_term};
 use crate::raft::wire::message::Refusal;
 
-pub(crate) struct EntryWriter {
+pub(crate) struct EntryWriter<C: RaftCommand> {
     group: Arc<Group>,
-    leader_queue: Arc<LeaderQueue>,
-    batch_cache: Arc<BatchCache>,
+    leader_queue: Arc<LeaderQueue<C>>,
+    batch_cache: Arc<BatchCache<C>>,
     entry_time: Arc<EntryTime>,
     counters: Arc<ProposalCounters>,
     server_metrics: ServerMetricsWatch,
@@ -46,11 +46,11 @@ struct FinishedEntry {
     result: Result<Outcomes, Refusal>,
 }
 
-impl EntryWriter {
+impl<C: RaftCommand> EntryWriter<C> {
     pub(crate) fn new(
         group: Arc<Group>,
-        leader_queue: Arc<LeaderQueue>,
-        batch_cache: Arc<BatchCache>,
+        leader_queue: Arc<LeaderQueue<C>>,
+        batch_cache: Arc<BatchCache<C>>,
         entry_time: Arc<EntryTime>,
         counters: Arc<ProposalCounters>,
     ) -> Self {
@@ -106,7 +106,7 @@ impl EntryWriter {
     }
 
     /// Submits `requests` to openraft as one entry, without waiting for the commit.
-    async fn write(&mut self, requests: Vec<Request>) {
+    async fn write(&mut self, requests: Vec<Request<C>>) {
         let keys: Vec<_> = requests.iter().map(RequestKey::from_request).collect();
         let batch = Batch {
             time: self.entry_time.now(),
@@ -155,7 +155,8 @@ impl EntryWriter {
         // briefly.
         self.leader_queue.expect_more(finished.keys.len());
         match finished.result {
-            Ok(Outcomes(outcomes)) => {
+            Ok(outcomes) => {
+                let outcomes = outcomes.into_vec::<C>();
                 assert_eq!(
                     outcomes.len(),
                     finished.keys.len(),

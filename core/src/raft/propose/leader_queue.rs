@@ -7,8 +7,8 @@ use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use quorate_model::ids::{Origin, Sequence};
 use quorate_model::limits::MAX_REQUESTS;
+use quorate_model::protocol::wire::RaftCommand;
 use quorate_model::state::command::Request;
-use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::reply::RequestOutcome;
 use tokio::sync::{Notify, oneshot};
 
@@ -18,8 +18,6 @@ use crate::raft::group::Group;
 use crate::raft::types::{ServerMetricsWatch, current_leader};
 use crate::raft::wire::message::Refusal;
 
-/// Allowance for a request's framing around its commands.
-const REQUEST_OVERHEAD_BYTES: usize = 128;
 /// Requests are merged only up to this many commands. Applying an entry blocks the readers of the
 /// state, and with millions of sessions a command takes tens of microseconds in cache misses.
 const MAX_ENTRY_COMMANDS: usize = 1_024;
@@ -31,7 +29,7 @@ const MAX_IDLE_YIELDS: u32 = 24;
 /// further retry evicts the oldest caller.
 const MAX_CALLERS_PER_REQUEST: usize = 4;
 
-pub(crate) type RequestResult = Result<RequestOutcome, Refusal>;
+pub(crate) type RequestResult<R> = Result<RequestOutcome<R>, Refusal>;
 
 /// Identifies a request across retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,19 +40,18 @@ pub(crate) struct RequestKey {
 
 /// Requests waiting to be written to the log, bounded by count and bytes; when full, new requests
 /// fail with `Overloaded`. A retry of a queued or in-flight request shares its result.
-pub(crate) struct LeaderQueue {
+pub(crate) struct LeaderQueue<C: RaftCommand> {
     group: Arc<Group>,
     server_metrics: ServerMetricsWatch,
-    state: Mutex<State>,
+    state: Mutex<State<C>>,
     arrived: Notify,
 }
 
-#[derive(Debug, Default)]
-struct State {
+struct State<C: RaftCommand> {
     /// The callers of every queued or in-flight request.
-    callers: BTreeMap<RequestKey, Vec<oneshot::Sender<RequestResult>>>,
+    callers: BTreeMap<RequestKey, Vec<oneshot::Sender<RequestResult<C::Replies>>>>,
     /// Queued requests and their sizes in bytes, in arrival order.
-    waiting: VecDeque<(Request, usize)>,
+    waiting: VecDeque<(Request<C>, usize)>,
     /// The total size of the requests in `waiting`.
     bytes: usize,
     /// The queue length that is likely to be reached soon, because nodes that get a response often
@@ -64,7 +61,7 @@ struct State {
 }
 
 impl RequestKey {
-    pub(crate) fn from_request(request: &Request) -> Self {
+    pub(crate) fn from_request<C>(request: &Request<C>) -> Self {
         Self {
             origin: request.origin,
             sequence: request.sequence,
@@ -72,35 +69,40 @@ impl RequestKey {
     }
 }
 
-impl LeaderQueue {
+impl<C: RaftCommand> LeaderQueue<C> {
     pub(crate) fn new(group: Arc<Group>) -> Self {
         Self {
             server_metrics: group.raft.server_metrics(),
             group,
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                callers: BTreeMap::new(),
+                waiting: VecDeque::new(),
+                bytes: 0,
+                expected_len: 0,
+                is_closed: false,
+            }),
             arrived: Notify::new(),
         }
     }
 
-    /// Queues the request and waits for its outcome. `encoded_len` is its size on the wire, if it
-    /// arrived over the network; otherwise the size is estimated.
+    /// Queues the request and waits for its outcome. `bytes` is its encoded size, or an upper
+    /// bound on that.
     pub(crate) async fn submit(
         &self,
-        request: Request,
-        encoded_len: Option<usize>,
-    ) -> RequestResult {
+        request: Request<C>,
+        bytes: usize,
+    ) -> RequestResult<C::Replies> {
         self.check_is_leader()?;
-        let receiver = self.enqueue(request, encoded_len)?;
+        let receiver = self.enqueue(request, bytes)?;
         self.arrived.notify_one();
         receiver.await.unwrap_or(Err(Refusal::Stopped))
     }
 
     fn enqueue(
         &self,
-        request: Request,
-        encoded_len: Option<usize>,
-    ) -> Result<oneshot::Receiver<RequestResult>, Refusal> {
-        let bytes = encoded_len.unwrap_or_else(|| request_bytes(&request));
+        request: Request<C>,
+        bytes: usize,
+    ) -> Result<oneshot::Receiver<RequestResult<C::Replies>>, Refusal> {
         Refusal::check_size(bytes, MAX_REQUEST_BYTES)?;
         let key = RequestKey::from_request(&request);
         let (sender, receiver) = oneshot::channel();
@@ -129,7 +131,7 @@ impl LeaderQueue {
     }
 
     /// Waits for requests and returns as many as fit into one entry.
-    pub(crate) async fn next_batch(&self) -> Vec<Request> {
+    pub(crate) async fn next_batch(&self) -> Vec<Request<C>> {
         loop {
             let expected_len = self.state.lock().expected_len;
             if self.len() > 0 {
@@ -143,7 +145,7 @@ impl LeaderQueue {
         }
     }
 
-    fn try_next_batch(&self) -> Vec<Request> {
+    fn try_next_batch(&self) -> Vec<Request<C>> {
         let mut state = self.state.lock();
         let count = entry_len(&state.waiting);
         let (batch, sizes): (Vec<_>, Vec<usize>) = state.waiting.drain(..count).unzip();
@@ -158,7 +160,7 @@ impl LeaderQueue {
         state.expected_len = state.waiting.len() + requests;
     }
 
-    pub(crate) fn respond(&self, key: RequestKey, result: &RequestResult) {
+    pub(crate) fn respond(&self, key: RequestKey, result: &RequestResult<C::Replies>) {
         let callers = self.state.lock().callers.remove(&key).unwrap_or_default();
         for caller in callers {
             // The caller may have stopped waiting.
@@ -201,7 +203,7 @@ impl LeaderQueue {
 }
 
 /// How many of the waiting requests go into the next entry. The first always does.
-fn entry_len(waiting: &VecDeque<(Request, usize)>) -> usize {
+fn entry_len<C>(waiting: &VecDeque<(Request<C>, usize)>) -> usize {
     let (mut commands, mut bytes) = (0, 0);
     let fitting = waiting
         .iter()
@@ -212,11 +214,6 @@ fn entry_len(waiting: &VecDeque<(Request, usize)>) -> usize {
             commands <= MAX_ENTRY_COMMANDS && bytes <= MAX_REQUEST_BYTES
         });
     fitting.count().max(1).min(waiting.len())
-}
-
-fn request_bytes(request: &Request) -> usize {
-    let total_command_bytes: usize = request.commands.iter().map(command_bytes).sum();
-    REQUEST_OVERHEAD_BYTES + total_command_bytes
 }
 
 #[cfg(test)]

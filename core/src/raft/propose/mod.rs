@@ -3,9 +3,12 @@
 //! Each node combines its callers' commands into one *request* at a time. The leader combines the
 //! requests of all nodes into a *batch*, which becomes one log entry.
 //!
+//! `queue` and `proposer` serve only the metadata group. Requests for a shard are built by the
+//! transport's `ShardClient`, and enter at `relay`.
+//!
 //! - `queue`: commands waiting on the proposing node.
 //! - `proposer`: builds requests and retries them until a leader responds.
-//! - `relay`: forwards requests from nodes outside the Raft group.
+//! - `relay`: forwards requests that were built elsewhere to the leader.
 //! - `leader_queue`: requests waiting on the leader.
 //! - `entry_writer`: writes batches to the log and returns the outcomes.
 //! - `entry_time`: monotonic timestamps for entries, derived from a wall clock.

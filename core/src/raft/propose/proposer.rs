@@ -1,4 +1,4 @@
-//! Commits the commands of this node's callers through Raft, exactly once.
+//! Commits the commands of this node's callers to the metadata group, exactly once.
 //!
 //! ```text
 //! propose -> ProposalQueue -> one Request in flight -> LeaderQueue on the leader
@@ -15,7 +15,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_model::ids::{Revision, Sequence};
 use quorate_model::protocol::wire;
-use quorate_model::state::command::Request;
+use quorate_model::state::command::{Command, Request};
+use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::reply::{Replies, Reply, RequestOutcome, RequestRejection};
 
 use crate::metrics::ProposalCounters;
@@ -23,6 +24,9 @@ use crate::raft::group::{Group, LeaderCallError};
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::propose::queue::{Proposal, ProposalQueue};
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
+
+/// Allowance for a request's framing around its commands.
+const REQUEST_OVERHEAD_BYTES: usize = 128;
 
 /// The result of a committed and applied command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +72,7 @@ pub(crate) struct Proposer {
     queue: Arc<ProposalQueue>,
     /// Where requests wait to be written to the Raft log. Used directly when this node is the
     /// leader.
-    leader_queue: Arc<LeaderQueue>,
+    leader_queue: Arc<LeaderQueue<Command>>,
     counters: Arc<ProposalCounters>,
     next_sequence: Sequence,
 }
@@ -77,7 +81,7 @@ impl Proposer {
     pub(crate) fn new(
         group: Arc<Group>,
         queue: Arc<ProposalQueue>,
-        leader_queue: Arc<LeaderQueue>,
+        leader_queue: Arc<LeaderQueue<Command>>,
         counters: Arc<ProposalCounters>,
     ) -> Self {
         Self {
@@ -147,7 +151,10 @@ impl Proposer {
         loop {
             let leader = search.next().await;
             let attempt = if leader == self.group.node() {
-                let outcome = self.leader_queue.submit(request.clone(), None).await;
+                let outcome = self
+                    .leader_queue
+                    .submit(request.clone(), request_bytes(request))
+                    .await;
                 outcome.map_err(LeaderCallError::Refused)
             } else {
                 let message = encoded.get_or_insert_with(|| {
@@ -179,6 +186,11 @@ struct Caller {
     reply: tokio::sync::oneshot::Sender<Result<Replies, ProposeError>>,
 }
 
+fn request_bytes(request: &Request) -> usize {
+    let total_command_bytes: usize = request.commands.iter().map(command_bytes).sum();
+    REQUEST_OVERHEAD_BYTES + total_command_bytes
+}
+
 fn decode_response(
     response: PeerResponse,
     request: &Request,
@@ -186,7 +198,7 @@ fn decode_response(
     let PeerResponse::Proposed { outcome } = response else {
         return Err(LeaderCallError::UnexpectedResponse);
     };
-    let outcome = wire::decode_outcome(&outcome)
+    let outcome = wire::decode_outcome::<Command>(&outcome)
         .map_err(|error| LeaderCallError::Refused(Refusal::from(error)))?;
     match &outcome {
         Ok(replies) if replies.replies.len() != request.commands.len() => {

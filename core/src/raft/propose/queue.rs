@@ -2,6 +2,7 @@
 //! yet.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_model::state::command::Command;
@@ -37,10 +38,10 @@ pub(crate) struct Proposal {
 
 /// Lets a caller await or cancel its proposal.
 #[derive(Debug)]
-pub(crate) struct ProposalHandle {
+struct ProposalHandle {
     /// The number of proposals that were pushed before this one.
     position: u64,
-    pub(crate) reply: oneshot::Receiver<Result<Replies, ProposeError>>,
+    reply: oneshot::Receiver<Result<Replies, ProposeError>>,
 }
 
 #[derive(Debug, Default)]
@@ -66,7 +67,28 @@ impl ProposalQueue {
         }
     }
 
-    pub(crate) fn push(&self, commands: Vec<Command>) -> Result<ProposalHandle, ProposeError> {
+    pub(crate) async fn propose_with_timeout(
+        &self,
+        commands: Vec<Command>,
+        timeout: Duration,
+    ) -> Result<Replies, ProposeError> {
+        let mut handle = self.push(commands)?;
+        match tokio::time::timeout(timeout, &mut handle.reply).await {
+            Ok(Ok(outcome)) => outcome,
+            Ok(Err(_)) => Err(ProposeError::Stopped),
+            // Cancelling succeeds only while the commands are still queued.
+            Err(_) if self.cancel(handle) => Err(ProposeError::NotSent),
+            Err(_) => Err(ProposeError::Timeout),
+        }
+    }
+
+    /// Waits, without a timeout, until the leader has applied the commands.
+    pub(crate) async fn propose(&self, commands: Vec<Command>) -> Result<Replies, ProposeError> {
+        let handle = self.push(commands)?;
+        handle.reply.await.map_err(|_| ProposeError::Stopped)?
+    }
+
+    fn push(&self, commands: Vec<Command>) -> Result<ProposalHandle, ProposeError> {
         // Empty proposals would not count towards the limits, so the queue could grow without
         // bound.
         if commands.is_empty() {
@@ -111,7 +133,7 @@ impl ProposalQueue {
     }
 
     /// Cancels a proposal. Returns `true` if it was still queued and so will never be applied.
-    pub(crate) fn cancel(&self, mut handle: ProposalHandle) -> bool {
+    fn cancel(&self, mut handle: ProposalHandle) -> bool {
         // Close the channel under the lock, so that `try_next_batch` is sure to skip the proposal.
         let state = self.state.lock();
         handle.reply.close();

@@ -1,8 +1,8 @@
-//! Forwards the write requests of replicants to the current leader.
+//! Forwards the write requests of replicants, and all those for a shard, to the current leader.
 
 use bytes::Bytes;
 use quorate_model::protocol::feed::FeedRefusal;
-use quorate_model::protocol::wire;
+use quorate_model::protocol::wire::{self, RaftCommand};
 use quorate_model::state::command::Request;
 
 use crate::raft::group::{Group, LeaderCallError};
@@ -12,10 +12,10 @@ use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 /// Sends `request` to the leader and returns the encoded outcome. Retries without a time limit,
 /// unless the request is too large or this node is stopping. The request keeps its sequence number,
 /// so it is applied once however often it arrives. `encoded` is `request` as received.
-pub(crate) async fn relay(
+pub(crate) async fn relay<C: RaftCommand>(
     group: &Group,
-    leader_queue: &LeaderQueue,
-    request: Request,
+    leader_queue: &LeaderQueue<C>,
+    request: Request<C>,
     encoded: &[u8],
 ) -> Result<Vec<u8>, FeedRefusal> {
     // The RPC for a remote leader. It is encoded on first use and reused for retries.
@@ -24,10 +24,8 @@ pub(crate) async fn relay(
     loop {
         let leader = search.next().await;
         let attempt = if leader == group.node() {
-            let outcome = leader_queue
-                .submit(request.clone(), Some(encoded.len()))
-                .await;
-            let encoded_outcome = outcome.map(|outcome| wire::encode_outcome(&outcome));
+            let outcome = leader_queue.submit(request.clone(), encoded.len()).await;
+            let encoded_outcome = outcome.map(|outcome| wire::encode_outcome::<C>(&outcome));
             encoded_outcome.map_err(LeaderCallError::Refused)
         } else {
             let message = message.get_or_insert_with(|| {

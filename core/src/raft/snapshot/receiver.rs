@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_model::ids::{NodeId, Revision};
+use quorate_model::ids::{NodeId, Revision, ShardIndex};
 use quorate_model::message_log::ShardChunkValidator;
 use quorate_model::state::{ChunkValidator, RestoreError};
 use quorate_raft_store::{SnapshotStore, SnapshotWriter};
@@ -52,7 +52,7 @@ struct Transfer {
 pub(crate) trait ValidateChunks: Send {
     fn validate_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError>;
     /// Checks that the snapshot is complete and returns its last applied Raft index.
-    fn validate_end(&self) -> Result<Revision, RestoreError>;
+    fn validate_end(&self) -> Result<u64, RestoreError>;
 }
 
 pub(crate) type ValidatorFactory = fn() -> Box<dyn ValidateChunks>;
@@ -66,8 +66,8 @@ impl ValidateChunks for ChunkValidator {
         self.push(chunk)
     }
 
-    fn validate_end(&self) -> Result<Revision, RestoreError> {
-        self.finish()
+    fn validate_end(&self) -> Result<u64, RestoreError> {
+        self.finish().map(Revision::get)
     }
 }
 
@@ -76,8 +76,8 @@ impl ValidateChunks for ShardChunkValidator {
         self.push(chunk)
     }
 
-    fn validate_end(&self) -> Result<Revision, RestoreError> {
-        self.finish()
+    fn validate_end(&self) -> Result<u64, RestoreError> {
+        self.finish().map(ShardIndex::get)
     }
 }
 
@@ -170,8 +170,8 @@ impl SnapshotReceiver {
         let last_index = begin.meta.last_log_id.map(|last| last.index);
         match transfer.validator.validate_end() {
             Err(error) => return transfer_error(&error.to_string()),
-            Ok(revision) if last_index != Some(revision.get()) => {
-                return transfer_error("the snapshot's revision differs from the announced one");
+            Ok(index) if last_index != Some(index) => {
+                return transfer_error("the snapshot's last index differs from the announced one");
             }
             Ok(_) => {}
         }

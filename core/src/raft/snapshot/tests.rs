@@ -172,7 +172,7 @@ async fn rejects_snapshots_that_cannot_be_restored() {
     let truncated = vec![valid[0].clone()];
     for (chunks, expected_error) in [
         (newer_version, "version"),
-        (snapshot_chunks(8), "revision differs"),
+        (snapshot_chunks(8), "last index differs"),
         (duplicate_header, "is out of order"),
         (truncated, "ends before its last chunk"),
     ] {

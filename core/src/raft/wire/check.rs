@@ -3,7 +3,7 @@
 
 use quorate_model::ids::NodeId;
 use quorate_model::limits::MAX_ENTRY_BYTES;
-use quorate_model::protocol::wire;
+use quorate_model::protocol::wire::{self, RaftCommand};
 
 use super::message::{Append, PeerResponse, Refusal, SnapshotBegin};
 use super::raft::{WireBody, WireEntry, WireLogId, WireMembership, WireVote};
@@ -17,7 +17,7 @@ const MAX_SHORT_CHUNKS: u64 = 64;
 /// `u64::MAX` would overflow when openraft increments it.
 const MAX_TERM_OR_INDEX: u64 = u64::MAX >> 1;
 
-pub(crate) fn check_append(from: NodeId, append: &Append) -> Result<(), Refusal> {
+pub(crate) fn check_append<C: RaftCommand>(from: NodeId, append: &Append) -> Result<(), Refusal> {
     check_leader(from, append.vote)?;
     let mut previous = append.prev_log_id;
     if let Some(previous) = previous {
@@ -31,7 +31,7 @@ pub(crate) fn check_append(from: NodeId, append: &Append) -> Result<(), Refusal>
         if entry.id.term > append.vote.term {
             return malformed("an entry's term is higher than the leader's");
         }
-        check_body(entry)?;
+        check_body::<C>(entry)?;
         previous = Some(entry.id);
     }
     match append.leader_commit {
@@ -147,13 +147,13 @@ fn check_consecutive(previous: Option<WireLogId>, id: WireLogId) -> Result<(), R
     Ok(())
 }
 
-fn check_body(entry: &WireEntry) -> Result<(), Refusal> {
+fn check_body<C: RaftCommand>(entry: &WireEntry) -> Result<(), Refusal> {
     match &entry.body {
         WireBody::Blank => Ok(()),
         WireBody::Membership(membership) => check_membership(membership),
         WireBody::Batch(bytes) => {
             Refusal::check_size(bytes.len(), MAX_ENTRY_BYTES)?;
-            Ok(wire::check_batch(bytes)?)
+            Ok(wire::check_batch::<C>(bytes)?)
         }
     }
 }
@@ -189,7 +189,7 @@ fn malformed<T>(detail: &str) -> Result<T, Refusal> {
 #[cfg(test)]
 mod tests {
     use quorate_model::ids::Timestamp;
-    use quorate_model::state::command::Batch;
+    use quorate_model::state::command::{Batch, Command};
 
     use super::*;
 
@@ -202,7 +202,7 @@ mod tests {
     fn batch() -> WireBody {
         let time = Timestamp::new(1);
         let requests = Vec::new();
-        WireBody::Batch(wire::encode_batch(&Batch { time, requests }))
+        WireBody::Batch(wire::encode_batch(&Batch::<Command> { time, requests }))
     }
 
     /// `previous` is a `(term, index)` pair, and each entry is `(term, index, body)`.
@@ -229,10 +229,10 @@ mod tests {
     #[test]
     fn consecutive_entries_are_accepted() {
         let valid = append(None, &[(4, 0, WireBody::Blank), (5, 1, batch())]);
-        check_append(LEADER, &valid).unwrap();
+        check_append::<Command>(LEADER, &valid).unwrap();
         let valid = append(Some((5, 8)), &[(5, 9, batch())]);
-        check_append(LEADER, &valid).unwrap();
-        check_append(LEADER, &append(Some((5, 8)), &[])).unwrap();
+        check_append::<Command>(LEADER, &valid).unwrap();
+        check_append::<Command>(LEADER, &append(Some((5, 8)), &[])).unwrap();
     }
 
     #[test]
@@ -252,7 +252,10 @@ mod tests {
             append(Some((5, 8)), &[blank(6, 9)]),
             append(Some((5, u64::MAX)), &[blank(5, 0)]),
         ] {
-            assert!(check_append(LEADER, &invalid).is_err(), "{invalid:?}");
+            assert!(
+                check_append::<Command>(LEADER, &invalid).is_err(),
+                "{invalid:?}"
+            );
         }
         let invalid_bodies = [
             WireBody::Batch(b"not a batch".to_vec()),
@@ -263,10 +266,13 @@ mod tests {
         ];
         for (case, body) in invalid_bodies.into_iter().enumerate() {
             let invalid = append(Some((5, 8)), &[(5, 9, body)]);
-            assert!(check_append(LEADER, &invalid).is_err(), "body {case}");
+            assert!(
+                check_append::<Command>(LEADER, &invalid).is_err(),
+                "body {case}"
+            );
         }
         let valid = append(Some((5, 8)), &[]);
-        check_append(NodeId::new(4), &valid).unwrap_err();
+        check_append::<Command>(NodeId::new(4), &valid).unwrap_err();
         let vote = WireVote {
             committed: false,
             ..valid.vote
@@ -274,7 +280,7 @@ mod tests {
         check_candidate(LEADER, vote).unwrap();
         check_candidate(LEADER, valid.vote).unwrap_err();
         check_candidate(NodeId::new(4), vote).unwrap_err();
-        check_append(LEADER, &Append { vote, ..valid }).unwrap_err();
+        check_append::<Command>(LEADER, &Append { vote, ..valid }).unwrap_err();
     }
 
     #[test]
@@ -294,7 +300,7 @@ mod tests {
         ] {
             let mut message = append(Some((3, 8)), &entries);
             message.leader_commit = log_id(term, index);
-            let result = check_append(LEADER, &message);
+            let result = check_append::<Command>(LEADER, &message);
             assert_eq!(result.is_ok(), is_accepted, "{term}-{index}: {result:?}");
         }
     }
@@ -305,12 +311,12 @@ mod tests {
         let too_large = MAX_TERM_OR_INDEX + 1;
         let mut message = append(Some((5, 8)), &[]);
         message.vote.term = MAX_TERM_OR_INDEX;
-        check_append(LEADER, &message).unwrap();
+        check_append::<Command>(LEADER, &message).unwrap();
         message.vote.term = too_large;
-        check_append(LEADER, &message).unwrap_err();
-        check_append(LEADER, &append(Some((5, too_large)), &[])).unwrap_err();
+        check_append::<Command>(LEADER, &message).unwrap_err();
+        check_append::<Command>(LEADER, &append(Some((5, too_large)), &[])).unwrap_err();
         let overflowing = append(Some((5, MAX_TERM_OR_INDEX)), &[(5, too_large, batch())]);
-        check_append(LEADER, &overflowing).unwrap_err();
+        check_append::<Command>(LEADER, &overflowing).unwrap_err();
         let vote = WireVote {
             committed: false,
             ..message.vote

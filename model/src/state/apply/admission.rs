@@ -48,7 +48,7 @@ pub(in crate::state) fn admit(
     }
 }
 
-pub(crate) fn check_command_count(request: &Request) -> Result<(), RequestRejection> {
+pub(crate) fn check_command_count<C>(request: &Request<C>) -> Result<(), RequestRejection> {
     let (commands, limit) = (request.commands.len() as u64, MAX_COMMANDS as u64);
     if commands > limit {
         return Err(RequestRejection::TooManyCommands { commands, limit });

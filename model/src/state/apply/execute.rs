@@ -144,10 +144,6 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             }
             Ok(Reply::Done)
         }
-        Command::Append { .. }
-        | Command::ReleaseIds { .. }
-        | Command::Trim { .. }
-        | Command::Compact(_) => Err(Rejection::WrongRaftGroup),
     };
     tx.was_previous_accepted = result.is_ok();
     if result.is_ok() {

@@ -10,6 +10,7 @@ use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::protocol::wire;
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
+use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 
 use self::histories::{History, history};
@@ -113,15 +114,15 @@ proptest! {
     fn requests_and_batches_round_trip(history in history()) {
         for request in &history.requests {
             let bytes = wire::encode_request(request);
-            prop_assert_eq!(&wire::decode_request(&bytes).unwrap(), request);
+            prop_assert_eq!(&wire::decode_request::<Command>(&bytes).unwrap(), request);
             prop_assert_eq!(wire::encode_request(&request.clone()), bytes);
         }
         let batch = history.batch(Timestamp::new(1));
         let bytes = wire::encode_batch(&batch);
-        prop_assert_eq!(&wire::decode_batch(&bytes).unwrap(), &batch);
+        prop_assert_eq!(&wire::decode_batch::<Command>(&bytes).unwrap(), &batch);
         let compressed = wire::compress_batch(bytes);
-        prop_assert_eq!(wire::check_batch(&compressed), Ok(()));
-        prop_assert_eq!(wire::decode_batch(&compressed).unwrap(), batch);
+        prop_assert_eq!(wire::check_batch::<Command>(&compressed), Ok(()));
+        prop_assert_eq!(wire::decode_batch::<Command>(&compressed).unwrap(), batch);
     }
 
     /// Corrupt input yields an error, never a panic or a partially restored state.
@@ -131,7 +132,7 @@ proptest! {
         let mut bytes = wire::compress_batch(bytes);
         let offset = position.index(bytes.len());
         bytes[offset] ^= flip;
-        prop_assert!(wire::decode_batch(&bytes).is_err());
+        prop_assert!(wire::decode_batch::<Command>(&bytes).is_err());
 
         let mut state = ClusterState::new(1);
         history.run(&mut state, |_, _| Ok(()))?;
@@ -154,9 +155,10 @@ proptest! {
         // The tags of a batch, a compressed frame, a request, an outcome and a snapshot chunk.
         for kind in [*b"QBAT", *b"QLZ4", *b"QREQ", *b"QOUT", *b"QSNP"] {
             let framed = frame::encode_raw(Format::new(kind, 1), &body);
-            prop_assert_eq!(wire::check_batch(&framed), wire::decode_batch(&framed).map(drop));
-            let _ = wire::decode_request(&framed);
-            let _ = wire::decode_outcome(&framed);
+            let decoded = wire::decode_batch::<Command>(&framed);
+            prop_assert_eq!(wire::check_batch::<Command>(&framed), decoded.map(drop));
+            let _ = wire::decode_request::<Command>(&framed);
+            let _ = wire::decode_outcome::<Command>(&framed);
             prop_assert!(ClusterState::restore(1, [framed]).is_err());
         }
     }
@@ -179,10 +181,10 @@ proptest! {
             body[position.index(body.len())] = byte;
         }
         let framed = frame::encode_raw(Format::new(*b"QBAT", 1), body);
-        let decoded = wire::decode_batch(&framed);
-        prop_assert_eq!(wire::check_batch(&framed), decoded.clone().map(drop));
+        let decoded = wire::decode_batch::<Command>(&framed);
+        prop_assert_eq!(wire::check_batch::<Command>(&framed), decoded.clone().map(drop));
         if let Ok(batch) = decoded {
-            prop_assert_eq!(wire::decode_batch(&wire::encode_batch(&batch)), Ok(batch));
+            prop_assert_eq!(wire::decode_batch::<Command>(&wire::encode_batch(&batch)), Ok(batch));
         }
     }
 }

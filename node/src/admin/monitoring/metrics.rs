@@ -16,7 +16,6 @@ use quorate_admin::api::{Code, Problem};
 use quorate_broker::BrokerAdmin;
 use quorate_core::{CoreMetrics, CoreNode, Role};
 use quorate_model::cluster::member::Roles;
-use quorate_model::ids::Revision;
 use quorate_model::limits::Resource;
 use quorate_model::message_log::LogAlarm;
 use quorate_model::protocol::control::DiskState;
@@ -272,12 +271,12 @@ fn raft_metrics(scrape: &mut Scrape<'_>, core: &CoreMetrics) {
     scrape.gauge(
         "quorate_raft_last_log_revision",
         "Index of the last entry in this core's Raft log.",
-        core.last_log.map_or(0, Revision::get),
+        core.last_log.unwrap_or(0),
     );
     scrape.gauge(
         "quorate_raft_applied_revision",
         "Index of the last Raft entry applied by this core.",
-        core.applied.map_or(0, Revision::get),
+        core.applied.unwrap_or(0),
     );
     scrape.gauge(
         "quorate_raft_proposals_pending",

@@ -10,7 +10,6 @@ use quorate_admin::api::{
 use quorate_broker::{BrokerAdmin, LinkFault};
 use quorate_core::{CoreMetrics, CoreNode, Role};
 use quorate_model::histogram::Distribution;
-use quorate_model::ids::Revision;
 use quorate_model::limits::Resource;
 use quorate_model::state::ClusterState;
 use quorate_wiring::ClusterHandle;
@@ -177,7 +176,7 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
             node: node.config.node.name.to_string(),
             state: node_state(effective_role(&metrics.raft)),
             term: metrics.raft.term,
-            applied: metrics.raft.applied.map_or(0, Revision::get),
+            applied: metrics.raft.applied.unwrap_or(0),
             messages: metrics.messages,
             bytes: metrics.bytes,
         };

@@ -254,6 +254,6 @@ fn check_core(node: &CoreNode, machines: &[Arc<Machine>]) -> Result<(bool, u64),
     if has_wills.value {
         return Err(String::from("has unpublished wills"));
     }
-    let applied = metrics.applied.map_or(0, |applied| applied.get());
+    let applied = metrics.applied.unwrap_or(0);
     Ok((metrics.role == Role::Leader, applied))
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use quorate_core::CoreNode;
 use quorate_model::ids::{Epoch, Offset, Revision, SessionId};
-use quorate_model::message_log::{MessageWriter, PublishId, StoredMessage, UnreleasedId};
-use quorate_model::state::command::Command;
+use quorate_model::message_log::{
+    MessageWriter, PublishId, ShardCommand, StoredMessage, UnreleasedId,
+};
 
 use crate::engine::runtime::{NodeContext, lock};
 use crate::scenarios::membership::Process;
@@ -72,16 +73,20 @@ impl LogWorkload {
                 body: &[7; BODY_BYTES],
             });
         }
-        let mut commands = vec![Command::Append {
+        let mut commands = vec![ShardCommand::Append {
             // The cluster state version that the publisher had seen. Arbitrary here, since there
             // are no subscribers.
             view_revision: Revision::new(1),
             messages: messages.into_bytes(),
         }];
         // The retransmission gets acknowledged and is not sent again, so the log can forget its ID.
-        commands.extend(retransmitted.iter().map(|message| Command::ReleaseIds {
-            ids: vec![message.id],
-        }));
+        commands.extend(
+            retransmitted
+                .iter()
+                .map(|message| ShardCommand::ReleaseIds {
+                    ids: vec![message.id],
+                }),
+        );
         lock(&world.state.log_checker).queue_retransmission(unacked);
         if self.node.write_log(SHARD, commands).await.is_ok() && self.process.is_live_member() {
             let mut checker = lock(&world.state.log_checker);
@@ -138,7 +143,7 @@ impl LogWorkload {
             }
             let should_trim = NodeContext::current().with_rng(|rng| rng.percent(5));
             if should_trim && !batch.is_empty() && world.is_load_running() {
-                let trim = Command::Trim {
+                let trim = ShardCommand::Trim {
                     before: next,
                     removed_nodes: Vec::new(),
                     ended_sessions: Vec::new(),

@@ -19,7 +19,7 @@ use quorate_core::{CompactionConfig, Core, CoreConfig, IoMode, Role};
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
-use quorate_model::ids::{ClusterId, Incarnation, NodeId, Revision};
+use quorate_model::ids::{ClusterId, Incarnation, NodeId};
 use quorate_model::state::command::Command;
 
 use crate::engine::clock::SimClock;
@@ -60,7 +60,7 @@ pub struct Node {
 #[derive(Debug, Default)]
 struct ObservedMetrics {
     leader_term: Option<u64>,
-    snapshot: Option<Revision>,
+    snapshot: Option<u64>,
 }
 
 impl Node {
@@ -86,7 +86,7 @@ impl Node {
     /// Captures the running core's state for the end-of-run checks.
     pub fn final_state(&self, objects: &BTreeSet<Object>) -> Option<FinalState> {
         let core = self.core()?;
-        let purged = core.metrics().purged.map_or(0, Revision::get);
+        let purged = core.metrics().purged.unwrap_or(0);
         let values = core.read_stale(|state| {
             let read_object = |object: &Object| (*object, workload::read_object(state, *object));
             objects.iter().map(read_object).collect()
@@ -186,7 +186,6 @@ impl Node {
             self.observe(Observation::BecameLeader { term });
         }
         if let Some(revision) = snapshot.filter(|_| snapshot != previous.snapshot) {
-            let revision = revision.get();
             self.observe(Observation::NewSnapshot { revision });
         }
     }

@@ -196,10 +196,7 @@ impl Client {
     async fn propose(&self, command: Command) -> Result<(Revision, Response), FailureEffect> {
         let committed = self.core.propose(command).await.map_err(failure_effect)?;
         let response = match committed.reply {
-            Reply::Done
-            | Reply::Subscribed { .. }
-            | Reply::Appended { .. }
-            | Reply::RuleAdded { .. } => Response::Done,
+            Reply::Done | Reply::Subscribed { .. } | Reply::RuleAdded { .. } => Response::Done,
             Reply::Claimed { epoch }
             | Reply::ClaimedWithPreviousWill { epoch, .. }
             | Reply::SessionClaimed(SessionGrant { epoch, .. }) => {

@@ -15,12 +15,10 @@ use parking_lot::Mutex;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_model::message_log::{
     Assignment, BacklogQuery, GroupFetchRequest, LogRead, LogReply, LogRequest, LogResponse,
-    MessageBatch, ReplicaState, ShardBacklogs,
+    MessageBatch, ReplicaState, ShardBacklogs, ShardCommand, ShardOutcome,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire::{self, Sequencer};
-use quorate_model::state::command::Command;
-use quorate_model::state::reply::RequestOutcome;
 use quorate_model::state::view::ClusterView;
 use tokio::time::Instant;
 
@@ -40,7 +38,7 @@ const GROUP_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a core that has not responded is tried last.
 const SUSPICION: Duration = Duration::from_secs(10);
 
-/// How a [`LogClient`] finds and calls cores.
+/// How a [`ShardClient`] finds and calls cores.
 pub trait LogCores: Sync {
     /// The cores that store `shard`; see [`replicas_in`].
     fn replicas(&self, shard: u8) -> Vec<NodeId>;
@@ -66,7 +64,7 @@ pub fn replicas_in(view: &ClusterView, shard: u8) -> Vec<NodeId> {
 }
 
 #[derive(Default)]
-pub struct LogClient {
+pub struct ShardClient {
     routes: Mutex<Routes>,
     /// One for each shard, locked while a write to that shard is in flight.
     sequencers: Mutex<BTreeMap<u8, Arc<tokio::sync::Mutex<Sequencer>>>>,
@@ -109,7 +107,7 @@ impl Routes {
     }
 }
 
-impl LogClient {
+impl ShardClient {
     /// Commits `commands` exactly once, retrying until there is an outcome or a permanent refusal.
     /// Concurrent writes to a shard queue. `origin` is called when this one's turn has come.
     pub async fn write(
@@ -117,8 +115,8 @@ impl LogClient {
         cores: &impl LogCores,
         origin: impl FnOnce() -> Origin,
         shard: u8,
-        commands: Vec<Command>,
-    ) -> Result<RequestOutcome, FeedRefusal> {
+        commands: Vec<ShardCommand>,
+    ) -> Result<ShardOutcome, FeedRefusal> {
         let sequencer = Arc::clone(self.sequencers.lock().entry(shard).or_default());
         let mut sequencer = sequencer.lock().await;
         let request = LogRequest::Propose {
@@ -133,7 +131,7 @@ impl LogClient {
                 Ok(LogResponse::Proposed { outcome }) => {
                     let sample = started.elapsed().min(MAX_WRITE_HEDGE);
                     self.routes.lock().write_latency = (7 * latency + sample) / 8;
-                    match wire::decode_outcome(&outcome) {
+                    match wire::decode_outcome::<ShardCommand>(&outcome) {
                         Ok(outcome) => return Ok(outcome),
                         Err(error) => tracing::warn!(%error, "malformed write outcome; retrying"),
                     }
@@ -321,7 +319,7 @@ mod tests {
     /// Reads four times and returns the cores that were called.
     async fn calls(leader: Option<u64>, silent: Option<u64>) -> Vec<u64> {
         let (client, cores) = (
-            LogClient::default(),
+            ShardClient::default(),
             Cores {
                 leader,
                 silent,

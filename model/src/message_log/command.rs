@@ -1,0 +1,63 @@
+//! The commands that nodes propose to a shard of the message log, and their replies.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::frame::Format;
+use crate::ids::{NodeId, Offset, Revision, SessionId};
+use crate::message_log::{Compaction, PublishId};
+use crate::protocol::wire::RaftCommand;
+use crate::state::reply::RequestOutcome;
+
+/// One requested change to a shard.
+///
+/// The size of the largest variant and the order of the variants are part of the format: add new
+/// ones at the end.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum ShardCommand {
+    /// Appends messages encoded by a [`MessageWriter`](crate::message_log::MessageWriter).
+    Append {
+        /// The revision that the origin had applied. Subscriptions made later do not receive the
+        /// messages.
+        view_revision: Revision,
+        messages: Vec<u8>,
+    },
+    /// Forgets the IDs by which the shard deduplicates these QoS 2 messages, since their publishers
+    /// will not resend them.
+    ReleaseIds { ids: Vec<PublishId> },
+    /// Marks the messages below `before` as no longer needed, and drops the deduplication state of
+    /// the given nodes and sessions.
+    Trim {
+        before: Offset,
+        removed_nodes: Vec<NodeId>,
+        ended_sessions: Vec<SessionId>,
+    },
+    /// Compacts a range of offsets, keeping only the messages that sessions still need.
+    Compact(Box<Compaction>),
+}
+
+const _: () = assert!(size_of::<ArchivedShardCommand>() <= 32);
+
+/// The result of one [`ShardCommand`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum ShardReply {
+    Done,
+    /// `end` is an exclusive upper bound on the offsets of the appended messages.
+    Appended {
+        end: Offset,
+    },
+    /// The message at byte `position` is malformed, so all messages of the `Append` are discarded.
+    MalformedMessage {
+        position: u64,
+    },
+}
+
+/// The result of one request to a shard: a reply for each command, in order.
+pub type ShardOutcome = RequestOutcome<Vec<ShardReply>>;
+
+impl RaftCommand for ShardCommand {
+    type Replies = Vec<ShardReply>;
+
+    const BATCH: Format = Format::new(*b"QLBA", 1);
+    const REQUEST: Format = Format::new(*b"QLWR", 1);
+    const OUTCOME: Format = Format::new(*b"QLOU", 1);
+}
