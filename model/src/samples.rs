@@ -11,6 +11,7 @@ use crate::ids::{
 };
 use crate::retained::{Message, QoS, RetainedOwner};
 use crate::session::client_id::ClientId;
+use crate::session::reader_id::ReaderId;
 use crate::session::will::Will;
 use crate::session::{
     Cursor, SessionRequest, Subscription, SubscriptionParams, SubscriptionRequest,
@@ -21,6 +22,10 @@ use crate::topic::name::TopicName;
 
 pub(crate) fn client(id: &str) -> ClientId {
     ClientId::new(id).unwrap()
+}
+
+pub(crate) fn session_reader(id: &str) -> ReaderId {
+    ReaderId::Session(client(id))
 }
 
 pub(crate) fn filter(text: &str) -> TopicFilter {

@@ -4,6 +4,7 @@
 //! Rows live in a copy-on-write map, so a clone takes constant time and is unaffected by later
 //! writes. Snapshots are encoded from such clones while further Raft entries are applied.
 
+use std::borrow::Borrow;
 use std::ops::{Bound, RangeBounds};
 
 use imbl::OrdMap;
@@ -69,6 +70,15 @@ impl<S: Schema> Table<S> {
         range: impl RangeBounds<S::Key>,
     ) -> impl Iterator<Item = (&S::Key, &S::Value)> {
         self.rows.range(range)
+    }
+
+    /// The rows from the text `from` on, which need not be a valid key.
+    pub(crate) fn starting_at(&self, from: &str) -> impl Iterator<Item = (&S::Key, &S::Value)>
+    where
+        S::Key: Borrow<str>,
+    {
+        let bounds = (Bound::Included(from), Bound::Unbounded);
+        self.rows.range::<_, str>(bounds)
     }
 
     /// The rows that `later`, a modified clone, has replaced or removed, each with its new value.

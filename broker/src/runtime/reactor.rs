@@ -1035,11 +1035,9 @@ impl Reactor {
             } => self
                 .claim_handler()
                 .on_handover_done(&client, revision, current),
-            Notice::WillDue {
-                client,
-                epoch,
-                will,
-            } => ownership::request_orphaned_will(client, epoch, &will, &mut self.turn),
+            Notice::WillDue { will, id } => {
+                ownership::request_orphaned_will(id, &will, &mut self.turn);
+            }
             Notice::Kicked { client, epoch } => self.ownership_handler().on_kicked(&client, epoch),
         }
         self.run_effects();

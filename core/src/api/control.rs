@@ -132,7 +132,7 @@ impl ControlService {
                 from,
                 limit,
             } => {
-                let order = SessionOrder::ByClientId { search, from };
+                let order = SessionOrder::ByName { search, from };
                 self.list_sessions(order, limit).await
             }
             ControlRequest::SessionsByBacklog { limit } => {

@@ -205,7 +205,7 @@ mod tests {
     use quorate_model::ids::Epoch;
     use quorate_model::retained::{Message, QoS};
     use quorate_model::session::client_id::ClientId;
-    use quorate_model::session::will::Will;
+    use quorate_model::session::will::{Will, WillId};
     use quorate_model::topic::name::TopicName;
 
     use super::*;
@@ -330,7 +330,7 @@ mod tests {
         let mut ring = Ring::new(position(10), UNLIMITED);
         for revision in 11..=20 {
             let will = Notice::WillDue {
-                client: ClientId::new("c").unwrap(),
+                id: WillId::of_client(ClientId::new("c").unwrap(), Epoch::new(Revision::new(1))),
                 will: Will {
                     author: None,
                     topic: TopicName::new("t").unwrap(),
@@ -339,7 +339,6 @@ mod tests {
                     delay_s: 0,
                     expiry_s: None,
                 },
-                epoch: Epoch::new(Revision::new(1)),
             };
             ring.push(entry(revision, &[], vec![(NODE, will)]));
         }

@@ -1,10 +1,10 @@
-//! Measures the backlogs of many sessions with one scan of a shard.
+//! Measures the backlogs of many sessions and groups with one scan of a shard.
 
 use std::time::Duration;
 
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::{BacklogSpan, FetchedMessage, ShardBacklogs};
-use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::SessionsSnapshot;
 use quorate_model::topic::index::FilterIndex;
 use quorate_raft_store::StoreError;
@@ -62,11 +62,11 @@ pub(super) fn span_of(provenance: Provenance, message: &FetchedMessage<'_>) -> B
     }
 }
 
-/// Lists the unconsumed messages of `clients`. `revision` is that at which `sessions` was copied.
+/// Lists the unconsumed messages of `readers`. `revision` is that at which `sessions` was copied.
 pub(crate) async fn measure(
     shard: &Shard,
     (sessions, revision): (&SessionsSnapshot, Revision),
-    clients: &[ClientId],
+    readers: &[ReaderId],
     max_spans: usize,
     time_limit: Option<Duration>,
 ) -> Result<ShardBacklogs, StoreError> {
@@ -74,10 +74,10 @@ pub(crate) async fn measure(
     let stored = shard.retained();
     let (mut index, mut filters) = (FilterIndex::new(*HASH_SEED), Vec::new());
     let mut from = stored.end;
-    for (session, client) in clients.iter().enumerate() {
-        for (filter, position) in sessions.positions(client, shard.number) {
+    for (session, reader) in readers.iter().enumerate() {
+        for (filter, position) in sessions.positions(reader, shard.number) {
             index
-                .get_or_insert_filter_with(filter, Vec::new)
+                .get_or_insert_filter_with(&filter, Vec::new)
                 .push((session, position));
             filters.push(filter);
             from = from.min(position.next);
@@ -87,8 +87,8 @@ pub(crate) async fn measure(
         }
     }
     // The topic index cannot rule out any part of the shard for very many filters.
-    let filters = (filters.len() < WORK_PER_YIELD).then(|| FilterSet::new(filters));
-    let (mut backlogs, mut work) = (vec![Spans::EMPTY; clients.len()], 0);
+    let filters = (filters.len() < WORK_PER_YIELD).then(|| FilterSet::new(&filters));
+    let (mut backlogs, mut work) = (vec![Spans::EMPTY; readers.len()], 0);
     let visit = |provenance, message: FetchedMessage<'_>| {
         if work >= WORK_PER_YIELD {
             work = 0;
@@ -99,9 +99,9 @@ pub(crate) async fn measure(
         }
         work += 1 + message.body.len() / 1_024;
         let span = span_of(provenance, &message);
-        index.for_each_match(message.topic, |readers| {
-            work += readers.len();
-            for (session, position) in readers {
+        index.for_each_match(message.topic, |positions| {
+            work += positions.len();
+            for (session, position) in positions {
                 if position.needs(message.offset, message.view_revision) {
                     backlogs[*session].push(span, max_spans.max(2));
                 }

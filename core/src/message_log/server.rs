@@ -214,9 +214,9 @@ impl LogServer {
             query.max_spans as usize,
         );
         let time_limit = Some(Duration::from_millis(query.time_limit_ms));
-        let scan = backlog::measure(&shard, sessions, &query.clients, max_spans, time_limit);
+        let scan = backlog::measure(&shard, sessions, &query.readers, max_spans, time_limit);
         let mut backlogs = scan.await.map_err(FeedRefusal::unavailable)?;
-        if query.clients.is_empty() {
+        if query.readers.is_empty() {
             backlogs.largest.clone_from(&shard.largest_backlogs.lock());
         }
         Ok(LogResponse::Backlogs(backlogs))

@@ -18,7 +18,7 @@ use quorate_model::message_log::{
     ShardState, read_messages,
 };
 use quorate_model::protocol::wire;
-use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
 use quorate_raft_store::{Engine, StoreError};
 use quorate_transport::Link;
 use tokio::sync::watch;
@@ -50,7 +50,7 @@ pub(crate) struct Shard {
     pub(crate) dispatcher: Arc<SharedDispatcher>,
     pub(super) routed: Arc<RoutedCache>,
     /// The sessions that had the largest backlogs when this core last surveyed the shard.
-    pub(super) largest_backlogs: Arc<Mutex<Vec<ClientId>>>,
+    pub(super) largest_backlogs: Arc<Mutex<Vec<ReaderId>>>,
     pub(super) machine: Arc<RwLock<ShardMachine>>,
     /// The Raft log is not purged while this has receivers.
     pub(super) purge_holds: watch::Sender<()>,

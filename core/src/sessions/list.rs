@@ -1,4 +1,5 @@
-//! Lists persistent sessions for the admin API, counting their backlogs as far as time allows.
+//! Lists persistent sessions and logged groups for the admin API, counting their backlogs as far as
+//! time allows.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -9,6 +10,7 @@ use quorate_model::ids::Revision;
 use quorate_model::message_log::{BacklogQuery, BacklogSpan, LogLayout, ShardBacklogs};
 use quorate_model::protocol::control::{ControlRefusal, SessionBacklog, SessionReports};
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
 
 use crate::message_log::server::LogServer;
 use crate::peers::client::unavailable;
@@ -26,8 +28,8 @@ const BACKLOG_CANDIDATES: usize = 1_000;
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) enum SessionOrder {
-    /// The sessions that contain `search`, in client ID order, starting at `from`.
-    ByClientId { search: String, from: String },
+    /// The sessions that contain `search`, in name order, starting at `from`.
+    ByName { search: String, from: String },
     /// Largest backlog first.
     ByBacklog,
 }
@@ -55,16 +57,14 @@ pub(crate) async fn list(
     // Select the sessions on a blocking thread, as there may be millions of them.
     let task = tokio::task::spawn_blocking(move || {
         let stored: Vec<_> = shards.iter().map(|shard| shard.start..shard.end).collect();
-        let (clients, total) = match order {
-            SessionOrder::ByClientId { search, from } => {
-                sessions.search(&search, start_of_page(from), limit)
-            }
+        let (readers, total) = match order {
+            SessionOrder::ByName { search, from } => sessions.search(&search, &from, limit),
             SessionOrder::ByBacklog => {
-                let mut clients = sessions.most_lagging(&stored, limit.max(BACKLOG_CANDIDATES));
-                let mut known: BTreeSet<ClientId> = clients.iter().cloned().collect();
+                let mut readers = sessions.most_lagging(&stored, limit.max(BACKLOG_CANDIDATES));
+                let mut known: BTreeSet<ReaderId> = readers.iter().cloned().collect();
                 let largest = shards.into_iter().flat_map(|shard| shard.largest);
-                clients.extend(largest.filter(|client| known.insert(client.clone())));
-                (clients, sessions.count())
+                readers.extend(largest.filter(|reader| known.insert(reader.clone())));
+                (readers, sessions.count())
             }
         };
         // Topic filters are reported only when a single session is looked up by its ID.
@@ -73,16 +73,16 @@ pub(crate) async fn list(
         } else {
             0
         };
-        let reports = clients.iter();
-        let reports = reports.filter_map(|client| sessions.report(client, &stored, max_filters));
+        let reports = readers.iter();
+        let reports = reports.filter_map(|reader| sessions.report(reader, &stored, max_filters));
         SessionReports {
             sessions: reports.collect(),
             total: total as u64,
         }
     });
     let mut listing = task.await.map_err(unavailable)?;
-    let clients: Vec<ClientId> = listing.sessions.iter().map(|s| s.client.clone()).collect();
-    let shards = measure(log, revision, &clients).await;
+    let readers: Vec<ReaderId> = listing.sessions.iter().map(|s| s.reader.clone()).collect();
+    let shards = measure(log, revision, &readers).await;
     for (index, session) in listing.sessions.iter_mut().enumerate() {
         let spans = shards.iter().filter_map(|shard| shard.sessions.get(index));
         let total = BacklogSpan::total(spans.flatten());
@@ -98,26 +98,26 @@ pub(crate) async fn list(
     }
     // A session without an expiry time is connected: look up its node.
     core.read_local(|state| {
-        for session in listing
-            .sessions
-            .iter_mut()
-            .filter(|session| session.expires.is_none())
-        {
-            session.node = state.owner(&session.client).map(|owner| owner.node);
+        for session in &mut listing.sessions {
+            if let ReaderId::Session(client) = &session.reader
+                && session.expires.is_none()
+            {
+                session.node = state.owner(client).map(|owner| owner.node);
+            }
         }
     });
     Ok(listing)
 }
 
 /// Measures the backlogs in every shard. One that cannot be reached is empty and incomplete.
-async fn measure(log: &LogServer, revision: Revision, clients: &[ClientId]) -> Vec<ShardBacklogs> {
+async fn measure(log: &LogServer, revision: Revision, readers: &[ReaderId]) -> Vec<ShardBacklogs> {
     let core = log.peers.core();
     let count = core.read_local(|state| state.view().log_layout().map(LogLayout::shard_count));
     let queries = (0..count.unwrap_or(0)).map(|shard| async move {
         let query = BacklogQuery {
             shard,
             min_revision: revision,
-            clients: clients.to_vec(),
+            readers: readers.to_vec(),
             max_spans: 2,
             time_limit_ms: COUNT_TIME_LIMIT_MS,
         };

@@ -4,15 +4,15 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Offset, Revision, Timestamp};
-use crate::session::client_id::ClientId;
+use crate::session::reader_id::ReaderId;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct BacklogQuery {
     pub shard: u8,
     /// The revision of the cluster state that the core must have applied first.
     pub min_revision: Revision,
-    /// If empty, the core suggests sessions instead, in [`ShardBacklogs::largest`].
-    pub clients: Vec<ClientId>,
+    /// If empty, the core suggests readers instead, in [`ShardBacklogs::largest`].
+    pub readers: Vec<ReaderId>,
     /// The most spans per session. Must be at least 2.
     pub max_spans: u32,
     pub time_limit_ms: u64,
@@ -23,12 +23,12 @@ pub struct ShardBacklogs {
     /// The shard's oldest stored offset, and its end.
     pub start: Offset,
     pub end: Offset,
-    /// For each client of the query, its unconsumed messages, oldest first.
+    /// For each reader of the query, its unconsumed messages, oldest first.
     pub sessions: Vec<Vec<BacklogSpan>>,
     /// False if the time ran out, so that the newest messages are missing.
     pub is_complete: bool,
-    /// Sessions that recently had large backlogs.
-    pub largest: Vec<ClientId>,
+    /// Sessions and groups that recently had large backlogs.
+    pub largest: Vec<ReaderId>,
 }
 
 /// Consecutive messages of one session's backlog.

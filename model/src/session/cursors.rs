@@ -1,5 +1,5 @@
-//! A compact encoding of a persistent session's cursors. There may be a million sessions, most of
-//! them idle, so memory matters more than speed.
+//! A compact encoding of the cursors of a session or group. There may be a million sessions, most
+//! of them idle, so memory matters more than speed.
 //!
 //! ```text
 //! cursor = shard | next | sent - next | number of lists | received | unconfirmed
@@ -54,6 +54,29 @@ impl CompactCursors {
         let mut cursors: Vec<Cursor> = self.iter().collect();
         update(&mut cursors);
         *self = Self::new(&cursors);
+    }
+
+    /// Moves the cursor for `shard` forward to `next`, and returns whether it has moved. QoS 2
+    /// deliveries that await their PUBREL stay recorded, so that their packet IDs are released.
+    pub(crate) fn skip_to(&mut self, shard: u8, next: Offset) -> bool {
+        if self.next(shard) >= next {
+            return false;
+        }
+        self.update(|cursors| {
+            if let Some(cursor) = cursors.iter_mut().find(|cursor| cursor.shard == shard) {
+                cursor.next = next;
+                cursor.sent = cursor.sent.max(next);
+            } else {
+                cursors.push(Cursor {
+                    shard,
+                    next,
+                    sent: next,
+                    received: Vec::new(),
+                    unconfirmed: Vec::new(),
+                });
+            }
+        });
+        true
     }
 
     /// The length of the encoding, in bytes.

@@ -12,14 +12,17 @@
 //! `client_id`, `owner`, `will` and `event` hold the per-client types that also apply to
 //! non-persistent sessions. `cursors` is the compact encoding of a session's cursors, and `replay`
 //! is its progress through the retained messages of new subscriptions. `reactor_cursor` lets
-//! many connected sessions share one cursor.
+//! many connected sessions share one cursor. A logged `group` has cursors too, and a `reader_id`
+//! identifies either a session or a group.
 
 pub mod client_id;
 pub(crate) mod cursors;
 pub mod event;
+pub(crate) mod group;
 pub mod owner;
 pub mod publish_id;
 pub(crate) mod reactor_cursor;
+pub mod reader_id;
 pub mod replay;
 pub mod report;
 pub mod will;
@@ -392,27 +395,6 @@ impl PersistentSession {
         self.awaiting_rel = checkpoint.awaiting_rel.as_slice().into();
         self.dedup_since = checkpoint.dedup_since;
         self.replay.clone_from(&checkpoint.replay);
-    }
-
-    /// Moves the cursor for `shard` forward to `next`, and returns whether it has moved. QoS 2
-    /// deliveries that await their PUBREL stay recorded, so that their packet IDs are released.
-    pub(crate) fn skip_to(&mut self, shard: u8, next: Offset) -> bool {
-        if self.cursors.next(shard) >= next {
-            return false;
-        }
-        self.cursors.update(|cursors| {
-            match cursors.iter_mut().find(|cursor| cursor.shard == shard) {
-                Some(cursor) => (cursor.next, cursor.sent) = (next, cursor.sent.max(next)),
-                None => cursors.push(Cursor {
-                    shard,
-                    next,
-                    sent: next,
-                    received: Vec::new(),
-                    unconfirmed: Vec::new(),
-                }),
-            }
-        });
-        true
     }
 
     /// Whether the client has been offline since `mark_owner_lost` was called.

@@ -59,7 +59,7 @@ impl Table<ReactorCursors> {
     /// Makes `session` independent of its reactor, without changing its position.
     pub(crate) fn detach(&self, session: &mut PersistentSession) {
         for (shard, next) in (0..=u8::MAX).zip(self.followed_by(session)) {
-            session.skip_to(shard, *next);
+            session.cursors.skip_to(shard, *next);
         }
         session.follows = None;
     }

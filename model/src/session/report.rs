@@ -6,6 +6,7 @@ use crate::access::UserName;
 use crate::ids::{NodeId, Timestamp};
 use crate::session::Subscription;
 use crate::session::client_id::ClientId;
+use crate::session::reader_id::ReaderId;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
@@ -26,9 +27,10 @@ pub struct ClientReports {
     pub total: u64,
 }
 
+/// Describes a persistent session, or a logged group in the same terms.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SessionReport {
-    pub client: ClientId,
+    pub reader: ReaderId,
     /// The node that the client is connected to, if any.
     pub node: Option<NodeId>,
     /// When the session expires unless the client reconnects.

@@ -12,7 +12,8 @@
 //! ```
 //!
 //! A taken will is offered again until it has been removed. Another node can take it only once its
-//! publisher is down.
+//! publisher is down. The `node_down` event of a client needs the same guarantee, so it is stored
+//! as a taken will of the kind [`WillKind::NodeDownEvent`].
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -47,8 +48,35 @@ pub(crate) struct StoredWill {
     pub due: Option<Timestamp>,
 }
 
-/// Identifies a will by its client and by the epoch of the claim that stored it.
-pub type WillId = (ClientId, Epoch);
+/// Identifies a will in commands, notices and the table of taken wills. The order of the fields
+/// keeps a client's wills of one kind together, oldest first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub struct WillId {
+    pub client: ClientId,
+    pub kind: WillKind,
+    /// The epoch of the claim whose connection the will is about.
+    pub epoch: Epoch,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub enum WillKind {
+    /// The will that the client sent in its CONNECT.
+    Client,
+    /// The `disconnected` event of a client whose node went down. It is created as a taken will of
+    /// that node. Unlike the client's own will, it does not delay the client's next claim.
+    NodeDownEvent,
+}
+
+impl WillId {
+    /// The ID of the client's own will, stored by the claim with `epoch`.
+    pub const fn of_client(client: ClientId, epoch: Epoch) -> Self {
+        Self {
+            client,
+            kind: WillKind::Client,
+            epoch,
+        }
+    }
+}
 
 /// The will of a client's previous connection, which a claim has taken. The claiming node must
 /// remove it, after publishing it if it is due.

@@ -23,7 +23,8 @@ use crate::ids::{
 use crate::quota::{self, Quotas};
 use crate::retained::{Message, RetainedOwner};
 use crate::session::client_id::ClientId;
-use crate::session::will::Will;
+use crate::session::reader_id::ReaderId;
+use crate::session::will::{Will, WillId};
 use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
@@ -199,15 +200,13 @@ pub enum Command {
         will: Will,
         expected_epoch: Option<Epoch>,
     },
-    /// Makes the origin the publisher of the will registered under this epoch.
+    /// Makes the origin the publisher of the will.
     TakeWill {
-        client: ClientId,
-        epoch: Epoch,
+        id: WillId,
     },
-    /// Removes the will registered under this epoch, because it was published or cancelled.
+    /// Removes the will, because it was published or cancelled.
     RemoveWill {
-        client: ClientId,
-        epoch: Epoch,
+        id: WillId,
     },
     /// Notifies the node `to` of due wills that no live node has taken, so that it takes and
     /// publishes them. Also reminds live nodes of the wills that they have yet to remove.
@@ -261,13 +260,13 @@ pub enum Command {
         /// the offline session from its memory. The stored interval then applies.
         expiry_s: Option<u32>,
     },
-    /// Deletes a bounded number of sessions whose expiry time has passed.
+    /// Deletes a bounded number of sessions and logged groups whose expiry time has passed.
     ExpireSessions,
-    /// Moves the cursors of sessions in `shard` forward to the given offsets.
+    /// Moves the cursors of sessions and logged groups in `shard` forward to the given offsets.
     AdvanceCursors {
         shard: u8,
-        sessions: Vec<(ClientId, Offset)>,
-        /// Whether the skipped range contains messages for these sessions, which they then lose.
+        readers: Vec<(ReaderId, Offset)>,
+        /// Whether the skipped range contains messages for these readers, which they then lose.
         drops_messages: bool,
     },
 

@@ -60,10 +60,9 @@ fn heap_bytes(command: &Command) -> usize {
         | Command::RemoveRoute { filter } => filter.as_str().len(),
         Command::Claim { client, .. }
         | Command::Release { client, .. }
-        | Command::TakeWill { client, .. }
-        | Command::RemoveWill { client, .. }
         | Command::Kick { client }
         | Command::LeaveSession { client, .. } => client.as_str().len(),
+        Command::TakeWill { id } | Command::RemoveWill { id } => id.client.as_str().len(),
         Command::Retain {
             topic,
             message,
@@ -99,9 +98,9 @@ fn heap_bytes(command: &Command) -> usize {
         } => client.as_str().len() + size_of::<SessionCheckpoint>() + checkpoint.bytes(),
         Command::CommitReactorCursor { offsets, .. } => size_of_val(offsets.as_slice()),
         Command::UpdatePlacement { .. } => 0,
-        Command::AdvanceCursors { sessions, .. } => {
-            let id_lengths = sessions.iter().map(|(client, _)| client.as_str().len());
-            size_of_val(sessions.as_slice()) + id_lengths.sum::<usize>()
+        Command::AdvanceCursors { readers, .. } => {
+            let name_lengths = readers.iter().map(|(reader, _)| reader.name().len());
+            size_of_val(readers.as_slice()) + name_lengths.sum::<usize>()
         }
     }
 }
@@ -316,7 +315,7 @@ mod tests {
             },
             Command::AdvanceCursors {
                 shard: 1,
-                sessions: vec![(client(text), Offset::new(7)); 3],
+                readers: vec![(session_reader(text), Offset::new(7)); 3],
                 drops_messages: true,
             },
         ]

@@ -95,8 +95,9 @@ fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     None
 }
 
-/// A session without an owning node must be expiring, every subscription needs a session, and the
-/// pseudo nodes must hold exactly the routes that the sessions require.
+/// A session without an owning node must be expiring, every subscription needs a session, every
+/// group has a shared filter, and the pseudo nodes must hold exactly the routes that the sessions
+/// and groups require.
 fn session_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     for (client, session) in core.sessions.iter() {
         if session.expires.is_none() && !core.owners.contains(client) {
@@ -110,6 +111,11 @@ fn session_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
             return Some(format!(
                 "client {client} is subscribed to {filter} but has no session"
             ));
+        }
+    }
+    for (filter, _) in core.groups.iter() {
+        if filter.share_group().is_none() {
+            return Some(format!("the filter {filter} of a group is not shared"));
         }
     }
     let ref_counts = session_index::count_route_refs(core, view);

@@ -1,6 +1,6 @@
 //! The part of the cluster state that only cores hold: client owners, tombstones of removed nodes,
 //! applied requests, join tokens, certificate authorities, the event history, wills, persistent
-//! sessions, operator accounts and the audit log.
+//! sessions, logged groups, operator accounts and the audit log.
 //!
 //! When a node goes down or restarts, its clients become *orphans*: their rows still name the ended
 //! incarnation, but lookups find no owner. Each entry releases a bounded number of them.
@@ -16,15 +16,15 @@ use crate::quota::Usage;
 use crate::retained::{Message, QoS};
 use crate::session::client_id::ClientId;
 use crate::session::event::{ClientEvent, DisconnectCause, Transition};
+use crate::session::group::LoggedGroup;
 use crate::session::owner::Owner;
 use crate::session::reactor_cursor::ReactorCursors;
-use crate::session::will::{StoredWill, TakenWill, Will, WillId};
+use crate::session::will::{StoredWill, TakenWill, Will, WillId, WillKind};
 use crate::session::{PersistentSession, PersistentSubscription, Subscription};
-use crate::stable_hash::ClientHash;
 use crate::state::client_scan::OwnersSnapshot;
 use crate::state::schema::{
-    Authorities, Events, Owners, Requests, Sessions, Subscriptions, TakenWills, Tokens, Tombstones,
-    Wills,
+    Authorities, Events, Groups, Owners, Requests, Sessions, Subscriptions, TakenWills, Tokens,
+    Tombstones, Wills,
 };
 use crate::state::session_index::{RefCounts, SessionIndex};
 use crate::state::view::ViewTables;
@@ -74,6 +74,7 @@ pub(super) struct CoreRows {
     pub(super) taken_wills: Table<TakenWills>,
     pub(super) sessions: Table<Sessions>,
     pub(super) subscriptions: Table<Subscriptions>,
+    pub(super) groups: Table<Groups>,
     pub(super) reactor_cursors: Table<ReactorCursors>,
     pub(super) operators: Table<Operators>,
     pub(super) audit_log: Table<AuditLog>,
@@ -106,6 +107,7 @@ impl CoreRows {
             self.taken_wills.digest(),
             self.sessions.digest(),
             self.subscriptions.digest(),
+            self.groups.digest(),
             self.reactor_cursors.digest(),
             self.operators.digest(),
             self.audit_log.digest(),
@@ -125,6 +127,7 @@ impl CoreRows {
         self.taken_wills.validate();
         self.sessions.validate();
         self.subscriptions.validate();
+        self.groups.validate();
         self.reactor_cursors.validate();
         self.operators.validate();
         self.audit_log.validate();
@@ -148,7 +151,7 @@ impl CoreTables {
         let due_entry =
             |(client, stored): (&ClientId, &StoredWill)| Some((stored.due?, client.clone()));
         for (id, taken) in rows.taken_wills.iter() {
-            will_bytes.add(taken.will.user(), taken.size(&id.0) as u64);
+            will_bytes.add(taken.will.user(), taken.size(&id.client) as u64);
         }
         let offer_entry = |(id, taken): (&WillId, &TakenWill)| (taken.next_offer, id.clone());
         Self {
@@ -261,7 +264,7 @@ impl CoreTables {
     pub(super) fn set_taken_will(&mut self, id: WillId, taken: TakenWill) {
         self.remove_taken_will(&id);
         self.will_bytes
-            .add(taken.will.user(), taken.size(&id.0) as u64);
+            .add(taken.will.user(), taken.size(&id.client) as u64);
         self.will_offers.insert((taken.next_offer, id.clone()));
         self.rows.taken_wills.insert(id, taken);
     }
@@ -269,20 +272,21 @@ impl CoreTables {
     pub(super) fn remove_taken_will(&mut self, id: &WillId) -> Option<TakenWill> {
         let taken = self.rows.taken_wills.remove(id)?;
         self.will_bytes
-            .remove(taken.will.user(), taken.size(&id.0) as u64);
+            .remove(taken.will.user(), taken.size(&id.client) as u64);
         self.will_offers.remove(&(taken.next_offer, id.clone()));
         Some(taken)
     }
 
-    /// The client's oldest taken will whose publisher is not `origin`.
+    /// The client's oldest taken will whose publisher is not `origin`. Events do not count.
     pub(super) fn will_taken_by_other(
         &self,
         client: &ClientId,
         origin: Origin,
     ) -> Option<(&WillId, &TakenWill)> {
-        let from = (client.clone(), Epoch::new(Revision::default()));
+        let from = WillId::of_client(client.clone(), Epoch::new(Revision::default()));
         let wills = self.rows.taken_wills.range(from..);
-        let mut wills = wills.take_while(|(id, _)| id.0 == *client);
+        let mut wills =
+            wills.take_while(|(id, _)| id.client == *client && id.kind == WillKind::Client);
         wills.find(|(_, taken)| taken.publisher != origin)
     }
 
@@ -451,7 +455,7 @@ impl CoreTables {
         subscription: PersistentSubscription,
     ) {
         let key = (self.intern_client_id(client), filter.clone());
-        self.sessions.readers.set(&key.0, filter, subscription);
+        self.sessions.set_reader(&key.0, filter, subscription);
         if self.rows.subscriptions.insert(key, subscription).is_none() {
             let user = self
                 .rows
@@ -518,14 +522,38 @@ impl CoreTables {
         }
     }
 
-    pub(super) fn group_cursor(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
-        let group = ClientId::for_group(filter);
-        let session = self.rows.sessions.get(&group)?;
-        let subscription = self.subscription(&group, &filter.unshared())?;
+    pub(super) fn add_group(&mut self, filter: &TopicFilter, group: LoggedGroup) {
+        self.sessions.add_group(filter, &group);
+        let previous = self.rows.groups.insert(filter.clone(), group);
+        assert!(previous.is_none(), "the group {filter} exists already");
+    }
 
+    /// Does nothing if the group is not logged.
+    pub(super) fn update_group(
+        &mut self,
+        filter: &TopicFilter,
+        update: impl FnOnce(&mut LoggedGroup),
+    ) {
+        let Some(previous) = self.rows.groups.get(filter) else {
+            return;
+        };
+        let mut group = previous.clone();
+        update(&mut group);
+        self.sessions.update_group(filter, previous, &group);
+        self.rows.groups.insert(filter.clone(), group);
+    }
+
+    pub(super) fn remove_group(&mut self, filter: &TopicFilter) -> Option<LoggedGroup> {
+        let removed = self.rows.groups.remove(filter)?;
+        self.sessions.remove_group(filter, &removed);
+        Some(removed)
+    }
+
+    pub(super) fn group_cursor(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
+        let group = self.rows.groups.get(filter)?;
         Some(GroupCursor {
-            since: subscription.since,
-            next: session.cursors.next(shard),
+            since: group.since,
+            next: group.cursors.next(shard),
         })
     }
 
@@ -599,8 +627,12 @@ fn node_down_event(
         next_offer: time,
         waiters: Box::default(),
     };
-    let key = ClientId::for_event(ClientHash::from_client(client).0);
-    ((key, owner.epoch), taken)
+    let id = WillId {
+        client: client.clone(),
+        kind: WillKind::NodeDownEvent,
+        epoch: owner.epoch,
+    };
+    (id, taken)
 }
 
 fn voters_digest(voters: &BTreeSet<NodeId>) -> Digest {

@@ -16,7 +16,7 @@
 //! - Output: `reply` (to the sender), `change` (to all nodes), `notice` (to a single node).
 //! - `apply`: the command handlers.
 //! - `view`, `core_tables`: the data, in tables that `schema` defines.
-//! - `session_index`, `readers`, `session_scan`: derived data and queries for persistent sessions.
+//! - `session_index`, `readers`, `session_scan`: derived data and queries for sessions and groups.
 //! - `client_scan`: searches the owners of clients.
 //! - `snapshot`, `consistency`: snapshots, and the invariants checked on restore.
 //! - `rebuild`: starting over from a backup or from surviving cores.
@@ -333,7 +333,7 @@ impl ClusterState {
         self.core.owner_count()
     }
 
-    /// The estimated memory of all persistent sessions and their subscriptions.
+    /// The estimated memory of all persistent sessions, their subscriptions and the logged groups.
     pub const fn session_bytes(&self) -> u64 {
         self.core.sessions.bytes.total()
     }
@@ -343,30 +343,34 @@ impl ClusterState {
         self.core.will_bytes.total()
     }
 
-    /// The number of complex filter shapes that persistent sessions use.
+    /// The number of complex filter shapes that persistent sessions and logged groups use.
     pub const fn complex_shape_count(&self) -> usize {
         self.core.sessions.complex_shapes.complex_count()
     }
 
+    /// The number of persistent sessions and logged groups, which the admin API lists together.
     pub fn session_count(&self) -> usize {
-        self.core.rows.sessions.len()
+        self.core.rows.sessions.len() + self.core.rows.groups.len()
     }
 
-    /// Whether any session is past its expiry and grace period, so that `ExpireSessions` should be
-    /// proposed.
+    /// Whether any session or group is past its expiry and grace period, so that `ExpireSessions`
+    /// should be proposed.
     pub fn has_expired_sessions(&self, now: Timestamp) -> bool {
         let cutoff = now.minus_millis(EXPIRY_GRACE_MS);
-        self.core.sessions.oldest_expired(cutoff).is_some()
+        let index = &self.core.sessions;
+        index.oldest_expired(cutoff).is_some() || index.oldest_expired_group(cutoff).is_some()
     }
 
-    /// Takes a point-in-time copy of all sessions, which can be scanned without blocking the state
-    /// machine.
+    /// Takes a point-in-time copy of all sessions and logged groups, which can be scanned without
+    /// blocking the state machine.
     pub fn sessions_snapshot(&self) -> SessionsSnapshot {
         SessionsSnapshot {
             sessions: self.core.rows.sessions.clone(),
             subscriptions: self.core.rows.subscriptions.clone(),
             reactor_cursors: self.core.rows.reactor_cursors.clone(),
             readers: self.core.sessions.readers.clone(),
+            groups: self.core.rows.groups.clone(),
+            group_readers: self.core.sessions.group_readers.clone(),
         }
     }
 

@@ -6,7 +6,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Epoch, Revision};
 use crate::session::client_id::ClientId;
-use crate::session::will::Will;
+use crate::session::will::{Will, WillId};
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Notice {
@@ -14,12 +14,10 @@ pub enum Notice {
     /// must drop its copy of the session.
     TakenOver { client: ClientId, epoch: Epoch },
     /// A will is due. The recipient should try to take it, and publish it only if that succeeds.
-    /// `epoch` identifies the ownership under which the will was registered.
     WillDue {
-        client: ClientId,
         #[rkyv(with = AsBox)]
         will: Will,
-        epoch: Epoch,
+        id: WillId,
     },
     /// The client was kicked or its session has expired. The recipient, which owns the client under
     /// `epoch`, must disconnect it.
@@ -40,15 +38,23 @@ pub enum Notice {
 const NOTICE_OVERHEAD_BYTES: usize = 64;
 
 impl Notice {
-    /// Approximate size in memory and on the wire, in bytes.
-    pub fn size_bytes(&self) -> usize {
-        let (client, will_bytes) = match self {
+    /// The client that the notice is about.
+    pub const fn client(&self) -> &ClientId {
+        match self {
             Self::TakenOver { client, .. }
             | Self::Kicked { client, .. }
             | Self::HandoverRequested { client, .. }
-            | Self::HandoverComplete { client, .. } => (client, 0),
-            Self::WillDue { client, will, .. } => (client, will.bytes()),
+            | Self::HandoverComplete { client, .. } => client,
+            Self::WillDue { id, .. } => &id.client,
+        }
+    }
+
+    /// Approximate size in memory and on the wire, in bytes.
+    pub fn size_bytes(&self) -> usize {
+        let will_bytes = match self {
+            Self::WillDue { will, .. } => will.bytes(),
+            _ => 0,
         };
-        NOTICE_OVERHEAD_BYTES + client.as_str().len() + will_bytes
+        NOTICE_OVERHEAD_BYTES + self.client().as_str().len() + will_bytes
     }
 }

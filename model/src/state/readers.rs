@@ -1,4 +1,4 @@
-//! Finds the persistent sessions that read a topic from the message log.
+//! Finds the persistent sessions or logged groups that read a topic from the message log.
 //!
 //! Retention matches messages against a point-in-time copy of the subscriptions, so that it never
 //! holds the state's lock. The filters are therefore kept in a persistent ordered map, not in the
@@ -9,58 +9,54 @@ use std::iter;
 use imbl::OrdMap;
 
 use crate::ids::Revision;
-use crate::session::client_id::ClientId;
-use crate::session::{PersistentSubscription, is_logged};
 use crate::topic::filter::TopicFilter;
 
-/// The subscriptions that are served from the log, by filter. Cloning takes constant time.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Readers(OrdMap<TopicFilter, Subscribers>);
+/// The subscriptions that are served from the log, by filter. `K` is the key of the subscriber's
+/// row. Cloning takes constant time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Readers<K: Ord + Clone>(OrdMap<TopicFilter, Subscribers<K>>);
 
 /// The subscribers of one filter, each with the revision at which it subscribed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Subscribers {
-    One(ClientId, Revision),
+enum Subscribers<K: Ord + Clone> {
+    One(K, Revision),
     /// At least two.
-    Many(Box<OrdMap<ClientId, Revision>>),
+    Many(Box<OrdMap<K, Revision>>),
 }
 
-impl Readers {
-    /// Adds or replaces a subscription. One that is not served from the log is removed instead.
-    pub(super) fn set(
-        &mut self,
-        client: &ClientId,
-        filter: &TopicFilter,
-        subscription: PersistentSubscription,
-    ) {
-        if !is_logged(filter, subscription.params) {
-            return self.remove(client, filter);
-        }
-        let (client, since) = (client.clone(), subscription.since);
+impl<K: Ord + Clone> Default for Readers<K> {
+    fn default() -> Self {
+        Self(OrdMap::new())
+    }
+}
+
+impl<K: Ord + Clone + Send + Sync> Readers<K> {
+    /// Adds or replaces a subscription.
+    pub(super) fn set(&mut self, key: &K, filter: &TopicFilter, since: Revision) {
+        let key = key.clone();
         let Some(subscribers) = self.0.get_mut(filter) else {
-            self.0
-                .insert(filter.clone(), Subscribers::One(client, since));
+            self.0.insert(filter.clone(), Subscribers::One(key, since));
             return;
         };
         match subscribers {
-            Subscribers::One(only, only_since) if *only == client => *only_since = since,
+            Subscribers::One(only, only_since) if *only == key => *only_since = since,
             Subscribers::One(first, first_since) => {
-                let both = OrdMap::from_iter([(first.clone(), *first_since), (client, since)]);
+                let both = OrdMap::from_iter([(first.clone(), *first_since), (key, since)]);
                 *subscribers = Subscribers::Many(Box::new(both));
             }
-            Subscribers::Many(all) => _ = all.insert(client, since),
+            Subscribers::Many(all) => _ = all.insert(key, since),
         }
     }
 
-    pub(super) fn remove(&mut self, client: &ClientId, filter: &TopicFilter) {
+    pub(super) fn remove(&mut self, key: &K, filter: &TopicFilter) {
         let Some(subscribers) = self.0.get_mut(filter) else {
             return;
         };
         match subscribers {
-            Subscribers::One(only, _) if only == client => _ = self.0.remove(filter),
+            Subscribers::One(only, _) if only == key => _ = self.0.remove(filter),
             Subscribers::One(..) => {}
             Subscribers::Many(all) => {
-                all.remove(client);
+                all.remove(key);
                 if let Some((only, since)) = all.get_min().filter(|_| all.len() == 1) {
                     *subscribers = Subscribers::One(only.clone(), *since);
                 }
@@ -71,10 +67,10 @@ impl Readers {
     pub(super) fn subscribers<'a>(
         &'a self,
         filter: &TopicFilter,
-    ) -> Box<dyn Iterator<Item = (&'a ClientId, &'a Revision)> + Send + 'a> {
+    ) -> Box<dyn Iterator<Item = (&'a K, &'a Revision)> + Send + 'a> {
         match self.0.get(filter) {
             None => Box::new(iter::empty()),
-            Some(Subscribers::One(client, since)) => Box::new(iter::once((client, since))),
+            Some(Subscribers::One(key, since)) => Box::new(iter::once((key, since))),
             Some(Subscribers::Many(all)) => Box::new(all.iter()),
         }
     }
@@ -143,7 +139,7 @@ mod tests {
         ) {
             let Ok(name) = TopicName::new(topic.as_str()) else { return Ok(()) };
             let filters = filters.into_iter().filter_map(|text| TopicFilter::new(text).ok());
-            let one = Subscribers::One(ClientId::min_value(), Revision::default());
+            let one = Subscribers::One((), Revision::default());
             let readers = Readers(filters.map(|filter| (filter, one.clone())).collect());
             let mut found = readers.matching(&topic);
             found.sort();

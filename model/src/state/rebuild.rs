@@ -63,12 +63,14 @@ impl ClusterState {
         StateSnapshot::new(self.progress, &self.view.tables, &core, digest)
     }
 
-    /// The furthest offset in `shard` that any session has reached.
+    /// The furthest offset in `shard` that any session or group has reached.
     pub fn highest_cursor(&self, shard: u8) -> Offset {
         let rows = &self.core.rows;
         let sessions = rows.sessions.iter();
         let positions = sessions.map(|(_, session)| rows.reactor_cursors.position(session, shard));
-        positions.max().unwrap_or_default()
+        let groups = rows.groups.iter();
+        let group_positions = groups.map(|(_, group)| group.cursors.next(shard));
+        positions.chain(group_positions).max().unwrap_or_default()
     }
 
     pub fn rebuild(mut self, plan: &Rebuild) -> Result<StateSnapshot, RestoreError> {

@@ -18,6 +18,7 @@ use crate::cluster::token::Token;
 use crate::digest::RowHasher;
 use crate::ids::{Incarnation, NodeId, Revision, Sequence, TokenId};
 use crate::session::client_id::ClientId;
+use crate::session::group::LoggedGroup;
 use crate::session::owner::Owner;
 use crate::session::will::{PreviousWill, StoredWill, TakenWill, Will, WillId};
 use crate::session::{PersistentSession, PersistentSubscription};
@@ -42,6 +43,8 @@ pub(crate) struct Wills;
 pub(crate) struct TakenWills;
 pub(crate) struct Sessions;
 pub(crate) struct Subscriptions;
+/// The logged groups, by their `$share/GROUP/FILTER`.
+pub(crate) struct Groups;
 
 /// The last applied request of a node, with its replies.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -283,9 +286,10 @@ impl Schema for TakenWills {
     type Key = WillId;
     type Value = TakenWill;
 
-    fn hash((client, epoch): &WillId, taken: &TakenWill, hasher: &mut RowHasher) {
-        hasher.write_str(client.as_str());
-        hasher.write_u64(epoch.revision().get());
+    fn hash(id: &WillId, taken: &TakenWill, hasher: &mut RowHasher) {
+        hasher.write_str(id.client.as_str());
+        hasher.write_u64(id.kind as u64);
+        hasher.write_u64(id.epoch.revision().get());
         hasher.write_u64(taken.publisher.node.get());
         hasher.write_u64(taken.publisher.incarnation.get());
         hasher.write_u64(taken.next_offer.get());
@@ -293,8 +297,8 @@ impl Schema for TakenWills {
         hash_will(&taken.will, hasher);
     }
 
-    fn row_bytes((client, _): &WillId, taken: &TakenWill) -> usize {
-        taken.size(client)
+    fn row_bytes(id: &WillId, taken: &TakenWill) -> usize {
+        taken.size(&id.client)
     }
 }
 
@@ -331,6 +335,21 @@ impl Schema for Subscriptions {
 
     fn row_bytes((client, filter): &(ClientId, TopicFilter), _: &PersistentSubscription) -> usize {
         PersistentSubscription::size(client, filter)
+    }
+}
+
+impl Schema for Groups {
+    const TAG: u8 = 40;
+    type Key = TopicFilter;
+    type Value = LoggedGroup;
+
+    fn hash(filter: &TopicFilter, group: &LoggedGroup, hasher: &mut RowHasher) {
+        hasher.write_str(filter.as_str());
+        group.hash(hasher);
+    }
+
+    fn row_bytes(filter: &TopicFilter, group: &LoggedGroup) -> usize {
+        group.size(filter)
     }
 }
 

@@ -1,6 +1,6 @@
-//! Data derived from the persistent sessions in the cluster state: their use of the quotas, an
-//! expiry queue, the readers of each filter, and reference counts for the routes that their
-//! subscriptions need. It is not part of snapshots, and is rebuilt from the tables on restore.
+//! Data derived from the persistent sessions and logged groups in the cluster state: their use of
+//! the quotas, expiry queues, the readers of each filter, and reference counts for the routes that
+//! they need. It is not part of snapshots, and is rebuilt from the tables on restore.
 //!
 //! Several subscriptions can need the same route. A route's presence in the route table counts as
 //! its first reference; this index counts only the others.
@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::ids::{NodeId, Timestamp};
 use crate::quota::Usage;
 use crate::session::client_id::ClientId;
+use crate::session::group::LoggedGroup;
 use crate::session::{PersistentSession, PersistentSubscription, is_logged, is_logged_for_group};
 use crate::state::core_tables::CoreRows;
 use crate::state::readers::Readers;
@@ -19,13 +20,17 @@ use crate::topic::shape::{Shape, ShapeSet};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SessionIndex {
-    /// The size of all sessions and subscriptions.
+    /// The size of all sessions, subscriptions and groups.
     pub(super) bytes: Usage,
-    /// The complex shapes among the subscriptions.
+    /// The complex shapes among the subscriptions and groups.
     pub(super) complex_shapes: ShapeSet,
-    pub(super) readers: Readers,
+    pub(super) readers: Readers<ClientId>,
+    /// The groups' shared filters, by the plain filter that each reads.
+    pub(super) group_readers: Readers<TopicFilter>,
     /// Offline sessions, ordered by expiry time.
     expiry_queue: BTreeSet<(Timestamp, ClientId)>,
+    /// All groups, ordered by expiry time.
+    group_expiry_queue: BTreeSet<(Timestamp, TopicFilter)>,
     /// References to each route beyond the first, by holder. Most routes have only one and are not
     /// listed. No holder's map is empty.
     extra_refs: BTreeMap<NodeId, RefCounts>,
@@ -44,11 +49,9 @@ pub(super) fn count_route_refs(rows: &CoreRows, view: &ViewTables) -> RouteRefCo
     let mut add_ref = |holder, filter: &TopicFilter| {
         *routes.entry((holder, filter.clone())).or_default() += 1;
     };
-    for (client, _) in rows.sessions.iter() {
-        // A group's session is stored under a client ID that spells its shared filter.
-        if let Some(filter) = client.to_group() {
-            add_ref(NodeId::LOG, &filter);
-        }
+    for (filter, _) in rows.groups.iter() {
+        add_ref(NodeId::LOG, filter);
+        add_ref(NodeId::LOG, &filter.unshared());
     }
     for ((client, filter), subscription) in rows.subscriptions.iter() {
         if is_logged_for_group(filter, subscription.params) {
@@ -73,9 +76,12 @@ impl SessionIndex {
             index.add_session(client, session);
         }
         for ((client, filter), subscription) in rows.subscriptions.iter() {
-            index.readers.set(client, filter, *subscription);
+            index.set_reader(client, filter, *subscription);
             let user = rows.sessions.get(client).and_then(PersistentSession::user);
             index.add_subscription(user, client, filter);
+        }
+        for (filter, group) in rows.groups.iter() {
+            index.add_group(filter, group);
         }
         for ((holder, filter), count) in count_route_refs(rows, view) {
             if count > 1 {
@@ -98,6 +104,21 @@ impl SessionIndex {
             .remove(session.user(), session.size(client) as u64);
         if let Some(expires) = session.expires {
             self.expiry_queue.remove(&(expires, client.clone()));
+        }
+    }
+
+    /// Lists the session as a reader of `filter` if the subscription is served from the log, and
+    /// otherwise removes it.
+    pub(super) fn set_reader(
+        &mut self,
+        client: &ClientId,
+        filter: &TopicFilter,
+        subscription: PersistentSubscription,
+    ) {
+        if is_logged(filter, subscription.params) {
+            self.readers.set(client, filter, subscription.since);
+        } else {
+            self.readers.remove(client, filter);
         }
     }
 
@@ -132,6 +153,48 @@ impl SessionIndex {
     pub(super) fn oldest_expired(&self, time: Timestamp) -> Option<&ClientId> {
         let (expires, client) = self.expiry_queue.first()?;
         (*expires <= time).then_some(client)
+    }
+
+    pub(super) fn add_group(&mut self, filter: &TopicFilter, group: &LoggedGroup) {
+        self.bytes.add(None, group.size(filter) as u64);
+        self.group_expiry_queue
+            .insert((group.expires, filter.clone()));
+        self.group_readers
+            .set(filter, &filter.unshared(), group.since);
+        if let Some(shape) = Shape::if_complex(filter.pattern()) {
+            self.complex_shapes.add(shape);
+        }
+    }
+
+    pub(super) fn update_group(
+        &mut self,
+        filter: &TopicFilter,
+        old: &LoggedGroup,
+        new: &LoggedGroup,
+    ) {
+        assert_eq!(old.since, new.since, "a group is created only once");
+        self.bytes.remove(None, old.size(filter) as u64);
+        self.bytes.add(None, new.size(filter) as u64);
+        self.group_expiry_queue
+            .remove(&(old.expires, filter.clone()));
+        self.group_expiry_queue
+            .insert((new.expires, filter.clone()));
+    }
+
+    pub(super) fn remove_group(&mut self, filter: &TopicFilter, group: &LoggedGroup) {
+        self.bytes.remove(None, group.size(filter) as u64);
+        self.group_expiry_queue
+            .remove(&(group.expires, filter.clone()));
+        self.group_readers.remove(filter, &filter.unshared());
+        if let Some(shape) = Shape::if_complex(filter.pattern()) {
+            self.complex_shapes.remove(&shape);
+        }
+    }
+
+    /// The group that expired first, if any has expired by `time`.
+    pub(super) fn oldest_expired_group(&self, time: Timestamp) -> Option<&TopicFilter> {
+        let (expires, filter) = self.group_expiry_queue.first()?;
+        (*expires <= time).then_some(filter)
     }
 
     pub(super) fn add_extra_ref(&mut self, holder: NodeId, filter: &TopicFilter) {

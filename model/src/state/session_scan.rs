@@ -1,18 +1,20 @@
-//! Queries over the persistent sessions, for the admin API and for retention. They run on a
-//! point-in-time copy, so they do not block the state machine.
+//! Queries over the persistent sessions and logged groups, for the admin API and for retention.
+//! They run on a point-in-time copy, so they do not block the state machine.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::iter;
 use std::ops::Range;
 
 use crate::ids::{Offset, Revision, SessionId, Timestamp};
 use crate::session::client_id::ClientId;
 use crate::session::reactor_cursor::ReactorCursors;
+use crate::session::reader_id::ReaderId;
 use crate::session::report::{SessionReport, SubscriptionSelector};
 use crate::session::{Cursor, PersistentSession, PersistentSubscription, Subscription, is_logged};
 use crate::state::client_scan::OwnersSnapshot;
 use crate::state::readers::Readers;
-use crate::state::schema::{Sessions, Subscriptions};
+use crate::state::schema::{Groups, Sessions, Subscriptions};
 use crate::table::Table;
 use crate::text::contains_ignore_case;
 use crate::topic::filter::TopicFilter;
@@ -20,26 +22,28 @@ use crate::topic::filter::TopicFilter;
 /// Where one subscription reads a shard of the message log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadPosition {
-    /// The first offset that the session has not consumed.
+    /// The first offset that the session or group has not consumed.
     pub next: Offset,
     /// The revision at which the subscription was made.
     pub since: Revision,
 }
 
 impl ReadPosition {
-    /// Whether the session has yet to consume a matching message with this offset and revision.
+    /// Whether the reader has yet to consume a matching message with this offset and revision.
     pub fn needs(self, offset: Offset, view_revision: Revision) -> bool {
         self.next <= offset && self.since <= view_revision
     }
 }
 
-/// A point-in-time copy of all persistent sessions, taken in constant time.
+/// A point-in-time copy of all persistent sessions and logged groups, taken in constant time.
 #[derive(Clone, Debug)]
 pub struct SessionsSnapshot {
     pub(super) sessions: Table<Sessions>,
     pub(super) subscriptions: Table<Subscriptions>,
     pub(super) reactor_cursors: Table<ReactorCursors>,
-    pub(super) readers: Readers,
+    pub(super) readers: Readers<ClientId>,
+    pub(super) groups: Table<Groups>,
+    pub(super) group_readers: Readers<TopicFilter>,
 }
 
 impl SessionsSnapshot {
@@ -47,14 +51,21 @@ impl SessionsSnapshot {
         self.sessions.iter().map(|(_, session)| session.id)
     }
 
-    /// The sessions that were due to expire by `time`, and that a `later` copy lacks. The work is
-    /// proportional to the difference between the copies.
-    pub fn expired(&self, later: &Self, time: Timestamp) -> Vec<ClientId> {
-        let changed = self.sessions.changed_in(&later.sessions);
-        let expired = changed.filter(|(_, old, new)| {
-            old.has_expired(time) && new.is_none_or(|new| new.id != old.id)
-        });
-        expired.map(|(client, ..)| client.clone()).collect()
+    /// The sessions and groups that were due to expire by `time`, and that a `later` copy lacks.
+    /// The work is proportional to the difference between the copies.
+    pub fn expired(&self, later: &Self, time: Timestamp) -> Vec<ReaderId> {
+        let mut expired = Vec::new();
+        for (client, old, new) in self.sessions.changed_in(&later.sessions) {
+            if old.has_expired(time) && new.is_none_or(|new| new.id != old.id) {
+                expired.push(ReaderId::Session(client.clone()));
+            }
+        }
+        for (filter, old, new) in self.groups.changed_in(&later.groups) {
+            if old.expires <= time && new.is_none_or(|new| new.since != old.since) {
+                expired.push(ReaderId::Group(filter.clone()));
+            }
+        }
+        expired
     }
 
     /// The position of every session in every shard.
@@ -67,23 +78,44 @@ impl SessionsSnapshot {
         })
     }
 
-    pub fn count(&self) -> usize {
-        self.sessions.len()
+    /// The position of every group in every shard, with the revision at which it was created.
+    pub fn group_cursors(&self) -> impl Iterator<Item = (&TopicFilter, Revision, Cursor)> {
+        self.groups.iter().flat_map(|(filter, group)| {
+            let cursors = group.cursors.iter();
+            cursors.map(move |cursor| (filter, group.since, cursor))
+        })
     }
 
-    /// Returns up to `limit` client IDs in order, starting at `from`, whose ID or user name
-    /// contains `search`. Also returns the total number of such sessions.
-    pub fn search(&self, search: &str, from: ClientId, limit: usize) -> (Vec<ClientId>, usize) {
+    /// The number of sessions and groups.
+    pub fn count(&self) -> usize {
+        self.sessions.len() + self.groups.len()
+    }
+
+    /// Returns up to `limit` sessions and groups in order, starting at the name `from`, whose name
+    /// or user name contains `search`. Also returns their total number.
+    pub fn search(&self, search: &str, from: &str, limit: usize) -> (Vec<ReaderId>, usize) {
         let contains = |text: &str| contains_ignore_case(text, search);
-        let is_selected = |(client, session): &(&ClientId, &PersistentSession)| {
-            contains(client.as_str()) || session.user().is_some_and(contains)
+        let selected_sessions = |from| {
+            self.sessions
+                .starting_at(from)
+                .filter(move |(client, session)| {
+                    contains(client.as_str()) || session.user().is_some_and(contains)
+                })
         };
-        let page = self.sessions.range(from..).filter(is_selected).take(limit);
+        let selected_groups = |from| {
+            let groups = self.groups.starting_at(from);
+            groups.filter(move |(filter, _)| contains(filter.as_str()))
+        };
+        let sessions = selected_sessions(from).map(|(client, _)| ReaderId::Session(client.clone()));
+        let groups = selected_groups(from).map(|(filter, _)| ReaderId::Group(filter.clone()));
+        let mut page: Vec<ReaderId> = sessions.take(limit).chain(groups.take(limit)).collect();
+        page.sort();
+        page.truncate(limit);
         let total = match search {
-            "" => self.sessions.len(),
-            _ => self.sessions.iter().filter(is_selected).count(),
+            "" => self.count(),
+            _ => selected_sessions("").count() + selected_groups("").count(),
         };
-        (page.map(|(client, _)| client.clone()).collect(), total)
+        (page, total)
     }
 
     /// Returns up to `limit` selected subscriptions of the sessions that no node holds, and their
@@ -94,9 +126,10 @@ impl SessionsSnapshot {
         selector: &SubscriptionSelector,
         limit: usize,
     ) -> (Vec<(ClientId, Subscription)>, usize) {
-        let mut selected = self.subscriptions.iter().filter(|((client, filter), _)| {
-            selector.selects(filter) && !owners.is_owned(client) && client.to_group().is_none()
-        });
+        let mut selected = self
+            .subscriptions
+            .iter()
+            .filter(|((client, filter), _)| selector.selects(filter) && !owners.is_owned(client));
         let page = selected.by_ref().take(limit);
         let page = page.map(|((client, filter), row)| (client.clone(), row.with_filter(filter)));
         let page: Vec<_> = page.collect();
@@ -104,15 +137,22 @@ impl SessionsSnapshot {
         (page, total)
     }
 
-    /// Returns up to `limit` sessions, highest lag first. `shard_ranges` holds the offsets that
-    /// each shard stores.
-    pub fn most_lagging(&self, shard_ranges: &[Range<Offset>], limit: usize) -> Vec<ClientId> {
-        // The top of the heap is the selected session with the lowest lag.
+    /// Returns up to `limit` sessions and groups that read the log, highest lag first.
+    /// `shard_ranges` holds the offsets that each shard stores.
+    pub fn most_lagging(&self, shard_ranges: &[Range<Offset>], limit: usize) -> Vec<ReaderId> {
+        let sessions = self.sessions.iter().map(|(client, session)| {
+            let lag = self.session_lag(session, shard_ranges);
+            (Reverse(lag), ReaderId::Session(client.clone()))
+        });
+        let groups = self.groups.iter().map(|(filter, group)| {
+            let lag = lag(shard_ranges, |shard| group.cursors.next(shard));
+            (Reverse(lag), ReaderId::Group(filter.clone()))
+        });
+        // The top of the heap is the selected reader with the lowest lag.
         let mut selected = BinaryHeap::new();
-        for (client, session) in self.sessions.iter() {
-            let key = (Reverse(self.lag(session, shard_ranges)), client);
+        for key in sessions.chain(groups) {
             let is_full = selected.len() >= limit;
-            if (!is_full || Some(&key) < selected.peek()) && self.reads_log(client) {
+            if (!is_full || Some(&key) < selected.peek()) && self.reads_log(&key.1) {
                 selected.push(key);
                 if is_full {
                     selected.pop();
@@ -120,21 +160,34 @@ impl SessionsSnapshot {
             }
         }
         let selected = selected.into_sorted_vec().into_iter();
-        selected.map(|(_, client)| client.clone()).collect()
+        selected.map(|(_, reader)| reader).collect()
     }
 
-    /// Describes a session, listing at most `max_filters` of its filters. The caller fills in the
-    /// owning node and the backlog (the unconsumed messages that match the filters).
+    /// Describes a session or group, listing at most `max_filters` of its filters. The caller fills
+    /// in the owning node and the backlog (the unconsumed messages that match the filters).
     pub fn report(
+        &self,
+        reader: &ReaderId,
+        shard_ranges: &[Range<Offset>],
+        max_filters: usize,
+    ) -> Option<SessionReport> {
+        match reader {
+            ReaderId::Session(client) => self.report_session(client, shard_ranges, max_filters),
+            ReaderId::Group(filter) => self.report_group(filter, shard_ranges, max_filters),
+        }
+    }
+
+    fn report_session(
         &self,
         client: &ClientId,
         shard_ranges: &[Range<Offset>],
         max_filters: usize,
     ) -> Option<SessionReport> {
         let session = self.sessions.get(client)?;
-        let subscriptions = self.subscriptions_of(client);
-        let (mut count, mut reads_log, mut filters) = (0, false, Vec::new());
-        for (filter, subscription) in subscriptions {
+        let mut count = 0;
+        let mut reads_log = false;
+        let mut filters = Vec::new();
+        for (filter, subscription) in self.subscriptions_of(client) {
             count += 1;
             reads_log |= is_logged(filter, subscription.params);
             if filters.len() < max_filters {
@@ -142,11 +195,11 @@ impl SessionsSnapshot {
             }
         }
         Some(SessionReport {
-            client: client.clone(),
+            reader: ReaderId::Session(client.clone()),
             node: None,
             expires: session.expires,
             lag: if reads_log {
-                self.lag(session, shard_ranges)
+                self.session_lag(session, shard_ranges)
             } else {
                 0
             },
@@ -155,6 +208,28 @@ impl SessionsSnapshot {
             filters,
             user: session.user.clone(),
             node_down_at: session.was_owner_lost().then_some(session.sent_until),
+        })
+    }
+
+    fn report_group(
+        &self,
+        filter: &TopicFilter,
+        shard_ranges: &[Range<Offset>],
+        max_filters: usize,
+    ) -> Option<SessionReport> {
+        let group = self.groups.get(filter)?;
+        let mut filters = vec![group.subscription(filter)];
+        filters.truncate(max_filters);
+        Some(SessionReport {
+            reader: ReaderId::Group(filter.clone()),
+            node: None,
+            expires: Some(group.expires),
+            lag: lag(shard_ranges, |shard| group.cursors.next(shard)),
+            backlog: None,
+            subscriptions: 1,
+            filters,
+            user: None,
+            node_down_at: None,
         })
     }
 
@@ -168,61 +243,100 @@ impl SessionsSnapshot {
         rows.map(|((_, filter), subscription)| (filter, subscription))
     }
 
-    /// The filters that match `topic` and that some session reads from the log.
+    /// The filters that match `topic` and that some session or group reads from the log, each once.
     pub fn matching_filters(&self, topic: &str) -> Vec<&TopicFilter> {
-        self.readers.matching(topic)
+        let mut filters = self.readers.matching(topic);
+        filters.extend(self.group_readers.matching(topic));
+        filters.sort_unstable();
+        filters.dedup();
+        filters
     }
 
-    /// The sessions that read `filter` from the log, with their positions in `shard`.
+    /// The groups and sessions that read `filter` from the log, with their positions in `shard`.
     pub fn readers<'a>(
         &'a self,
         filter: &TopicFilter,
         shard: u8,
-    ) -> impl Iterator<Item = (&'a ClientId, ReadPosition)> + Send + use<'a> {
-        (self.readers.subscribers(filter)).filter_map(move |(client, &since)| {
-            let next = self
-                .reactor_cursors
-                .position(self.sessions.get(client)?, shard);
-            Some((client, ReadPosition { next, since }))
-        })
+    ) -> impl Iterator<Item = (ReaderId, ReadPosition)> + Send + use<'a> {
+        let groups = self.group_readers.subscribers(filter);
+        let groups = groups.filter_map(move |(group, &since)| {
+            let next = self.groups.get(group)?.cursors.next(shard);
+            Some((ReaderId::Group(group.clone()), ReadPosition { next, since }))
+        });
+        let sessions = self.readers.subscribers(filter);
+        let sessions = sessions.filter_map(move |(client, &since)| {
+            let session = self.sessions.get(client)?;
+            let next = self.reactor_cursors.position(session, shard);
+            Some((
+                ReaderId::Session(client.clone()),
+                ReadPosition { next, since },
+            ))
+        });
+        groups.chain(sessions)
     }
 
-    /// The filters that a session reads from the log, with its positions in `shard`.
+    /// The filters that a session or group reads from the log, with its positions in `shard`.
     pub fn positions<'a>(
         &'a self,
-        client: &'a ClientId,
+        reader: &'a ReaderId,
         shard: u8,
-    ) -> impl Iterator<Item = (&'a TopicFilter, ReadPosition)> {
-        let session = self.sessions.get(client);
-        let next = session.map(|session| self.reactor_cursors.position(session, shard));
-        self.subscriptions_of(client)
-            .filter_map(move |(filter, row)| {
-                let position = ReadPosition {
-                    next: next?,
-                    since: row.since,
+    ) -> Box<dyn Iterator<Item = (TopicFilter, ReadPosition)> + Send + 'a> {
+        match reader {
+            ReaderId::Session(client) => {
+                let Some(session) = self.sessions.get(client) else {
+                    return Box::new(iter::empty());
                 };
-                is_logged(filter, row.params).then_some((filter, position))
-            })
+                let next = self.reactor_cursors.position(session, shard);
+                let subscriptions = self.subscriptions_of(client);
+                let logged = subscriptions.filter(|(filter, row)| is_logged(filter, row.params));
+                Box::new(logged.map(move |(filter, row)| {
+                    let since = row.since;
+                    (filter.clone(), ReadPosition { next, since })
+                }))
+            }
+            ReaderId::Group(filter) => {
+                let Some(group) = self.groups.get(filter) else {
+                    return Box::new(iter::empty());
+                };
+                let position = ReadPosition {
+                    next: group.cursors.next(shard),
+                    since: group.since,
+                };
+                Box::new(iter::once((filter.unshared(), position)))
+            }
+        }
     }
 
-    /// Whether the session belongs to a client that is not connected.
-    pub fn is_offline(&self, client: &ClientId) -> bool {
+    /// Whether the reader is the session of a client that is not connected.
+    pub fn is_offline(&self, reader: &ReaderId) -> bool {
+        let ReaderId::Session(client) = reader else {
+            return false;
+        };
         let session = self.sessions.get(client);
-        session.is_some_and(|session| session.expires.is_some()) && client.to_group().is_none()
+        session.is_some_and(|session| session.expires.is_some())
     }
 
-    fn reads_log(&self, client: &ClientId) -> bool {
+    fn reads_log(&self, reader: &ReaderId) -> bool {
+        let ReaderId::Session(client) = reader else {
+            return true;
+        };
         let mut subscriptions = self.subscriptions_of(client);
         subscriptions.any(|(filter, subscription)| is_logged(filter, subscription.params))
     }
 
-    /// The number of offsets in `shard_ranges` after the session's position, whether or not their
-    /// messages match its subscriptions.
-    fn lag(&self, session: &PersistentSession, shard_ranges: &[Range<Offset>]) -> u64 {
-        let lags = (0..=u8::MAX).zip(shard_ranges).map(|(shard, range)| {
-            let next = self.reactor_cursors.position(session, shard);
-            range.end.get().saturating_sub(next.max(range.start).get())
-        });
-        lags.sum()
+    fn session_lag(&self, session: &PersistentSession, shard_ranges: &[Range<Offset>]) -> u64 {
+        lag(shard_ranges, |shard| {
+            self.reactor_cursors.position(session, shard)
+        })
     }
+}
+
+/// The number of offsets in `shard_ranges` after a reader's `position` in each shard, whether or
+/// not their messages match its filters.
+fn lag(shard_ranges: &[Range<Offset>], position: impl Fn(u8) -> Offset) -> u64 {
+    let lags = (0..=u8::MAX).zip(shard_ranges).map(|(shard, range)| {
+        let next = position(shard).max(range.start);
+        range.end.get().saturating_sub(next.get())
+    });
+    lags.sum()
 }

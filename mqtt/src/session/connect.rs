@@ -4,6 +4,7 @@
 use std::num::NonZeroU16;
 
 use quorate_model::session::client_id::ClientId;
+use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use thiserror::Error;
 
@@ -146,7 +147,7 @@ impl ConnectParams {
             let limit = limits.max_client_id_bytes;
             return Err(ConnectRefusal::ClientIdTooLong { limit });
         }
-        if client_id.is_reserved() {
+        if is_reserved(client_id.as_str()) {
             return Err(ConnectRefusal::ReservedClientId);
         }
         let will = connect.will.as_ref();
@@ -201,6 +202,13 @@ impl ConnectParams {
             ..ConnAck::new(ReasonCode::Success)
         }
     }
+}
+
+/// Whether clients are denied this ID. The admin API lists a logged group under its shared filter
+/// among the sessions, where a client of the same name could not be told from it.
+fn is_reserved(client_id: &str) -> bool {
+    let names_group = client_id.starts_with("$share/") && TopicFilter::new(client_id).is_ok();
+    names_group || client_id.starts_with("$SYS/events/")
 }
 
 fn may_assign_client_id(connect: &Connect<'_>) -> bool {

@@ -108,7 +108,7 @@ fn format_expiry(session: &PersistentSessionInfo) -> &str {
     }
 }
 
-/// A shared subscription group is stored as a session whose client ID is its `$share/` filter.
+/// The API lists a shared subscription group among the sessions, under its `$share/` filter.
 fn is_group(session: &PersistentSessionInfo) -> bool {
     session.client.starts_with("$share/")
 }

@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_model::ids::{Epoch, Origin, Revision};
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::will::PreviousWill;
+use quorate_model::session::will::{PreviousWill, WillId};
 use quorate_model::session::{SessionGrant, SessionRequest};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
@@ -543,7 +543,9 @@ impl ClaimHandler<'_> {
     fn settle_will(&mut self, client: &ClientId, previous: &PreviousWill, is_due: bool) {
         match is_due {
             true => publish_previous_will(client, previous, self.turn),
-            false => self.turn.remove_will((client.clone(), previous.epoch)),
+            false => self
+                .turn
+                .remove_will(WillId::of_client(client.clone(), previous.epoch)),
         }
     }
 
@@ -609,7 +611,8 @@ impl ClaimHandler<'_> {
             // could mistake a session that this claim created for its earlier one.
             None if grant.previous_epoch().is_some() => {
                 // The will of a connection that was never accepted is not published.
-                self.turn.remove_will((client.clone(), epoch));
+                self.turn
+                    .remove_will(WillId::of_client(client.clone(), epoch));
                 self.ownership_handler().abandon_claim(client, epoch);
             }
             None => self

@@ -8,6 +8,7 @@ use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_model::session::will::WillId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::message::Message;
 use quorate_mqtt::reason::ReasonCode;
@@ -58,7 +59,7 @@ impl LifecycleHandler<'_> {
         if entry.is_reclaiming || entry.session.will().is_some() {
             return false;
         }
-        let id = (entry.session.client_id().clone(), entry.epoch);
+        let id = WillId::of_client(entry.session.client_id().clone(), entry.epoch);
         // A DISCONNECT that had to queue has proposed the removal already.
         let must_wait = entry.has_stored_will || self.releases.is_will_active(&id);
         if must_wait {

@@ -375,7 +375,8 @@ impl OwnershipHandler<'_> {
                 .turn
                 .propose(Command::Release { client, epoch }, Continuation::Nothing),
             Some(_) => {
-                self.turn.remove_will((client.clone(), epoch));
+                self.turn
+                    .remove_will(WillId::of_client(client.clone(), epoch));
                 // The claim marked the client as connected, which it is not.
                 self.abandon_claim(client, epoch);
             }
@@ -515,7 +516,7 @@ impl OwnershipHandler<'_> {
 fn settle_replaced_will(reclaim: &Reclaim, reply: &Reply, turn: &mut Turn) {
     match previous_will(reply) {
         Some(will) if will.epoch == reclaim.epoch => {
-            turn.remove_will((reclaim.client.clone(), will.epoch));
+            turn.remove_will(WillId::of_client(reclaim.client.clone(), will.epoch));
         }
         Some(will) => publish_previous_will(&reclaim.client, will, turn),
         None => {}

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use quorate_model::ids::Epoch;
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::will::{PreviousWill, Will as StoredWill, WillId};
+use quorate_model::session::will::{PreviousWill, Will as StoredWill, WillId, WillKind};
 use quorate_model::state::command::Command;
 use quorate_mqtt::message::{Message, SessionNumber};
 use quorate_mqtt::session::Will;
@@ -78,6 +78,7 @@ impl Releases {
         let client = entry.session.client_id();
         let will = will.map(|message| ClientWill {
             client: client.clone(),
+            kind: WillKind::Client,
             author: Some(entry.access.identity().will_author(client, &message)),
             message,
         });
@@ -124,39 +125,34 @@ impl Release {
 
 /// Asks the cluster for the exclusive right to publish the will.
 pub(super) fn request_will(will: DueWill, turn: &mut Turn) {
-    let take_will = Command::TakeWill {
-        client: will.will.client.clone(),
-        epoch: will.epoch,
-    };
+    let take_will = Command::TakeWill { id: will.id() };
     turn.propose(take_will, Continuation::Will(Box::new(will)));
 }
 
 /// Requests the right to publish a will that the cluster has offered to this node, because it
 /// is due and has not been published. A node that is shutting down leaves it to another.
-pub(crate) fn request_orphaned_will(
-    client: ClientId,
-    epoch: Epoch,
-    will: &StoredWill,
-    turn: &mut Turn,
-) {
+pub(crate) fn request_orphaned_will(id: WillId, will: &StoredWill, turn: &mut Turn) {
     if !turn.is_draining() {
-        let will = from_stored(client, will, turn);
-        request_will(DueWill { epoch, will }, turn);
+        request_will(from_stored(id, will, turn), turn);
     }
 }
 
 /// Publishes the will of a client's previous connection, which this node received with a claim.
 pub(crate) fn publish_previous_will(client: &ClientId, previous: &PreviousWill, turn: &mut Turn) {
-    let will = from_stored(client.clone(), &previous.will, turn);
-    let epoch = previous.epoch;
-    turn.emit(Effect::PublishWill(DueWill { epoch, will }));
+    let id = WillId::of_client(client.clone(), previous.epoch);
+    let will = from_stored(id, &previous.will, turn);
+    turn.emit(Effect::PublishWill(will));
 }
 
-fn from_stored(client: ClientId, will: &StoredWill, turn: &Turn) -> ClientWill {
-    ClientWill {
-        client,
-        author: will.author.clone(),
-        message: Arc::new(Will::message_from_stored(will, turn.now())),
+fn from_stored(id: WillId, will: &StoredWill, turn: &Turn) -> DueWill {
+    DueWill {
+        epoch: id.epoch,
+        will: ClientWill {
+            client: id.client,
+            kind: id.kind,
+            author: will.author.clone(),
+            message: Arc::new(Will::message_from_stored(will, turn.now())),
+        },
     }
 }
 
@@ -179,8 +175,7 @@ mod tests {
         assert!(fixture.proposed().is_empty());
         releases.finish(entry.session.number(), Some(epoch), &mut fixture.turn);
         let take_will = Command::TakeWill {
-            client: client.clone(),
-            epoch,
+            id: WillId::of_client(client.clone(), epoch),
         };
         assert_eq!(
             fixture.proposed(),

@@ -143,12 +143,7 @@ impl Peers {
             if matches!(notice, Notice::WillDue { .. }) && self.is_hung() {
                 continue;
             }
-            let (Notice::TakenOver { client, .. }
-            | Notice::WillDue { client, .. }
-            | Notice::Kicked { client, .. }
-            | Notice::HandoverRequested { client, .. }
-            | Notice::HandoverComplete { client, .. }) = &notice;
-            let mailbox = broker.mailboxes.for_client(client);
+            let mailbox = broker.mailboxes.for_client(notice.client());
             let done = matches!(notice, Notice::TakenOver { .. }).then(|| done.clone());
             mailbox.push(ReactorEvent::Notice(notice, done));
         }

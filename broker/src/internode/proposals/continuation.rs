@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_model::access::WillAuthor;
 use quorate_model::ids::{Epoch, NodeId, Revision};
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::will::WillId;
+use quorate_model::session::will::{WillId, WillKind};
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
@@ -104,7 +104,11 @@ pub(crate) struct DueWill {
 
 impl DueWill {
     pub(crate) fn id(&self) -> WillId {
-        (self.will.client.clone(), self.epoch)
+        WillId {
+            client: self.will.client.clone(),
+            kind: self.will.kind,
+            epoch: self.epoch,
+        }
     }
 }
 
@@ -112,8 +116,19 @@ impl DueWill {
 #[derive(Debug)]
 pub(crate) struct ClientWill {
     pub(crate) client: ClientId,
+    pub(crate) kind: WillKind,
     pub(crate) author: Option<Box<WillAuthor>>,
     pub(crate) message: Arc<Message>,
+}
+
+impl ClientWill {
+    /// The client on whose behalf the message is published. An event has none.
+    pub(crate) const fn publisher(&self) -> Option<&ClientId> {
+        match self.kind {
+            WillKind::Client => Some(&self.client),
+            WillKind::NodeDownEvent => None,
+        }
+    }
 }
 
 /// Locates one filter among the reactor's pending SUBSCRIBEs.

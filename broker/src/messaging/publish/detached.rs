@@ -129,6 +129,7 @@ impl PublishHandler<'_> {
 mod tests {
     use quorate_model::retained::QoS;
     use quorate_model::session::client_id::ClientId;
+    use quorate_model::session::will::WillKind;
     use quorate_model::state::command::Command;
     use quorate_model::topic::name::TopicName;
 
@@ -153,6 +154,7 @@ mod tests {
         message.meta.retain = true;
         let will = ClientWill {
             client: ClientId::new("a").unwrap(),
+            kind: WillKind::Client,
             author: None,
             message: message.to_shared(),
         };

@@ -315,7 +315,7 @@ impl PublishHandler<'_> {
         let client = origin
             .session
             .map(|session| self.sessions[session].session.client_id());
-        let subject = Subject::message(client.or(will.map(|will| &will.client)), message);
+        let subject = Subject::message(client.or(will.and_then(ClientWill::publisher)), message);
         let tracer = &self.shared.tracer;
         match plan {
             Err(refusal) => tracer.record(TraceKind::Dropped, subject, || {

@@ -35,6 +35,7 @@ use quorate_model::ids::{Epoch, Timestamp};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::event::DisconnectCause;
 use quorate_model::session::replay::ReplayCheckpoint;
+use quorate_model::session::will::WillId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::SessionNumber;
@@ -141,7 +142,10 @@ impl SessionEntry {
     /// Removes the will from the cluster state without publishing it.
     pub(crate) fn drop_stored_will(&mut self, turn: &mut Turn) {
         self.has_stored_will = false;
-        turn.remove_will((self.session.client_id().clone(), self.epoch));
+        turn.remove_will(WillId::of_client(
+            self.session.client_id().clone(),
+            self.epoch,
+        ));
     }
 
     /// Proposes a command that carries the session's epoch. While the session is being reclaimed,

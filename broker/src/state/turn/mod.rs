@@ -189,10 +189,9 @@ impl Turn {
 
     /// Queues the removal of a will that has been published or cancelled.
     pub(crate) fn remove_will(&mut self, id: WillId) {
-        let (client, epoch) = id.clone();
         self.emit(Effect::WillSettled(id.clone()));
-        let continuation = Continuation::WillRemoval(id);
-        self.propose(Command::RemoveWill { client, epoch }, continuation);
+        let continuation = Continuation::WillRemoval(id.clone());
+        self.propose(Command::RemoveWill { id }, continuation);
     }
 
     /// The cost of the commands queued since the previous call.

@@ -26,6 +26,7 @@ use quorate_model::message_log::{GroupFetch, LogLayout, LogRead, ShardCommand};
 use quorate_model::protocol::control::SessionReport;
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
 use quorate_model::state::command::{Batch, Command, Request};
@@ -134,13 +135,13 @@ impl LocalControlPlane {
 
     /// Waits until the cluster state records `client` as offline, and returns its session.
     pub(crate) fn wait_for_offline_session(&self, client: &str) -> SessionReport {
-        let client = ClientId::new(client).unwrap();
+        let reader = ReaderId::Session(ClientId::new(client).unwrap());
         let interval = Duration::from_millis(1);
         poll_until("the session is offline", TEST_TIMEOUT, interval, || {
             let log_ranges = [Offset::default()..self.log.next_offset()];
             let sessions = self.state.lock().unwrap().0.sessions_snapshot();
             // The report need not list any topic filters, hence 0.
-            let report = sessions.report(&client, &log_ranges, 0).unwrap();
+            let report = sessions.report(&reader, &log_ranges, 0).unwrap();
             // A session has an expiry time only while its client is offline.
             let offline = report.expires.is_some().then_some(report);
             offline.ok_or_else(|| "it is online".to_owned())

@@ -1,6 +1,6 @@
 //! Drops the oldest messages of sessions that exceed a quota, by advancing their cursors.
 //!
-//! Any session may fill at most half of a shard, so that one session cannot block the publishers of
+//! A session or group may fill at most half of a shard, so that it cannot block the publishers of
 //! all others. An offline session is also subject to `sessions.max_backlog_messages` and
 //! `sessions.max_backlog_bytes`, which count all shards. These two are enforced by the leader of
 //! the shard that holds the largest part of the backlog.
@@ -12,7 +12,7 @@ use futures::future::try_join_all;
 use quorate_conf::{ByteSize, SessionsConfig};
 use quorate_model::ids::Offset;
 use quorate_model::message_log::{BacklogQuery, BacklogSpan, ShardBacklogs};
-use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::SessionsSnapshot;
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -29,8 +29,8 @@ const REMOTE_SCAN_TIME_LIMIT_MS: u64 = 10_000;
 /// The spans of all sessions in one scan. A backlog with more messages than its part of these stays
 /// above its quota by less than one span.
 const SPANS_PER_SCAN: usize = 1 << 17;
-/// Limits the size of a query and of a command, because client IDs can be long.
-const MAX_CLIENT_ID_BYTES: usize = 256 * 1024;
+/// Limits the size of a query and of a command, because names can be long.
+const MAX_NAME_BYTES: usize = 256 * 1024;
 const SUBSCRIBERS_PER_YIELD: usize = 1_024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,7 +123,7 @@ impl Quota {
 pub(super) struct Dropped {
     pub(super) messages: u64,
     pub(super) sessions: usize,
-    pub(super) example: Option<ClientId>,
+    pub(super) example: Option<ReaderId>,
 }
 
 /// Finds the sessions that exceed a backlog quota in one shard, and drops their oldest messages.
@@ -138,12 +138,12 @@ pub(super) struct Enforcer<'a> {
 
 impl Enforcer<'_> {
     /// `live` is the total of the shard's needed messages, and `filters` is that of each filter.
-    /// `resume_at` carries the next client to examine over to the next round.
+    /// `resume_at` carries the next reader to examine over to the next round.
     pub(super) async fn run(
         &self,
         live: BacklogSpan,
         filters: &[(&TopicFilter, BacklogSpan)],
-        resume_at: &mut Option<ClientId>,
+        resume_at: &mut Option<ReaderId>,
         dropped: &mut Dropped,
     ) -> Result<(), String> {
         let per_shard = Quota {
@@ -163,23 +163,23 @@ impl Enforcer<'_> {
         let mut bounds = bounds.into_iter();
         let deadline = Instant::now() + ROUND_TIME_LIMIT;
         while bounds.len() > 0 {
-            let (mut clients, mut bytes) = (Vec::new(), 0);
-            while clients.len() < SESSIONS_PER_SCAN
-                && bytes < MAX_CLIENT_ID_BYTES
-                && let Some((client, bound)) = bounds.next()
+            let (mut readers, mut bytes) = (Vec::new(), 0);
+            while readers.len() < SESSIONS_PER_SCAN
+                && bytes < MAX_NAME_BYTES
+                && let Some((reader, bound)) = bounds.next()
             {
                 if per_shard.is_exceeded_by(bound)
-                    || offline_part.is_exceeded_by(bound) && self.sessions.is_offline(client)
+                    || offline_part.is_exceeded_by(bound) && self.sessions.is_offline(&reader)
                 {
-                    bytes += client.as_str().len();
-                    clients.push(client.clone());
+                    bytes += reader.name().len();
+                    readers.push(reader);
                 }
             }
-            if !clients.is_empty() {
-                self.enforce(&clients, per_shard, offline, dropped).await?;
+            if !readers.is_empty() {
+                self.enforce(&readers, per_shard, offline, dropped).await?;
             }
             if Instant::now() >= deadline {
-                *resume_at = bounds.next().map(|(client, _)| client.clone());
+                *resume_at = bounds.next().map(|(reader, _)| reader);
                 break;
             }
         }
@@ -190,12 +190,12 @@ impl Enforcer<'_> {
     async fn upper_bounds(
         &self,
         filters: &[(&TopicFilter, BacklogSpan)],
-    ) -> BTreeMap<&ClientId, BacklogSpan> {
+    ) -> BTreeMap<ReaderId, BacklogSpan> {
         let (mut bounds, mut visited) = (BTreeMap::<_, BacklogSpan>::new(), 0);
         for (filter, backlog) in filters {
-            for (client, position) in self.sessions.readers(filter, self.shard.number) {
+            for (reader, position) in self.sessions.readers(filter, self.shard.number) {
                 if position.next < backlog.end {
-                    let bound = bounds.entry(client).or_default();
+                    let bound = bounds.entry(reader).or_default();
                     *bound = bound.followed_by(*backlog);
                 }
                 visited += 1;
@@ -209,7 +209,7 @@ impl Enforcer<'_> {
 
     async fn enforce(
         &self,
-        clients: &[ClientId],
+        readers: &[ReaderId],
         per_shard: Quota,
         offline: Option<Quota>,
         dropped: &mut Dropped,
@@ -217,16 +217,16 @@ impl Enforcer<'_> {
         // Another shard on this core could otherwise drop, and count, the same messages.
         let _turn = self.log.shards.quota_lock.lock().await;
         let own = usize::from(self.shard.number);
-        let measurements = (0..self.shard_count).map(|shard| self.measure(shard, clients, offline));
+        let measurements = (0..self.shard_count).map(|shard| self.measure(shard, readers, offline));
         let shards = try_join_all(measurements).await?;
-        let mut advances = BTreeMap::<u8, (Vec<(ClientId, Offset)>, u64)>::new();
-        for (index, client) in clients.iter().enumerate() {
+        let mut advances = BTreeMap::<u8, (Vec<(ReaderId, Offset)>, u64)>::new();
+        for (index, reader) in readers.iter().enumerate() {
             let backlog = shards.iter().map(|shard| shard.sessions.get(index));
             let backlog: Vec<&[BacklogSpan]> = backlog
                 .map(|spans| spans.map_or(&[][..], Vec::as_slice))
                 .collect();
             let quota = offline.filter(|quota| {
-                self.sessions.is_offline(client) && quota.enforcing_shard(&backlog) == Some(own)
+                self.sessions.is_offline(reader) && quota.enforcing_shard(&backlog) == Some(own)
             });
             let mut excess = quota.unwrap_or(Quota::NONE).excess(&backlog);
             let over_half = per_shard.excess(&backlog[own..=own])[0];
@@ -234,13 +234,13 @@ impl Enforcer<'_> {
                 excess[own] = over_half;
             }
             for (shard, span) in (0..).zip(&excess).filter(|(_, span)| span.messages > 0) {
-                let (sessions, messages) = advances.entry(shard).or_default();
-                sessions.push((client.clone(), span.end));
+                let (cursors, messages) = advances.entry(shard).or_default();
+                cursors.push((reader.clone(), span.end));
                 *messages += span.messages;
             }
             if excess.iter().any(|span| span.messages > 0) {
                 dropped.sessions += 1;
-                dropped.example.get_or_insert_with(|| client.clone());
+                dropped.example.get_or_insert_with(|| reader.clone());
             }
         }
         // Leadership may have moved during the scans. The new leader drops the same messages, so
@@ -248,10 +248,10 @@ impl Enforcer<'_> {
         if self.shard.replica.leader_term().is_none() {
             return Err(String::from("this core no longer leads the shard"));
         }
-        for (shard, (sessions, messages)) in advances {
+        for (shard, (cursors, messages)) in advances {
             let command = Command::AdvanceCursors {
                 shard,
-                sessions,
+                readers: cursors,
                 drops_messages: true,
             };
             let commit = self.log.peers.core().propose_many(vec![command]);
@@ -269,10 +269,10 @@ impl Enforcer<'_> {
     async fn measure(
         &self,
         shard: u8,
-        clients: &[ClientId],
+        readers: &[ReaderId],
         offline: Option<Quota>,
     ) -> Result<ShardBacklogs, String> {
-        let max_spans = SPANS_PER_SCAN / clients.len();
+        let max_spans = SPANS_PER_SCAN / readers.len();
         let latest = self
             .log
             .peers
@@ -280,7 +280,7 @@ impl Enforcer<'_> {
             .read_stale(|state| state.sessions_snapshot());
         if shard == self.shard.number {
             let sessions = (&latest.value, latest.revision);
-            let scan = backlog::measure(self.shard, sessions, clients, max_spans, None);
+            let scan = backlog::measure(self.shard, sessions, readers, max_spans, None);
             return scan.await.map_err(|error| error.to_string());
         }
         if offline.is_none() {
@@ -289,7 +289,7 @@ impl Enforcer<'_> {
         let query = BacklogQuery {
             shard,
             min_revision: latest.revision,
-            clients: clients.to_vec(),
+            readers: readers.to_vec(),
             max_spans: max_spans as u32,
             time_limit_ms: REMOTE_SCAN_TIME_LIMIT_MS,
         };

@@ -20,7 +20,7 @@ use quorate_model::message_log::{
     BacklogSpan, Compaction, FetchedMessage, LogAlarm, MessageBatchWriter, Record, ShardCommand,
     ShardState,
 };
-use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::{ClusterState, SessionsSnapshot};
 use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
@@ -81,7 +81,7 @@ struct Collector {
     /// because even sessions that keep up have not committed their progress through them.
     horizon: (Offset, u64),
     last_survey: Option<Survey>,
-    quota_resumes_at: Option<ClientId>,
+    quota_resumes_at: Option<ReaderId>,
     /// When each kind of drop was last logged.
     warned: [Option<Instant>; 3],
 }
@@ -293,7 +293,7 @@ impl Collector {
             shard = step.shard.number,
             messages = dropped.messages,
             sessions = (dropped.sessions > 0).then_some(dropped.sessions),
-            client = dropped.example.as_ref().map(ClientId::as_str),
+            client = dropped.example.as_ref().map(ReaderId::name),
             "{text}"
         );
     }
@@ -355,15 +355,15 @@ impl Step<'_> {
         let expired = previous.expired(&self.sessions, self.now.plus_millis(2 * millis(INTERVAL)));
         let (mut dropped, deadline) =
             (Dropped::default(), Instant::now() + EXPIRY_COUNT_TIME_LIMIT);
-        for clients in expired.chunks(16 * SESSIONS_PER_SCAN) {
+        for readers in expired.chunks(16 * SESSIONS_PER_SCAN) {
             let time_left = Some(deadline.saturating_duration_since(Instant::now()));
             let scan =
-                backlog::measure(self.shard, (previous, self.revision), clients, 2, time_left);
+                backlog::measure(self.shard, (previous, self.revision), readers, 2, time_left);
             let backlogs = scan.await.map_err(|error| error.to_string())?.sessions;
-            for (client, spans) in clients.iter().zip(backlogs).filter(|(_, s)| !s.is_empty()) {
+            for (reader, spans) in readers.iter().zip(backlogs).filter(|(_, s)| !s.is_empty()) {
                 dropped.messages += BacklogSpan::total(&spans).messages;
                 dropped.sessions += 1;
-                dropped.example.get_or_insert_with(|| client.clone());
+                dropped.example.get_or_insert_with(|| reader.clone());
             }
         }
         Ok(dropped)
@@ -425,14 +425,14 @@ impl Step<'_> {
         Ok(live)
     }
 
-    fn largest_backlogs(&self, filters: &mut [(&TopicFilter, BacklogSpan)]) -> Vec<ClientId> {
+    fn largest_backlogs(&self, filters: &mut [(&TopicFilter, BacklogSpan)]) -> Vec<ReaderId> {
         filters.sort_by_key(|(_, backlog)| Reverse(backlog.messages));
         let readers = filters.iter().flat_map(|(filter, backlog)| {
             let readers = self.sessions.readers(filter, self.shard.number);
-            readers.map(|(client, position)| (position.next < backlog.end).then_some(client))
+            readers.map(|(reader, position)| (position.next < backlog.end).then_some(reader))
         });
         let lagging = readers.take(MAX_RANKED_SUBSCRIBERS).flatten();
-        lagging.take(SESSIONS_PER_SCAN / 4).cloned().collect()
+        lagging.take(SESSIONS_PER_SCAN / 4).collect()
     }
 
     /// Drops the QoS 2 deduplication state of sessions that no longer exist.

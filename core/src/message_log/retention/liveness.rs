@@ -1,4 +1,4 @@
-//! Decides whether any session still needs a message, by looking up the subscribers of its topic.
+//! Decides whether any session or group still needs a message, by looking up its topic's readers.
 //!
 //! A cursor retains only the messages that match its session's subscriptions. An idle session
 //! therefore need not advance its cursor, and is never examined here.
@@ -8,7 +8,7 @@ use std::task::Poll;
 
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::{BacklogSpan, FetchedMessage};
-use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::{ReadPosition, SessionsSnapshot};
 use quorate_model::topic::filter::TopicFilter;
 
@@ -16,7 +16,7 @@ use quorate_model::topic::filter::TopicFilter;
 const LOOKUPS_PER_YIELD: usize = 1_024;
 const MAX_CACHED_TOPIC_BYTES: usize = 1 << 20;
 
-type SubscriberIter<'a> = Box<dyn Iterator<Item = (&'a ClientId, ReadPosition)> + Send + 'a>;
+type SubscriberIter<'a> = Box<dyn Iterator<Item = (ReaderId, ReadPosition)> + Send + 'a>;
 
 /// Finds the messages of one shard that the sessions of one snapshot have yet to consume.
 pub(super) struct Liveness<'a> {

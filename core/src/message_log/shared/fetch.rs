@@ -9,7 +9,7 @@ use quorate_model::message_log::{
     Assignment, GroupFetchRequest, LogReply, LogRequest, LogResponse,
 };
 use quorate_model::protocol::feed::FeedRefusal;
-use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::GroupCursor;
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -267,10 +267,9 @@ async fn checkpoint(core: &Core, shard: &Shard) {
     }
     let command = Command::AdvanceCursors {
         shard: shard.number,
-        // The cluster state stores a group's cursor like a session's, under a reserved client ID.
-        sessions: checkpoints
+        readers: checkpoints
             .iter()
-            .map(|checkpoint| (ClientId::for_group(&checkpoint.group), checkpoint.cursor))
+            .map(|checkpoint| (ReaderId::Group(checkpoint.group.clone()), checkpoint.cursor))
             .collect(),
         // The cursors pass only acknowledged messages, so none are lost.
         drops_messages: false,

@@ -17,7 +17,7 @@ use crate::ids::{Epoch, NodeId, Origin};
 use crate::limits::MAX_CLAIM_BYTES;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
-use crate::session::will::{PreviousWill, StoredWill, TakenWill, Will, WillId};
+use crate::session::will::{PreviousWill, StoredWill, TakenWill, Will, WillId, WillKind};
 use crate::state::apply::sessions;
 use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::notice::Notice;
@@ -52,9 +52,6 @@ pub(super) fn check_user(
     adopts_anonymous: bool,
 ) -> Result<(), Rejection> {
     let may_claim = match tx.core.rows.sessions.get(client) {
-        // An ID of the form `$share/GROUP/FILTER` names the internal session of a shared
-        // subscription.
-        _ if client.to_group().is_some() => false,
         Some(session) => {
             let is_abandoned = session.user.is_none() && session.expires.is_some();
             session.user.as_ref() == user
@@ -227,7 +224,8 @@ pub(super) fn transfer_ownership(
             stored.will.delay_s = 0;
         }
         let StoredWill { epoch, will, .. } = stored;
-        assign_will(tx, (client.clone(), epoch), will.clone(), Box::default());
+        let id = WillId::of_client(client.clone(), epoch);
+        assign_will(tx, id, will.clone(), Box::default());
         PreviousWill { epoch, will }
     });
     if let Some(will) = will {
@@ -261,20 +259,15 @@ pub(super) fn release(tx: &mut Transaction<'_>, client: &ClientId, epoch: Epoch)
 }
 
 /// Makes the requesting node the will's publisher, unless another live node is.
-pub(super) fn take_will(
-    tx: &mut Transaction<'_>,
-    client: &ClientId,
-    epoch: Epoch,
-) -> CommandResult {
-    let id = (client.clone(), epoch);
-    let (will, waiters) = match tx.core.rows.taken_wills.get(&id).cloned() {
+pub(super) fn take_will(tx: &mut Transaction<'_>, id: &WillId) -> CommandResult {
+    let (will, waiters) = match tx.core.rows.taken_wills.get(id).cloned() {
         Some(taken) if taken.publisher != tx.origin && is_up(tx, taken.publisher) => {
             return Err(Rejection::NoSuchWill);
         }
         Some(taken) => (taken.will, taken.waiters),
-        None => (remove_stored_will(tx, client, epoch)?.will, Box::default()),
+        None => (remove_stored_will(tx, id)?.will, Box::default()),
     };
-    assign_will(tx, id, will, waiters);
+    assign_will(tx, id.clone(), will, waiters);
     Ok(Reply::Done)
 }
 
@@ -290,32 +283,28 @@ fn assign_will(tx: &mut Transaction<'_>, id: WillId, will: Will, waiters: Box<[N
 
 /// Removes a will that was published or cancelled. A taken will can be removed only by the
 /// incarnation that took it, because a node that was marked down may have missed subscribers.
-pub(super) fn remove_will(
-    tx: &mut Transaction<'_>,
-    client: &ClientId,
-    epoch: Epoch,
-) -> CommandResult {
-    let id = (client.clone(), epoch);
-    let taken = tx.core.rows.taken_wills.get(&id);
+pub(super) fn remove_will(tx: &mut Transaction<'_>, id: &WillId) -> CommandResult {
+    let taken = tx.core.rows.taken_wills.get(id);
     if taken.is_some_and(|taken| taken.publisher != tx.origin) {
         return Err(Rejection::NoSuchWill);
     }
-    match tx.core.remove_taken_will(&id) {
-        Some(taken) => complete_handover(tx, client, &taken.waiters),
-        None => _ = remove_stored_will(tx, client, epoch)?,
+    match tx.core.remove_taken_will(id) {
+        Some(taken) => complete_handover(tx, &id.client, &taken.waiters),
+        None => _ = remove_stored_will(tx, id)?,
     }
     Ok(Reply::Done)
 }
 
 /// While the client's owner is up, its will has no due time and only the owner may remove it. Once
 /// the will has a due time, any node may.
-fn remove_stored_will(
-    tx: &mut Transaction<'_>,
-    client: &ClientId,
-    epoch: Epoch,
-) -> Result<StoredWill, Rejection> {
+fn remove_stored_will(tx: &mut Transaction<'_>, id: &WillId) -> Result<StoredWill, Rejection> {
+    // An event exists only as a taken will.
+    if id.kind != WillKind::Client {
+        return Err(Rejection::NoSuchWill);
+    }
+    let client = &id.client;
     let stored = tx.core.will(client);
-    let stored = stored.filter(|stored| stored.epoch == epoch);
+    let stored = stored.filter(|stored| stored.epoch == id.epoch);
     let owner = tx.core.owner(client);
     let is_owner = owner.is_some_and(|owner| owner.node == tx.origin.node);
     if !stored.is_some_and(|stored| stored.due.is_some() || is_owner) {
@@ -339,11 +328,11 @@ pub(super) fn offer_wills(tx: &mut Transaction<'_>, to: NodeId) -> CommandResult
             bytes += stored.size(&client);
             // From now on, `due` is the time of the next offer, and a reconnect is too late.
             (stored.due, stored.will.delay_s) = (Some(next_offer), 0);
-            let id = (client, stored.epoch);
+            let id = WillId::of_client(client, stored.epoch);
             tx.notices.push((to, offer(&id, &stored.will)));
-            tx.core.set_will(&id.0, stored);
+            tx.core.set_will(&id.client, stored);
         } else if let Some((id, mut taken)) = tx.core.oldest_overdue_will(tx.time) {
-            bytes += taken.size(&id.0);
+            bytes += taken.size(&id.client);
             let recipient = match is_up(tx, taken.publisher) {
                 true => taken.publisher.node,
                 false => to,
@@ -359,21 +348,16 @@ pub(super) fn offer_wills(tx: &mut Transaction<'_>, to: NodeId) -> CommandResult
     Ok(Reply::Done)
 }
 
-fn offer((client, epoch): &WillId, will: &Will) -> Notice {
+fn offer(id: &WillId, will: &Will) -> Notice {
     Notice::WillDue {
-        client: client.clone(),
         will: will.clone(),
-        epoch: *epoch,
+        id: id.clone(),
     }
 }
 
 /// Tells the node that owns the client, if any, to disconnect it and end its session. The session
 /// of an offline client is deleted here.
 pub(super) fn kick(tx: &mut Transaction<'_>, client: &ClientId) -> CommandResult {
-    if client.to_group().is_some() {
-        // The session of a shared subscription group ends only when its members have left.
-        return Err(Rejection::NoSuchClient);
-    }
     let Some(owner) = tx.core.owner(client) else {
         if !tx.core.rows.sessions.contains(client) {
             return Err(Rejection::NoSuchClient);

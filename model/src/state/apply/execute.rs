@@ -1,6 +1,7 @@
 //! Dispatches each command of a request to its handler. A handler validates before it writes, so a
 //! rejected command changes nothing.
 
+use crate::session::will::WillId;
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
     access, admin, authorities, bans_and_settings, clients, groups, hints, membership, placement,
@@ -19,8 +20,12 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
     if let Command::Claim { client, .. }
     | Command::ClaimWithWill { client, .. }
     | Command::ClaimSession { client, .. }
-    | Command::TakeWill { client, .. }
-    | Command::RemoveWill { client, .. }
+    | Command::TakeWill {
+        id: WillId { client, .. },
+    }
+    | Command::RemoveWill {
+        id: WillId { client, .. },
+    }
     | Command::Kick { client } = command
     {
         tx.core.release_if_orphan(client, &tx.view.tables, tx.time);
@@ -102,8 +107,8 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             bans_and_settings::configure(tx, *expected, values)
         }
         Command::RemoveSetting { key } => bans_and_settings::remove_setting(tx, key),
-        Command::TakeWill { client, epoch } => clients::take_will(tx, client, *epoch),
-        Command::RemoveWill { client, epoch } => clients::remove_will(tx, client, *epoch),
+        Command::TakeWill { id } => clients::take_will(tx, id),
+        Command::RemoveWill { id } => clients::remove_will(tx, id),
         Command::OfferWills { to } => clients::offer_wills(tx, *to),
         Command::Kick { client } => clients::kick(tx, client),
         Command::ClaimSession { client, request } => sessions::claim_session(tx, client, request),
@@ -130,9 +135,9 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::ExpireSessions => sessions::expire_sessions(tx),
         Command::AdvanceCursors {
             shard,
-            sessions,
+            readers,
             drops_messages,
-        } => sessions::advance_cursors(tx, *shard, sessions, *drops_messages),
+        } => sessions::advance_cursors(tx, *shard, readers, *drops_messages),
         Command::Access(command) => access::execute(tx, command).map_err(Rejection::Access),
         Command::Admin(command) => admin::execute(tx, command).map_err(Rejection::Admin),
         Command::Audit {

@@ -2,17 +2,17 @@
 //! group is logged once it has a member with a persistent session, or a node adds a route for QoS 1
 //! or 2 members while another node has members. It stays logged until it has no members at all.
 //!
-//! Each group gets a session of its own, keyed by its `$share` filter and owned by no node, whose
-//! cursors the shard leaders advance as members consume messages. The group and each of its
-//! persistent members hold one reference to the `NodeId::LOG` route for the `$share` filter.
+//! A logged group has a row in the table of groups, and holds a reference to two routes of
+//! `NodeId::LOG`. The route for its plain filter makes publishers write matching messages to the
+//! log. The route for its `$share` filter marks the group as served from the log, and each
+//! persistent member holds a reference to that one too.
 //! `NodeId::LOG` is not a node: it stands for the message log in the route table.
 
 use crate::ids::{NodeId, Timestamp};
-use crate::retained::QoS;
 use crate::session::client_id::ClientId;
-use crate::session::{
-    Cursor, PersistentSession, PersistentSubscription, SubscriptionParams, is_logged_for_group,
-};
+use crate::session::cursors::CompactCursors;
+use crate::session::group::LoggedGroup;
+use crate::session::{Cursor, PersistentSubscription, is_logged_for_group};
 use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::apply::{quotas, routes_and_retained, sessions};
 use crate::state::reply::Reply;
@@ -27,27 +27,25 @@ pub(super) fn add_group_route(tx: &mut Transaction<'_>, filter: &TopicFilter) ->
     if filter.share_group().is_none() {
         return routes_and_retained::add_route(tx, filter);
     }
-    let group = ClientId::for_group(filter);
     let is_stale = is_abandoned(tx, filter);
-    let must_create = !tx.core.rows.sessions.contains(&group)
+    let must_create = !tx.core.rows.groups.contains(filter)
         && nodes_with_route(tx, filter).any(|node| node != tx.origin.node);
-    let size = PersistentSession::ROW_OVERHEAD_BYTES
-        + group.as_str().len()
-        + PersistentSubscription::size(&group, filter);
+    let group = LoggedGroup {
+        since: tx.revision,
+        // Without cursors, each shard's leader finds the group's first message by its revision.
+        cursors: CompactCursors::default(),
+        expires: tx.time.plus_millis(GROUP_RECHECK_INTERVAL_MS),
+    };
     if must_create {
         quotas::check_new_group(tx, filter)?;
-        quotas::check_session_growth(tx, None, &group, size)?;
+        quotas::check_group_row(tx, group.size(filter))?;
     }
     routes_and_retained::add_route(tx, filter)?;
     if is_stale {
         // The new member must not receive what was published while the group had no members.
-        sessions::delete_session(tx, &group);
+        delete_group(tx, filter);
     } else if must_create {
-        // Without cursors, each shard's leader finds the group's first message by its revision.
-        create_group(tx, &[], &group, filter);
-        let expires = tx.time.plus_millis(GROUP_RECHECK_INTERVAL_MS);
-        tx.core
-            .update_session(&group, |session| session.expires = Some(expires));
+        create_group(tx, filter, group);
     }
     Ok(Reply::Done)
 }
@@ -56,7 +54,7 @@ pub(super) fn add_group_route(tx: &mut Transaction<'_>, filter: &TopicFilter) ->
 pub(super) fn remove_route(tx: &mut Transaction<'_>, filter: &TopicFilter) -> CommandResult {
     routes_and_retained::remove_route(tx, filter)?;
     if filter.share_group().is_some() && is_abandoned(tx, filter) {
-        sessions::delete_session(tx, &ClientId::for_group(filter));
+        delete_group(tx, filter);
     }
     Ok(Reply::Done)
 }
@@ -94,14 +92,17 @@ pub(super) fn update_group_membership(
 }
 
 fn join_group(tx: &mut Transaction<'_>, client: &ClientId, filter: &TopicFilter) {
-    let group = ClientId::for_group(filter);
-    if tx.core.rows.sessions.contains(&group) {
-        // If the last persistent member left earlier, the session is due to expire: keep it.
+    if tx.core.rows.groups.contains(filter) {
+        // If the last persistent member left earlier, the group is due to expire: keep it.
         tx.core
-            .update_session(&group, |session| session.expires = Some(Timestamp::NEVER));
+            .update_group(filter, |group| group.expires = Timestamp::NEVER);
     } else {
-        let cursors = initial_cursors(tx, client);
-        create_group(tx, &cursors, &group, filter);
+        let group = LoggedGroup {
+            since: tx.revision,
+            cursors: CompactCursors::new(&initial_cursors(tx, client)),
+            expires: Timestamp::NEVER,
+        };
+        create_group(tx, filter, group);
     }
     sessions::add_route_ref(tx, NodeId::LOG, filter);
 }
@@ -124,56 +125,37 @@ fn initial_cursors(tx: &Transaction<'_>, client: &ClientId) -> Vec<Cursor> {
     cursors.collect()
 }
 
-fn create_group(
-    tx: &mut Transaction<'_>,
-    cursors: &[Cursor],
-    group: &ClientId,
-    filter: &TopicFilter,
-) {
-    let session = sessions::new_session(tx, cursors);
-    tx.core.set_session(group, session);
-    let topic_filter = filter.unshared();
-    let subscription = PersistentSubscription {
-        since: tx.revision,
-        params: SubscriptionParams {
-            // The highest QoS, so that only each member's own subscription downgrades a message.
-            qos: QoS::ExactlyOnce,
-            no_local: false,
-            retain_as_published: true,
-            // This flag only marks a downgrade to QoS 0. The QoS above already selects the log.
-            was_logged: false,
-            id: 0,
-        },
-    };
-    tx.core.set_subscription(group, &topic_filter, subscription);
-    // The route for the plain filter makes publishers write matching messages to the log. The
-    // route for the `$share` filter marks the group as served from the log.
-    sessions::add_route_ref(tx, NodeId::LOG, &topic_filter);
+fn create_group(tx: &mut Transaction<'_>, filter: &TopicFilter, group: LoggedGroup) {
+    tx.core.add_group(filter, group);
+    sessions::add_route_ref(tx, NodeId::LOG, &filter.unshared());
     sessions::add_route_ref(tx, NodeId::LOG, filter);
 }
 
-/// Drops a member's route reference. If only the group's own reference remains, that was the
-/// last persistent member, so the group's session becomes due to expire.
-fn leave_group(tx: &mut Transaction<'_>, filter: &TopicFilter) {
-    sessions::remove_route_ref(tx, NodeId::LOG, filter);
-    if !tx.core.sessions.has_extra_refs(NodeId::LOG, filter) {
-        let (group, time) = (ClientId::for_group(filter), tx.time);
-        tx.core
-            .update_session(&group, |session| session.expires = Some(time));
+fn delete_group(tx: &mut Transaction<'_>, filter: &TopicFilter) {
+    if tx.core.remove_group(filter).is_some() {
+        sessions::remove_route_ref(tx, NodeId::LOG, &filter.unshared());
+        sessions::remove_route_ref(tx, NodeId::LOG, filter);
     }
 }
 
-/// Called before the expired session of `client` is deleted. If it is a group's session and the
-/// group still has non-persistent members, postpones the expiry and returns `true`.
-pub(super) fn postpone_group_expiry_if_active(tx: &mut Transaction<'_>, client: &ClientId) -> bool {
-    let Some(filter) = client.to_group() else {
-        return false;
-    };
-    let has_subscribers = nodes_with_route(tx, &filter).next().is_some();
-    if has_subscribers {
+/// Drops a member's route reference. If only the group's own reference remains, that was the
+/// last persistent member, so the group becomes due to expire.
+fn leave_group(tx: &mut Transaction<'_>, filter: &TopicFilter) {
+    sessions::remove_route_ref(tx, NodeId::LOG, filter);
+    if !tx.core.sessions.has_extra_refs(NodeId::LOG, filter) {
+        let time = tx.time;
+        tx.core.update_group(filter, |group| group.expires = time);
+    }
+}
+
+/// Deletes a group whose expiry time has passed, or postpones that if it still has members.
+pub(super) fn expire_group(tx: &mut Transaction<'_>, filter: &TopicFilter) {
+    let has_members = nodes_with_route(tx, filter).next().is_some();
+    if has_members {
         let expires = tx.time.plus_millis(GROUP_RECHECK_INTERVAL_MS);
         tx.core
-            .update_session(client, |session| session.expires = Some(expires));
+            .update_group(filter, |group| group.expires = expires);
+    } else {
+        delete_group(tx, filter);
     }
-    has_subscribers
 }

@@ -41,6 +41,12 @@ pub(super) fn check_new_group(tx: &Transaction<'_>, filter: &TopicFilter) -> Res
     (tx.view.quotas()).check(Resource::RouteBytes, Scope::Ceiling, total)
 }
 
+/// Checks that the quota of sessions has room for a group's row of `size` bytes.
+pub(super) fn check_group_row(tx: &Transaction<'_>, size: usize) -> Result<(), Exceeded> {
+    let total = tx.core.sessions.bytes.total() + size as u64;
+    (tx.view.quotas()).check_growth(Resource::SessionBytes, total, size as u64)
+}
+
 fn check_claim(
     tx: &Transaction<'_>,
     client: &ClientId,
@@ -115,7 +121,7 @@ fn is_small_and_simple(tx: &Transaction<'_>, client: &ClientId) -> bool {
     })
 }
 
-pub(super) fn check_session_growth(
+fn check_session_growth(
     tx: &Transaction<'_>,
     user: Option<&str>,
     client: &ClientId,

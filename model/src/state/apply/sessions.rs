@@ -12,8 +12,7 @@
 //!   log. Subscriptions with the same filter share these routes, which are reference-counted.
 //! - *Logged for a group* (`is_logged_for_group`): shared, with QoS above 0. It needs the
 //!   `NodeId::LOG` route but no reader route, because the *group* of subscribers reads the log as a
-//!   whole. The group has a session of its own, with its `$share/` filter as the client ID. The
-//!   owner also holds an ordinary route for the filter.
+//!   whole. The owner also holds an ordinary route for the filter.
 //! - Any other subscription bypasses the log. It needs an ordinary route, held by the owner itself.
 
 use crate::cluster::rules;
@@ -22,6 +21,7 @@ use crate::limits::MAX_SHARDS;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::reactor_cursor::ReactorId;
+use crate::session::reader_id::ReaderId;
 use crate::session::{
     Cursor, NEVER_EXPIRES_S, PersistentSession, PersistentSubscription, SessionCheckpoint,
     SessionGrant, SessionRequest, Subscription, SubscriptionRequest, is_logged,
@@ -36,10 +36,10 @@ use crate::topic::filter::TopicFilter;
 
 /// How long after a session expires the cluster deletes it, so that its owner can do so first.
 pub(in crate::state) const EXPIRY_GRACE_MS: u64 = 10_000;
-/// How many sessions and subscriptions one `ExpireSessions` command deletes. The last session is
-/// deleted completely even if that exceeds the limit.
+/// How many sessions, subscriptions and groups one `ExpireSessions` command deletes. The last
+/// session is deleted completely even if that exceeds the limit.
 const MAX_EXPIRED_ROWS: usize = 10_000;
-/// The same limit in bytes of client IDs and subscriptions.
+/// The same limit in bytes of client IDs, subscriptions and groups.
 const MAX_EXPIRED_BYTES: usize = 4 * 1024 * 1024;
 
 /// Claims a client ID and resumes, replaces or creates its persistent session. If the reply is
@@ -119,7 +119,7 @@ pub(super) fn claim_session(
 }
 
 /// An offline session with a new ID, which has no user and never expires.
-pub(super) fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSession {
+fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSession {
     *tx.sessions_created += 1;
     PersistentSession {
         id: SessionId::from_revision(tx.revision, *tx.sessions_created),
@@ -310,28 +310,34 @@ pub(super) fn leave_session(
     Ok(Reply::Done)
 }
 
-/// Moves the cursors of sessions in `shard` forward to the given offsets.
+/// Moves the cursors of sessions and groups in `shard` forward to the given offsets.
 pub(super) fn advance_cursors(
     tx: &mut Transaction<'_>,
     shard: u8,
-    sessions: &[(ClientId, Offset)],
+    readers: &[(ReaderId, Offset)],
     drops_messages: bool,
 ) -> CommandResult {
     let epoch = Epoch::new(tx.revision);
-    for (client, next) in sessions {
-        tx.core.update_session(client, |session| {
-            // A new epoch invalidates the owner's copy of an offline session. The owner cannot
-            // have this epoch already: a claim in this entry would have connected the session.
-            if session.skip_to(shard, *next) && drops_messages && session.expires.is_some() {
-                session.epoch = epoch;
-            }
-        });
+    for (reader, next) in readers {
+        match reader {
+            ReaderId::Session(client) => tx.core.update_session(client, |session| {
+                let has_moved = session.cursors.skip_to(shard, *next);
+                // A new epoch invalidates the owner's copy of an offline session. The owner cannot
+                // have this epoch already: a claim in this entry would have connected the session.
+                if has_moved && drops_messages && session.expires.is_some() {
+                    session.epoch = epoch;
+                }
+            }),
+            ReaderId::Group(filter) => tx.core.update_group(filter, |group| {
+                group.cursors.skip_to(shard, *next);
+            }),
+        }
     }
     Ok(Reply::Done)
 }
 
 /// Deletes a bounded number of expired sessions, oldest first, and tells their owners to drop
-/// them.
+/// them. Expired groups get what remains of the budget.
 pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
     let cutoff = tx.time.minus_millis(EXPIRY_GRACE_MS);
     let (mut rows, mut bytes) = (0, 0);
@@ -339,10 +345,6 @@ pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
         && bytes < MAX_EXPIRED_BYTES
         && let Some(client) = tx.core.sessions.oldest_expired(cutoff).cloned()
     {
-        if groups::postpone_group_expiry_if_active(tx, &client) {
-            rows += 1;
-            continue;
-        }
         bytes += client.as_str().len() + tx.core.subscription_bytes(&client, MAX_EXPIRED_BYTES);
         rows += 1 + delete_session(tx, &client);
         if let Some(owner) = tx.core.owner(&client).cloned() {
@@ -351,6 +353,15 @@ pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
                 .push((owner.node, Notice::Kicked { client, epoch }));
         }
         tx.core.abandon(&client, tx.time);
+    }
+    while rows < MAX_EXPIRED_ROWS
+        && bytes < MAX_EXPIRED_BYTES
+        && let Some(filter) = tx.core.sessions.oldest_expired_group(cutoff).cloned()
+    {
+        rows += 1;
+        // Deleting a group removes two routes, whose filters are streamed to the replicants.
+        bytes += filter.as_str().len() + filter.pattern().len();
+        groups::expire_group(tx, &filter);
     }
     Ok(Reply::Done)
 }
@@ -366,9 +377,5 @@ pub(super) fn delete_session(tx: &mut Transaction<'_>, client: &ClientId) -> usi
         drop_subscription(tx, client, &subscription.filter);
     }
     tx.core.remove_session(client);
-    // A group's session holds its own reference to the group's route.
-    if let Some(group) = client.to_group() {
-        remove_route_ref(tx, NodeId::LOG, &group);
-    }
     subscriptions.len()
 }

@@ -24,6 +24,7 @@ use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Revision, Timestamp, Tok
 use crate::retained::Retained;
 use crate::routing::route_table::RouteKey;
 use crate::session::client_id::ClientId;
+use crate::session::group::LoggedGroup;
 use crate::session::owner::Owner;
 use crate::session::reactor_cursor::ReactorId;
 use crate::session::will::{StoredWill, TakenWill, WillId};
@@ -63,6 +64,7 @@ pub(in crate::state) enum Chunk<H> {
     TakenWills(Vec<(WillId, TakenWill)>),
     Sessions(Vec<(ClientId, PersistentSession)>),
     Subscriptions(Vec<((ClientId, TopicFilter), PersistentSubscription)>),
+    Groups(Vec<(TopicFilter, LoggedGroup)>),
     /// Precedes the users and rules.
     Access(AccessHeader),
     Users {

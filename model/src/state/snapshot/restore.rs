@@ -162,6 +162,7 @@ impl Restorer {
                     self.core.subscriptions.insert(key, subscription);
                 }
             }
+            Chunk::Groups(rows) => self.core.groups.extend(rows),
             Chunk::Access(header) => self.view.access = AccessTables::from_header(&header),
             Chunk::Users { is_draft, rows } => {
                 self.view.access.policy_mut(is_draft).users.extend(rows);
@@ -234,6 +235,8 @@ mod tests {
     use crate::limits::{MAX_CORES, MAX_EVENTS, MAX_TOKENS};
     use crate::routing::route_index::Target;
     use crate::samples::{candidate, client, epoch, filter, member, origin, token};
+    use crate::session::cursors::CompactCursors;
+    use crate::session::group::LoggedGroup;
     use crate::session::owner::Owner;
     use crate::state::ClusterState;
     use crate::state::change::Change;
@@ -295,7 +298,7 @@ mod tests {
     /// detect it.
     #[test]
     fn inconsistent_snapshot_is_rejected() {
-        let corruptions: [fn(&mut ClusterState); 12] = [
+        let corruptions: [fn(&mut ClusterState); 13] = [
             // A member that is also recorded as removed.
             |state| {
                 let tombstones = &mut state.core.rows.tombstones;
@@ -318,6 +321,15 @@ mod tests {
                 let (origin, filter) = (origin(1, 7), filter("a"));
                 let change = Change::RouteAdded { origin, filter };
                 state.view.apply_change(&change);
+            },
+            // A logged group without its routes.
+            |state| {
+                let group = LoggedGroup {
+                    since: Revision::default(),
+                    cursors: CompactCursors::default(),
+                    expires: Timestamp::NEVER,
+                };
+                state.core.add_group(&filter("$share/g/t"), group);
             },
             // Too many cores.
             |state| (1..=MAX_CORES as u64 + 1).for_each(|id| set_member(state, id, Roles::Core)),

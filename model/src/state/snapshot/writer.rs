@@ -126,6 +126,7 @@ fn chunks<H>(
         .chain(pages(&core.taken_wills).map(Chunk::TakenWills))
         .chain(pages(&core.sessions).map(Chunk::Sessions))
         .chain(pages(&core.subscriptions).map(Chunk::Subscriptions))
+        .chain(pages(&core.groups).map(Chunk::Groups))
         .chain(pages(&core.reactor_cursors).map(Chunk::ReactorCursors))
         .chain(pages(&core.operators).map(Chunk::Operators))
         .chain(pages(&core.audit_log).map(Chunk::AuditLog))

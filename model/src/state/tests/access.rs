@@ -8,6 +8,7 @@ use crate::access::{
     Action, ManagedBy, NameMatcher, PasswordHash, Permission, Policy, Rule, RuleId, RuleTopic,
     UserName,
 };
+use crate::session::will::WillId;
 
 fn name(text: &str) -> UserName {
     UserName::new(text).unwrap()
@@ -345,8 +346,7 @@ fn client_id_of_a_clean_session_belongs_to_its_user_on_all_nodes() {
         panic!("{reply:?}");
     };
     let remove_will = Command::RemoveWill {
-        client: client("a"),
-        epoch: will.epoch,
+        id: WillId::of_client(client("a"), will.epoch),
     };
     assert_eq!(cluster.execute(2, 1, remove_will), Reply::Done);
     assert_eq!(cluster.execute(2, 1, release("a", epoch)), Reply::Done);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::session::report::{ClientSelector, SubscriptionSelector};
-use crate::session::will::Will;
+use crate::session::will::{Will, WillId, WillKind};
 
 const EVENTS: &str = "$SYS/brokers/+/clients/+/disconnected";
 
@@ -18,15 +18,11 @@ fn cluster_with_client() -> TestCluster {
 }
 
 /// Offers the due wills to node `to`, and returns them.
-fn offer(cluster: &mut TestCluster, to: u64) -> Vec<(ClientId, Epoch, Will)> {
+fn offer(cluster: &mut TestCluster, to: u64) -> Vec<(WillId, Will)> {
     let to = NodeId::new(to);
     let notices = cluster.effects(1, Command::OfferWills { to }).notices;
     let offers = notices.into_iter().map(|(node, notice)| match notice {
-        Notice::WillDue {
-            client,
-            will,
-            epoch,
-        } if node == to => (client, epoch, will),
+        Notice::WillDue { will, id } if node == to => (id, will),
         other => panic!("{other:?} to {node}"),
     });
     offers.collect()
@@ -53,7 +49,7 @@ fn event_of_a_down_node_is_offered_until_a_node_has_published_it() {
     cluster.state = cluster.snapshot_round_trip();
 
     let offers = offer(&mut cluster, 3);
-    let [(client, epoch, will)] = <[_; 1]>::try_from(offers.clone()).unwrap();
+    let [(id, will)] = <[_; 1]>::try_from(offers.clone()).unwrap();
     assert_eq!(will.topic.as_str(), event_topic("c"));
     let expected = json!({
         "clientid": "c", "username": null, "node": "core2@h", "epoch": claimed.revision().get(),
@@ -63,16 +59,13 @@ fn event_of_a_down_node_is_offered_until_a_node_has_published_it() {
     assert_eq!(payload, expected);
 
     // The recipient dies before it has published the event.
-    let take = Command::TakeWill {
-        client: client.clone(),
-        epoch,
-    };
+    let take = Command::TakeWill { id: id.clone() };
     assert_eq!(cluster.execute(3, 1, take.clone()), Reply::Done);
     cluster.accepts(member_down(3, 1));
     cluster.time += 5_000;
     assert_eq!(offer(&mut cluster, 1), offers);
     cluster.accepts(take);
-    cluster.accepts(Command::RemoveWill { client, epoch });
+    cluster.accepts(Command::RemoveWill { id });
     assert!(!cluster.state.has_due_wills(Timestamp::new(u64::MAX)));
 }
 
@@ -119,6 +112,21 @@ fn event_neither_replaces_a_will_nor_delays_the_next_claim() {
     assert!(matches!(reply, Reply::Claimed { .. }), "{reply:?}");
 }
 
+#[test]
+fn event_id_does_not_address_the_will_of_the_same_connection() {
+    let mut cluster = TestCluster::formed();
+    cluster.run(claim_with_will("w", None, will("x", 0)));
+    let epoch = cluster.epoch_of("w").unwrap();
+    let will_id = WillId::of_client(client("w"), epoch);
+    let id = WillId {
+        kind: WillKind::NodeDownEvent,
+        ..will_id.clone()
+    };
+    cluster.rejects(Command::TakeWill { id: id.clone() }, &Rejection::NoSuchWill);
+    cluster.rejects(Command::RemoveWill { id }, &Rejection::NoSuchWill);
+    cluster.accepts(Command::TakeWill { id: will_id });
+}
+
 /// Node 1 holds `Sensor-1` and the offline `sensor-2`, node 2 holds `c`, and no node `sensor-3`.
 fn cluster_with_sessions() -> TestCluster {
     let mut cluster = cluster_with_client();
@@ -157,9 +165,9 @@ fn client_search_counts_matches_on_all_pages() {
 fn session_searches_find_sessions_that_no_node_holds() {
     let state = cluster_with_sessions().state;
     let (sessions, owners) = (state.sessions_snapshot(), state.owners_snapshot());
-    let search = |text, from| sessions.search(text, client(from), 1);
-    assert_eq!(search("SENSOR", "a"), (vec![client("sensor-2")], 3));
-    assert_eq!(search("-3", "A"), (vec![client("sensor-3")], 1));
+    let search = |text, from| sessions.search(text, from, 1);
+    assert_eq!(search("SENSOR", "a"), (vec![session_reader("sensor-2")], 3));
+    assert_eq!(search("-3", "A"), (vec![session_reader("sensor-3")], 1));
 
     let subscribers = |name| {
         let selector = SubscriptionSelector::Matching(topic(name));

@@ -1,7 +1,7 @@
-//! Tests of shared subscription groups. A logged group is stored like a session, with its filter as
-//! the client ID.
+//! Tests of shared subscription groups.
 
 use super::*;
+use crate::session::reader_id::ReaderId;
 
 const GROUP: &str = "$share/g/t";
 
@@ -17,6 +17,10 @@ fn add_subscriber(cluster: &mut TestCluster, name: &str, qos: QoS) -> Epoch {
 fn group_position(cluster: &TestCluster) -> Option<(u64, u64)> {
     let group = cluster.state.group_cursor(&filter(GROUP), 0)?;
     Some((group.since.get(), group.next.get()))
+}
+
+fn group_reader() -> ReaderId {
+    ReaderId::Group(filter(GROUP))
 }
 
 fn add_group_route() -> Command {
@@ -85,16 +89,21 @@ fn group_exists_while_it_has_members() {
     assert!(targets[0].contains("Group"), "{targets:?}");
     assert_eq!(targets[1], "Log");
 
-    let new_cursor = (client(GROUP), Offset::new(9));
+    let new_cursor = (group_reader(), Offset::new(9));
     let advance_cursors = Command::AdvanceCursors {
         shard: 0,
-        sessions: vec![new_cursor],
+        readers: vec![new_cursor],
         drops_messages: false,
     };
     cluster.execute(2, 1, advance_cursors);
     assert_eq!(group_position(&cluster), Some((created_at, 9)));
     // The quotas of offline sessions do not apply to a group.
-    assert!(!cluster.state.sessions_snapshot().is_offline(&client(GROUP)));
+    assert!(
+        !cluster
+            .state
+            .sessions_snapshot()
+            .is_offline(&group_reader())
+    );
 
     // A non-persistent member on node 2, represented by that node's route for the filter, keeps the
     // group alive after the persistent member unsubscribes.
@@ -127,15 +136,52 @@ fn group_keeps_its_position_if_a_member_joins_before_expiry() {
     assert_eq!(group_position(&cluster), initial_position);
 }
 
+/// A broker refuses such a client ID, but a faulty node could still claim it.
 #[test]
-fn group_id_cannot_be_claimed_or_kicked() {
+fn client_with_the_name_of_a_group_does_not_affect_the_group() {
     let mut cluster = TestCluster::formed();
     add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
-    // No client may take ownership of the group's client ID, with or without a persistent session.
-    let rejected = Rejection::UserMismatch;
-    cluster.rejects(claim(GROUP, None), &rejected);
-    cluster.rejects(claim_session(GROUP, session(None, 9)), &rejected);
+    let position = group_position(&cluster);
     cluster.rejects(kick(GROUP), &Rejection::NoSuchClient);
+    let epoch = cluster.grant(1, GROUP, session(None, 60)).epoch;
+    cluster.run(commit_cursors(GROUP, epoch, vec![cursor(0, 99, &[])]));
+    cluster.snapshot_round_trip();
+    cluster.accepts(release(GROUP, epoch));
+    assert_eq!(group_position(&cluster), position);
+}
+
+#[test]
+fn group_is_listed_among_the_sessions_by_name() {
+    let mut cluster = TestCluster::formed();
+    for name in ["!", "a"] {
+        add_subscriber(&mut cluster, name, QoS::AtLeastOnce);
+    }
+    let sessions = cluster.state.sessions_snapshot();
+    let all = [session_reader("!"), group_reader(), session_reader("a")];
+    assert_eq!(sessions.search("", "", 2), (all[..2].to_vec(), 3));
+    assert_eq!(sessions.search("", GROUP, 9), (all[1..].to_vec(), 3));
+    assert_eq!(sessions.search("/G/", "", 9), (vec![group_reader()], 1));
+
+    // The members read nothing themselves. The group starts at its first member's offset, 5.
+    let stored = [Offset::new(0)..Offset::new(8)];
+    assert_eq!(sessions.most_lagging(&stored, 9), [group_reader()]);
+    let report = sessions.report(&group_reader(), &stored, 1).unwrap();
+    assert_eq!(report.lag, 3);
+    assert_eq!(report.filters[0].filter, filter("t"));
+}
+
+#[test]
+fn group_retains_messages_beside_a_session_with_the_same_filter() {
+    let mut cluster = TestCluster::formed();
+    let epoch = add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
+    let sessions = cluster.state.sessions_snapshot();
+    assert_eq!(sessions.matching_filters("t"), [&filter("t")]);
+
+    cluster.run(subscribe("a", epoch, "t", QoS::AtLeastOnce));
+    let sessions = cluster.snapshot_round_trip().sessions_snapshot();
+    assert_eq!(sessions.matching_filters("t"), [&filter("t")]);
+    let readers = sessions.readers(&filter("t"), 0).map(|(reader, _)| reader);
+    assert!(readers.eq([group_reader(), session_reader("a")]));
 }
 
 /// To save memory, a node that serves no clients omits the message log (`Log`) from the results of

@@ -4,8 +4,9 @@
 use super::*;
 
 fn position(cluster: &TestCluster, name: &str) -> u64 {
-    let (sessions, client) = (cluster.state.sessions_snapshot(), client(name));
-    let (_, position) = sessions.positions(&client, 0).next().unwrap();
+    let sessions = cluster.state.sessions_snapshot();
+    let reader = session_reader(name);
+    let (_, position) = sessions.positions(&reader, 0).next().unwrap();
     position.next.get()
 }
 
@@ -82,7 +83,10 @@ fn unloading_a_session_does_not_extend_its_life() {
     cluster.time += 12_000;
     cluster.run(Command::ExpireSessions);
     let after = cluster.state.sessions_snapshot();
-    assert_eq!(before.expired(&after, cluster.state.time()), [client("a")]);
+    assert_eq!(
+        before.expired(&after, cluster.state.time()),
+        [session_reader("a")]
+    );
     assert!(after.matching_filters("t/1").is_empty());
 }
 
@@ -103,10 +107,10 @@ fn a_quota_moves_cursors_but_keeps_unfinished_qos_2_deliveries() {
     assert_eq!(snapshot.matching_filters("t/1"), [&filter("t/+")]);
     assert_eq!(snapshot.readers(&filter("t/+"), 0).count(), 3);
 
-    let names = ["offline", "online", "inflight", "unknown"].map(client);
+    let names = ["offline", "online", "inflight", "unknown"].map(session_reader);
     cluster.run(Command::AdvanceCursors {
         shard: 0,
-        sessions: names.map(|client| (client, Offset::new(109))).into(),
+        readers: names.map(|reader| (reader, Offset::new(109))).into(),
         drops_messages: true,
     });
     cluster.snapshot_round_trip();

@@ -197,8 +197,8 @@ proptest! {
         };
         // The QoS of each subscription, by client and then filter.
         let mut expected = BTreeMap::<&str, BTreeMap<&str, QoS>>::new();
-        // A logged shared subscription gives its group a session of its own, which no step here
-        // ends.
+        // A logged shared subscription creates a group, which is counted with the sessions and
+        // which no step here ends.
         let mut has_group = false;
         for (action, name, node) in steps {
             let current = cluster.epoch_of(name);

@@ -3,16 +3,16 @@
 
 use super::*;
 use crate::limits::MAX_CLAIM_BYTES;
-use crate::session::will::Will;
+use crate::session::will::{Will, WillId};
 
 fn take_will(name: &str, epoch: Epoch) -> Command {
-    let client = client(name);
-    Command::TakeWill { client, epoch }
+    let id = WillId::of_client(client(name), epoch);
+    Command::TakeWill { id }
 }
 
 fn remove_will(name: &str, epoch: Epoch) -> Command {
-    let client = client(name);
-    Command::RemoveWill { client, epoch }
+    let id = WillId::of_client(client(name), epoch);
+    Command::RemoveWill { id }
 }
 
 /// Offers the due wills to node `to`. Returns the recipient and the client of each.
@@ -20,7 +20,7 @@ fn offer(cluster: &mut TestCluster, to: u64) -> Vec<(u64, String)> {
     let to = NodeId::new(to);
     let notices = cluster.effects(2, Command::OfferWills { to }).notices;
     let offers = notices.into_iter().map(|(node, notice)| match notice {
-        Notice::WillDue { client, .. } => (node.get(), client.as_str().to_owned()),
+        Notice::WillDue { id, .. } => (node.get(), id.client.as_str().to_owned()),
         other => panic!("{other:?}"),
     });
     offers.collect()

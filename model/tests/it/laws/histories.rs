@@ -25,7 +25,8 @@ use quorate_model::protocol::wire;
 use quorate_model::quota::Quotas;
 use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::will::Will;
+use quorate_model::session::reader_id::ReaderId;
+use quorate_model::session::will::{Will, WillId, WillKind};
 use quorate_model::session::{
     SessionRequest, Subscription, SubscriptionParams, SubscriptionRequest,
 };
@@ -210,7 +211,6 @@ fn member_up(incarnation: u64) -> Command {
 fn command() -> impl Strategy<Value = Command> {
     let node = || (1..=5_u64).prop_map(NodeId::new);
     let any_incarnation = || (1..3_u64).prop_map(Incarnation::new);
-    let epoch = || (1..40_u64).prop_map(|revision| Epoch::new(Revision::new(revision)));
     prop_oneof![
         12 => filter().prop_map(|filter| Command::AddRoute { filter }),
         4 => filter().prop_map(|filter| Command::AddGroupRoute { filter }),
@@ -221,8 +221,8 @@ fn command() -> impl Strategy<Value = Command> {
         6 => (client(), prop::option::weighted(0.3, epoch()), will()).prop_map(
             |(client, expected_epoch, will)| Command::ClaimWithWill { client, will, expected_epoch }
         ),
-        2 => (client(), epoch()).prop_map(|(client, epoch)| Command::TakeWill { client, epoch }),
-        1 => (client(), epoch()).prop_map(|(client, epoch)| Command::RemoveWill { client, epoch }),
+        2 => will_id().prop_map(|id| Command::TakeWill { id }),
+        1 => will_id().prop_map(|id| Command::RemoveWill { id }),
         8 => (client(), prop::option::weighted(0.3, epoch()), prop::option::weighted(0.3, will()))
             .prop_map(|(client, expected_epoch, will)| Command::ClaimSession {
                 client,
@@ -253,9 +253,9 @@ fn command() -> impl Strategy<Value = Command> {
             expiry_s: Some(3),
         }),
         1 => Just(Command::ExpireSessions),
-        1 => (client(), any::<bool>()).prop_map(|(client, drops_messages)| Command::AdvanceCursors {
+        1 => (reader(), any::<bool>()).prop_map(|(reader, drops_messages)| Command::AdvanceCursors {
             shard: 0,
-            sessions: vec![(client, Offset::new(9))],
+            readers: vec![(reader, Offset::new(9))],
             drops_messages,
         }),
         1 => node().prop_map(|to| Command::OfferWills { to }),
@@ -459,6 +459,26 @@ fn quotas() -> impl Strategy<Value = Quotas> {
         retained_messages,
         retained_bytes,
         ..Quotas::DEFAULT
+    })
+}
+
+fn epoch() -> impl Strategy<Value = Epoch> {
+    (1..40_u64).prop_map(|revision| Epoch::new(Revision::new(revision)))
+}
+
+fn reader() -> impl Strategy<Value = ReaderId> {
+    prop_oneof![
+        client().prop_map(ReaderId::Session),
+        filter().prop_map(ReaderId::Group),
+    ]
+}
+
+fn will_id() -> impl Strategy<Value = WillId> {
+    let kind = prop_oneof![4 => Just(WillKind::Client), 1 => Just(WillKind::NodeDownEvent)];
+    (client(), kind, epoch()).prop_map(|(client, kind, epoch)| WillId {
+        client,
+        kind,
+        epoch,
     })
 }
 

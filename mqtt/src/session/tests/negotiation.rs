@@ -98,8 +98,6 @@ fn overlong_client_id_is_refused() {
     assert_eq!(refusal.reason(), ReasonCode::ClientIdentifierNotValid);
 }
 
-/// The cluster stores a shared subscription's state as a session named `$share/GROUP/FILTER`, so no
-/// client may use such an ID.
 #[test]
 fn reserved_client_ids_are_refused() {
     let negotiate_id =
@@ -107,7 +105,6 @@ fn reserved_client_ids_are_refused() {
     let refusal = negotiate_id("$share/group/topic").unwrap_err();
     assert_eq!(refusal, ConnectRefusal::ReservedClientId);
     assert_eq!(refusal.reason(), ReasonCode::ClientIdentifierNotValid);
-    // Client events are stored under such IDs.
     assert_eq!(negotiate_id("$SYS/events/0123abcd").unwrap_err(), refusal);
     // Without a filter, this is not the name of a shared subscription.
     assert!(negotiate_id("$share/group").is_ok());

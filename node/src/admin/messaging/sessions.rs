@@ -156,7 +156,7 @@ fn session_info(
     // `u64::MAX` means that the session never expires.
     let expires = report.expires.filter(|expires| expires.get() < u64::MAX);
     PersistentSessionInfo {
-        client: report.client.to_string(),
+        client: report.reader.name().to_owned(),
         node: report.node.map(node_name),
         expires: expires.map(|expires| expires.rfc3339()),
         lag: report.lag,

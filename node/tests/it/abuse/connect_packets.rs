@@ -171,9 +171,8 @@ fn client_ids_with_special_characters_are_opaque() {
         let invalid_id_code = if version.is_v5() { 0x85 } else { 2 };
         // This ID exceeds the default limit of 1,024 bytes.
         check_client_id(&target, version, &longest, Some(invalid_id_code));
-        // This ID is reserved: the cluster stores the shared subscription's own session under it.
+        // These IDs are reserved.
         check_client_id(&target, version, "$share/g/t", Some(invalid_id_code));
-        // This prefix is reserved: the cluster stores `node_down` events under such IDs.
         check_client_id(&target, version, "$SYS/events/0", Some(invalid_id_code));
         bystander.expect_nothing_pending();
     }

@@ -135,16 +135,16 @@ pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
         return Vec::new();
     };
     let sessions = core.read_stale(|state| state.sessions_snapshot()).value;
-    let (clients, _) = sessions.search("", ClientId::min_value(), usize::MAX);
+    let (readers, _) = sessions.search("", "", usize::MAX);
     let nodes = machines.iter().filter_map(|machine| machine.core_node());
     let shards = nodes
         .flat_map(|node| node.shards())
         .map(|replica| (replica.offsets, replica.shard));
     let untrimmed = shards.filter_map(|(stored, shard)| {
         // The lowest offset in this shard that any session still needs.
-        let positions = clients
+        let positions = readers
             .iter()
-            .flat_map(|client| sessions.positions(client, shard));
+            .flat_map(|reader| sessions.positions(reader, shard));
         let first_needed = positions
             .map(|(_, position)| position.next)
             .fold(stored.end, Ord::min);

@@ -82,10 +82,11 @@ pub struct AppliedState {
     pub cursors: Vec<Cursor>,
 }
 
-/// A persistent session's read position in one shard of the message log.
+/// The read position of a persistent session or logged group in one shard of the message log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Cursor {
-    pub session: u64,
+    /// A session's ID, or a hash of a group's filter and the revision at which it was created.
+    pub reader: u64,
     pub shard: u8,
     /// Offset of the next message to consume.
     pub next: u64,

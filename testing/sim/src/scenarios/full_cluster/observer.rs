@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use quorate_broker::Peers;
 use quorate_core::ApplyObserver;
+use quorate_model::stable_hash::stable_hash;
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
 use quorate_model::state::reply::Applied;
@@ -32,15 +33,22 @@ impl Observer {
     fn report(&self, state: &ClusterState, members: Vec<MemberStatus>) {
         let sessions = state.sessions_snapshot();
         let cursors = sessions.cursors().map(|(session, position)| Cursor {
-            session: session.get(),
+            reader: session.get(),
             shard: position.shard,
             next: position.next.get(),
         });
+        let group_cursors = sessions
+            .group_cursors()
+            .map(|(filter, since, position)| Cursor {
+                reader: stable_hash(since.get(), filter.as_str().as_bytes()),
+                shard: position.shard,
+                next: position.next.get(),
+            });
         self.process.observe(Observation::Applied(AppliedState {
             revision: state.revision().get(),
             digest: ViewDigest(state.view().digest().get()),
             members,
-            cursors: cursors.collect(),
+            cursors: cursors.chain(group_cursors).collect(),
         }));
     }
 }

@@ -392,7 +392,7 @@ fn differences<'a, T: Ord>(
 /// delivered stays delivered.
 #[derive(Debug, Default)]
 struct MonotonicCursors {
-    /// The latest cursor offset, keyed by `(core, session, shard)`.
+    /// The latest cursor offset, keyed by `(core, reader, shard)`.
     offsets: BTreeMap<(u64, u64, u8), u64>,
     /// The last revision applied by each core.
     last_applied: BTreeMap<u64, u64>,
@@ -410,12 +410,12 @@ impl Invariant<FullClusterPlan> for MonotonicCursors {
             self.offsets.retain(|(key_core, ..), _| *key_core != core);
         }
         for cursor in &state.cursors {
-            let (session, shard, offset) = (cursor.session, cursor.shard, cursor.next);
-            if let Some(previous_offset) = self.offsets.insert((core, session, shard), offset)
+            let (reader, shard, offset) = (cursor.reader, cursor.shard, cursor.next);
+            if let Some(previous_offset) = self.offsets.insert((core, reader, shard), offset)
                 && previous_offset > offset
             {
                 return Err(format!(
-                    "cursor of session {session:x} in shard {shard} moved back from \
+                    "cursor of reader {reader:x} in shard {shard} moved back from \
                      {previous_offset} to {offset} on core {core} at revision {}",
                     state.revision
                 ));

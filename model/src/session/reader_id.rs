@@ -1,0 +1,43 @@
+//! Identifies a persistent session or a logged group: whatever has cursors in the message log.
+
+use std::cmp::Ordering;
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::session::client_id::ClientId;
+use crate::topic::filter::TopicFilter;
+
+/// Ordered by name, so that sessions and groups can be listed and paged together.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum ReaderId {
+    Session(ClientId),
+    /// Holds the group's `$share/GROUP/FILTER`.
+    Group(TopicFilter),
+}
+
+impl ReaderId {
+    /// The client ID or the shared filter, as the admin API and the log show it.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Session(client) => client.as_str(),
+            Self::Group(filter) => filter.as_str(),
+        }
+    }
+
+    const fn is_group(&self) -> bool {
+        matches!(self, Self::Group(_))
+    }
+}
+
+impl Ord for ReaderId {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let by_name = self.name().cmp(other.name());
+        by_name.then(self.is_group().cmp(&other.is_group()))
+    }
+}
+
+impl PartialOrd for ReaderId {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
