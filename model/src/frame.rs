@@ -58,7 +58,9 @@ nothing was changed: run the version that wrote it, or a later one"
         supported: u16,
     },
     #[error(
-        "{kind}: format version {found} is no longer supported; the oldest supported is {supported}"
+        "{kind}: format version {found} is no longer supported; the oldest supported is \
+{supported}; nothing was changed: run the version that wrote it, or form a new cluster with empty \
+data directories"
     )]
     OlderVersion {
         kind: String,

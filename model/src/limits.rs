@@ -93,6 +93,7 @@ pub enum CommandLimit {
     AuthorityCertificate,
     AuthorityKey,
     Quota(Resource, Scope),
+    Shards,
 }
 
 /// What a quota limits.
@@ -165,6 +166,7 @@ impl std::fmt::Display for CommandLimit {
             Self::Settings => "the number of settings",
             Self::BanText => "the length of a ban's subject or reason",
             Self::Bans => "the number of bans",
+            Self::Shards => "the number of shards",
             Self::Tokens => "the number of tokens",
             Self::AuthorityCertificate => "the size of a CA certificate",
             Self::AuthorityKey => "the size of a CA key",

@@ -4,21 +4,23 @@
 //! and the last part is a *reserve* for principals that use little. An anonymous client is a
 //! principal of its own. Only growth is checked, so lowering a quota evicts nothing.
 //!
-//! The quotas are a replicated setting, so that every replica applies the same ones.
+//! The quotas are part of the cluster state, so that every replica applies the same ones.
 
 use std::collections::BTreeMap;
 
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::digest::RowHasher;
 use crate::limits::{CommandLimit, Resource, Scope};
+use crate::table::Row;
 
 /// A principal that uses at most this much of a table is limited only by the ceiling.
 pub const SMALL_USAGE_BYTES: u64 = 16 * 1024;
 
-pub(crate) const SETTING_KEY: &str = "quotas";
-
 const GIB: u64 = 1 << 30;
 
 /// The keys of the `[quotas]` section. `u64::MAX` stands for no limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Quotas {
     pub route_bytes: u64,
     pub session_bytes: u64,
@@ -40,7 +42,7 @@ pub struct Exceeded {
 }
 
 impl Quotas {
-    /// In force while the setting is absent.
+    /// In force until the first `Command::SetQuotas`.
     pub const DEFAULT: Self = Self {
         route_bytes: 4 * GIB,
         session_bytes: 4 * GIB,
@@ -108,34 +110,18 @@ impl Quotas {
             _ => Ok(()),
         }
     }
+}
 
-    /// The value of the setting: decimal numbers, separated by spaces.
-    pub(crate) fn encode(&self) -> String {
-        let ceilings = Resource::ALL.map(|resource| self.ceiling(resource));
-        let shares = [
-            self.principal_percent,
-            self.client_percent,
-            self.reserve_percent,
-        ];
-        let numbers: Vec<String> = ceilings.iter().chain(&shares).map(u64::to_string).collect();
-        numbers.join(" ")
-    }
+impl Row for Quotas {
+    const TAG: u8 = 51;
 
-    pub(crate) fn decode(setting: &str) -> Option<Self> {
-        let mut numbers = setting.split(' ');
-        let mut next = || numbers.next()?.parse::<u64>().ok();
-        Some(Self {
-            route_bytes: next()?,
-            session_bytes: next()?,
-            will_bytes: next()?,
-            retained_bytes: next()?,
-            retained_messages: next()?,
-            complex_shapes: next()?,
-            clients_per_principal: next()?,
-            principal_percent: next()?,
-            client_percent: next()?,
-            reserve_percent: next()?,
-        })
+    fn hash(&self, hasher: &mut RowHasher) {
+        for resource in Resource::ALL {
+            hasher.write_u64(self.ceiling(resource));
+        }
+        hasher.write_u64(self.principal_percent);
+        hasher.write_u64(self.client_percent);
+        hasher.write_u64(self.reserve_percent);
     }
 }
 
@@ -185,13 +171,6 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn setting_round_trips() {
-        let setting = "1 2 3 4 5 6 7 8 9 10";
-        assert_eq!(Quotas::decode(setting).unwrap().encode(), setting);
-        assert_eq!(Quotas::decode("1 2"), None);
-    }
 
     #[test]
     fn large_principal_leaves_a_share_and_all_large_ones_leave_the_reserve() {

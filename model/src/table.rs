@@ -139,6 +139,49 @@ impl<S: Schema> Table<S> {
     }
 }
 
+/// A value that the replicated state holds at most once.
+pub(crate) trait Row {
+    /// Distinct from the tags of all tables and other rows.
+    const TAG: u8;
+
+    fn hash(&self, hasher: &mut RowHasher);
+}
+
+/// A table of at most one row. While it is empty, it adds nothing to the state's digest.
+#[derive(Clone, Debug)]
+pub(crate) struct SingleRow<R> {
+    row: Option<R>,
+    digest: Digest,
+}
+
+impl<R: Row> SingleRow<R> {
+    pub(crate) const fn get(&self) -> Option<&R> {
+        self.row.as_ref()
+    }
+
+    pub(crate) const fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    pub(crate) fn set(&mut self, row: Option<R>) {
+        self.digest = row.as_ref().map_or(Digest::EMPTY, |row| {
+            let mut hasher = RowHasher::new(R::TAG);
+            row.hash(&mut hasher);
+            hasher.finish()
+        });
+        self.row = row;
+    }
+}
+
+impl<R> Default for SingleRow<R> {
+    fn default() -> Self {
+        Self {
+            row: None,
+            digest: Digest::EMPTY,
+        }
+    }
+}
+
 /// Clones leading rows until their size reaches `max_bytes`. The last row may exceed the limit.
 pub(crate) fn take_rows<'a, S: Schema>(
     rows: impl Iterator<Item = (&'a S::Key, &'a S::Value)>,

@@ -136,11 +136,9 @@ impl DataDir {
             Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(cause) => return Err(new_disk_error("read", &file, cause)),
         };
-        let is_intact =
-            || NodeIdentity::decode(&bytes).is_ok() || ReplicantIdentity::decode(&bytes).is_ok();
         match decode(&bytes) {
             Ok(identity) => Ok(Some(identity)),
-            Err(FrameError::WrongKind { .. }) if is_intact() => {
+            Err(FrameError::WrongKind { .. }) if is_intact_identity(&bytes) => {
                 let cause = "it belongs to a node with different roles; roles cannot change";
                 Err(new_disk_error("read", &file, cause))
             }
@@ -206,6 +204,20 @@ impl DataDir {
     fn identity_file(&self) -> PathBuf {
         self.path.join("identity")
     }
+}
+
+/// Whether `bytes` are the undamaged identity of a core or a replicant, in any format version.
+fn is_intact_identity(bytes: &[u8]) -> bool {
+    let errors = [
+        NodeIdentity::decode(bytes).err(),
+        ReplicantIdentity::decode(bytes).err(),
+    ];
+    errors.iter().any(|error| {
+        matches!(
+            error,
+            None | Some(FrameError::OlderVersion { .. } | FrameError::NewerVersion { .. })
+        )
+    })
 }
 
 /// The user and group that own `path` or, if it does not exist, its closest existing ancestor.
@@ -292,6 +304,7 @@ mod tests {
     use quorate_core::MembershipState;
     use quorate_model::cluster::node_name::NodeName;
     use quorate_model::ids::Incarnation;
+    use quorate_model::protocol::frame::{self, Format};
 
     use super::*;
 
@@ -370,6 +383,21 @@ mod tests {
         assert!(!dir.has_earlier_data());
         assert_eq!(dir.load_identity(NodeIdentity::decode), Ok(None));
         assert!(dir.has_earlier_data());
+    }
+
+    #[test]
+    fn identity_of_an_earlier_build_is_refused_and_left_in_place() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(&temp_dir.path().join("data")).unwrap();
+        for format in [Format::new(*b"QIDN", 2), Format::new(*b"QRID", 1)] {
+            let old = frame::encode_raw(format, b"earlier layout");
+            dir.save_identity(&old).unwrap();
+            let as_core = dir.load_identity(NodeIdentity::decode).unwrap_err();
+            let as_replicant = dir.load_identity(ReplicantIdentity::decode).unwrap_err();
+            let errors = format!("{as_core}\n{as_replicant}");
+            assert!(errors.contains("or form a new cluster"), "{errors}");
+            assert_eq!(fs::read(dir.identity_file()).unwrap(), old);
+        }
     }
 
     #[test]

@@ -31,6 +31,17 @@ pub enum StoreError {
         found: u16,
         supported: u16,
     },
+    /// The store or a record is intact, but in a format version that this build no longer reads.
+    #[error(
+        "{location} was written in format version {found}, but this build needs version \
+         {supported}; nothing was changed: run the version that wrote it, or form a new cluster \
+         with empty data directories"
+    )]
+    OlderFormat {
+        location: String,
+        found: u16,
+        supported: u16,
+    },
     /// The database files were created with different storage settings, such as sled's segment
     /// size.
     #[error(
@@ -76,6 +87,13 @@ impl StoreError {
             FrameError::NewerVersion {
                 found, supported, ..
             } => Self::NewerFormat {
+                location: location.to_string(),
+                found: *found,
+                supported: *supported,
+            },
+            FrameError::OlderVersion {
+                found, supported, ..
+            } => Self::OlderFormat {
                 location: location.to_string(),
                 found: *found,
                 supported: *supported,

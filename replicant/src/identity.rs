@@ -10,7 +10,7 @@ use quorate_model::protocol::frame::{self, Format, FrameError};
 use quorate_transport::admission::{PeerHint, StoredCredentials};
 use rkyv::{Archive, Deserialize, Serialize};
 
-const IDENTITY_FORMAT: Format = Format::new(*b"QRID", 1);
+const IDENTITY_FORMAT: Format = Format::new(*b"QRID", 2);
 
 /// Saved as a single unit, so that every change is atomic.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]

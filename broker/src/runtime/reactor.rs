@@ -23,7 +23,6 @@ use std::{io, mem};
 
 use mio::{Events, Poll, Token};
 use quorate_model::ids::{Epoch, Revision};
-use quorate_model::message_log::LogAlarm;
 use quorate_model::quota::Exceeded;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::notice::Notice;
@@ -1340,7 +1339,7 @@ impl Reactor {
             shared.control.view(&mut |view| {
                 health
                     .is_log_full
-                    .store(LogAlarm::is_log_full(view), Ordering::Relaxed);
+                    .store(view.is_log_full(), Ordering::Relaxed);
             });
         }
         for session in self

@@ -10,6 +10,7 @@ use quorate_model::ids::NodeId;
 use quorate_model::message_log::LogAlarm;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::state::command::Command;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -357,8 +358,8 @@ fn stalled_delivery_and_a_full_log_are_reported() {
     // Unlike a core, the test's log never ends a long poll without messages.
     let connect = persistent_connect(Version::V5, "subscriber");
     let _subscriber = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
-    let disk = LogAlarm::full_disk(NodeId::new(1));
-    broker.control_plane.commit(disk.raise_command());
+    let disk = LogAlarm::FullDisk(NodeId::new(1));
+    broker.control_plane.commit(Command::RaiseAlarm(disk));
     wait_until(|| {
         monitor.tick(SECOND, None);
         matches!(

@@ -175,8 +175,8 @@ fn disconnect_behind_a_refused_publish_cancels_the_will() {
     let mut watcher = broker.watcher("will");
     let connect = persistent_connect(Version::V5, "subscriber");
     let _subscriber = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
-    let disk = LogAlarm::full_disk(NodeId::new(1));
-    broker.control_plane.commit(disk.raise_command());
+    let disk = LogAlarm::FullDisk(NodeId::new(1));
+    broker.control_plane.commit(Command::RaiseAlarm(disk));
     for reason in [ReasonCode::Success, ReasonCode::DisconnectWithWill] {
         let mut client = broker.connect(&with_will(Connect::new(Version::V5, ID)));
         publish_and_disconnect(&mut client, reason);

@@ -292,7 +292,7 @@ async fn qos_1_member_is_refused_while_its_group_spans_nodes_and_cannot_be_logge
     control_plane.add_remote_node();
     let filter = TopicFilter::new(GROUP).unwrap();
     control_plane.commit_as_remote(Command::AddGroupRoute { filter });
-    control_plane.commit(Command::set_quotas(&Quotas {
+    control_plane.commit(Command::SetQuotas(Quotas {
         session_bytes: 1,
         ..Quotas::DEFAULT
     }));
@@ -310,7 +310,7 @@ async fn qos_1_member_is_refused_while_its_group_spans_nodes_and_cannot_be_logge
     let codes = second.subscribe(&[(GROUP, options)]);
     assert_eq!(codes, [ReasonCode::QuotaExceeded]);
 
-    control_plane.commit(Command::set_quotas(&Quotas::DEFAULT));
+    control_plane.commit(Command::SetQuotas(Quotas::DEFAULT));
     control_plane.release_watermark();
     second.subscribe_to(GROUP, QoS::AtLeastOnce);
     let group = TopicFilter::new(GROUP).unwrap();

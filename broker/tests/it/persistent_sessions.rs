@@ -4,6 +4,7 @@
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::LogAlarm;
 use quorate_model::retained::QoS;
+use quorate_model::state::command::Command;
 use quorate_mqtt::packet::{Acknowledgement, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -139,8 +140,8 @@ fn publishers_are_refused_while_a_disk_is_nearly_full() {
     let broker = broker_with_log();
     let mut subscriber = subscribe(&broker, "logged");
     // An alarm in the cluster state, which reports that node 1 is short of disk space.
-    let disk = LogAlarm::full_disk(NodeId::new(1));
-    broker.control_plane.commit(disk.raise_command());
+    let disk = LogAlarm::FullDisk(NodeId::new(1));
+    broker.control_plane.commit(Command::RaiseAlarm(disk));
     let connect = persistent_connect(Version::V5, "publisher");
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         let mut publisher = broker.connect(&connect);
@@ -150,7 +151,7 @@ fn publishers_are_refused_while_a_disk_is_nearly_full() {
         publisher.send_publish(&message("logged", qos, b"x"));
         publisher.expect_disconnect(ReasonCode::ServerBusy);
     }
-    broker.control_plane.commit(disk.clear_command());
+    broker.control_plane.commit(Command::ClearAlarm(disk));
     let mut resent = message("logged", QoS::ExactlyOnce, b"x");
     resent.duplicate = true;
     broker.connect(&connect).publish(&resent);

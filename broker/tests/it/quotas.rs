@@ -113,7 +113,7 @@ fn large_packet_is_granted_up_to_the_limit_on_subscriptions() {
 #[test]
 fn clients_of_one_principal_share_its_part_of_the_routes() {
     let (broker, _users) = broker_with_users(true);
-    broker.control_plane.commit(Command::set_quotas(&Quotas {
+    broker.control_plane.commit(Command::SetQuotas(Quotas {
         route_bytes: 1_000_000,
         ..Quotas::DEFAULT
     }));
@@ -133,7 +133,7 @@ fn clients_of_one_principal_share_its_part_of_the_routes() {
 #[test]
 fn route_that_the_cluster_rejects_is_reported_as_a_quota() {
     let broker = TestBroker::start();
-    broker.control_plane.commit(Command::set_quotas(&Quotas {
+    broker.control_plane.commit(Command::SetQuotas(Quotas {
         route_bytes: 200,
         ..Quotas::DEFAULT
     }));
@@ -145,7 +145,7 @@ fn route_that_the_cluster_rejects_is_reported_as_a_quota() {
 #[test]
 fn one_client_cannot_fill_the_retained_store() {
     let broker = TestBroker::start();
-    broker.control_plane.commit(Command::set_quotas(&Quotas {
+    broker.control_plane.commit(Command::SetQuotas(Quotas {
         retained_bytes: 100_000,
         ..Quotas::DEFAULT
     }));

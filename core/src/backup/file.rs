@@ -25,7 +25,8 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::local::platform::DiskError;
 
 const MAGIC: &[u8; 16] = b"quorate backup\n\0";
-const HEADER_FORMAT: Format = Format::new(*b"QBKH", 1);
+/// The header is read first, so its version guards the whole file.
+const HEADER_FORMAT: Format = Format::new(*b"QBKH", 2);
 const ITEM_FORMAT: Format = Format::new(*b"QBKI", 1);
 const MAX_FRAME_BYTES: usize = 2 * MAX_ENTRY_BYTES;
 
@@ -74,6 +75,8 @@ pub enum BackupError {
     Damaged(String),
     #[error("it was written by a newer release of Quorate")]
     TooNew,
+    #[error("it was written by an earlier build of Quorate, in a format that is no longer read")]
+    TooOld,
     /// The data could not be read from the cluster.
     #[error("{0}")]
     Aborted(String),
@@ -91,6 +94,7 @@ impl From<FrameError> for BackupError {
     fn from(error: FrameError) -> Self {
         match error {
             FrameError::NewerVersion { .. } => Self::TooNew,
+            FrameError::OlderVersion { .. } => Self::TooOld,
             error => Self::Damaged(error.to_string()),
         }
     }
@@ -264,6 +268,13 @@ mod tests {
                 .collect();
             assert!(matches!(count_records(&file), Err(BackupError::Damaged(_))));
         }
+    }
+
+    #[test]
+    fn backup_of_an_earlier_build_is_refused() {
+        let header = frame::encode_raw(Format::new(*b"QBKH", 1), b"earlier layout");
+        let file = [MAGIC.as_slice(), &Encoder::default().delimit(&header)].concat();
+        assert!(matches!(count_records(&file), Err(BackupError::TooOld)));
     }
 
     #[test]

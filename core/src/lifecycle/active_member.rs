@@ -231,7 +231,6 @@ impl ActiveMember {
         tasks.spawn(leases.expire_leases());
         tasks.spawn(quotas::run(core.clone()));
         tasks.spawn(wills::run(core.clone()));
-        tasks.spawn(disk_space::clear_stale_flags(core.clone()));
         tasks.spawn(disk_space::monitor(
             peers.clone(),
             Arc::clone(platform),

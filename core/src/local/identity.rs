@@ -13,7 +13,8 @@ use quorate_model::protocol::frame::{self, Format, FrameError};
 use quorate_transport::admission::{PeerHint, StoredCredentials};
 use rkyv::{Archive, Deserialize, Serialize};
 
-const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 2);
+/// The identity is read before any store, so its version guards the whole data directory.
+const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 3);
 
 /// Everything a node knows about itself before it reads the replicated state. It is written as a
 /// whole, so every change is atomic.

@@ -10,7 +10,6 @@ use std::time::Duration;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::member::{Liveness, Member};
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
-use quorate_model::message_log::LogLayout;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
 use quorate_transport::admission::StoredCredentials;
@@ -94,15 +93,7 @@ pub(crate) async fn run(
         }
     }
     let incarnation = identity.get().incarnation;
-    // A restored backup comes with its own message log.
-    let has_layout = core.read_local(|state| state.view().log_layout().is_some());
-    let commands = match initial_commands(
-        &context.settings,
-        incarnation,
-        &membership,
-        &ca_key,
-        has_layout,
-    ) {
+    let commands = match initial_commands(&context.settings, incarnation, &membership, &ca_key) {
         Ok(commands) => commands,
         Err(error) => {
             return context.fail(format!("failed to form the cluster: {error}"));
@@ -143,7 +134,6 @@ fn initial_commands(
     incarnation: Incarnation,
     membership: &Membership,
     ca_key: &SecretKey,
-    has_layout: bool,
 ) -> Result<Vec<Command>, CaError> {
     let node_key = NodeKey::restore(membership.credentials.key.as_bytes())?;
     let founder = Member {
@@ -163,8 +153,10 @@ fn initial_commands(
         name: membership.cluster_name.clone(),
         founders: vec![founder],
     }];
-    let layout = LogLayout::new(settings.shards, settings.shard_replicas, membership.node);
-    commands.extend((!has_layout).then(|| Command::set_log_layout(&layout)));
+    commands.push(Command::CreateLog {
+        shards: settings.shards,
+        replication: settings.shard_replicas,
+    });
     for (serial, certificate) in &membership.credentials.authorities {
         commands.push(Command::AddAuthority {
             serial: *serial,

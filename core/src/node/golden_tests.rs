@@ -144,7 +144,7 @@ fn assert_golden(file: &str, bytes: &[u8]) {
 
 #[test]
 fn encodings_match_golden_files() {
-    assert_golden("identity.v2.bin", &sample_identity().encode());
+    assert_golden("identity.v3.bin", &sample_identity().encode());
     assert_golden("application.v1.bin", &admit_request().encode());
     assert_golden("cores.v1.bin", &cores_response().encode());
     assert_golden("admitted.v1.bin", &admitted_response().encode());

@@ -23,7 +23,7 @@ async fn check(core: &Core) {
     let Some(quotas) = changed else {
         return;
     };
-    let command = Command::set_quotas(&quotas);
+    let command = Command::SetQuotas(quotas);
     match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
         Ok(_) => tracing::info!(?quotas, "applied this core's quotas to the cluster"),
         Err(error) => tracing::warn!(%error, "failed to apply this core's quotas; will retry"),

@@ -1,5 +1,4 @@
-//! The shards of the message log and the cores that store each, kept as a setting in the cluster
-//! state.
+//! The shards of the message log and the cores that store each.
 //!
 //! The state machine plans the placement whenever the cores change. The cores carry it out, and
 //! report each step with a [`PlacementEvent`]:
@@ -15,28 +14,34 @@
 
 use std::collections::BTreeMap;
 
+use rkyv::rancor::{Fallible, Source};
+use rkyv::with::AsVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::cluster::member::Member;
+use crate::digest::RowHasher;
 use crate::ids::NodeId;
 use crate::limits::MAX_SHARDS;
+use crate::table::Row;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize)]
 pub struct LogLayout {
     /// The number of cores that store each shard, if the cluster has that many.
     replication: u8,
-    /// Their number is fixed, because it determines which shard holds a message.
+    /// At most `MAX_SHARDS`. Their number is fixed, because it determines which shard holds a
+    /// message.
     shards: Vec<ShardPlacement>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ShardPlacement {
     /// Counts the changes to `replicas`.
     pub version: u64,
+    #[rkyv(with = AsVec)]
     pub replicas: BTreeMap<NodeId, ReplicaState>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum ReplicaState {
     /// Like `Joining`, and the core also initialises the shard's Raft group.
     Founding,
@@ -62,15 +67,6 @@ pub enum PlacementEvent {
 }
 
 impl ReplicaState {
-    /// In the order of the discriminants, which the setting stores.
-    const ALL: [Self; 5] = [
-        Self::Founding,
-        Self::Joining,
-        Self::Active,
-        Self::Leaving,
-        Self::Released,
-    ];
-
     /// Whether the core is to store the shard from now on.
     pub const fn is_assigned(self) -> bool {
         matches!(self, Self::Founding | Self::Joining | Self::Active)
@@ -114,10 +110,9 @@ impl ShardPlacement {
 }
 
 impl LogLayout {
-    pub(crate) const SETTING_KEY: &str = "messages.shards";
-
     /// The layout of a new cluster, whose only core is `founder`.
-    pub fn new(shards: u8, replication: u8, founder: NodeId) -> Self {
+    pub(crate) fn new(shards: u8, replication: u8, founder: NodeId) -> Self {
+        assert!(shards <= MAX_SHARDS, "{shards} shards");
         let placement = ShardPlacement {
             version: 0,
             replicas: BTreeMap::from([(founder, ReplicaState::Founding)]),
@@ -264,44 +259,63 @@ impl LogLayout {
             shard.set(to, Some(ReplicaState::Joining));
         }
     }
+}
 
-    /// The replication factor, then `;VERSION NODE=STATE NODE=STATE ...` for each shard.
-    pub(crate) fn encode(&self) -> String {
-        let mut text = self.replication.to_string();
+impl Row for LogLayout {
+    const TAG: u8 = 50;
+
+    fn hash(&self, hasher: &mut RowHasher) {
+        hasher.write_u64(u64::from(self.replication));
         for shard in &self.shards {
-            let replicas = shard.replicas.iter();
-            text.extend([format!(";{}", shard.version)]);
-            text.extend(replicas.map(|(node, state)| format!(" {node}={}", *state as u8)));
+            hasher.write_u64(shard.version);
+            hasher.write_u64(shard.replicas.len() as u64);
+            for (node, state) in &shard.replicas {
+                hasher.write_u64(node.get());
+                hasher.write_u64(*state as u64);
+            }
         }
-        text
     }
+}
 
-    pub(crate) fn decode(text: &str) -> Option<Self> {
-        let decode_replica = |text: &str| {
-            let (node, state) = text.split_once('=')?;
-            let node = NodeId::new(u64::from_str_radix(node, 16).ok()?);
-            Some((node, *ReplicaState::ALL.get(state.parse::<usize>().ok()?)?))
-        };
-        let decode_shard = |text: &str| {
-            let mut fields = text.split(' ');
-            Some(ShardPlacement {
-                version: fields.next()?.parse().ok()?,
-                replicas: fields.map(decode_replica).collect::<Option<_>>()?,
-            })
-        };
-        let mut parts = text.split(';');
-        Some(Self {
-            replication: parts.next()?.parse().ok()?,
-            shards: (parts.take(usize::from(MAX_SHARDS)).map(decode_shard))
-                .collect::<Option<_>>()?,
+#[derive(Debug, thiserror::Error)]
+#[error("the message log has {0} shards, but at most {MAX_SHARDS} are allowed")]
+struct TooManyShards(usize);
+
+/// Written by hand, so that no snapshot or change can break the bound on the number of shards.
+impl<D> Deserialize<LogLayout, D> for ArchivedLogLayout
+where
+    D: Fallible + ?Sized,
+    D::Error: Source,
+{
+    fn deserialize(&self, deserializer: &mut D) -> Result<LogLayout, D::Error> {
+        if self.shards.len() > usize::from(MAX_SHARDS) {
+            return Err(D::Error::new(TooManyShards(self.shards.len())));
+        }
+        Ok(LogLayout {
+            replication: self.replication,
+            shards: self.shards.deserialize(deserializer)?,
         })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::ReplicaState::{Active, Leaving, Released};
     use super::*;
+    use crate::frame::{self, Format};
     use crate::samples;
+
+    /// A shard at version 9, whose replicas are on the cores 1, 2 and so on.
+    fn one_shard(states: &[ReplicaState]) -> LogLayout {
+        let replicas = (1..).map(NodeId::new).zip(states.iter().copied());
+        LogLayout {
+            replication: 3,
+            shards: vec![ShardPlacement {
+                version: 9,
+                replicas: replicas.collect(),
+            }],
+        }
+    }
 
     fn core(id: u64) -> Member {
         samples::member(samples::core(id))
@@ -314,7 +328,7 @@ mod tests {
             let shard = &layout.shards[number];
             let next = |state| shard.nodes(move |other| other == state).next();
             let created = next(ReplicaState::Founding).or_else(|| next(ReplicaState::Joining));
-            let (sender, event) = match (created, next(ReplicaState::Released)) {
+            let (sender, event) = match (created, next(Released)) {
                 (Some(node), _) => (node, PlacementEvent::StoreCreated),
                 (None, Some(node)) => (node, PlacementEvent::StoreDeleted),
                 _ => (
@@ -326,7 +340,6 @@ mod tests {
             };
             layout.apply(number as u8, sender, event);
             layout.plan(cores.iter());
-            assert_eq!(LogLayout::decode(&layout.encode()).as_ref(), Some(&*layout));
         }
     }
 
@@ -357,7 +370,7 @@ mod tests {
 
     #[test]
     fn a_shard_gains_no_replica_until_a_released_store_is_deleted() {
-        let mut layout = LogLayout::decode("3;9 1=2 2=2 3=4").unwrap();
+        let mut layout = one_shard(&[Active, Active, Released]);
         let cores = [1, 2, 3, 4].map(core);
         layout.plan(cores.iter());
         assert_eq!(layout.shards[0].version, 9);
@@ -367,8 +380,19 @@ mod tests {
     }
 
     #[test]
+    fn layout_with_too_many_shards_does_not_decode() {
+        let format = Format::new(*b"TEST", 1);
+        let round_trip =
+            |layout: &LogLayout| frame::decode::<LogLayout>(format, &frame::encode(format, layout));
+        let mut layout = LogLayout::new(MAX_SHARDS, 3, NodeId::new(1));
+        assert_eq!(round_trip(&layout).unwrap(), layout);
+        layout.shards.push(layout.shards[0].clone());
+        assert!(round_trip(&layout).is_err());
+    }
+
+    #[test]
     fn a_move_is_undone_if_its_target_is_removed() {
-        let mut layout = LogLayout::decode("3;9 1=3 2=2 3=2 4=2").unwrap();
+        let mut layout = one_shard(&[Leaving, Active, Active, Active]);
         layout.plan([1, 2, 3].map(core).iter());
         layout.apply(0, NodeId::new(2), PlacementEvent::Reconciled { version: 9 });
         assert!(layout.shards[0].is_settled());

@@ -6,10 +6,13 @@
 //! - `event`: the membership history shown to operators.
 //! - `hints`: which nodes hold acknowledged messages for an unresponsive node.
 //! - `log_layout`: which cores store each shard of the message log.
+//! - `alarm`: the disks and shards that have no room for more messages.
+//! - `rebalance`: the request to even out the nodes' connections, and its progress.
 //! - `ban`: MQTT clients, users and addresses that may not connect.
 //! - `config`: the configuration keys that are set for all nodes.
 //! - `rules`: pure decision functions over these types.
 
+pub mod alarm;
 pub mod authority;
 pub mod ban;
 pub mod candidate;
@@ -20,6 +23,7 @@ pub mod log_layout;
 pub mod member;
 pub mod node_name;
 pub mod probe;
+pub mod rebalance;
 pub mod rules;
 pub mod token;
 

@@ -19,9 +19,7 @@
 //! - `state`, `schema`, `compaction`, `snapshot`: the state machine of a shard and its snapshots.
 //! - `record`: the binary encoding of the body of a stored message.
 //! - `protocol`, `group_fetch`, `backlog`: the RPCs with which nodes write and read the log.
-//! - `alarm`: the cluster settings that mark the log as full.
 
-mod alarm;
 mod backlog;
 mod command;
 mod compaction;
@@ -34,7 +32,6 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use alarm::LogAlarm;
 pub use backlog::{BacklogQuery, BacklogSpan, ShardBacklogs};
 pub use command::{ShardCommand, ShardOutcome, ShardReply};
 pub use compaction::{Run, RunSource};
@@ -47,6 +44,7 @@ pub use record::Record;
 pub use snapshot::{ShardChunkValidator, ShardSnapshot};
 pub use state::{ShardApplied, ShardState};
 
+pub use crate::cluster::alarm::LogAlarm;
 pub use crate::cluster::log_layout::{LogLayout, PlacementEvent, ReplicaState, ShardPlacement};
 pub use crate::session::publish_id::{PublishId, UnreleasedId};
 pub use crate::stored_message::{

@@ -1,17 +1,21 @@
 //! Changes to the view, which are streamed to replicants. Applying all changes to an empty view
 //! yields the view of the node that emitted them.
 
+use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::access::command::AccessChange;
 use crate::admin::ApiKey;
 use crate::cluster::Cluster;
+use crate::cluster::alarm::LogAlarm;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::config::ConfigOverrides;
 use crate::cluster::hints::Hints;
 use crate::cluster::log_layout::LogLayout;
 use crate::cluster::member::Member;
+use crate::cluster::rebalance::Rebalance;
 use crate::ids::{ApiKeyId, NodeId, Origin};
+use crate::quota::Quotas;
 use crate::retained::Retained;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
@@ -56,6 +60,12 @@ pub enum Change {
     BanRemoved {
         subject: BanSubject,
     },
+    LogLayoutSet(LogLayout),
+    AlarmRaised(LogAlarm),
+    AlarmCleared(LogAlarm),
+    QuotasSet(#[rkyv(with = AsBox)] Quotas),
+    /// `None` if the rebalance was cancelled.
+    RebalanceSet(Option<Rebalance>),
     SettingSet {
         key: String,
         value: String,
@@ -91,13 +101,13 @@ impl Change {
     /// Whether the change affects cluster membership, a member's liveness or hints, or the cores
     /// that store a shard.
     pub fn affects_members(&self) -> bool {
-        matches!(self, Self::SettingSet { key, .. } if key == LogLayout::SETTING_KEY)
-            || matches!(
-                self,
-                Self::ClusterSet(_)
-                    | Self::MemberSet(_)
-                    | Self::MemberRemoved { .. }
-                    | Self::HintsSet { .. }
-            )
+        matches!(
+            self,
+            Self::ClusterSet(_)
+                | Self::MemberSet(_)
+                | Self::MemberRemoved { .. }
+                | Self::HintsSet { .. }
+                | Self::LogLayoutSet(_)
+        )
     }
 }

@@ -10,17 +10,19 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::access::command::AccessCommand;
 use crate::admin::{AdminCommand, AuditRecord};
 use crate::cluster::ClusterName;
+use crate::cluster::alarm::LogAlarm;
 use crate::cluster::authority::SecretKey;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::hints::HintStatus;
-use crate::cluster::log_layout::{LogLayout, PlacementEvent};
+use crate::cluster::log_layout::PlacementEvent;
 use crate::cluster::member::Member;
+use crate::cluster::rebalance::RebalanceProgress;
 use crate::cluster::token::{TOKEN_KEY_BYTES, TokenRole};
 use crate::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp, TokenId,
 };
-use crate::quota::{self, Quotas};
+use crate::quota::Quotas;
 use crate::retained::{Message, RetainedOwner};
 use crate::session::client_id::ClientId;
 use crate::session::reader_id::ReaderId;
@@ -184,7 +186,32 @@ pub enum Command {
         subject: BanSubject,
     },
 
-    /// Sets an entry in the cluster state's key-value table of settings.
+    /// Creates the message log, with the origin as the only replica of each shard. Does nothing if
+    /// the log exists, as it does after a restore.
+    CreateLog {
+        shards: u8,
+        replication: u8,
+    },
+    /// Ignored if the alarm's node or shard does not exist.
+    RaiseAlarm(LogAlarm),
+    ClearAlarm(LogAlarm),
+    SetQuotas(#[rkyv(with = AsBox)] Quotas),
+
+    /// Starts a rebalance of `rate` clients per second, in place of any earlier one.
+    StartRebalance {
+        rate: u32,
+    },
+    /// Ignored unless `started` identifies the current rebalance, so that the leader cannot undo a
+    /// cancellation or a restart.
+    ReportRebalance {
+        started: Revision,
+        #[rkyv(with = AsBox)]
+        progress: RebalanceProgress,
+    },
+    CancelRebalance,
+
+    /// Sets an entry in a table of plain text, which the state machine does not interpret. Tests of
+    /// Raft use the entries as registers. Structured data belongs in a table of its own.
     SetSetting {
         key: String,
         value: String,
@@ -308,22 +335,10 @@ impl Command {
     /// decode the entry. `None` if every supported version has the command.
     pub const fn required_version(&self) -> Option<u16> {
         match self {
-            Self::Configure { .. } => Some(version::V2),
+            Self::Configure { .. } | Self::StartRebalance { .. } | Self::ReportRebalance { .. } => {
+                Some(version::V2)
+            }
             _ => None,
-        }
-    }
-
-    /// Sets the layout of a new cluster's message log.
-    pub fn set_log_layout(layout: &LogLayout) -> Self {
-        let (key, value) = (LogLayout::SETTING_KEY.to_owned(), layout.encode());
-        Self::SetSetting { key, value }
-    }
-
-    /// Returns the command that puts `quotas` into force.
-    pub fn set_quotas(quotas: &Quotas) -> Self {
-        Self::SetSetting {
-            key: quota::SETTING_KEY.to_owned(),
-            value: quotas.encode(),
         }
     }
 

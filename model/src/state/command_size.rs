@@ -71,6 +71,13 @@ fn heap_bytes(command: &Command) -> usize {
         Command::ClearRetained { topic } => topic.as_str().len(),
         Command::Ban { subject, ban } => subject_bytes(subject) + ban.reason.len(),
         Command::Unban { subject } => subject_bytes(subject),
+        Command::CreateLog { .. }
+        | Command::RaiseAlarm(_)
+        | Command::ClearAlarm(_)
+        | Command::StartRebalance { .. }
+        | Command::CancelRebalance => 0,
+        Command::SetQuotas(quotas) => size_of_val(quotas),
+        Command::ReportRebalance { progress, .. } => size_of_val(progress),
         Command::SetSetting { key, value } => key.len() + value.len(),
         Command::Configure { values, .. } => {
             let lengths = values.iter().map(|(key, value)| key.len() + value.len());

@@ -18,6 +18,7 @@ pub(super) fn find_violation(
     member_violation(view, core)
         .or_else(|| ownership_violation(view, core))
         .or_else(|| session_violation(view, core))
+        .or_else(|| alarm_violation(view))
         .or_else(|| token_violation(view, core))
         .or_else(|| login_violation(view, core))
         .or_else(|| authority_violation(core))
@@ -125,6 +126,13 @@ fn session_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     // Both sequences are sorted by node and filter.
     (!actual_routes.eq(expected_routes))
         .then(|| "the message log's routes do not match the subscriptions".to_owned())
+}
+
+/// Every alarm concerns a member or an existing shard.
+fn alarm_violation(view: &ViewTables) -> Option<String> {
+    let mut alarms = view.alarms.iter().map(|(alarm, ())| *alarm);
+    let alarm = alarms.find(|alarm| !view.has_subject_of(*alarm))?;
+    Some(format!("alarm {alarm:?} concerns no member or shard"))
 }
 
 /// The number of join tokens is bounded. Only tokens for cores are single-use, so only they record

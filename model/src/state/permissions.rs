@@ -51,6 +51,13 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::ExpireSessions
         | Command::AdvanceCursors { .. }
         | Command::ExpireLease { .. }
+        | Command::CreateLog { .. }
+        | Command::RaiseAlarm(_)
+        | Command::ClearAlarm(_)
+        | Command::SetQuotas(_)
+        | Command::StartRebalance { .. }
+        | Command::ReportRebalance { .. }
+        | Command::CancelRebalance
         | Command::SetSetting { .. }
         | Command::RemoveSetting { .. }
         | Command::UpdatePlacement { .. }

@@ -7,10 +7,9 @@
 use std::collections::BTreeSet;
 
 use crate::admin::AuditRecord;
-use crate::cluster::log_layout::LogLayout;
+use crate::cluster::alarm::LogAlarm;
 use crate::cluster::member::Member;
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Timestamp};
-use crate::quota;
 use crate::session::client_id::ClientId;
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{admin, membership};
@@ -102,7 +101,8 @@ impl ClusterState {
         };
         end_members(&mut tx, plan);
         reset_sessions(&mut tx);
-        reset_settings(&mut tx, &layout);
+        clear_alarms_and_rebalance(&mut tx);
+        tx.emit(Change::LogLayoutSet(layout));
         admin::audit(&mut tx, &plan.audit);
 
         let (view, core) = (&mut self.view.tables, &mut self.core.rows);
@@ -165,13 +165,12 @@ fn reset_sessions(tx: &mut Transaction<'_>) {
     }
 }
 
-/// Keeps only the quotas. The other settings, such as alarms, describe the former nodes.
-fn reset_settings(tx: &mut Transaction<'_>, layout: &LogLayout) {
-    let keys = tx.view.setting_suffixes("").map(str::to_owned);
-    let keys: Vec<String> = keys.filter(|key| key != quota::SETTING_KEY).collect();
-    for key in keys {
-        tx.emit(Change::SettingRemoved { key });
+/// The alarms and the rebalance describe the former nodes.
+fn clear_alarms_and_rebalance(tx: &mut Transaction<'_>) {
+    let alarms = tx.view.tables.alarms.iter();
+    let alarms: Vec<LogAlarm> = alarms.map(|(alarm, ())| *alarm).collect();
+    for alarm in alarms {
+        tx.emit(Change::AlarmCleared(alarm));
     }
-    let (key, value) = (LogLayout::SETTING_KEY.to_owned(), layout.encode());
-    tx.emit(Change::SettingSet { key, value });
+    tx.emit(Change::RebalanceSet(None));
 }

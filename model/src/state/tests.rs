@@ -3,6 +3,7 @@
 
 mod access;
 mod admin;
+mod alarms;
 mod events;
 mod groups;
 mod handovers;
@@ -11,6 +12,7 @@ mod hints;
 mod isolation;
 mod membership;
 mod quotas;
+mod rebalance;
 mod rebuild;
 mod security;
 mod session_cursors;

@@ -1,5 +1,6 @@
-//! The cluster view: members, routes, retained messages, users, rules, API keys, bans and settings.
-//! It is the part of the cluster state that cores stream to replicants.
+//! The cluster view: members, routes, retained messages, users, rules, API keys, bans, quotas, and
+//! the message log's layout and alarms. It is the part of the cluster state that cores stream to
+//! replicants.
 //!
 //! On cores and replicants alike, only [`ClusterView::apply_change`] modifies the tables, so a
 //! replicant that has applied every change has the same view as its core.
@@ -11,15 +12,17 @@ use crate::access::Policy;
 use crate::access::tables::AccessTables;
 use crate::admin::{ApiKey, ApiKeys};
 use crate::cluster::Cluster;
+use crate::cluster::alarm::{LogAlarm, LogAlarms};
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::config::ConfigOverrides;
 use crate::cluster::hints::{Hints, HintsByNode};
-use crate::cluster::log_layout::LogLayout;
+use crate::cluster::log_layout::{LogLayout, ReplicaState};
 use crate::cluster::member::Member;
+use crate::cluster::rebalance::Rebalance;
 use crate::digest::RowHasher;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Origin, Revision, Timestamp};
 use crate::limits::{MAX_RETAINED_PAYLOAD_BYTES, Resource, Scope};
-use crate::quota::{self, Exceeded, Quotas};
+use crate::quota::{Exceeded, Quotas};
 use crate::retained::list::RetainedList;
 use crate::retained::scan::{self, ScanResult};
 use crate::retained::totals::RetainedTotals;
@@ -30,7 +33,7 @@ use crate::routing::route_table::{RouteKey, RouteTable, Routes};
 use crate::state::change::Change;
 use crate::state::reply::CommandLimit;
 use crate::state::schema::{Bans, Members, Settings};
-use crate::table::Table;
+use crate::table::{SingleRow, Table};
 use crate::topic::filter::TopicFilter;
 use crate::topic::index::MatchCache;
 use crate::topic::name::TopicName;
@@ -60,10 +63,6 @@ pub struct ClusterView {
     excludes_log_routes: bool,
     hash_seed: u64,
     retained_totals: RetainedTotals,
-    /// Decoded from the settings.
-    quotas: Quotas,
-    /// Likewise.
-    log_layout: Option<LogLayout>,
     /// The number of members that are not cores.
     replicant_count: usize,
     /// Incremented on every change to the members table.
@@ -81,6 +80,10 @@ pub(crate) struct ViewTables {
     pub(crate) routes: RouteTable,
     pub(crate) retained: Table<RetainedMessages>,
     pub(crate) bans: Table<Bans>,
+    pub(crate) log_layout: SingleRow<LogLayout>,
+    pub(crate) alarms: Table<LogAlarms>,
+    pub(crate) quotas: SingleRow<Quotas>,
+    pub(crate) rebalance: SingleRow<Rebalance>,
     pub(crate) settings: Table<Settings>,
     pub(crate) access: AccessTables,
     pub(crate) api_keys: Table<ApiKeys>,
@@ -97,8 +100,6 @@ impl ClusterView {
         let retained_totals = RetainedTotals::from_rows(tables.retained.iter());
         let replicant_count = tables.count_replicants();
         Self {
-            quotas: tables.quotas(),
-            log_layout: tables.log_layout(),
             tables,
             route_index: OnceLock::new(),
             dropped_routes: Vec::new(),
@@ -250,13 +251,20 @@ impl ClusterView {
             Change::BanRemoved { subject } => {
                 tables.bans.remove(&subject);
             }
+            Change::LogLayoutSet(layout) => tables.log_layout.set(Some(layout)),
+            Change::AlarmRaised(alarm) => {
+                tables.alarms.insert(alarm, ());
+            }
+            Change::AlarmCleared(alarm) => {
+                tables.alarms.remove(&alarm);
+            }
+            Change::QuotasSet(quotas) => tables.quotas.set(Some(quotas)),
+            Change::RebalanceSet(rebalance) => tables.rebalance.set(rebalance),
             Change::SettingSet { key, value } => {
                 tables.settings.insert(key, value);
-                (self.quotas, self.log_layout) = (tables.quotas(), tables.log_layout());
             }
             Change::SettingRemoved { key } => {
                 tables.settings.remove(&key);
-                (self.quotas, self.log_layout) = (tables.quotas(), tables.log_layout());
             }
             Change::Access(change) => tables.access.apply(*change),
             Change::ApiKeySet { id, key } => {
@@ -328,12 +336,38 @@ impl ClusterView {
 
     /// The shards of the message log and their replicas. `None` before the cluster is formed.
     pub const fn log_layout(&self) -> Option<&LogLayout> {
-        self.log_layout.as_ref()
+        self.tables.log_layout.get()
+    }
+
+    pub fn has_alarm(&self, alarm: LogAlarm) -> bool {
+        self.tables.alarms.contains(&alarm)
+    }
+
+    /// Whether appends to the message log are suspended, because a shard is full or has no majority
+    /// of replicas with room on their disks.
+    pub fn is_log_full(&self) -> bool {
+        // This runs for each publish, so the shards are examined only while there is an alarm.
+        if self.tables.alarms.len() == 0 {
+            return false;
+        }
+        let mut shards = self.log_layout().into_iter().flat_map(LogLayout::shards);
+        shards.any(|(number, shard)| {
+            let replicas = || shard.nodes(ReplicaState::is_assigned);
+            let has_full_disk = |node: &NodeId| self.has_alarm(LogAlarm::FullDisk(*node));
+            let full_disks = replicas().filter(has_full_disk).count();
+            let lacks_majority = full_disks > 0 && 2 * full_disks >= replicas().count();
+            lacks_majority || self.has_alarm(LogAlarm::FullShard(number))
+        })
+    }
+
+    /// The running or most recent rebalance, unless it was cancelled.
+    pub const fn rebalance(&self) -> Option<&Rebalance> {
+        self.tables.rebalance.get()
     }
 
     /// The quotas in force.
-    pub const fn quotas(&self) -> &Quotas {
-        &self.quotas
+    pub fn quotas(&self) -> &Quotas {
+        self.tables.quotas.get().unwrap_or(&Quotas::DEFAULT)
     }
 
     pub fn has_route(&self, node: NodeId, filter: &TopicFilter) -> bool {
@@ -395,7 +429,7 @@ impl ClusterView {
                 limit: MAX_RETAINED_PAYLOAD_BYTES as u64,
             });
         }
-        let quotas = &self.quotas;
+        let quotas = self.quotas();
         let replaced = self
             .retained(topic)
             .map(|old| (&old.owner, old.size(topic)));
@@ -459,14 +493,6 @@ impl ClusterView {
             .settings
             .get(&key.to_owned())
             .map(String::as_str)
-    }
-
-    /// The setting keys that start with `prefix`, with the prefix removed. This is called for every
-    /// message bound for the message log, to look for disk-full alarms. A linear scan is cheap
-    /// because there are few settings.
-    pub(crate) fn setting_suffixes(&self, prefix: &str) -> impl Iterator<Item = &str> {
-        let settings = self.tables.settings.iter();
-        settings.filter_map(move |(key, _)| key.strip_prefix(prefix))
     }
 
     pub fn setting_count(&self) -> usize {
@@ -535,14 +561,15 @@ impl ViewTables {
         member.is_some_and(|member| member.is_up() && member.incarnation == origin.incarnation)
     }
 
-    fn quotas(&self) -> Quotas {
-        let setting = self.settings.get(&quota::SETTING_KEY.to_owned());
-        let quotas = setting.and_then(|setting| Quotas::decode(setting));
-        quotas.unwrap_or(Quotas::DEFAULT)
-    }
-
-    fn log_layout(&self) -> Option<LogLayout> {
-        LogLayout::decode(self.settings.get(&LogLayout::SETTING_KEY.to_owned())?)
+    /// Whether the member or shard that `alarm` concerns exists.
+    pub(crate) fn has_subject_of(&self, alarm: LogAlarm) -> bool {
+        match alarm {
+            LogAlarm::FullDisk(node) => self.members.contains(&node),
+            LogAlarm::FullShard(shard) => {
+                let layout = self.log_layout.get();
+                layout.is_some_and(|layout| shard < layout.shard_count())
+            }
+        }
     }
 
     fn count_replicants(&self) -> usize {
@@ -560,6 +587,10 @@ impl ViewTables {
             self.routes.digest(),
             self.retained.digest(),
             self.bans.digest(),
+            self.log_layout.digest(),
+            self.alarms.digest(),
+            self.quotas.digest(),
+            self.rebalance.digest(),
             self.settings.digest(),
             self.access.digest(),
             self.api_keys.digest(),
@@ -574,6 +605,7 @@ impl ViewTables {
         self.routes.validate();
         self.retained.validate();
         self.bans.validate();
+        self.alarms.validate();
         self.settings.validate();
         self.access.validate();
         self.api_keys.validate();

@@ -1,7 +1,7 @@
 //! Golden-file tests that freeze the disk and wire formats: files written by earlier builds must
 //! decode to the same values, and this build must produce the same bytes.
 //!
-//! A new format version gets new files; existing files never change. To create a missing file, run
+//! A new format version gets new files; released files never change. To create a missing file, run
 //! with `QUORATE_WRITE_GOLDEN=1`.
 // The crate itself may not perform I/O, but these tests read files.
 #![allow(clippy::disallowed_methods)]
@@ -9,10 +9,12 @@
 use std::path::PathBuf;
 
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::alarm::LogAlarm;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::cluster::candidate::JoinCredential;
 use quorate_model::cluster::member::{Member, Roles};
+use quorate_model::cluster::rebalance::RebalanceProgress;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
     ClusterId, Digest, Epoch, Incarnation, NodeId, Offset, Revision, SessionId, ShardIndex,
@@ -24,6 +26,7 @@ use quorate_model::message_log::{
 };
 use quorate_model::protocol::feed::{self, FeedPoll, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
+use quorate_model::quota::Quotas;
 use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::ClusterState;
@@ -99,7 +102,7 @@ fn security_commands() -> Vec<Command> {
 }
 
 /// A batch (one Raft entry) that covers membership, routes, client ID claims, retained messages,
-/// bans, settings, tokens and CAs.
+/// bans, the message log's layout and alarms, quotas, settings, tokens and CAs.
 fn batch() -> Batch {
     let client = ClientId::new("client-é").unwrap();
     let topic = TopicName::new("plant/7/temperature").unwrap();
@@ -188,6 +191,14 @@ fn batch() -> Batch {
         Command::Unban {
             subject: BanSubject::User("mallory".into()),
         },
+        Command::CreateLog {
+            shards: 2,
+            replication: 3,
+        },
+        Command::RaiseAlarm(LogAlarm::FullDisk(NodeId::new(1))),
+        Command::RaiseAlarm(LogAlarm::FullShard(1)),
+        Command::ClearAlarm(LogAlarm::FullShard(0)),
+        Command::SetQuotas(Quotas::DEFAULT),
         Command::SetSetting {
             key: "key".into(),
             value: "value".into(),
@@ -262,6 +273,11 @@ fn cluster_configuration_v2() {
         Command::Configure {
             expected: Revision::default(),
             values: vec![("log.level".into(), "debug".into())],
+        },
+        Command::StartRebalance { rate: 500 },
+        Command::ReportRebalance {
+            started: Revision::new(1),
+            progress: RebalanceProgress::START,
         },
     ];
     let batch = Batch {

@@ -1,8 +1,8 @@
 //! Evens out the nodes' connections: `/api/v1/cluster/rebalance`. See ADR 0068.
 //!
-//! The request and its progress are replicated settings, so a new leader continues where the old
-//! one stopped. The leader works in rounds: it has the busiest nodes disconnect some clients, waits
-//! for those to reconnect through the load balancer, and counts again.
+//! The request and its progress are part of the cluster state. The leader works in rounds: it has
+//! the busiest nodes disconnect some clients, waits for those to reconnect through the load
+//! balancer, and counts again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,11 @@ use axum::extract::State;
 use futures::future::join_all;
 use quorate_admin::JsonBody;
 use quorate_admin::api::{NodeClients, Problem, RebalanceRequest, RebalanceState, RebalanceStatus};
-use quorate_core::{CoreNode, Role, SystemClock, WallClock};
+use quorate_core::{CoreNode, Role};
 use quorate_model::cluster::member::Member;
+use quorate_model::cluster::rebalance::{Rebalance, RebalancePhase};
 use quorate_model::state::command::Command;
 use quorate_model::version;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
@@ -27,37 +26,11 @@ use super::local_node::{HandlerState, LocalNode, Router};
 use super::members::Query;
 use super::monitoring::report::Report;
 
-/// Written by the API. It is separate from the progress, so the leader cannot undo a cancellation.
-const JOB_KEY: &str = "rebalance.job";
-const PROGRESS_KEY: &str = "rebalance.progress";
-
-/// How far the busiest and the idlest node may differ, in percent of the mean.
-const TOLERANCE_PERCENT: u64 = 5;
 const ROUND_SECONDS: u64 = 2;
 /// How long a round waits for its clients to reconnect.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-const MAX_FUTILE_ROUNDS: u32 = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const ORDER_TIMEOUT: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-struct Job {
-    /// The time of the request.
-    id: u64,
-    rate: u32,
-}
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-struct Progress {
-    job: u64,
-    state: RebalanceState,
-    moved: u64,
-    /// The number of clients once nine in ten of the last round have reconnected.
-    expected_clients: Option<u64>,
-    /// The lowest imbalance so far, as a fraction of all clients, and the rounds since then.
-    best_imbalance: f64,
-    futile_rounds: u32,
-}
 
 pub(super) fn router() -> Router {
     Router::new().routes(routes!(rebalance_status, start_rebalance, cancel_rebalance))
@@ -84,11 +57,9 @@ async fn start_rebalance(
     JsonBody(request): JsonBody<RebalanceRequest>,
 ) -> Result<Json<RebalanceStatus>, Problem> {
     node.require_version(version::V2)?;
-    let (id, rate) = (SystemClock.now().get(), check_rate(request.rate)?);
-    let (target, command) = (
-        format!("{rate} clients/s"),
-        store(JOB_KEY, &Job { id, rate }),
-    );
+    let rate = check_rate(request.rate)?;
+    let target = format!("{rate} clients/s");
+    let command = Command::StartRebalance { rate };
     node.commit(&caller, "rebalance.start", target, command)
         .await?;
     Ok(status(&node).await)
@@ -103,19 +74,21 @@ async fn cancel_rebalance(
     State(node): HandlerState,
     caller: Caller,
 ) -> Result<Json<RebalanceStatus>, Problem> {
-    let (target, key) = (node.config.cluster.name.to_string(), JOB_KEY.to_owned());
-    node.commit(
-        &caller,
-        "rebalance.cancel",
-        target,
-        Command::RemoveSetting { key },
-    )
-    .await?;
+    let target = node.config.cluster.name.to_string();
+    let command = Command::CancelRebalance;
+    node.commit(&caller, "rebalance.cancel", target, command)
+        .await?;
     Ok(status(&node).await)
 }
 
 async fn status(node: &LocalNode) -> Json<RebalanceStatus> {
-    let progress = current(node).map(|(_, progress)| progress);
+    let progress = current(node).map(|rebalance| rebalance.progress);
+    let state = match progress.map(|progress| progress.phase) {
+        None => RebalanceState::Idle,
+        Some(RebalancePhase::Running) => RebalanceState::Running,
+        Some(RebalancePhase::Balanced) => RebalanceState::Balanced,
+        Some(RebalancePhase::Stalled) => RebalanceState::Stalled,
+    };
     let nodes = count_clients(node)
         .await
         .into_iter()
@@ -124,28 +97,14 @@ async fn status(node: &LocalNode) -> Json<RebalanceStatus> {
             clients,
         });
     Json(RebalanceStatus {
-        state: progress.map_or(RebalanceState::Idle, |progress| progress.state),
+        state,
         moved: progress.map_or(0, |progress| progress.moved),
         nodes: nodes.collect(),
     })
 }
 
-fn store(key: &str, value: &impl Serialize) -> Command {
-    Command::SetSetting {
-        key: key.to_owned(),
-        value: serde_json::to_string(value).unwrap_or_default(),
-    }
-}
-
-fn load<T: DeserializeOwned>(node: &LocalNode, key: &str) -> Option<T> {
-    node.view(|view| serde_json::from_str(view.setting(key)?).ok())
-        .ok()?
-}
-
-fn current(node: &LocalNode) -> Option<(Job, Progress)> {
-    let job: Job = load(node, JOB_KEY)?;
-    let progress = load::<Progress>(node, PROGRESS_KEY).filter(|progress| progress.job == job.id);
-    Some((job, progress.unwrap_or(Progress::new(job))))
+fn current(node: &LocalNode) -> Option<Rebalance> {
+    node.view(|view| view.rebalance().copied()).ok()?
 }
 
 async fn count_clients(node: &LocalNode) -> Vec<(Member, u64)> {
@@ -165,9 +124,11 @@ pub(crate) async fn run(node: Arc<LocalNode>) {
         return;
     };
     loop {
-        match current(&node).filter(|(_, progress)| progress.state == RebalanceState::Running) {
-            Some((job, progress)) if is_leader(core) => run_round(&node, job, progress).await,
-            _ => {}
+        if let Some(rebalance) = current(&node)
+            && rebalance.progress.phase == RebalancePhase::Running
+            && is_leader(core)
+        {
+            run_round(&node, rebalance).await;
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -195,23 +156,25 @@ async fn count_after_reconnects(node: &LocalNode, expected: Option<u64>) -> Vec<
     }
 }
 
-async fn run_round(node: &LocalNode, job: Job, mut progress: Progress) {
+async fn run_round(node: &LocalNode, rebalance: Rebalance) {
+    let Rebalance {
+        started,
+        rate,
+        mut progress,
+    } = rebalance;
     let nodes = count_after_reconnects(node, progress.expected_clients).await;
-    if current(node).is_none_or(|(current, _)| current.id != job.id) {
+    if current(node).is_none_or(|current| current.started != started) {
         return;
     }
     let counts: Vec<u64> = nodes.iter().map(|(_, clients)| *clients).collect();
-    let orders = progress.plan_round(&counts, u64::from(job.rate) * ROUND_SECONDS);
+    let orders = progress.plan_round(&counts, u64::from(rate) * ROUND_SECONDS);
+    let report = Command::ReportRebalance { started, progress };
     // Without a quorum, no client could reconnect.
-    if node
-        .propose(vec![store(PROGRESS_KEY, &progress)])
-        .await
-        .is_err()
-    {
+    if node.propose(vec![report]).await.is_err() {
         return;
     }
-    if progress.state != RebalanceState::Running {
-        return tracing::info!(state = ?progress.state, moved = progress.moved, "rebalance ended");
+    if progress.phase != RebalancePhase::Running {
+        return tracing::info!(state = ?progress.phase, moved = progress.moved, "rebalance ended");
     }
     let donors = nodes.iter().zip(&orders).filter(|(_, count)| **count > 0);
     let calls = donors.map(|((member, _), &count)| async move {
@@ -225,111 +188,4 @@ async fn run_round(node: &LocalNode, job: Job, mut progress: Progress) {
             .await
     });
     join_all(calls).await;
-}
-
-impl Progress {
-    const fn new(job: Job) -> Self {
-        Self {
-            job: job.id,
-            state: RebalanceState::Running,
-            moved: 0,
-            expected_clients: None,
-            best_imbalance: 1.0,
-            futile_rounds: 0,
-        }
-    }
-
-    /// Returns how many clients each node is to disconnect, at most `budget` in all, or ends the
-    /// rebalance.
-    fn plan_round(&mut self, counts: &[u64], budget: u64) -> Vec<u64> {
-        let (Some(min), Some(max)) = (counts.iter().min(), counts.iter().max()) else {
-            self.state = RebalanceState::Stalled;
-            return Vec::new();
-        };
-        let total: u64 = counts.iter().sum();
-        let mean = total / counts.len() as u64;
-        if max - min <= (mean * TOLERANCE_PERCENT / 100).max(1) {
-            self.state = RebalanceState::Balanced;
-            return Vec::new();
-        }
-        let excess = counts.iter().map(|count| count.saturating_sub(mean));
-        let total_excess: u64 = excess.clone().sum();
-        let imbalance = total_excess as f64 / total as f64;
-        self.futile_rounds = if imbalance < self.best_imbalance {
-            0
-        } else {
-            self.futile_rounds + 1
-        };
-        self.best_imbalance = self.best_imbalance.min(imbalance);
-        if self.futile_rounds >= MAX_FUTILE_ROUNDS {
-            self.state = RebalanceState::Stalled;
-            return Vec::new();
-        }
-        let (mut budget, mut total_excess) = (budget.min(total_excess), total_excess);
-        self.moved += budget;
-        self.expected_clients = Some(total - budget / 10);
-        let share = |excess: u64| {
-            let share = (excess * budget).div_ceil(total_excess.max(1));
-            (budget, total_excess) = (budget - share, total_excess - excess);
-            share
-        };
-        excess.map(share).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Runs rounds with a load balancer that `choose`s a node from the counts, the node that a
-    /// client has left, and the number of clients placed so far.
-    fn simulate(
-        mut counts: Vec<u64>,
-        choose: impl Fn(&[u64], usize, usize) -> usize,
-    ) -> (Progress, Vec<u64>) {
-        let (mut progress, mut placed) = (Progress::new(Job { id: 1, rate: 500 }), 0);
-        while progress.state == RebalanceState::Running {
-            let orders = progress.plan_round(&counts, 1_000);
-            assert!(orders.iter().sum::<u64>() <= 1_000);
-            for (from, count) in orders.into_iter().enumerate() {
-                for _ in 0..count {
-                    counts[from] -= 1;
-                    let to = choose(&counts, from, placed);
-                    counts[to] += 1;
-                    placed += 1;
-                }
-            }
-        }
-        (progress, counts)
-    }
-
-    #[test]
-    fn least_connections_moves_only_the_excess() {
-        let idlest =
-            |counts: &[u64], _, _| (0..counts.len()).min_by_key(|node| counts[*node]).unwrap();
-        let (progress, counts) = simulate(vec![4_500, 4_500, 0], idlest);
-        assert_eq!(
-            (progress.state, progress.moved),
-            (RebalanceState::Balanced, 3_000)
-        );
-        assert_eq!(counts, [3_000; 3]);
-    }
-
-    #[test]
-    fn round_robin_converges() {
-        let (progress, counts) = simulate(vec![3_000, 4_000, 3_000, 0, 0], |counts, _, placed| {
-            placed % counts.len()
-        });
-        assert_eq!(progress.state, RebalanceState::Balanced);
-        assert!(
-            counts.iter().all(|count| count.abs_diff(2_000) <= 100),
-            "{counts:?}"
-        );
-    }
-
-    #[test]
-    fn gives_up_if_clients_return_to_their_node() {
-        let (progress, _) = simulate(vec![100, 0], |_, from, _| from);
-        assert_eq!(progress.state, RebalanceState::Stalled);
-    }
 }

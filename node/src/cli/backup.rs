@@ -289,6 +289,7 @@ fn to_problem(path: &Path, error: &BackupError) -> Problem {
     let problem = Problem::usage(format!("cannot use {}: {error}", path.display()));
     match error {
         BackupError::TooNew => problem.with_hint("use the release that wrote it, or a later one"),
+        BackupError::TooOld => problem.with_hint("use the build that wrote it"),
         _ => problem,
     }
 }

@@ -11,11 +11,30 @@ use quorate_conf::Config;
 
 use super::drain::Drainer;
 
-/// The problem that a node reports while an operator drains it.
-pub(crate) const DRAINING: &str = "this node is draining";
-
 /// How long a broker thread must be stuck before only a restart is likely to help.
 const DEAD_AFTER_S: u64 = 60;
+
+/// Whether the broker accepts clients, or why it does not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ServingState {
+    Starting,
+    AwaitingAccessFile,
+    Running,
+    Draining,
+    ShuttingDown,
+}
+
+impl ServingState {
+    const fn description(self) -> &'static str {
+        match self {
+            Self::Starting => "the MQTT listeners are not open yet",
+            Self::AwaitingAccessFile => "no core has applied auth.file yet",
+            Self::Running => "the MQTT broker is running",
+            Self::Draining => "this node is draining",
+            Self::ShuttingDown => "this node is shutting down",
+        }
+    }
+}
 
 #[derive(Clone)]
 pub(crate) struct BrokerMetricsHandle {
@@ -72,25 +91,30 @@ impl BrokerMetricsHandle {
         self.broker.get().map(|metrics| &**metrics)
     }
 
+    /// `None` if the node has no listeners.
+    fn serving_state(&self) -> Option<ServingState> {
+        match self.get() {
+            Some(broker) if broker.is_shutting_down.load(Ordering::Relaxed) => {
+                Some(ServingState::ShuttingDown)
+            }
+            _ if self.drain_status().is_some() => Some(ServingState::Draining),
+            Some(_) => Some(ServingState::Running),
+            None if self.has_awaited_file.load(Ordering::Relaxed) => {
+                Some(ServingState::AwaitingAccessFile)
+            }
+            None if self.has_listeners => Some(ServingState::Starting),
+            None => None,
+        }
+    }
+
     /// Returns the `serving` health check, which fails until the listeners are open and once the
     /// node drains or shuts down. Returns `None` if the node has no listeners.
     fn serving_check(&self) -> Option<HealthCheck> {
-        let (ok, detail) = match self.get() {
-            Some(broker) if broker.is_shutting_down.load(Ordering::Relaxed) => {
-                (false, "this node is shutting down")
-            }
-            _ if self.drain_status().is_some() => (false, DRAINING),
-            Some(_) => (true, "the MQTT broker is running"),
-            None if self.has_awaited_file.load(Ordering::Relaxed) => {
-                (false, "no core has applied auth.file yet")
-            }
-            None if self.has_listeners => (false, "the MQTT listeners are not open yet"),
-            None => return None,
-        };
+        let state = self.serving_state()?;
         Some(HealthCheck {
             name: String::from("serving"),
-            ok,
-            detail: Some(String::from(detail)),
+            ok: state == ServingState::Running,
+            detail: Some(String::from(state.description())),
         })
     }
 
@@ -130,8 +154,21 @@ impl BrokerMetricsHandle {
 
     /// Describes everything that keeps the broker from serving, for the cluster status.
     pub(crate) fn problems(&self) -> Vec<String> {
-        let not_serving = self.serving_check().filter(|check| !check.ok);
-        let mut problems = Vec::from_iter(not_serving.and_then(|check| check.detail));
+        self.problems_except(&[ServingState::Running])
+    }
+
+    /// Like `problems`, but without a drain, which is deliberate.
+    pub(crate) fn faults(&self) -> Vec<String> {
+        self.problems_except(&[ServingState::Running, ServingState::Draining])
+    }
+
+    fn problems_except(&self, expected: &[ServingState]) -> Vec<String> {
+        let mut problems = Vec::new();
+        if let Some(state) = self.serving_state()
+            && !expected.contains(&state)
+        {
+            problems.push(String::from(state.description()));
+        }
         problems.extend(self.conditions().iter().map(ToString::to_string));
         problems
     }

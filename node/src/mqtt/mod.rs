@@ -14,7 +14,7 @@ mod statistics;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use broker_metrics::{BrokerMetricsHandle, DRAINING};
+pub(crate) use broker_metrics::BrokerMetricsHandle;
 use quorate_admin::api::{Code, Problem};
 use quorate_broker::{Broker, BrokerConfig, ListenerError, Peers, StartError};
 use quorate_conf::Config;

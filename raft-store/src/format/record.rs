@@ -26,9 +26,9 @@ pub(crate) const LOG: Format = Format::new(*b"QLOG", 1);
 pub(crate) const SNAPSHOT: Format = Format::new(*b"QSNM", 1);
 pub(crate) const CHUNK: Format = Format::new(*b"QSNC", 1);
 
-/// Version of the layout of keyspaces and keys in the storage engine. Increment it when the `keys`
-/// module changes.
-pub(crate) const LAYOUT_VERSION: u16 = 1;
+/// Version of the store as a whole; a store of any other version is refused. Increment it when the
+/// `keys` module changes, or when the payloads of earlier entries and snapshots become unreadable.
+pub(crate) const LAYOUT_VERSION: u16 = 2;
 
 /// Identifies the layout version that the store was written with.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]

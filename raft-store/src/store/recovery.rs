@@ -78,12 +78,19 @@ pub(crate) fn recover(engine: &dyn Engine) -> Result<RecoveredState, StoreError>
 }
 
 /// Checks the record that holds the version of the store's key layout, and returns whether the
-/// store is new (empty). Fails if the version is too new, or if a store with data has no version.
+/// store is new (empty). Fails if the version differs, or if a store with data has no version.
 fn check_format(engine: &dyn Engine) -> Result<bool, StoreError> {
     let decode = |bytes: &[u8]| frame::decode::<StoreRecord>(record::STORE, bytes);
     if let Some(store_record) = read_meta(engine, keys::FORMAT, decode)? {
         if store_record.layout > record::LAYOUT_VERSION {
             return Err(StoreError::NewerFormat {
+                location: meta_location(keys::FORMAT),
+                found: store_record.layout,
+                supported: record::LAYOUT_VERSION,
+            });
+        }
+        if store_record.layout < record::LAYOUT_VERSION {
+            return Err(StoreError::OlderFormat {
                 location: meta_location(keys::FORMAT),
                 found: store_record.layout,
                 supported: record::LAYOUT_VERSION,

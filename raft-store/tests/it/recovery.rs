@@ -268,6 +268,16 @@ async fn newer_formats_are_rejected_without_changes() {
     assert!(matches!(open_error(newer), StoreError::NewerFormat { .. }));
 }
 
+#[tokio::test]
+async fn store_of_an_earlier_build_is_refused_but_not_taken_for_damaged() {
+    let engine = populated_engine().await.after_crash();
+    let layout_1 = include_bytes!("../golden/store-v1.bin");
+    put(&engine, Tree::Meta, "format", layout_1.to_vec());
+    let error = open_error(engine);
+    assert_contains(&error, "or form a new cluster");
+    assert!(!error.is_damage());
+}
+
 /// The `format` record holds the version of the store's layout. Only an empty store may lack it.
 #[tokio::test]
 async fn missing_format_record_is_rejected() {

@@ -34,6 +34,12 @@ pub(crate) enum HandshakeError {
     NotTrustedByPeer,
     #[error("its certificate has expired, or a clock is wrong")]
     CertificateExpired,
+    /// ALPN found no protocol in common.
+    #[error(
+        "it runs an incompatible build of Quorate, or another protocol; run the same build on all \
+         nodes"
+    )]
+    IncompatibleBuild,
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error("{0}")]
@@ -53,6 +59,7 @@ const CERTIFICATE_EXPIRED: u64 = TLS_ALERT_BASE + 45;
 const CERTIFICATE_UNKNOWN: u64 = TLS_ALERT_BASE + 46;
 const UNKNOWN_CA: u64 = TLS_ALERT_BASE + 48;
 const DECRYPT_ERROR: u64 = TLS_ALERT_BASE + 51;
+const NO_APPLICATION_PROTOCOL: u64 = TLS_ALERT_BASE + 120;
 
 /// Runs the dialling side of the handshake: sends this node's `Hello` and checks the response.
 pub(crate) async fn initiate(
@@ -176,12 +183,13 @@ fn stream_error(quic: &quinn::Connection, error: &dyn std::error::Error) -> Hand
 impl From<ConnectionError> for HandshakeError {
     fn from(error: ConnectionError) -> Self {
         match &error {
-            // This node rejected the peer's certificate.
+            // This node rejected the peer's certificate or protocol.
             ConnectionError::TransportError(local_error) => match u64::from(local_error.code) {
                 BAD_CERTIFICATE | CERTIFICATE_UNKNOWN | UNKNOWN_CA | DECRYPT_ERROR => {
                     Self::UnknownCa
                 }
                 CERTIFICATE_EXPIRED => Self::CertificateExpired,
+                NO_APPLICATION_PROTOCOL => Self::IncompatibleBuild,
                 _ if local_error.code == TransportErrorCode::PROTOCOL_VIOLATION => {
                     let reason = &local_error.reason;
                     Self::Connection(format!(
@@ -191,10 +199,11 @@ impl From<ConnectionError> for HandshakeError {
                 }
                 _ => Self::connection(error),
             },
-            // The peer rejected this node's certificate.
+            // The peer rejected this node's certificate or protocol.
             ConnectionError::ConnectionClosed(peer_close) => match u64::from(peer_close.error_code)
             {
                 BAD_CERTIFICATE..=UNKNOWN_CA | DECRYPT_ERROR => Self::NotTrustedByPeer,
+                NO_APPLICATION_PROTOCOL => Self::IncompatibleBuild,
                 _ if peer_close.error_code == TransportErrorCode::APPLICATION_ERROR => {
                     Self::connection("the peer abandoned the connection attempt")
                 }

@@ -298,6 +298,7 @@ fn is_persistent(error: &HandshakeError) -> bool {
         HandshakeError::UnknownCa
         | HandshakeError::NotTrustedByPeer
         | HandshakeError::CertificateExpired
+        | HandshakeError::IncompatibleBuild
         | HandshakeError::Identity(_) => true,
         HandshakeError::Connection(_) => false,
     }

@@ -18,9 +18,12 @@ use crate::pki::identity::{IdentityError, PeerIdentity};
 use crate::pki::verifier::{ChainVerifier, Roots, Trust, UntrustedReason, verify_node_chain};
 
 /// ALPN protocol for connections between members. Both sides present a certificate.
-pub(crate) const PEER_PROTOCOL: &[u8] = b"quorate-peer/1";
+///
+/// The number in both names is raised only when two builds can exchange no message at all. Other
+/// changes are negotiated through the versions in [`crate::PROTOCOLS`].
+pub(crate) const PEER_PROTOCOL: &[u8] = b"quorate-peer/2";
 /// ALPN protocol for joining nodes, which present no certificate.
-pub(crate) const ADMISSION_PROTOCOL: &[u8] = b"quorate-admission/1";
+pub(crate) const ADMISSION_PROTOCOL: &[u8] = b"quorate-admission/2";
 
 /// A node's certificate chain, its private key and the CAs that it trusts.
 #[derive(Clone)]

@@ -1,7 +1,10 @@
 //! Node-to-node connections that must be refused or must fail, the reasons reported for them, and
 //! how a joining node verifies the server.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use quinn::crypto::rustls::QuicServerConfig;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
@@ -10,6 +13,7 @@ use quorate_transport::{
     CaFingerprint, Hello, JoinConnectionError, JoinToken, ProtocolRange, Service, TransportConfig,
     Trust,
 };
+use rustls_pki_types::PrivatePkcs8KeyDer;
 
 use crate::common::{assert_contains, join, join_at, start, start_with};
 
@@ -88,6 +92,31 @@ async fn resolution_error_names_the_address() {
     node1.add_peer_at(&node2, "no-such-host.invalid:4370");
     let reason = node1.call_error(&node2).await;
     assert_contains(&reason, "no-such-host.invalid:4370");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_of_an_earlier_build_is_refused_before_any_message() {
+    let own = rcgen::generate_simple_self_signed([String::from("old")]).unwrap();
+    let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+    let mut tls = rustls::ServerConfig::builder_with_provider(quorate_crypto::provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![own.cert.der().clone()], key.into())
+        .unwrap();
+    tls.alpn_protocols = vec![b"quorate-peer/1".to_vec(), b"quorate-admission/1".to_vec()];
+    let crypto = Arc::new(QuicServerConfig::try_from(tls).unwrap());
+    let config = quinn::ServerConfig::with_crypto(crypto);
+    let old = quinn::Endpoint::server(config, "127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = old.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Some(incoming) = old.accept().await {
+            let _ = incoming.await;
+        }
+    });
+
+    let joined = join_at(&address, &TransportConfig::default(), Trust::AnyCa).await;
+    assert_contains(&joined.unwrap_err(), "incompatible build of Quorate");
 }
 
 #[tokio::test(flavor = "multi_thread")]

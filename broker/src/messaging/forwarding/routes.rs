@@ -9,7 +9,6 @@ use std::mem;
 use quorate_conf::SharedStrategy;
 use quorate_model::Target;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::LogAlarm;
 use quorate_model::routing::rotation::Rotation;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
@@ -200,7 +199,7 @@ impl Routes {
                     }
                     CachedRoute::Log => {
                         destinations.log_revision = is_for_log.then(|| view.revision());
-                        destinations.is_log_full = is_for_log && LogAlarm::is_log_full(view);
+                        destinations.is_log_full = is_for_log && view.is_log_full();
                         continue;
                     }
                     // The group reads this message from the log, so no node delivers it directly.

@@ -22,7 +22,7 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
-use quorate_model::message_log::{GroupFetch, LogLayout, LogRead, ShardCommand};
+use quorate_model::message_log::{GroupFetch, LogRead, ShardCommand};
 use quorate_model::protocol::control::SessionReport;
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
@@ -80,8 +80,10 @@ impl LocalControlPlane {
 
     /// Creates a one-shard message log, so that the cluster stores persistent sessions.
     pub(crate) fn enable_message_log(&self) {
-        let layout = LogLayout::new(1, 1, NodeId::new(1));
-        self.apply(vec![Command::set_log_layout(&layout)]);
+        self.apply(vec![Command::CreateLog {
+            shards: 1,
+            replication: 1,
+        }]);
     }
 
     /// Commits a command that does not come from the broker, even while commits are paused.

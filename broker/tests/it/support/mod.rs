@@ -92,7 +92,7 @@ impl TestBroker {
 
     pub(crate) fn with_retained_quota(messages: u32, bytes: u64) -> Self {
         let broker = Self::start();
-        broker.control_plane.commit(Command::set_quotas(&Quotas {
+        broker.control_plane.commit(Command::SetQuotas(Quotas {
             retained_messages: messages.into(),
             retained_bytes: bytes,
             ..Quotas::DEFAULT

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::message_log::Shard;
 use crate::message_log::backlog::{self, SESSIONS_PER_SCAN};
+use crate::message_log::retention::error::RetentionError;
 use crate::message_log::server::LogServer;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -145,7 +146,7 @@ impl Enforcer<'_> {
         filters: &[(&TopicFilter, BacklogSpan)],
         resume_at: &mut Option<ReaderId>,
         dropped: &mut Dropped,
-    ) -> Result<(), String> {
+    ) -> Result<(), RetentionError> {
         let per_shard = Quota {
             stored_bytes: self.capacity / 2,
             ..Quota::NONE
@@ -213,7 +214,7 @@ impl Enforcer<'_> {
         per_shard: Quota,
         offline: Option<Quota>,
         dropped: &mut Dropped,
-    ) -> Result<(), String> {
+    ) -> Result<(), RetentionError> {
         // Another shard on this core could otherwise drop, and count, the same messages.
         let _turn = self.log.shards.quota_lock.lock().await;
         let own = usize::from(self.shard.number);
@@ -246,7 +247,7 @@ impl Enforcer<'_> {
         // Leadership may have moved during the scans. The new leader drops the same messages, so
         // continuing here would count them twice.
         if self.shard.replica.leader_term().is_none() {
-            return Err(String::from("this core no longer leads the shard"));
+            return Err(RetentionError::NotLeader);
         }
         for (shard, (cursors, messages)) in advances {
             let command = Command::AdvanceCursors {
@@ -255,10 +256,7 @@ impl Enforcer<'_> {
                 drops_messages: true,
             };
             let commit = self.log.peers.core().propose_many(vec![command]);
-            let outcome = tokio::time::timeout(COMMIT_TIMEOUT, commit).await;
-            outcome
-                .map_err(|error| error.to_string())?
-                .map_err(|error| error.to_string())?;
+            tokio::time::timeout(COMMIT_TIMEOUT, commit).await??;
             dropped.messages += messages;
         }
         Ok(())
@@ -271,7 +269,7 @@ impl Enforcer<'_> {
         shard: u8,
         readers: &[ReaderId],
         offline: Option<Quota>,
-    ) -> Result<ShardBacklogs, String> {
+    ) -> Result<ShardBacklogs, RetentionError> {
         let max_spans = SPANS_PER_SCAN / readers.len();
         let latest = self
             .log
@@ -281,7 +279,7 @@ impl Enforcer<'_> {
         if shard == self.shard.number {
             let sessions = (&latest.value, latest.revision);
             let scan = backlog::measure(self.shard, sessions, readers, max_spans, None);
-            return scan.await.map_err(|error| error.to_string());
+            return Ok(scan.await?);
         }
         if offline.is_none() {
             return Ok(ShardBacklogs::default());

@@ -39,6 +39,6 @@ pub(crate) fn must_wait(core: &Core, shard: &Shard, commands: &[ShardCommand]) -
         let layout = state.view().log_layout();
         let capacity = layout.map(|layout| shard_capacity(core.config(), layout));
         capacity.is_some_and(|capacity| bytes.saturating_sub(capacity) > capacity / 4)
-            && !LogAlarm::full_shard(shard.number).is_raised(state.view())
+            && !state.view().has_alarm(LogAlarm::FullShard(shard.number))
     })
 }

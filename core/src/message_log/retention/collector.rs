@@ -21,6 +21,7 @@ use quorate_model::message_log::{
     ShardState,
 };
 use quorate_model::session::reader_id::ReaderId;
+use quorate_model::state::command::Command;
 use quorate_model::state::{ClusterState, SessionsSnapshot};
 use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
@@ -31,6 +32,7 @@ use crate::message_log::Shard;
 use crate::message_log::backlog::{self, SESSIONS_PER_SCAN, span_of};
 use crate::message_log::retention::backlog_quota::{Dropped, Enforcer, Quota};
 use crate::message_log::retention::backpressure::{min_garbage_bytes, shard_capacity};
+use crate::message_log::retention::error::RetentionError;
 use crate::message_log::retention::liveness::Liveness;
 use crate::message_log::server::LogServer;
 use crate::message_log::shard::{Flow, Provenance};
@@ -126,18 +128,18 @@ struct Step<'a> {
 }
 
 impl Collector {
-    async fn step(&mut self, log: &LogServer, shard: &Shard) -> Result<(), String> {
+    async fn step(&mut self, log: &LogServer, shard: &Shard) -> Result<(), RetentionError> {
         let (state, total_bytes) = (shard.state(), shard.total_bytes());
         let (horizon, horizon_bytes) =
             std::mem::replace(&mut self.horizon, (state.next_offset(), total_bytes));
-        let (core, alarm) = (log.peers.core(), LogAlarm::full_shard(shard.number));
+        let (core, alarm) = (log.peers.core(), LogAlarm::FullShard(shard.number));
         let is_idle = |cluster: &ClusterState| {
             state.trim_offset() == state.next_offset()
                 && state.publishers().next().is_none()
                 && state
                     .nodes()
                     .all(|node| cluster.view().member(node).is_some())
-                && !alarm.is_raised(cluster.view())
+                && !cluster.view().has_alarm(alarm)
         };
         let idle = core.read_local(|cluster| is_idle(cluster).then(|| cluster.sessions_snapshot()));
         if idle.is_some() {
@@ -165,13 +167,13 @@ impl Collector {
                 members: view.members().map(|member| member.id).collect(),
                 shard_count: layout.shard_count(),
                 capacity: shard_capacity(core.config(), layout),
-                is_alarm_raised: alarm.is_raised(view),
+                is_alarm_raised: view.has_alarm(alarm),
                 horizon,
                 horizon_bytes,
                 now: Timestamp::default(),
             })
         });
-        let Some(mut step) = read.await.map_err(|error| error.to_string())?.value else {
+        let Some(mut step) = read.await?.value else {
             return Ok(());
         };
         step.now = shard.replica.entry_time();
@@ -212,7 +214,11 @@ impl Collector {
         has_grown || may_differ && last.finished.elapsed() >= last.duration * factor
     }
 
-    async fn survey(&mut self, step: &Step<'_>, liveness: &mut Liveness<'_>) -> Result<(), String> {
+    async fn survey(
+        &mut self,
+        step: &Step<'_>,
+        liveness: &mut Liveness<'_>,
+    ) -> Result<(), RetentionError> {
         let started = Instant::now();
         let live = step.measure_live(liveness).await?;
         let mut filters = liveness.backlogs();
@@ -250,7 +256,7 @@ impl Collector {
         liveness: &mut Liveness<'_>,
         live_bytes: u64,
         started: Instant,
-    ) -> Result<(), String> {
+    ) -> Result<(), RetentionError> {
         let duration = started.elapsed();
         let mut shard_bytes = step.old_bytes();
         let garbage = shard_bytes.saturating_sub(live_bytes);
@@ -342,15 +348,17 @@ impl Step<'_> {
             || expires.is_some_and(|time| time < self.now.minus_millis(MESSAGE_EXPIRY_GRACE_MS))
     }
 
-    async fn commit(&self, command: ShardCommand) -> Result<(), String> {
+    async fn commit(&self, command: ShardCommand) -> Result<(), RetentionError> {
         let write = self.log.write(self.shard.number, vec![command]);
-        let outcome = tokio::time::timeout(COMMIT_TIMEOUT, write).await;
-        let outcome = outcome.map_err(|_| String::from("the shard did not commit in time"))?;
-        outcome.map(drop).map_err(|error| error.to_string())
+        tokio::time::timeout(COMMIT_TIMEOUT, write).await??;
+        Ok(())
     }
 
     /// Counts the backlogs of the sessions that have expired since `previous`.
-    async fn count_expired_backlogs(&self, previous: &SessionsSnapshot) -> Result<Dropped, String> {
+    async fn count_expired_backlogs(
+        &self,
+        previous: &SessionsSnapshot,
+    ) -> Result<Dropped, RetentionError> {
         // A session's owner deletes it by its own clock, which may be slightly earlier.
         let expired = previous.expired(&self.sessions, self.now.plus_millis(2 * millis(INTERVAL)));
         let (mut dropped, deadline) =
@@ -359,7 +367,7 @@ impl Step<'_> {
             let time_left = Some(deadline.saturating_duration_since(Instant::now()));
             let scan =
                 backlog::measure(self.shard, (previous, self.revision), readers, 2, time_left);
-            let backlogs = scan.await.map_err(|error| error.to_string())?.sessions;
+            let backlogs = scan.await?.sessions;
             for (reader, spans) in readers.iter().zip(backlogs).filter(|(_, s)| !s.is_empty()) {
                 dropped.messages += BacklogSpan::total(&spans).messages;
                 dropped.sessions += 1;
@@ -370,7 +378,7 @@ impl Step<'_> {
     }
 
     /// Trims the shard up to its oldest needed message. Returns the needed ones that had expired.
-    async fn trim(&self, liveness: &mut Liveness<'_>) -> Result<Dropped, String> {
+    async fn trim(&self, liveness: &mut Liveness<'_>) -> Result<Dropped, RetentionError> {
         let (stored, mut dropped) = (
             self.state.trim_offset()..self.state.next_offset(),
             Dropped::default(),
@@ -386,8 +394,7 @@ impl Step<'_> {
         let before = self
             .shard
             .walk(stored.clone(), self.revision, None, visit)
-            .await;
-        let before = before.map_err(|error| error.to_string())?;
+            .await?;
         let removed_nodes = self
             .state
             .nodes()
@@ -406,7 +413,10 @@ impl Step<'_> {
     }
 
     /// Sums the needed messages before the horizon, and records them in `liveness`.
-    async fn measure_live(&self, liveness: &mut Liveness<'_>) -> Result<BacklogSpan, String> {
+    async fn measure_live(
+        &self,
+        liveness: &mut Liveness<'_>,
+    ) -> Result<BacklogSpan, RetentionError> {
         let mut live = BacklogSpan::default();
         let visit = |provenance, message: FetchedMessage<'_>| {
             let Poll::Ready(is_needed) = liveness.is_needed(&message) else {
@@ -420,8 +430,7 @@ impl Step<'_> {
             Flow::Continue
         };
         let old = self.shard.trim_offset()..self.horizon;
-        let walked = self.shard.walk(old, self.revision, None, visit).await;
-        walked.map_err(|error| error.to_string())?;
+        self.shard.walk(old, self.revision, None, visit).await?;
         Ok(live)
     }
 
@@ -436,7 +445,7 @@ impl Step<'_> {
     }
 
     /// Drops the QoS 2 deduplication state of sessions that no longer exist.
-    async fn forget_ended_publishers(&self) -> Result<(), String> {
+    async fn forget_ended_publishers(&self) -> Result<(), RetentionError> {
         let mut ended: BTreeSet<SessionId> = self.state.publishers().collect();
         for (index, session) in self.sessions.ids().enumerate() {
             ended.remove(&session);
@@ -464,7 +473,7 @@ impl Step<'_> {
         &self,
         liveness: &mut Liveness<'_>,
         mut live_bytes: u64,
-    ) -> Result<Dropped, String> {
+    ) -> Result<Dropped, RetentionError> {
         let mut dropped = Dropped::default();
         while self.old_bytes() > live_bytes + self.min_garbage_bytes() / 2
             && self.shard.replica.leader_term().is_some()
@@ -496,8 +505,7 @@ impl Step<'_> {
             let end = self
                 .shard
                 .walk(from..self.horizon, self.revision, None, visit)
-                .await;
-            let end = end.map_err(|error| error.to_string())?;
+                .await?;
             if end <= from {
                 break;
             }
@@ -509,8 +517,8 @@ impl Step<'_> {
         Ok(dropped)
     }
 
-    async fn set_alarm(&self, is_full: bool) -> Result<(), String> {
-        let (shard, alarm) = (self.shard.number, LogAlarm::full_shard(self.shard.number));
+    async fn set_alarm(&self, is_full: bool) -> Result<(), RetentionError> {
+        let (shard, alarm) = (self.shard.number, LogAlarm::FullShard(self.shard.number));
         let command = match (self.is_alarm_raised, is_full) {
             (false, true) => {
                 tracing::warn!(
@@ -518,11 +526,11 @@ impl Step<'_> {
                     "message log is full (sessions.max_log_bytes); refusing messages for \
                      persistent sessions until backlogs are consumed or expire"
                 );
-                alarm.raise_command()
+                Command::RaiseAlarm(alarm)
             }
             (true, false) => {
                 tracing::info!(shard, "message log has room again");
-                alarm.clear_command()
+                Command::ClearAlarm(alarm)
             }
             _ => return Ok(()),
         };
@@ -531,7 +539,8 @@ impl Step<'_> {
             .peers
             .core()
             .propose_with_timeout(command, COMMIT_TIMEOUT);
-        commit.await.map(drop).map_err(|error| error.to_string())
+        commit.await?;
+        Ok(())
     }
 }
 

@@ -13,36 +13,15 @@ use std::time::Duration;
 
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::LogAlarm;
+use quorate_model::state::command::Command;
 
 use crate::health::Health;
-use crate::leader_task::leader_task;
 use crate::local::platform::Platform;
 use crate::message_log::shards::Shards;
 use crate::peers::client::Peers;
-use crate::state::core::Core;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// On the leader, clears the flags of cores that are no longer members.
-pub(crate) async fn clear_stale_flags(core: Core) {
-    let step = |()| clear_stale_flag(&core);
-    leader_task(core.replica(), CHECK_INTERVAL, step).await;
-}
-
-async fn clear_stale_flag(core: &Core) {
-    let removed = core.read_local(|state| {
-        let mut flagged = LogAlarm::full_disks(state.view());
-        flagged.find(|node| state.has_tombstone(*node))
-    });
-    let Some(node) = removed else {
-        return;
-    };
-    let command = LogAlarm::full_disk(node).clear_command();
-    if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
-        tracing::debug!(%error, %node, "failed to clear the full-disk flag of a removed core");
-    }
-}
 
 /// Follows this core's free space. The local measures do not depend on a quorum.
 pub(crate) async fn monitor(
@@ -52,7 +31,7 @@ pub(crate) async fn monitor(
     health: Arc<Health>,
 ) {
     let core = peers.core();
-    let full_disk = LogAlarm::full_disk(core.node());
+    let full_disk = LogAlarm::FullDisk(core.node());
     let mut is_low = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -77,12 +56,12 @@ pub(crate) async fn monitor(
             (true, false) => tracing::info!(free_bytes, "disk space recovered"),
             _ => {}
         }
-        if core.read_local(|state| full_disk.is_raised(state.view())) == is_low {
+        if core.read_local(|state| state.view().has_alarm(full_disk)) == is_low {
             continue;
         }
         let command = match is_low {
-            true => full_disk.raise_command(),
-            false => full_disk.clear_command(),
+            true => Command::RaiseAlarm(full_disk),
+            false => Command::ClearAlarm(full_disk),
         };
         if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
             tracing::warn!(%error, free_bytes, "failed to update the full-disk flag; will retry");
@@ -99,7 +78,7 @@ async fn is_needed(peers: &Peers, shards: &Shards) -> bool {
     let voters: BTreeSet<NodeId> = shard_voters.iter().flatten().copied().collect();
     let mut available = BTreeSet::new();
     for voter in voters {
-        let is_full = core.read_local(|state| LogAlarm::full_disk(voter).is_raised(state.view()));
+        let is_full = core.read_local(|state| state.view().has_alarm(LogAlarm::FullDisk(voter)));
         if voter != core.node() && !is_full && peers.is_reachable(voter).await {
             available.insert(voter);
         }

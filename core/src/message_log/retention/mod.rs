@@ -12,5 +12,6 @@ mod backlog_quota;
 pub(crate) mod backpressure;
 pub(crate) mod collector;
 pub(crate) mod disk_space;
+mod error;
 mod liveness;
 pub(crate) mod purge;

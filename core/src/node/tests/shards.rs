@@ -112,7 +112,7 @@ async fn first_shard(node: &Node) -> Shard {
 
 fn sees_full_disk(node: &Node) -> bool {
     let core = node.core().unwrap();
-    core.read_local(|state| LogAlarm::is_log_full(state.view()))
+    core.read_local(|state| state.view().is_log_full())
 }
 
 /// Reads the topics in this replica from offset `from` on, skipping the topic `unwanted`. Limits of
@@ -278,7 +278,7 @@ async fn one_full_disk_does_not_stop_the_log() {
     wait_until("the core has raised its flag and leads nothing", || {
         let core = node2.core().unwrap();
         let is_raised =
-            core.read_local(|state| LogAlarm::full_disk(full_id).is_raised(state.view()));
+            core.read_local(|state| state.view().has_alarm(LogAlarm::FullDisk(full_id)));
         let mut groups = node2
             .shards()
             .into_iter()

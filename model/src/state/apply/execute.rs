@@ -4,9 +4,10 @@
 use crate::session::will::WillId;
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
-    access, admin, authorities, bans_and_settings, clients, groups, hints, membership, placement,
-    quotas, routes_and_retained, sessions, tokens, upgrade,
+    access, admin, alarms, authorities, bans_and_settings, clients, groups, hints, membership,
+    placement, quotas, rebalance, routes_and_retained, sessions, tokens, upgrade,
 };
+use crate::state::change::Change;
 use crate::state::command::Command;
 use crate::state::reply::{Rejection, Reply};
 
@@ -102,6 +103,21 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::Barrier => Ok(Reply::Done),
         Command::Ban { subject, ban } => bans_and_settings::ban(tx, subject, ban),
         Command::Unban { subject } => bans_and_settings::unban(tx, subject),
+        Command::CreateLog {
+            shards,
+            replication,
+        } => placement::create_log(tx, *shards, *replication),
+        Command::RaiseAlarm(alarm) => alarms::raise(tx, *alarm),
+        Command::ClearAlarm(alarm) => alarms::clear(tx, *alarm),
+        Command::SetQuotas(quotas) => {
+            tx.emit(Change::QuotasSet(*quotas));
+            Ok(Reply::Done)
+        }
+        Command::StartRebalance { rate } => rebalance::start(tx, *rate),
+        Command::ReportRebalance { started, progress } => {
+            rebalance::report(tx, *started, *progress)
+        }
+        Command::CancelRebalance => rebalance::cancel(tx),
         Command::SetSetting { key, value } => bans_and_settings::set_setting(tx, key, value),
         Command::Configure { expected, values } => {
             bans_and_settings::configure(tx, *expected, values)

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::cluster::alarm::LogAlarm;
 use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::event::EventKind;
 use crate::cluster::member::{Liveness, Member, exceeded_attribute_limit};
@@ -255,6 +256,10 @@ pub(in crate::state) fn forget(tx: &mut Transaction<'_>, member: &Member) {
     // Forget the node's last request, which was kept to deduplicate retries.
     tx.core.rows.requests.remove(&node);
     tx.core.rows.tombstones.insert(node, tx.revision);
+    let alarm = LogAlarm::FullDisk(node);
+    if tx.view.has_alarm(alarm) {
+        tx.emit(Change::AlarmCleared(alarm));
+    }
     tx.emit(Change::MemberRemoved { node });
 }
 

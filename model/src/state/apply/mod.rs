@@ -9,6 +9,8 @@
 //! - `sessions`, `groups`: persistent sessions and their shared subscriptions.
 //! - `routes_and_retained`: routes and retained messages.
 //! - `quotas`: the checks that precede claims and subscriptions.
+//! - `placement`, `alarms`: the cores that store the message log's shards, and whether it is full.
+//! - `rebalance`: the request to even out the nodes' connections.
 //! - `access`: users and ACL rules.
 //! - `admin`: API keys, operator accounts and the audit log.
 //! - `bans_and_settings`: bans and cluster-wide settings.
@@ -16,6 +18,7 @@
 pub(crate) mod access;
 pub(crate) mod admin;
 pub(crate) mod admission;
+mod alarms;
 pub(crate) mod authorities;
 pub(crate) mod bans_and_settings;
 pub(crate) mod clients;
@@ -25,6 +28,7 @@ mod hints;
 pub(crate) mod membership;
 pub(crate) mod placement;
 mod quotas;
+mod rebalance;
 pub(crate) mod routes_and_retained;
 pub(crate) mod sessions;
 pub(crate) mod tokens;

@@ -1,10 +1,20 @@
 //! Keeps the placement of the message log's shards in step with the cores.
 
 use crate::cluster::log_layout::{LogLayout, PlacementEvent};
-use crate::state::apply::transaction::{CommandResult, Transaction};
+use crate::limits::{CommandLimit, MAX_SHARDS};
+use crate::state::apply::transaction::{CommandResult, Transaction, check_size};
 use crate::state::change::Change;
 use crate::state::command::Command;
 use crate::state::reply::Reply;
+
+pub(super) fn create_log(tx: &mut Transaction<'_>, shards: u8, replication: u8) -> CommandResult {
+    check_size(shards.into(), CommandLimit::Shards, MAX_SHARDS.into())?;
+    if tx.view.log_layout().is_none() {
+        let layout = LogLayout::new(shards, replication, tx.origin.node);
+        tx.emit(Change::LogLayoutSet(layout));
+    }
+    Ok(Reply::Done)
+}
 
 /// An event that no longer applies is ignored; its sender sees that in the layout.
 pub(super) fn update(tx: &mut Transaction<'_>, shard: u8, event: PlacementEvent) -> CommandResult {
@@ -33,7 +43,6 @@ fn replan(tx: &mut Transaction<'_>, change: impl FnOnce(&mut LogLayout)) {
     change(&mut layout);
     layout.plan(tx.view.members());
     if tx.view.log_layout() != Some(&layout) {
-        let (key, value) = (LogLayout::SETTING_KEY.to_owned(), layout.encode());
-        tx.emit(Change::SettingSet { key, value });
+        tx.emit(Change::LogLayoutSet(layout));
     }
 }

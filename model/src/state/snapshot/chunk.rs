@@ -11,16 +11,20 @@ use crate::access::command::AccessHeader;
 use crate::access::{StoredRule, User, UserName};
 use crate::admin::{ApiKey, AuditEntry, Operator};
 use crate::cluster::Cluster;
+use crate::cluster::alarm::LogAlarm;
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::config::ConfigOverrides;
 use crate::cluster::event::Event;
 use crate::cluster::hints::Hints;
+use crate::cluster::log_layout::LogLayout;
 use crate::cluster::member::Member;
+use crate::cluster::rebalance::Rebalance;
 use crate::cluster::token::Token;
 use crate::frame::{self, Format, FrameError};
 use crate::ids::Offset;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Revision, Timestamp, TokenId};
+use crate::quota::Quotas;
 use crate::retained::Retained;
 use crate::routing::route_table::RouteKey;
 use crate::session::client_id::ClientId;
@@ -49,6 +53,10 @@ pub(in crate::state) enum Chunk<H> {
     Routes(Vec<(RouteKey, Incarnation)>),
     Retained(Vec<(TopicName, Retained)>),
     Bans(Vec<(BanSubject, Ban)>),
+    LogLayout(LogLayout),
+    Alarms(Vec<(LogAlarm, ())>),
+    Quotas(Quotas),
+    Rebalance(Rebalance),
     Settings(Vec<(String, String)>),
     Owners(Vec<(ClientId, Owner)>),
     Tombstones(Vec<(NodeId, Revision)>),

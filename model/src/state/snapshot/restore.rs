@@ -146,6 +146,10 @@ impl Restorer {
             }
             Chunk::Retained(rows) => self.view.retained.extend(rows),
             Chunk::Bans(rows) => self.view.bans.extend(rows),
+            Chunk::LogLayout(layout) => self.view.log_layout.set(Some(layout)),
+            Chunk::Alarms(rows) => self.view.alarms.extend(rows),
+            Chunk::Quotas(quotas) => self.view.quotas.set(Some(quotas)),
+            Chunk::Rebalance(rebalance) => self.view.rebalance.set(Some(rebalance)),
             Chunk::Settings(rows) => self.view.settings.extend(rows),
             Chunk::Owners(rows) => self.core.owners.extend(rows),
             Chunk::Tombstones(rows) => self.core.tombstones.extend(rows),
@@ -227,6 +231,7 @@ pub(in crate::state) fn restore(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::alarm::LogAlarm;
     use crate::cluster::authority::{CertificateAuthority, SecretKey};
     use crate::cluster::event::{Event, EventKind};
     use crate::cluster::member::Roles;
@@ -298,7 +303,7 @@ mod tests {
     /// detect it.
     #[test]
     fn inconsistent_snapshot_is_rejected() {
-        let corruptions: [fn(&mut ClusterState); 13] = [
+        let corruptions: [fn(&mut ClusterState); 14] = [
             // A member that is also recorded as removed.
             |state| {
                 let tombstones = &mut state.core.rows.tombstones;
@@ -330,6 +335,11 @@ mod tests {
                     expires: Timestamp::NEVER,
                 };
                 state.core.add_group(&filter("$share/g/t"), group);
+            },
+            // An alarm for a shard that does not exist.
+            |state| {
+                let change = Change::AlarmRaised(LogAlarm::FullShard(0));
+                state.view.apply_change(&change);
             },
             // Too many cores.
             |state| (1..=MAX_CORES as u64 + 1).for_each(|id| set_member(state, id, Roles::Core)),

@@ -13,7 +13,7 @@ const MIB: u64 = 1 << 20;
 fn cluster_with(configure: impl FnOnce(&mut Quotas)) -> TestCluster {
     let (mut cluster, mut quotas) = (TestCluster::formed(), Quotas::DEFAULT);
     configure(&mut quotas);
-    cluster.accepts(Command::set_quotas(&quotas));
+    cluster.accepts(Command::SetQuotas(quotas));
     assert_eq!(*cluster.snapshot_round_trip().view().quotas(), quotas);
     cluster
 }
@@ -77,7 +77,7 @@ fn lowered_retained_count_evicts_nothing_and_allows_replacement() {
     let mut cluster = cluster_with(|quotas| quotas.retained_messages = 2);
     let filled = fill(&mut cluster, |number| retain_bytes(&number.to_string(), 1));
     assert_eq!(filled, (2, Resource::RetainedMessages, Scope::Ceiling));
-    cluster.accepts(Command::set_quotas(&Quotas {
+    cluster.accepts(Command::SetQuotas(Quotas {
         retained_messages: 1,
         ..Quotas::DEFAULT
     }));

@@ -4,14 +4,26 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::admin::AuditRecord;
-use crate::cluster::log_layout::LogLayout;
+use crate::cluster::alarm::LogAlarm;
+use crate::quota::Quotas;
 use crate::state::rebuild::{Rebuild, RebuildKind};
+
+const QUOTAS: Quotas = Quotas {
+    complex_shapes: 7,
+    ..Quotas::DEFAULT
+};
 
 /// Returns a cluster of cores 1 and 2, with a retained message and a session that node 2 owns.
 fn failed_cluster() -> TestCluster {
     let mut cluster = TestCluster::formed();
-    let layout = LogLayout::new(2, 3, NodeId::new(2));
-    cluster.accepts(Command::set_log_layout(&layout));
+    let create_log = Command::CreateLog {
+        shards: 2,
+        replication: 3,
+    };
+    assert_eq!(cluster.execute(2, 1, create_log), Reply::Done);
+    cluster.accepts(Command::RaiseAlarm(LogAlarm::FullShard(1)));
+    cluster.accepts(Command::SetQuotas(QUOTAS));
+    cluster.accepts(Command::StartRebalance { rate: 10 });
     cluster.run(retain_bytes("t", 1));
     cluster.grant(2, "device", local_session(None));
     cluster
@@ -60,6 +72,14 @@ fn recovery_keeps_the_cluster_and_moves_all_shards_to_the_survivor() {
     for (_, placement) in view.log_layout().unwrap().shards() {
         assert!(placement.nodes(|_| true).eq([survivor]));
     }
+}
+
+#[test]
+fn recovery_keeps_the_quotas_but_no_alarm_or_rebalance() {
+    let state = recover(2_000);
+    assert_eq!(state.view().quotas(), &QUOTAS);
+    assert!(!state.view().is_log_full());
+    assert_eq!(state.view().rebalance(), None);
 }
 
 #[test]

@@ -12,6 +12,7 @@ use quorate_model::access::{
     WillAuthor,
 };
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::alarm::LogAlarm;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::cluster::candidate::JoinCredential;
@@ -263,7 +264,11 @@ fn command() -> impl Strategy<Value = Command> {
         4 => (topic(), message(), retained_owner()).prop_map(
             |(topic, message, owner)| Command::Retain { topic, message, owner }
         ),
-        1 => quotas().prop_map(|quotas| Command::set_quotas(&quotas)),
+        1 => quotas().prop_map(Command::SetQuotas),
+        1 => (0..3_u8).prop_map(|shards| Command::CreateLog { shards, replication: 2 }),
+        1 => alarm().prop_map(Command::RaiseAlarm),
+        1 => alarm().prop_map(Command::ClearAlarm),
+        1 => (1..9_u32).prop_map(|rate| Command::StartRebalance { rate }),
         2 => topic().prop_map(|topic| Command::ClearRetained { topic }),
         4 => ("[abc]", "[a-z]{0,40}").prop_map(|(key, value)| Command::SetSetting { key, value }),
         1 => "[abc]".prop_map(|key| Command::RemoveSetting { key }),
@@ -454,6 +459,13 @@ fn retained_owner() -> impl Strategy<Value = RetainedOwner> {
 }
 
 /// Small enough to cause rejections.
+fn alarm() -> impl Strategy<Value = LogAlarm> {
+    prop_oneof![
+        (1..=5_u64).prop_map(|node| LogAlarm::FullDisk(NodeId::new(node))),
+        (0..3_u8).prop_map(LogAlarm::FullShard),
+    ]
+}
+
 fn quotas() -> impl Strategy<Value = Quotas> {
     (0..4_u64, 0..2_000_u64).prop_map(|(retained_messages, retained_bytes)| Quotas {
         retained_messages,

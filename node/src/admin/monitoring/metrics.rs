@@ -17,7 +17,6 @@ use quorate_broker::BrokerAdmin;
 use quorate_core::{CoreMetrics, CoreNode, Role};
 use quorate_model::cluster::member::Roles;
 use quorate_model::limits::Resource;
-use quorate_model::message_log::LogAlarm;
 use quorate_model::protocol::control::DiskState;
 use quorate_model::state::ClusterState;
 use quorate_model::state::view::ClusterView;
@@ -337,7 +336,7 @@ fn cluster_metrics(scrape: &mut Scrape<'_>, view: &ClusterView) {
         "quorate_message_log_full",
         "Whether the message log accepts no messages because a shard, or the disks of its \
          replicas, are full (1) or not (0).",
-        u64::from(LogAlarm::is_log_full(view)),
+        u64::from(view.is_log_full()),
     );
     scrape.gauge(
         "quorate_cluster_routes",

@@ -19,7 +19,6 @@ use crate::admin::cluster::{disk_alarm, node_state};
 use crate::admin::local_node::LocalNode;
 use crate::admin::problems::not_in_cluster;
 use crate::admin::stats_history::Findings;
-use crate::mqtt::DRAINING;
 use crate::process::ResourceUsage;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -90,8 +89,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
         ClusterHandle::Replicant(replicant) => replicant.upstream().map(|(core, _)| core),
     };
     // Draining is deliberate, so it is reported in `NodeDetails::drain` and not as a problem.
-    let mut problems = status.broker_problems;
-    problems.retain(|problem| problem != DRAINING);
+    let problems = node.broker.faults();
     let mut report = Report {
         state: node_state(status.role),
         details: NodeDetails {

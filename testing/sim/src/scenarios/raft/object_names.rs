@@ -101,6 +101,11 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         | Change::HintsSet { .. }
         | Change::ApiKeySet { .. }
         | Change::ApiKeyRemoved { .. }
+        | Change::LogLayoutSet(_)
+        | Change::AlarmRaised(_)
+        | Change::AlarmCleared(_)
+        | Change::QuotasSet(_)
+        | Change::RebalanceSet(_)
         | Change::BanSet { .. }
         | Change::BanRemoved { .. } => None,
     }
