@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The step runner and helpers shared by .ci/run and .ci/full.
+# The build cache, the step runner and the helpers shared by .ci/run and .ci/full.
 #
 # A script defines a function `step_NAME` for each step and a function `schedule` that
 # orders them, then calls `main "$@"`. A failed step does not stop the later ones.
@@ -8,11 +8,15 @@ exec 2>&1
 SCRIPT=$(realpath "$0")
 cd "$(dirname "$SCRIPT")/.."
 
-export CARGO_TERM_COLOR=never CARGO_NET_RETRY=5 DEBIAN_FRONTEND=noninteractive
+export LC_NUMERIC=C CARGO_TERM_COLOR=never CARGO_NET_RETRY=5 DEBIAN_FRONTEND=noninteractive
 # Debian installs servers such as mosquitto and named here.
 export PATH="$PATH:/usr/sbin:/sbin"
 # These would replace the flags in .cargo/config.toml that make the simulator deterministic.
 unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
+
+# The steps run in a copy of the checkout below this directory. If it is empty, they run in place.
+CACHE=${CI_CACHE-${XDG_CACHE_HOME:-${HOME:-/var/tmp}/.cache}/quorate-ci}
+readonly MAX_CACHE_GB=30
 
 # Absolute paths, because tests run in their package's directory.
 TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -25,6 +29,17 @@ workspace_options=()
 fail() {
     echo "error: $*" >&2
     exit 1
+}
+
+# write_cpu_seconds FILE: writes the CPU time of this shell's finished descendants. `times` reports
+# nothing in a subshell, so the result cannot be printed.
+write_cpu_seconds() {
+    times >"$1.times"
+    awk -F '[ms ]' 'NR == 2 { printf "%.0f\n", 60 * ($1 + $4) + $2 + $5 }' "$1.times" >"$1"
+}
+
+host_target() {
+    rustc -vV | sed -n 's/^host: //p'
 }
 
 # need COMMAND:PACKAGE...: installs the Debian package of each missing command.
@@ -63,8 +78,24 @@ build() {
     cargo test --quiet --locked --workspace --no-run
 }
 
-build_release() {
-    cargo build --quiet --locked --release
+# run_tests: runs the README's test command through .ci/test-runner, which selects packages by
+# TEST_PACKAGES. Prints the CPU time of each test executable and the slowest tests, and leaves the
+# total CPU time in `test_cpu_seconds`.
+run_tests() {
+    local report=$TARGET_DIR/ci-test-times runner status=0
+    runner=CARGO_TARGET_$(host_target | tr a-z- A-Z_)_RUNNER
+    rm -rf "$report"
+    mkdir -p "$report"
+    env "$runner=$PWD/.ci/test-runner" TEST_TIMES="$report/executables" \
+        cargo test --locked --workspace --no-fail-fast 2>&1 | tee "$report/output" || status=$?
+    printf '\n%7s %7s  %s\n' SECONDS CPU EXECUTABLE
+    sort -rn "$report/executables" |
+        awk '$1 >= 1 { printf "%7.0f %7.0f  %s %s\n", $1, $2 + $3, $4, $5 }'
+    printf '\n%7s  %s\n' SECONDS 'SLOWEST TESTS, including their wait for other tests'
+    sed -nE 's/^test (.+) \.\.\. .* <([0-9.]+)s>$/\2 \1/p' "$report/output" | sort -rn |
+        awk 'NR <= 15 { printf "%7.0f  %s\n", $1, $2 }'
+    test_cpu_seconds=$(awk '{ sum += $2 + $3 } END { printf "%.0f", sum }' "$report/executables")
+    return $status
 }
 
 # integration_tests OPTION... FILTER...: runs integration tests. Each filter contains `::`
@@ -104,28 +135,46 @@ step_build() {
     build
 }
 
-step_release() {
-    build_release
+# step NAME LIMIT: runs a step, unless the command line names only others.
+step() {
+    if is_selected "$1"; then
+        run_step "$@"
+    fi
 }
 
-# step NAME LIMIT: runs a step in its own process group, which is terminated when the time
+# run_step NAME LIMIT: runs a step in its own process group, which is terminated when the time
 # limit expires or the caller exits.
-step() {
-    local name=$1 limit=$2 start=$SECONDS status=0 result
-    ((${#selected[@]} == 0)) || [[ " ${selected[*]} " == *" $name "* ]] || return 0
+run_step() {
+    local name=$1 limit=$2 start=$SECONDS status=0 result cpu
     # A background group must not start another step after the script was killed.
     kill -0 $$ 2>/dev/null || exit 1
     echo "==> $name (limit $limit)"
     setpriv --pdeathsig TERM timeout --kill-after=10s "$limit" \
-        "$SCRIPT" --call "step_${name//-/_}" </dev/null &
+        "$SCRIPT" --call measured "$logs/$name.cpu" "step_${name//-/_}" </dev/null &
     wait $! || status=$?
     case $status in
     0) result=ok ;;
     124) result="FAILED: timed out after $limit" ;;
     *) result="FAILED: exit $status" ;;
     esac
-    printf '%-23s %7s  %s\n' "$name" $((SECONDS - start)) "$result" >>"$logs/summary"
+    cpu=$(cat "$logs/$name.cpu" 2>/dev/null || echo -)
+    summary_row "$name" $((SECONDS - start)) "$cpu" "$result" >>"$logs/summary"
     echo "<== $name: $result, $((SECONDS - start))s"
+}
+
+summary_row() {
+    printf '%-23s %7s %7s  %s\n' "$@"
+}
+
+is_selected() {
+    ((${#selected[@]} == 0)) || [[ " ${selected[*]} " == *" $1 "* ]]
+}
+
+# measured FILE FUNCTION: calls FUNCTION, and writes the CPU seconds of all its processes to FILE.
+measured() {
+    cpu_file=$1
+    trap 'write_cpu_seconds "$cpu_file"' EXIT
+    "$2"
 }
 
 # start_group FUNCTION [NICENESS]: runs the steps in FUNCTION in the background. Steps that
@@ -159,6 +208,51 @@ clean_up() {
     rm -r "$logs"
 }
 
+# Prints the ID of a Git tree, stored in the repository GIT_DIR, of the checkout's files. It
+# includes uncommitted changes and untracked files.
+snapshot_checkout() {
+    local index=$1/checkout-index
+    rm -f "$index"
+    git ls-files -z --cached --others --exclude-standard |
+        GIT_INDEX_FILE=$index git --git-dir="$1" --work-tree=. update-index --add --remove -z --stdin
+    GIT_INDEX_FILE=$index git --git-dir="$1" write-tree
+}
+
+# Empties the cache if another compiler has filled it, or if it has grown too large.
+expire_cache() {
+    local copy=$CACHE/tree
+    [[ -d $copy ]] || return 0
+    if [[ $(cat "$CACHE/compiler" 2>/dev/null) != "$(rustc -vV)" ]]; then
+        echo "emptying the cache, because the compiler has changed"
+        rm -rf "$copy"
+    elif (($(du -s --block-size=1G "$copy" | cut -f1) > MAX_CACHE_GB)); then
+        echo "emptying the cache, because it exceeds $MAX_CACHE_GB GB"
+        rm -rf "$copy"
+    fi
+}
+
+# Runs the script in the cache's copy of the checkout. Only changed files are written to the copy,
+# so the others keep their paths and times, and Cargo rebuilds as little for a fresh clone as for
+# an edit. The caller holds the cache's lock.
+run_in_cache() {
+    local copy=$CACHE/tree tree
+    expire_cache
+    rustc -vV >"$CACHE/compiler"
+    [[ -d $copy/.git ]] || git init --quiet "$copy"
+    tree=$(snapshot_checkout "$copy/.git")
+    git -C "$copy" read-tree --reset -u "$tree"
+    git -C "$copy" clean --force -d --quiet
+    echo "running in $copy"
+    # The copy has no history, so it cannot tell the time of the commit.
+    SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
+    export SOURCE_DATE_EPOCH CI_CHECKOUT=$PWD CI_CACHE=
+    exec "$copy/.ci/${SCRIPT##*/}" "$@"
+}
+
+list_steps() {
+    compgen -A function step_ | cut -d_ -f2- | tr _ -
+}
+
 main() {
     # Internal: lets programs such as timeout and unshare run a function of the script.
     if [[ ${1-} == --call ]]; then
@@ -166,17 +260,25 @@ main() {
         return
     fi
     local name known
-    known=$(compgen -A function step_ | cut -d_ -f2- | tr '_\n' '- ')
+    known=$(list_steps | tr '\n' ' ')
     for name; do
         [[ " $known" == *" $name "* ]] || fail "unknown step $name; the steps are: $known"
     done
+    if [[ -n $CACHE ]]; then
+        mkdir -p "$CACHE" || fail "set CI_CACHE to a writable directory, or to nothing for no cache"
+        flock --nonblock "$CACHE/lock" true || echo "waiting for another run that uses $CACHE"
+        exec flock --close "$CACHE/lock" \
+            setpriv --pdeathsig TERM "$SCRIPT" --call run_in_cache "$@"
+    fi
     selected=("$@")
     declare -gA groups=()
     logs=$(mktemp -d)
     trap clean_up EXIT
     schedule
-    printf '\n%-23s %7s  %s\n' STEP SECONDS RESULT
+    echo
+    summary_row STEP SECONDS CPU RESULT
     cat "$logs/summary"
-    printf '%-23s %7s\n' total "$SECONDS"
+    write_cpu_seconds "$logs/total.cpu"
+    summary_row total "$SECONDS" "$(<"$logs/total.cpu")" ""
     ! grep --quiet FAILED "$logs/summary"
 }

@@ -1,4 +1,4 @@
-# Runs .ci/run for every change, and .ci/full nightly and on demand.
+# Runs .ci/run for every change, and each part of .ci/full nightly and on demand.
 name: CI
 
 on:
@@ -17,28 +17,47 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  check:
+  plan:
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
+    outputs:
+      commands: ${{ steps.list.outputs.commands }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        run: |
+          case $GITHUB_EVENT_NAME in
+          push | pull_request) commands='["run"]' ;;
+          *) commands=$(.ci/full --list | jq --compact-output --null-input --raw-input '[inputs | "full " + .]') ;;
+          esac
+          echo "commands=$commands" >>"$GITHUB_OUTPUT"
+
+  check:
+    needs: plan
+    name: .ci/${{ matrix.command }}
+    strategy:
+      fail-fast: false
+      matrix:
+        command: ${{ fromJSON(needs.plan.outputs.commands) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
     # The scripts install Debian packages, and create namespaces, mounts and containers as root.
     container:
       image: rust:1.95-bookworm
       options: --init --privileged --shm-size 2g
     env:
-      SCRIPT: >-
-        ${{ (github.event_name == 'push' || github.event_name == 'pull_request')
-        && 'run' || 'full' }}
+      # Build in the checkout, where the cache action looks.
+      CI_CACHE: ""
     steps:
       - uses: actions/checkout@v5
         with:
-          # The upgrade test builds an earlier commit.
-          fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
           node-version: 20
       - uses: mamba-org/setup-micromamba@v2
-        if: env.SCRIPT == 'full'
+        if: matrix.command != 'run'
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -47,11 +66,11 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
       - uses: Swatinem/rust-cache@v2
-      - run: .ci/"$SCRIPT"
+      - run: .ci/${{ matrix.command }}
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: ci-results
+          name: ci-results-${{ strategy.job-index }}
           path: |
             target/ci-results
             testing/fuzz/artifacts
