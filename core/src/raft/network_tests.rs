@@ -273,6 +273,8 @@ async fn leader_changes_no_membership_before_it_has_committed_in_its_term() {
     assert_eq!(result, Ok(Ok(None)));
     let wait = raft(&core).wait(Some(TIMEOUT));
     wait.log_index(Some(2), "elected again").await.unwrap();
+    // Acknowledged heartbeats give the leader its lease, without which it refuses every write.
+    sleep(core.config().leader_lease()).await;
 
     let learner = NodeId::new(3);
     let attempt = timeout(Duration::from_secs(1), core.add_learner(learner)).await;
