@@ -1,4 +1,7 @@
 //! Verifies a backup file, and restores it into a data directory while no node runs there.
+//!
+//! The functions are not generic over the reader, so that the decoder is compiled with this crate's
+//! optimisation level and not with its caller's.
 
 use std::io::Read;
 
@@ -13,14 +16,14 @@ use crate::local::identity::{MembershipState, NodeIdentity};
 use crate::local::platform::Platform;
 
 /// Checks that a backup is complete and undamaged, in constant memory.
-pub fn check_backup_integrity(file: impl Read) -> Result<BackupHeader, BackupError> {
+pub fn check_backup_integrity(file: &mut dyn Read) -> Result<BackupHeader, BackupError> {
     let (header, mut decoder) = Decoder::open(file)?;
     while decoder.next_record()?.is_some() {}
     Ok(header)
 }
 
 /// Reads a whole backup, and checks that this build can restore it.
-pub fn verify_backup(file: impl Read) -> Result<(BackupHeader, Contents), BackupError> {
+pub fn verify_backup(file: &mut dyn Read) -> Result<(BackupHeader, Contents), BackupError> {
     let (header, mut decoder) = Decoder::open(file)?;
     Ok((header, rebuild::check(&mut || decoder.next_record())?))
 }
@@ -31,7 +34,7 @@ pub fn verify_backup(file: impl Read) -> Result<(BackupHeader, Contents), Backup
 /// Fails if there is any data, other than that of an interrupted restore.
 pub fn restore_backup(
     platform: &dyn Platform,
-    file: impl Read,
+    file: &mut dyn Read,
     placeholder: &NodeName,
     now: Timestamp,
 ) -> Result<(), BackupError> {

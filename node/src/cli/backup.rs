@@ -197,7 +197,7 @@ async fn download(
     };
     let (reader, mut writer) = io::pipe().map_err(failed)?;
     let check = tokio::task::spawn_blocking(|| {
-        quorate_core::check_backup_integrity(BufReader::new(reader))
+        quorate_core::check_backup_integrity(&mut BufReader::new(reader))
     });
     let (mut meter, mut bytes) = (Meter::new(output), 0);
     let mut sink = |part: &[u8]| {
@@ -230,8 +230,10 @@ fn open(path: &Path) -> Result<File, Problem> {
 
 fn verify(path: &Path, file: &File, output: &Output) -> Result<BackupInfo, Problem> {
     let mut reader = MeteredFile::new(file, "verifying", output);
-    let verified =
-        quorate_core::verify_backup(BufReader::with_capacity(READ_BUFFER_BYTES, &mut reader));
+    let verified = quorate_core::verify_backup(&mut BufReader::with_capacity(
+        READ_BUFFER_BYTES,
+        &mut reader,
+    ));
     let (header, contents) = verified.map_err(|error| to_problem(path, &error))?;
     Ok(BackupInfo {
         data: Some(summary(contents)),
@@ -257,13 +259,13 @@ fn restore(path: &Path, dir: &Path, output: &Output) -> Result<BackupInfo, Probl
     let data_dir = DataDir::open(dir).map_err(|error| problems::from_data_dir_error(&error))?;
     // A restore opens no socket.
     let platform = OsPlatform::new(data_dir, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
-    let reader = BufReader::with_capacity(
+    let mut reader = BufReader::with_capacity(
         READ_BUFFER_BYTES,
         MeteredFile::new(&file, "restoring", output),
     );
     let restored = quorate_core::restore_backup(
         &platform,
-        reader,
+        &mut reader,
         &NodeConfig::default().name,
         SystemClock.now(),
     );
