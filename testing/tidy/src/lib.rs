@@ -8,6 +8,7 @@ mod guarantees;
 mod ignored_tests;
 mod layers;
 mod modules;
+mod statements;
 
 use std::collections::BTreeMap;
 use std::fs;
