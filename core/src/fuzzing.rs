@@ -111,7 +111,11 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 4_000, failure_persistence: None, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig {
+            cases: quorate_faults::scale::cases(400, 4_000),
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        })]
 
         /// Mutates a real message and gives it a valid checksum, so that it reaches the decoder.
         #[test]

@@ -394,7 +394,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(2_000))]
+        #![proptest_config(ProptestConfig::with_cases(quorate_faults::scale::cases(256, 2_000)))]
 
         /// Uses both arbitrary strings and strings made mostly of special characters.
         #[test]

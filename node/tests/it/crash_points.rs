@@ -147,6 +147,7 @@ fn admitting_core_crashes_after_changing_raft_membership() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn leaving_leader_crashes_after_transferring_leadership() {
     leave_with_crash(true, "LeaveRetrying");
 }
@@ -157,11 +158,13 @@ fn leaving_leader_crashes_after_its_removal() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn leader_crashes_after_marking_follower_as_leaving() {
     leave_with_crash(false, "LeaveMarked");
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn leader_crashes_after_changing_raft_membership_for_a_leave() {
     leave_with_crash(false, "RaftMembershipChanged");
 }

@@ -17,6 +17,7 @@ use crate::support::assertions::{
     assert_refused,
 };
 use crate::support::command::{CommandOutput, quorate, run, run_to_exit, signal};
+use crate::support::load::reserve_nodes;
 use crate::support::ports::free_port;
 use crate::support::wait::{ensure, wait_for_value, wait_until};
 
@@ -77,6 +78,8 @@ struct NodeRow {
 impl DevProcess {
     /// Starts `quorate dev` and waits until it reports that the cluster is up.
     fn start(arguments: &[&str]) -> Self {
+        // At most the default cluster of three cores and two replicants.
+        reserve_nodes(5);
         let tmp_dir = tempfile::tempdir().unwrap();
         let mut command = quorate(&["dev"]);
         command.args(arguments).env("TMPDIR", tmp_dir.path());

@@ -16,7 +16,6 @@ use serde_json::Value;
 use crate::support::assertions::{EXIT_USAGE, assert_contains};
 use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
-use crate::support::load::LargeClusterPermit;
 use crate::support::mqtt::{connect_with, receive_payload, retained_message, subscribed};
 use crate::support::node::Node;
 use crate::support::wait::{WAIT_TIMEOUT, block_on_timeout, ensure, wait_for_value, wait_until};
@@ -28,7 +27,6 @@ const PAGE: PageRequest = PageRequest {
 
 #[test]
 fn any_node_observes_the_whole_cluster() {
-    let _permit = LargeClusterPermit::acquire();
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 3, 3);
     trace_covers_all_nodes(&cluster);

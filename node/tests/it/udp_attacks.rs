@@ -12,7 +12,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::support::cluster::Cluster;
-use crate::support::load::{exclusive_cpu, exclusive_cpu_if_full};
+use crate::support::load::{reserve_cpu, reserve_cpu_if_full};
 use crate::support::node::Node;
 use crate::support::raw_quic::{
     ADMISSION_ALPN, PEER_ALPN, RawQuicClient, flood_streams, open_idle_connections,
@@ -140,15 +140,16 @@ impl AttackFixture {
 
 #[test]
 fn withstands_random_datagrams() {
-    let _cpu = exclusive_cpu();
+    reserve_cpu();
     let fixture = AttackFixture::start();
     let attack = fixture.launch(send_random_datagrams(fixture.target()));
     fixture.assert_withstands(attack, &[]);
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn withstands_half_open_handshakes() {
-    let _cpu = exclusive_cpu();
+    reserve_cpu();
     let fixture = AttackFixture::start();
     // Start 300 QUIC handshakes per second, none of which completes.
     let attack = fixture.launch(start_half_open_handshakes(fixture.target(), 300));
@@ -156,16 +157,18 @@ fn withstands_half_open_handshakes() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn withstands_idle_connections() {
-    let _cpu = exclusive_cpu_if_full();
+    reserve_cpu_if_full();
     let fixture = AttackFixture::start();
     let attack = fixture.launch(open_idle_connections(fixture.target(), 100));
     fixture.assert_withstands(attack, &[]);
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn withstands_four_gigabyte_frame() {
-    let _cpu = exclusive_cpu_if_full();
+    reserve_cpu_if_full();
     let fixture = AttackFixture::start();
     // A valid 8-byte stream preface, then a frame header that declares a length of `u32::MAX`.
     let frame = b"QRST\x01\x01\0\0\xff\xff\xff\xff\x01\0\0\0\0\0\0\0\0\0\0\0";
@@ -177,8 +180,9 @@ fn withstands_four_gigabyte_frame() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn withstands_certificate_from_foreign_ca() {
-    let _cpu = exclusive_cpu_if_full();
+    reserve_cpu_if_full();
     let fixture = AttackFixture::start();
     let status = fixture.cluster.cores[0].status().unwrap();
     let cluster_id = u128::from_str_radix(&status.cluster_id.unwrap(), 16).unwrap();
@@ -193,7 +197,7 @@ fn withstands_certificate_from_foreign_ca() {
 
 #[test]
 fn withstands_wrong_protocols() {
-    let _cpu = exclusive_cpu_if_full();
+    reserve_cpu_if_full();
     let fixture = AttackFixture::start();
     let garbage = b"GET / HTTP/1.1\r\n\r\n";
     let mut attack = fixture.launch(async {

@@ -9,3 +9,8 @@ pub fn is_full() -> bool {
 pub fn rounds(quick: u64, full: u64) -> u64 {
     if is_full() { full } else { quick }
 }
+
+/// Like [`rounds`], for the cases of a property test.
+pub fn cases(quick: u32, full: u32) -> u32 {
+    if is_full() { full } else { quick }
+}

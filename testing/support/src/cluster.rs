@@ -5,6 +5,7 @@ use std::path::Path;
 
 use quorate_admin::api::{ClusterStatus, NodeState, NodeStatus, TokenRole};
 
+use crate::load::reserve_nodes;
 use crate::node::Node;
 use crate::wait::wait_until;
 use crate::writer::Targets;
@@ -33,6 +34,7 @@ impl Cluster {
 
     /// Starts the given numbers of cores and replicants, and waits until all are ready.
     pub fn start(base_dir: &Path, cores: usize, replicants: usize) -> Self {
+        reserve_nodes(cores + replicants);
         let mut cluster = Self::form(base_dir, cores);
         for number in 1..=replicants {
             let replicant = cluster.new_replicant(base_dir, &format!("rep{number}"));
@@ -44,6 +46,7 @@ impl Cluster {
     /// Starts `size` cores, each as a single-node cluster, and joins all the others to the first.
     /// Returns once the cluster is healthy.
     pub fn form(base_dir: &Path, size: usize) -> Self {
+        reserve_nodes(size);
         let mut cluster = Self::new(vec![Node::start_standalone(base_dir, "core1")]);
         for number in 2..=size {
             cluster.add(Node::start_standalone(base_dir, &format!("core{number}")));

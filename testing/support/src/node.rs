@@ -17,6 +17,7 @@ use quorate_faults::files::raise_open_file_limit;
 use rustix::process::Signal;
 
 use crate::command::{CommandOutput, quorate, quorate_at, run_to_exit, signal, words};
+use crate::load::NodeSlot;
 use crate::ports::free_port;
 use crate::wait::{WAIT_TIMEOUT, block_on_timeout, wait_for_listener, wait_for_text, wait_until};
 
@@ -55,6 +56,7 @@ pub struct Node {
     pub log_path: PathBuf,
     mqtt_address: Option<SocketAddr>,
     child: Option<Child>,
+    _slot: NodeSlot,
 }
 
 impl Node {
@@ -63,6 +65,7 @@ impl Node {
     pub fn new(base_dir: &Path, short_name: &str) -> Self {
         // Some systems refuse an unlimited soft limit; tests then adapt to the current one.
         let _ = raise_open_file_limit();
+        let slot = NodeSlot::take();
         Self {
             name: format!("{short_name}@127.0.0.1"),
             dir: base_dir.join(short_name),
@@ -77,6 +80,7 @@ impl Node {
             log_path: base_dir.join(format!("{short_name}.log")),
             mqtt_address: None,
             child: None,
+            _slot: slot,
         }
     }
 

@@ -365,7 +365,7 @@ fn apply_operation(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_000))]
+    #![proptest_config(ProptestConfig::with_cases(quorate_faults::scale::cases(128, 1_000)))]
 
     #[test]
     fn agrees_with_naive_index(

@@ -21,7 +21,7 @@ fn snapshot_chunks(state: &ClusterState) -> Vec<Vec<u8>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(quorate_faults::scale::cases(32, 96)))]
 
     /// A replicant that applies every change ends up with the same view as the cores.
     #[test]
@@ -165,7 +165,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(quorate_faults::scale::cases(100, 2_000)))]
 
     /// For a slightly corrupted batch with a valid checksum, `check_batch` and `decode_batch`
     /// agree, and any batch that is accepted round-trips.
@@ -190,6 +190,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn generated_histories_cover_all_outcomes() {
     // The properties above would hold trivially if every generated command were rejected.
     use proptest::strategy::ValueTree;

@@ -123,7 +123,7 @@ fn encode_with_mqttbytes(packet: &v4::Packet) -> BytesMut {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(quorate_faults::scale::cases(256, 2_000)))]
 
     #[test]
     fn encoding_matches_mqttbytes(packet in any_packet(V3_1_1)) {

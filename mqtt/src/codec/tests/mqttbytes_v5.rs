@@ -189,7 +189,7 @@ fn encode_with_mqttbytes(packet: &v5::Packet) -> BytesMut {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(quorate_faults::scale::cases(256, 2_000)))]
 
     #[test]
     fn each_codec_decodes_the_others_output(packet in any_packet(V5)) {

@@ -78,7 +78,7 @@ fn versioned_packet() -> impl Strategy<Value = (Version, Packet<'static>)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(quorate_faults::scale::cases(256, 2_000)))]
 
     #[test]
     fn decode_inverts_encode((version, packet) in versioned_packet()) {

@@ -310,7 +310,7 @@ impl Fixture {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig::with_cases(quorate_faults::scale::cases(128, 2_000)))]
 
     #[test]
     fn arbitrary_packets_keep_session_valid(

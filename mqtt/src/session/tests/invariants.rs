@@ -467,7 +467,7 @@ impl Fixture {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_000))]
+    #![proptest_config(ProptestConfig::with_cases(quorate_faults::scale::cases(128, 1_000)))]
 
     #[test]
     fn random_steps_preserve_delivery_guarantees(

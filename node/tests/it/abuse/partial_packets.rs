@@ -108,7 +108,7 @@ fn partial_packet_limit_disconnects_largest_holders() {
     const SENT_KB: usize = 900;
     let setting = format!("mqtt.max_partial_packet_bytes={LIMIT_MB}MB");
     let mut target = TargetNode::start(&[&setting]);
-    let mut clients = connect_clients(&target, 60);
+    let mut clients = connect_clients(&target, 120);
     let mut bytes = partial_packet(0x30, &REMAINING_LENGTH_1_MB, &[0, 1, b't', 0]);
     bytes.resize(SENT_KB * 1024, 0);
     for client in &mut clients {
@@ -145,5 +145,6 @@ fn partial_packet_limit_disconnects_largest_holders() {
         (1..=max_clients).contains(&served_count),
         "{served_count} clients were served"
     );
-    target.assert_withstood(BASE_GROWTH_MB + 2 * LIMIT_MB);
+    // Without the limit, the node would grow by over 100 MB.
+    target.assert_withstood(BASE_GROWTH_MB + 4 * LIMIT_MB);
 }

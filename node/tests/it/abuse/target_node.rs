@@ -9,7 +9,7 @@ use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
 
 use crate::support::client::{Client, message};
-use crate::support::load::{CpuGuard, exclusive_cpu, exclusive_cpu_if_full, quick_or_full};
+use crate::support::load::{quick_or_full, reserve_cpu, reserve_cpu_if_full};
 use crate::support::node::Node;
 use crate::support::wait::{ensure, wait_until};
 
@@ -26,25 +26,25 @@ pub(crate) struct TargetNode {
     _dir: TempDir,
     baseline_rss_kb: u64,
     baseline_open_files: usize,
-    /// Keeps other CPU-heavy tests from running at the same time.
-    _cpu_guard: Option<CpuGuard>,
 }
 
 impl TargetNode {
     /// Starts a node with extra `--set` settings. With `TEST_FULL=1`, waits until no other
     /// CPU-heavy test is running.
     pub(crate) fn start(settings: &[&str]) -> Self {
-        Self::launch(settings, exclusive_cpu_if_full())
+        reserve_cpu_if_full();
+        Self::launch(settings)
     }
 
     /// Like `start`, but always waits until no other CPU-heavy test is running. Use it for an
     /// attack that saturates a CPU even at the reduced size used without `TEST_FULL=1`.
     pub(crate) fn start_cpu_heavy(settings: &[&str]) -> Self {
-        Self::launch(settings, Some(exclusive_cpu()))
+        reserve_cpu();
+        Self::launch(settings)
     }
 
     /// Starts the node, waits until it serves clients, and records the baseline.
-    fn launch(settings: &[&str], cpu_guard: Option<CpuGuard>) -> Self {
+    fn launch(settings: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let settings = settings.iter().map(ToString::to_string).collect();
         let node = Node::start_serving(dir.path(), "node", settings);
@@ -55,7 +55,6 @@ impl TargetNode {
             _dir: dir,
             baseline_rss_kb: 0,
             baseline_open_files: 0,
-            _cpu_guard: cpu_guard,
         };
         target.assert_serves();
         target.reset_baseline();

@@ -179,11 +179,13 @@ fn without_numbers(line: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn back_up_and_restore() {
     Machines::start(None).follow("guides/backup.md", |_| {});
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn recover() {
     Machines::start(None).follow("guides/recover.md", |machines| {
         // A backup makes the survivor catch up, so that the recovery loses nothing.
@@ -195,11 +197,13 @@ fn recover() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn drain_and_rebalance() {
     Machines::start(None).follow("guides/drain.md", |_| {});
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn change_the_configuration() {
     let mut machines = Machines::start(None);
     let file = machines.node("rep1").config_file.clone().unwrap();

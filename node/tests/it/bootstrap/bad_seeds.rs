@@ -106,6 +106,7 @@ fn version_cookie_and_name_mismatches_are_reported() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full discovery"]
 fn core_joins_despite_ten_thousand_dead_seeds() {
     let dir = tempfile::tempdir().unwrap();
     let existing_core = new_core(dir.path(), "host").started();

@@ -83,6 +83,7 @@ fn replicant_with_discovery_disabled_does_not_join() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full discovery"]
 fn autoclean_removes_members_that_stay_down() {
     let dir = tempfile::tempdir().unwrap();
     // How long a replicant and a core, respectively, may be down before they are removed.

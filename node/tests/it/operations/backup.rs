@@ -12,6 +12,7 @@ use super::{cli_with_key, wait_serving};
 use crate::support::client::{connect_v5, message};
 use crate::support::cluster::Cluster;
 use crate::support::command::{CommandOutput, quorate, run, run_to_exit};
+use crate::support::load::reserve_cpu;
 use crate::support::mqtt::{
     LARGE_PAYLOAD_BYTES, expect_numbers, incompressible_payload, offline_session, publish_numbers,
     resume, retained_message, subscribed,
@@ -178,58 +179,76 @@ fn replicant_does_not_stay_ready_when_its_cores_are_rolled_back() {
     subscribed(address, "reader", "state").expect_nothing_pending();
 }
 
-#[test]
-fn large_log_is_backed_up_and_restored_in_bounded_memory() {
-    const MESSAGES: usize = 200;
-    let directory = tempfile::tempdir().unwrap();
-    let (base_dir, file) = (directory.path(), directory.path().join("backup"));
-    let node = Node::start_serving(base_dir, "one", Vec::new());
-    offline_session(node.mqtt_address(), "device");
-    let (mut publisher, payload) = (
-        connect_v5(node.mqtt_address(), "publisher"),
-        incompressible_payload(),
-    );
-    for _ in 0..MESSAGES {
-        publisher.publish(&message("device", QoS::AtLeastOnce, &payload));
-    }
-    node.reset_peak_rss();
-    let (before_kb, limit_kb) = (
-        node.rss_kb(),
-        (MESSAGES * LARGE_PAYLOAD_BYTES / 2_000) as u64,
-    );
-    back_up(&node, &file);
-    assert!(
-        node.peak_rss_kb() < before_kb + limit_kb,
-        "{before_kb} to {}",
-        node.peak_rss_kb()
-    );
+/// The memory that backing up and restoring a log took.
+#[derive(Debug)]
+struct PeakMemory {
+    /// The growth of the node.
+    backup_kb: u64,
+    /// The anonymous memory of the restoring process.
+    restore_kb: u64,
+}
 
-    let limited = Node::new(base_dir, "limited");
-    let mut restore = quorate(&["backup", "restore"]);
-    let mut restore = restore
-        .arg(&file)
-        .arg("--dir")
-        .arg(&limited.dir)
-        .spawn()
-        .unwrap();
-    let mut peak_kb = 0;
+fn back_up_and_restore(node: &Node, base_dir: &Path, name: &str) -> PeakMemory {
+    let file = base_dir.join(format!("{name}.backup"));
+    node.reset_peak_rss();
+    let before_kb = node.rss_kb();
+    back_up(node, &file);
+    let backup_kb = node.peak_rss_kb().saturating_sub(before_kb);
+
+    let mut command = quorate(&["backup", "restore"]);
+    command.arg(&file).arg("--dir").arg(base_dir.join(name));
+    let mut restore = command.spawn().unwrap();
+    let mut restore_kb = 0;
     while restore.try_wait().unwrap().is_none() {
         let status = fs::read_to_string(format!("/proc/{}/status", restore.id())).unwrap();
         let anonymous = status
             .lines()
             .find_map(|line| line.strip_prefix("RssAnon:"));
         let kb = anonymous.and_then(|text| text.split_whitespace().next()?.parse().ok());
-        peak_kb = peak_kb.max(kb.unwrap_or(0));
+        restore_kb = restore_kb.max(kb.unwrap_or(0));
         thread::sleep(Duration::from_millis(10));
     }
-    assert!(
-        restore.wait().unwrap().success() && peak_kb < limit_kb,
-        "{peak_kb}"
-    );
+    assert!(restore.wait().unwrap().success());
+    PeakMemory {
+        backup_kb,
+        restore_kb,
+    }
+}
 
-    let restored = start_restored(base_dir, "two", &file);
+/// Compares two sizes, because the fixed part of the memory depends on the build and the machine.
+#[test]
+fn large_log_is_backed_up_and_restored_in_bounded_memory() {
+    const SMALL_LOG_MESSAGES: usize = 60;
+    const LARGE_LOG_MESSAGES: usize = 260;
+    reserve_cpu();
+    let directory = tempfile::tempdir().unwrap();
+    let base_dir = directory.path();
+    let node = Node::start_serving(base_dir, "one", Vec::new());
+    offline_session(node.mqtt_address(), "device");
+    let payload = incompressible_payload();
+    let publish = |count| {
+        let mut publisher = connect_v5(node.mqtt_address(), "publisher");
+        for _ in 0..count {
+            publisher.publish(&message("device", QoS::AtLeastOnce, &payload));
+        }
+    };
+
+    publish(SMALL_LOG_MESSAGES);
+    let small = back_up_and_restore(&node, base_dir, "small");
+    let added_messages = LARGE_LOG_MESSAGES - SMALL_LOG_MESSAGES;
+    publish(added_messages);
+    let large = back_up_and_restore(&node, base_dir, "large");
+
+    // Holding the log in memory would add twice as much.
+    let allowed_kb = (added_messages * LARGE_PAYLOAD_BYTES / 1024 / 2) as u64;
+    println!("{small:?}, {large:?}; allowed difference: {allowed_kb} KB");
+    assert!(large.backup_kb < small.backup_kb + allowed_kb);
+    assert!(large.restore_kb < small.restore_kb + allowed_kb);
+
+    let restored = Node::start_serving(base_dir, "large", Vec::new());
+    wait_serving(&restored);
     let mut device = resume(restored.mqtt_address(), "device");
-    for _ in 0..MESSAGES {
+    for _ in 0..LARGE_LOG_MESSAGES {
         device.expect_and_ack("device", &payload);
     }
 }

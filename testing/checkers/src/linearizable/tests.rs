@@ -12,8 +12,11 @@ use super::wgl::{Verdict, check};
 use super::{Span, Specification};
 use crate::rng::Rng;
 
-const RANDOM_HISTORIES: u64 = 100_000;
 const MAX_SEARCH_STEPS: usize = 1_000_000;
+
+fn random_histories() -> u64 {
+    quorate_faults::scale::rounds(8_000, 100_000)
+}
 
 fn span<S>(invoked: u64, completed: u64, step: S) -> Span<S> {
     Span {
@@ -49,7 +52,7 @@ fn is_violation<S: Specification>(specification: &S, spans: &[Span<S::Step>]) ->
 
 fn assert_balanced(linearizable_count: u64) {
     assert!(
-        (RANDOM_HISTORIES / 20..RANDOM_HISTORIES * 19 / 20).contains(&linearizable_count),
+        (random_histories() / 20..random_histories() * 19 / 20).contains(&linearizable_count),
         "unbalanced sample: {linearizable_count} histories are linearizable"
     );
 }
@@ -62,7 +65,7 @@ fn compare_with_brute_force<S: Specification>(
 ) -> u64 {
     let mut rng = Rng::new(seed);
     let mut linearizable_count = 0;
-    for _ in 0..RANDOM_HISTORIES {
+    for _ in 0..random_histories() {
         let length = rng.between(2, 6);
         let spans: Vec<Span<S::Step>> = (0..length)
             .map(|index| {
@@ -237,7 +240,7 @@ fn unique_value_checker_matches_brute_force() {
     use super::unique::{Access, check};
     let mut rng = Rng::new(3);
     let mut linearizable_count = 0;
-    for _ in 0..RANDOM_HISTORIES {
+    for _ in 0..random_histories() {
         let (mut spans, mut steps) = (Vec::new(), Vec::new());
         for value in 0..rng.between(2, 6) {
             let invoked = rng.below(12);
