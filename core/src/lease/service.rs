@@ -81,7 +81,7 @@ impl LeaseService {
                 "the leader changed while the request was being served",
             ));
         }
-        let incarnations = self.leases.renew(term, up_incarnations, Instant::now());
+        let incarnations = self.leases.renew(term, up_incarnations);
         Ok(ControlResponse::LeasesRenewed {
             incarnations,
             committed: committed_revision,

@@ -63,8 +63,12 @@ impl LeaseTable {
 
     /// Renews leases and returns the renewed incarnations. An expired lease is not renewed, because
     /// its node may be about to be marked down.
-    pub(crate) fn renew(&self, term: u64, mut origins: Vec<Origin>, now: Instant) -> Vec<Origin> {
-        let mut term_state = self.lock_term(term);
+    pub(crate) fn renew(&self, term: u64, mut origins: Vec<Origin>) -> Vec<Origin> {
+        let Some(mut term_state) = self.lock_term(term) else {
+            return Vec::new();
+        };
+        // Read under the lock, so that it is no earlier than a check that found a lease expired.
+        let now = Instant::now();
         origins.retain(|origin| {
             let existing = term_state.deadlines.get(&origin.node);
             let is_expired = existing.is_some_and(|(incarnation, deadline)| {
@@ -81,15 +85,20 @@ impl LeaseTable {
 
     /// Makes the expiry of these leases final for the rest of `term`.
     pub(crate) fn revoke(&self, term: u64, expired: &[Origin]) {
-        let expired = expired.iter();
-        let expired = expired.map(|origin| (origin.node, origin.incarnation));
-        self.lock_term(term).revoked.extend(expired);
+        let Some(mut term_state) = self.lock_term(term) else {
+            return;
+        };
+        for origin in expired {
+            term_state.revoked.insert(origin.node, origin.incarnation);
+        }
     }
 
     /// Gives every node a fresh, full-length lease, unless its lease was revoked. Called when this
     /// leader was cut off or stalled and may have missed renewals.
     pub(crate) fn reset_deadlines(&self, term: u64) {
-        let mut term_state = self.lock_term(term);
+        let Some(mut term_state) = self.lock_term(term) else {
+            return;
+        };
         let TermState {
             deadlines, revoked, ..
         } = &mut *term_state;
@@ -104,7 +113,9 @@ impl LeaseTable {
         reports: &[(NodeId, Revision)],
         state: &ClusterState,
     ) {
-        let mut term_state = self.lock_term(term);
+        let Some(mut term_state) = self.lock_term(term) else {
+            return;
+        };
         term_state.sync_members(state.view());
         for (node, revision) in reports {
             if let Some(member) = state.view().member(*node) {
@@ -119,7 +130,9 @@ impl LeaseTable {
     /// because it or the leader is new, gets a fresh, full-length lease.
     pub(crate) fn expired(&self, term: u64, state: &ClusterState) -> Vec<Origin> {
         let now = Instant::now();
-        let mut term_state = self.lock_term(term);
+        let Some(mut term_state) = self.lock_term(term) else {
+            return Vec::new();
+        };
         let serving: BTreeMap<NodeId, Incarnation> = state
             .view()
             .members()
@@ -161,16 +174,20 @@ impl LeaseTable {
         raise_watermark(&self.watermark, lowest.min(state.revision()));
     }
 
-    /// Locks the state for `term`. If the stored state belongs to another term, it is reset first.
-    fn lock_term(&self, term: u64) -> MutexGuard<'_, TermState> {
+    /// Locks the state for `term`, and resets it if that term is new. Returns `None` for a late
+    /// call from an earlier term, which must not erase the revocations of the current one.
+    fn lock_term(&self, term: u64) -> Option<MutexGuard<'_, TermState>> {
         let mut term_state = self.term_state.lock();
-        if term_state.term != term {
+        if term < term_state.term {
+            return None;
+        }
+        if term > term_state.term {
             *term_state = TermState {
                 term,
                 ..TermState::default()
             };
         }
-        term_state
+        Some(term_state)
     }
 }
 
@@ -243,6 +260,7 @@ mod tests {
     use quorate_model::cluster::node_name::NodeName;
     use quorate_model::ids::Timestamp;
     use quorate_model::state::change::Change;
+    use tokio::time::advance;
 
     use super::*;
 
@@ -268,44 +286,49 @@ mod tests {
             .collect()
     }
 
-    #[test]
-    fn expired_lease_is_not_renewed_until_reset_or_new_term() {
-        let expiry = Duration::from_secs(6);
-        let leases = LeaseTable::new(expiry);
-        let origin = Origin {
-            node: NodeId::new(1),
-            incarnation: Incarnation::new(3),
-        };
+    const EXPIRY: Duration = Duration::from_secs(6);
+    const ORIGIN: Origin = Origin {
+        node: NodeId::new(1),
+        incarnation: Incarnation::new(3),
+    };
+
+    #[tokio::test(start_paused = true)]
+    async fn expired_lease_is_not_renewed_until_reset_or_new_term() {
+        let leases = LeaseTable::new(EXPIRY);
         let next = Origin {
-            incarnation: origin.incarnation.next(),
-            ..origin
+            incarnation: ORIGIN.incarnation.next(),
+            ..ORIGIN
         };
-        let start = Instant::now();
-        assert_eq!(leases.renew(1, vec![origin], start), [origin]);
-        let late = start + expiry;
-        assert_eq!(leases.renew(1, vec![origin], late), []);
+        assert_eq!(leases.renew(1, vec![ORIGIN]), [ORIGIN]);
+        advance(EXPIRY).await;
+        assert_eq!(leases.renew(1, vec![ORIGIN]), []);
         leases.reset_deadlines(1);
-        assert_eq!(leases.renew(1, vec![origin], late), [origin]);
-        let later = late + expiry;
-        assert_eq!(leases.renew(1, vec![origin, next], later), [next]);
+        assert_eq!(leases.renew(1, vec![ORIGIN]), [ORIGIN]);
+        advance(EXPIRY).await;
+        assert_eq!(leases.renew(1, vec![ORIGIN, next]), [next]);
         // A new leader does not know when the lease was last renewed.
-        assert_eq!(leases.renew(2, vec![origin], later), [origin]);
+        assert_eq!(leases.renew(2, vec![ORIGIN]), [ORIGIN]);
     }
 
-    #[test]
-    fn revoked_lease_is_not_renewed_after_a_reset() {
-        let expiry = Duration::from_secs(6);
-        let leases = LeaseTable::new(expiry);
-        let origin = Origin {
-            node: NodeId::new(1),
-            incarnation: Incarnation::new(3),
-        };
-        let start = Instant::now();
-        leases.renew(1, vec![origin], start);
-        leases.revoke(1, &[origin]);
+    #[tokio::test(start_paused = true)]
+    async fn revoked_lease_is_not_renewed_after_a_reset() {
+        let leases = LeaseTable::new(EXPIRY);
+        leases.renew(1, vec![ORIGIN]);
+        advance(EXPIRY).await;
+        leases.revoke(1, &[ORIGIN]);
         leases.reset_deadlines(1);
-        assert_eq!(leases.renew(1, vec![origin], start + expiry), []);
-        assert_eq!(leases.renew(2, vec![origin], start + expiry), [origin]);
+        assert_eq!(leases.renew(1, vec![ORIGIN]), []);
+        assert_eq!(leases.renew(2, vec![ORIGIN]), [ORIGIN]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_call_from_an_earlier_term_keeps_the_revocations() {
+        let leases = LeaseTable::new(EXPIRY);
+        leases.renew(2, vec![ORIGIN]);
+        advance(EXPIRY).await;
+        leases.revoke(2, &[ORIGIN]);
+        assert_eq!(leases.renew(1, vec![ORIGIN]), []);
+        assert_eq!(leases.renew(2, vec![ORIGIN]), []);
     }
 
     #[test]
