@@ -47,6 +47,20 @@ fn run(dir: &Path, args: &str) -> (i32, String) {
     (output.status.code().unwrap(), text)
 }
 
+/// Asserts that a run violated no property, except perhaps availability. That one depends on the
+/// speed of the machine, so the simulator and `.ci/full harness` check it.
+#[track_caller]
+fn assert_safe(code: i32, output: &str) {
+    let violated: Vec<&str> = output
+        .lines()
+        .filter(|line| line.contains("VIOLATED"))
+        .filter_map(|line| line.split_whitespace().next())
+        .collect();
+    let is_valid = code == 0 && violated.is_empty();
+    let is_only_slow = code == 1 && violated == ["availability"];
+    assert!(is_valid || is_only_slow, "{output}");
+}
+
 fn only_subdirectory(dir: &Path) -> PathBuf {
     let mut entries = fs::read_dir(dir).unwrap();
     let path = entries.next().unwrap().unwrap().path();
@@ -81,17 +95,17 @@ fn run_with_killed_replicant_is_valid_and_can_be_rechecked() {
     let args =
         "run --workload qos --nemesis kill --time 9 --clients 6 --rate 30 --seed 2 --tier process";
     let (code, output) = run(dir.path(), args);
-    assert_eq!(code, 0, "{output}");
+    assert_safe(code, &output);
     let run_dir = only_subdirectory(&dir.path().join("results"));
     let report = fs::read_to_string(run_dir.join("report.html")).unwrap();
-    assert!(report.contains("no violations found"));
+    assert_eq!(report.contains("no violations found"), code == 0);
     assert!(report.contains("untested") && report.contains("Over the limit"));
     assert!(report.contains("/quorate</code>"));
     assert!(report.contains(concat!("quorate ", env!("CARGO_PKG_VERSION"))));
     assert_eq!(report.contains("(debug build)"), cfg!(debug_assertions));
     assert!(run_dir.join("nodes/core1.log").exists() && run_dir.join("rate.svg").exists());
-    let (code, output) = run(dir.path(), &format!("check {}", run_dir.display()));
-    assert_eq!(code, 0, "{output}");
+    let (recheck_code, output) = run(dir.path(), &format!("check {}", run_dir.display()));
+    assert_eq!(recheck_code, code, "{output}");
 
     // Without its deliveries, the same history must be reported as message loss.
     let history = run_dir.join("history.jsonl");
@@ -114,7 +128,7 @@ fn run_with_mqtt_3_tls_and_both_roles_is_valid_and_reports_overrides() {
                 --cores 1 --replicants 2 --mqtt3 --tls --both-roles --set mqtt.max_inflight=7 \
                 --tier process";
     let (code, output) = run(dir.path(), args);
-    assert_eq!(code, 0, "{output}");
+    assert_safe(code, &output);
     assert!(output.contains("mqtt.max_inflight=7"), "{output}");
     let run_dir = only_subdirectory(&dir.path().join("results"));
     let report = fs::read_to_string(run_dir.join("report.html")).unwrap();
