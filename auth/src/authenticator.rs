@@ -34,7 +34,8 @@ impl Authenticator {
         jwt: &JwtConfig,
         http: &HttpAuthConfig,
     ) -> Result<Self, SetupError> {
-        let (jwt, backend) = (Jwt::new(jwt)?, Backend::new(http)?);
+        let jwt = Jwt::new(jwt)?;
+        let backend = Backend::new(http)?;
         let mut external = Vec::new();
         external.extend(jwt.is_some().then_some(AuthMethod::Jwt));
         external.extend(backend.is_some().then_some(AuthMethod::Http));

@@ -63,9 +63,11 @@ impl Backend {
         let Some(url) = &config.url else {
             return Ok(None);
         };
-        let (mut headers, mut is_form) = (Vec::new(), false);
+        let mut headers = Vec::new();
+        let mut is_form = false;
         for (name, value) in &config.headers {
-            let (key, value) = ("auth.http.headers", value.reveal());
+            let key = "auth.http.headers";
+            let value = value.reveal();
             let parsed = HeaderName::from_bytes(name.as_bytes()).ok();
             let parsed = parsed.filter(|_| header_value(value.as_bytes()).is_some());
             let Some(name) = parsed else {

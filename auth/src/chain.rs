@@ -205,7 +205,8 @@ mod tests {
             let chain = Chain::new(listener, auth, external);
             [Policy::default(), with_alice()].map(|policy| chain.allows_anonymous(&policy))
         };
-        let (plain, mut auth) = (Listener::default(), AuthConfig::default());
+        let plain = Listener::default();
+        let mut auth = AuthConfig::default();
         let mut named = Listener::default();
         named.common.authenticators = vec![Password];
         let verifying = Listener {
@@ -231,10 +232,8 @@ mod tests {
 
     #[test]
     fn credentials_are_ignored_only_while_nothing_could_check_them() {
-        let (open, login) = (
-            chain(&[Password], true),
-            Login::sample(Some("a"), Some("b")),
-        );
+        let open = chain(&[Password], true);
+        let login = Login::sample(Some("a"), Some("b"));
         let check = |login: &Login, policy: &Policy| open.plan(login, false, policy).check;
         assert_eq!(check(&login, &Policy::default()), Check::Done(Ok(None)));
         assert_eq!(check(&login, &with_alice()), Check::Decoy(hash()));
@@ -276,9 +275,8 @@ mod tests {
             let plan = chain(steps, false).plan(&login, has_token, &with_alice());
             (plan.asks_backend, plan.check)
         };
-        let (all, alice) = ([Password, Jwt, Http], || {
-            Check::Password(name("alice"), hash())
-        });
+        let all = [Password, Jwt, Http];
+        let alice = || Check::Password(name("alice"), hash());
         assert_eq!(plan(&all, "alice", true), (false, alice()));
         assert_eq!(plan(&all, "zoe", true), (false, Check::Token));
         assert_eq!(plan(&all, "zoe", false), (true, Check::Decoy(hash())));
@@ -293,7 +291,8 @@ mod tests {
             chain(steps, true).plan(login, false, &with_alice()).check
         };
         let sensor = || {
-            let (name, method) = (name("sensor"), Method::Certificate);
+            let name = name("sensor");
+            let method = Method::Certificate;
             Check::Done(Ok(Some(Box::new(Principal { name, method }))))
         };
         let both = [Certificate, Password];
@@ -307,7 +306,8 @@ mod tests {
 
         let refused = || Check::Done(Err(Refusal::MissingCredentials));
         assert_eq!(check(&both, &certified("", None, None)), refused());
-        let (strict, login) = (chain(&[Password], false), certified("sensor", None, None));
+        let strict = chain(&[Password], false);
+        let login = certified("sensor", None, None);
         assert_eq!(strict.plan(&login, false, &with_alice()).check, refused());
     }
 }

@@ -35,9 +35,10 @@ impl HttpClient {
         timeout: Duration,
         max_idle: usize,
     ) -> Result<Self, SetupError> {
-        let roots = match url.starts_with("https:") {
-            true => load_roots(ca).map_err(|reason| SetupError::new(ca_key, reason))?,
-            false => RootCertStore::empty(),
+        let roots = if url.starts_with("https:") {
+            load_roots(ca).map_err(|reason| SetupError::new(ca_key, reason))?
+        } else {
+            RootCertStore::empty()
         };
         let provider = quorate_crypto::provider();
         let tls = ClientConfig::builder_with_provider(provider)

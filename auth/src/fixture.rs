@@ -14,7 +14,8 @@ pub(crate) const CLUSTER: ClusterId = ClusterId::new(1);
 
 /// The policy of a new cluster to which `users` were added.
 pub(crate) fn policy_with(users: &[(&str, PasswordHash)]) -> Policy {
-    let (node, incarnation) = (NodeId::new(1), Incarnation::new(1));
+    let node = NodeId::new(1);
+    let incarnation = Incarnation::new(1);
     let form = Command::Form {
         id: CLUSTER,
         name: ClusterName::new("test").unwrap(),

@@ -39,9 +39,10 @@ impl Login {
 
     /// The refusal for a denied login. It does not reveal which authenticator denied it.
     pub(crate) const fn denial(&self) -> Refusal {
-        match self.has_credentials() {
-            true => Refusal::WrongCredentials,
-            false => Refusal::MissingCredentials,
+        if self.has_credentials() {
+            Refusal::WrongCredentials
+        } else {
+            Refusal::MissingCredentials
         }
     }
 

@@ -148,9 +148,10 @@ impl<T> Scheduler<T> {
 
     /// Records the outcome of a job that occupied a worker for `cost`.
     pub(crate) fn finish(&mut self, active: ActiveJob, outcome: Outcome, cost: Duration) {
-        self.suspect_debt = match active.is_suspect {
-            true => self.suspect_debt + cost * (SUSPECT_SHARE - 1),
-            false => self.suspect_debt.saturating_sub(cost),
+        self.suspect_debt = if active.is_suspect {
+            self.suspect_debt + cost * (SUSPECT_SHARE - 1)
+        } else {
+            self.suspect_debt.saturating_sub(cost)
         };
         self.strikes.record(active.source, outcome);
         if outcome == Outcome::Failure && !active.is_suspect {
@@ -201,9 +202,10 @@ impl<T> Backlog<T> {
 
     /// The source with the highest weight is shed first.
     const fn weight(&self) -> usize {
-        match self.is_suspect {
-            true => self.bytes * SUSPECT_SHARE as usize,
-            false => self.bytes,
+        if self.is_suspect {
+            self.bytes * SUSPECT_SHARE as usize
+        } else {
+            self.bytes
         }
     }
 
@@ -290,7 +292,8 @@ mod tests {
     }
 
     fn push(scheduler: &mut Jobs, host: u8, name: u64) -> Vec<(u8, u64)> {
-        let (bytes, job) = (1, (host, name));
+        let bytes = 1;
+        let job = (host, name);
         scheduler.push(source(host), Entry { name, bytes, job }, Instant::now())
     }
 
@@ -334,7 +337,8 @@ mod tests {
             let mut scheduler = Jobs::new(10_000);
             push_many(&mut scheduler, 1, 0, 1_000);
             push_many(&mut scheduler, 2, 0, 700);
-            let (mut wrong, mut valid) = (0, 0);
+            let mut wrong = 0;
+            let mut valid = 0;
             while valid < 700 {
                 let (active, (host, _)) = scheduler.pop().unwrap();
                 if host == 1 {
@@ -415,7 +419,8 @@ mod tests {
             steps in proptest::collection::vec((0_u8..4, 0_u64..3, 0_u8..5), 0..200),
         ) {
             let mut scheduler = Jobs::new(8);
-            let (mut pushed, mut left) = (Vec::new(), Vec::new());
+            let mut pushed = Vec::new();
+            let mut left = Vec::new();
             for (host, name, action) in steps {
                 match action {
                     0 if scheduler.bytes > 0 => left.push(serve(&mut scheduler, Outcome::Success)),

@@ -34,7 +34,8 @@ pub(crate) struct Template(Vec<(String, Option<Field>)>);
 impl Template {
     /// `key` names the configuration key in errors.
     pub(crate) fn parse(key: &'static str, text: &str) -> Result<Self, SetupError> {
-        let (mut parts, mut rest) = (Vec::new(), text);
+        let mut parts = Vec::new();
+        let mut rest = text;
         while let Some((literal, after)) = rest.split_once("${") {
             let (name, after) = after.split_once('}').unwrap_or(("", after));
             parts.push(match FIELDS.iter().find(|field| field.0 == name) {

@@ -110,9 +110,10 @@ impl Workers {
             reply,
         });
         self.stats.pending.fetch_add(1, Ordering::Relaxed);
-        match plan.asks_backend {
-            true => enqueue(&self.for_backend, job),
-            false => self.start_check(job),
+        if plan.asks_backend {
+            enqueue(&self.for_backend, job)
+        } else {
+            self.start_check(job)
         }
         Ticket {
             stats: Arc::clone(&self.stats),
@@ -150,9 +151,10 @@ impl Workers {
         if let Check::Done(verdict) = job.check {
             return (job.reply)(verdict);
         }
-        match *self.has_pool.get_or_init(|| self.start_pool()) {
-            true => enqueue(&self.for_pool, job),
-            false => (job.reply)(Err(Refusal::Busy)),
+        if *self.has_pool.get_or_init(|| self.start_pool()) {
+            enqueue(&self.for_pool, job)
+        } else {
+            (job.reply)(Err(Refusal::Busy))
         }
     }
 
@@ -173,7 +175,8 @@ impl Workers {
         if cfg!(target_os = "linux") {
             let _ = rustix::process::nice(POOL_NICENESS);
         }
-        let (mut verdicts, mut batch_time) = (Vec::<(Reply, Verdict)>::new(), Duration::ZERO);
+        let mut verdicts = Vec::<(Reply, Verdict)>::new();
+        let mut batch_time = Duration::ZERO;
         loop {
             let next = (batch_time < BATCH_TIME).then(|| self.for_pool.try_pop());
             let next = next.flatten().or_else(|| {
@@ -350,7 +353,8 @@ impl Job {
 
 fn enqueue(queue: &Queue<Box<Job>>, job: Box<Job>) {
     let name = job.login.user_name.as_deref().unwrap_or_default();
-    let (name, bytes) = (stable_hash(0, name.as_bytes()), job.login.bytes());
+    let name = stable_hash(0, name.as_bytes());
+    let bytes = job.login.bytes();
     let source = job.login.address.ip().into();
     for shed in queue.push(source, Entry { name, bytes, job }) {
         (shed.reply)(Err(Refusal::Busy));

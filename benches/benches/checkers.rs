@@ -27,7 +27,8 @@ fn main() {
         "{OPERATIONS} operations of {CLIENTS} clients, {} MB",
         json_lines.len() >> 20
     );
-    let (mut parse_times, mut check_times) = (Vec::new(), Vec::new());
+    let mut parse_times = Vec::new();
+    let mut check_times = Vec::new();
     for _ in 0..ROUNDS {
         let start = Instant::now();
         let entries = history::read(&json_lines[..]).unwrap();

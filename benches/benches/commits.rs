@@ -90,7 +90,8 @@ async fn compare_commit_latency(cores: &[BenchCore], baseline: &mut Baseline) {
 /// Prints how many commands were batched per Raft entry since the totals in `before`.
 fn report_entries(cores: &[BenchCore], callers: usize, before: (u64, u64)) {
     let (entries, commands) = proposal_totals(cores);
-    let (entries, commands) = (entries - before.0, commands - before.1);
+    let entries = entries - before.0;
+    let commands = commands - before.1;
     println!(
         "commits/{callers}: {commands} operations in {entries} entries, {:.0} per entry",
         commands as f64 / entries.max(1) as f64

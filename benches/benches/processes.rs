@@ -154,7 +154,8 @@ impl Worker {
             }
             ["form"] => form_cluster(&self.core).await,
             ["run", callers, operations] => {
-                let (callers, operations) = (callers.parse().unwrap(), operations.parse().unwrap());
+                let callers = callers.parse().unwrap();
+                let operations = operations.parse().unwrap();
                 let core_index = usize::try_from(self.id - 1).unwrap();
                 run_core_callers(&self.core, core_index, callers, operations).await;
             }

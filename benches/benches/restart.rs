@@ -43,13 +43,15 @@ async fn run() {
         megabytes(directory_bytes(directory.path())),
         megabytes(chunks.iter().map(|chunk| chunk.len() as u64).sum())
     );
-    let (mut restarts, mut baselines) = (Vec::new(), Vec::new());
+    let mut restarts = Vec::new();
+    let mut baselines = Vec::new();
     for round in 0..ROUNDS {
         baselines.push(restore_from_file(&file, &chunks));
         // `populate` used incarnation 1.
         restarts.push(restart(directory.path(), round + 2).await);
     }
-    let (restart_time, baseline) = (median(&restarts), median(&baselines));
+    let restart_time = median(&restarts);
+    let baseline = median(&baselines);
     println!("restart until fully applied    {restart_time:?}");
     println!("baseline: restore from a file  {baseline:?}");
     println!(
@@ -64,7 +66,8 @@ async fn start_core(directory: &Path, incarnation: u64) -> Core {
     let config = CoreConfig::new(NODE, Incarnation::new(incarnation));
     let network = MemoryNetwork::default();
     let link = network.link(NODE);
-    let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
+    let clock = Arc::new(SystemClock);
+    let observer = Arc::new(NoObserver);
     // As in production, storage I/O has its own thread. Nothing observes the applied entries.
     Core::start(config, engine, IoMode::Thread, link, clock, observer)
         .await

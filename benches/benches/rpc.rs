@@ -121,7 +121,8 @@ async fn run(selected: Vec<String>) {
             quic_call(transport, &message).await;
             pings.push(start.elapsed().as_secs_f64() * 1e6);
         }
-        let (p50, p99) = (median(&pings), quantile(&pings, 0.99));
+        let p50 = median(&pings);
+        let p99 = quantile(&pings, 0.99);
         println!("ping of {MESSAGE_BYTES} bytes: p50 {p50:.0} µs, p99 {p99:.0} µs");
     }
     if is_selected("calls") {

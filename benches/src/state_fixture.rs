@@ -57,7 +57,8 @@ fn founding_member(id: u64) -> Result<Member, NodeNameError> {
 
 /// Returns an `AddRoute` command whose filter is unique to `index`. One in four has a wildcard.
 pub fn route_command(index: usize) -> Option<Command> {
-    let (plant, line) = (index % 97, index / 97);
+    let plant = index % 97;
+    let line = index / 97;
     let pattern = match index % 4 {
         0 => format!("plant/{plant}/+/{line}"),
         _ => format!("plant/{plant}/line/{line}/{index}"),

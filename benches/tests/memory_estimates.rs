@@ -37,7 +37,8 @@ fn assert_estimated(commands: impl Fn(usize, Revision) -> Vec<Command>) {
         fixture.apply_commands(commands(row, revision));
     }
     let real = (CountingAllocator::live_bytes() - before) as u64;
-    let (state, view) = (fixture.state(), fixture.state().view());
+    let state = fixture.state();
+    let view = fixture.state().view();
     let estimate =
         view.route_bytes() + view.retained_bytes() + state.session_bytes() + state.will_bytes();
     // The delivery state of logged groups is charged, but is not part of the cluster state.

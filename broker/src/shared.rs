@@ -132,9 +132,10 @@ impl Shared {
     /// The visibility watermark, for comparison with revisions that the view includes. If the view
     /// has no other serving node, those are all visible: a node applies them before it serves.
     pub(crate) fn watermark(&self) -> Revision {
-        match self.peers.has_peers() {
-            true => self.control.watermark(),
-            false => Revision::new(u64::MAX),
+        if self.peers.has_peers() {
+            self.control.watermark()
+        } else {
+            Revision::new(u64::MAX)
         }
     }
 }

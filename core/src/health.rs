@@ -98,10 +98,12 @@ impl Health {
     /// the disk is bad.
     pub(crate) async fn watch(self: Arc<Self>, peers: Peers, group: Arc<Group>) {
         let is_metadata = Arc::ptr_eq(&group, peers.core().replica().group());
-        let (mut receipt, mut sync) = (Delay::default(), Delay::default());
+        let mut receipt = Delay::default();
+        let mut sync = Delay::default();
         // Kept across elections, during which openraft reports no synced entry.
         let mut synced: Option<u64> = None;
-        let (mut blocked_for, mut next_handover) = (Duration::ZERO, Instant::now());
+        let mut blocked_for = Duration::ZERO;
+        let mut next_handover = Instant::now();
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
             let (lag, disk_delay) = match timeout(LAG_THRESHOLD, group.log_position()).await {

@@ -157,7 +157,8 @@ impl Dns {
     }
 
     fn no_records_warning(&self, code: ResponseCode) -> DiscoveryError {
-        let (name, record_type) = (&self.config.name, self.query_type());
+        let name = &self.config.name;
+        let record_type = self.query_type();
         if code == ResponseCode::NXDomain {
             return DiscoveryError::new(format!("the name {name} does not exist (NXDOMAIN)"))
                 .with_hint(match self.config.record_type {

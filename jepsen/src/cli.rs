@@ -224,9 +224,10 @@ fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Validity>
         }
         Command::Check { dir } => analyse(&ResultsDir(dir)),
         Command::Repro { dir, binary, out } => {
-            let plan = match dir.is_dir() {
-                true => ResultsDir(dir).plan(),
-                false => dir,
+            let plan = if dir.is_dir() {
+                ResultsDir(dir).plan()
+            } else {
+                dir
             };
             let plan = results::read_json::<Plan>(&plan)?;
             validate_settings(&plan.settings)?;
@@ -243,10 +244,13 @@ fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Validity>
                 interrupted = signals.recv() => Err(interrupted.into()),
             }
         }),
-        Command::Doctor => match tier::print_availability() {
-            true => Ok(Validity::Valid),
-            false => bail!("no tier is available on this machine"),
-        },
+        Command::Doctor => {
+            if tier::print_availability() {
+                Ok(Validity::Valid)
+            } else {
+                bail!("no tier is available on this machine")
+            }
+        }
     }
 }
 
@@ -446,7 +450,8 @@ fn print_verdict(verdict: &Verdict, report: &Path) {
     for reason in verdict.reasons.iter().take(5) {
         console::print_out(reason);
     }
-    let (validity, report) = (verdict.validity, report.display());
+    let validity = verdict.validity;
+    let report = report.display();
     match verdict.untested().len() {
         0 => console::print_out(format_args!("{validity}: {report}")),
         count => console::print_out(format_args!("{validity} ({count} untested): {report}")),

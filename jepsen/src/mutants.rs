@@ -131,10 +131,8 @@ pub(crate) async fn run_all(binary: &BinaryInfo, out: &Path) -> anyhow::Result<V
         .collect()
         .await;
     let outcomes: Vec<bool> = outcomes.into_iter().collect::<anyhow::Result<_>>()?;
-    let (total, detected) = (
-        outcomes.len(),
-        outcomes.iter().filter(|is_detected| **is_detected).count(),
-    );
+    let total = outcomes.len();
+    let detected = outcomes.iter().filter(|is_detected| **is_detected).count();
     console::print_out(format_args!(
         "{detected} of {total} mutants detected with a valid control run"
     ));
@@ -147,7 +145,8 @@ pub(crate) async fn run_all(binary: &BinaryInfo, out: &Path) -> anyhow::Result<V
 
 /// Returns whether the control run is valid and a run with the mutant violates the property.
 async fn run_case(case: &Case, binary: &BinaryInfo, out: &Path) -> anyhow::Result<bool> {
-    let (property, mutant) = (case.property, case.mutant);
+    let property = case.property;
+    let mutant = case.mutant;
     // The control run has no mutant and uses seed 1.
     let control = run_harness(case, None, 1, binary, out).await?;
     if control.validity != Validity::Valid {

@@ -151,9 +151,10 @@ impl Operator {
 
     async fn revoke(&self, right: &mut ManagedRight) {
         let can_remove = right.rule.is_some() || right.plan.right.access == Access::Login;
-        let mut change = match can_remove && !right.plan.is_denied {
-            true => RightChange::Remove,
-            false => RightChange::Deny,
+        let mut change = if can_remove && !right.plan.is_denied {
+            RightChange::Remove
+        } else {
+            RightChange::Deny
         };
         loop {
             match self.attempt(right, change).await {
@@ -218,7 +219,8 @@ async fn request(
         Access::Login => api::Action::All,
     };
     let mut rule = NewRule::new(permission, action, &right.topic);
-    (rule.user, rule.priority) = (Some(right.user.clone()), priority);
+    rule.user = Some(right.user.clone());
+    rule.priority = priority;
     let created = client.add_rule(&rule).await?;
     Ok((Some(created.id), created.unconfirmed))
 }

@@ -23,9 +23,12 @@ impl ResultsDir {
     /// Creates a new directory under `parent`, named after the current time and the settings.
     pub(crate) fn new(parent: &Path, settings: &Settings) -> anyhow::Result<Self> {
         let now = OffsetDateTime::now_utc();
-        let (date, (hour, minute, second)) = (now.date(), now.to_hms());
-        let (workload, nemesis) = (&settings.workload, &settings.nemesis);
-        let (tier, seed) = (settings.tier.name(), settings.seed);
+        let date = now.date();
+        let (hour, minute, second) = now.to_hms();
+        let workload = &settings.workload;
+        let nemesis = &settings.nemesis;
+        let tier = settings.tier.name();
+        let seed = settings.seed;
         let time = format!("{date}T{hour:02}-{minute:02}-{second:02}");
         let name = format!("{time}-{workload}-{nemesis}-{tier}-{seed}");
         fs::create_dir_all(parent)

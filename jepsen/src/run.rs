@@ -58,16 +58,20 @@ pub(crate) async fn run(
     let endpoints = Arc::new(cluster.mqtt_endpoints());
     let (phase_tx, phase_rx) = watch::channel(Phase::Load);
     recorder.record(Event::Phase(Phase::Load));
-    let (mut clients, mut clients_ready) = (JoinSet::new(), Vec::new());
+    let mut clients = JoinSet::new();
+    let mut clients_ready = Vec::new();
     for script in &plan.scripts {
-        let (mut script, endpoints) = (script.clone(), Arc::clone(&endpoints));
+        let mut script = script.clone();
+        let endpoints = Arc::clone(&endpoints);
         script.user = script.user.or_else(|| default_user(plan));
-        let (phase, revoked) = (phase_rx.clone(), operator.revoked());
+        let phase = phase_rx.clone();
+        let revoked = operator.revoked();
         let (client, is_ready) = Client::new(script, endpoints, recorder.clone(), phase, revoked);
         clients.spawn(client.run());
         clients_ready.push(is_ready);
     }
-    let (mut changes, start) = (JoinSet::new(), Instant::now());
+    let mut changes = JoinSet::new();
+    let start = Instant::now();
     for right in rights {
         let operator = Arc::clone(&operator);
         changes.spawn(async move { operator.run(right, start).await });
@@ -115,13 +119,15 @@ impl Run<'_> {
     /// starts only once the previous one is over, so a second core is never damaged while the first
     /// is being repaired.
     async fn run_load(&mut self) -> anyhow::Result<()> {
-        let (plan, start) = (self.plan, Instant::now());
+        let plan = self.plan;
+        let start = Instant::now();
         let end = start + Duration::from_secs(plan.settings.time);
         // The time from which the plan's times are measured. It moves when an episode overruns.
         let mut origin = start;
         // A fault is still observed after it has been healed, because its evidence, such as a new
         // leader, may appear only then.
-        let (mut faults, mut first_id) = (Vec::<ActiveFault>::new(), 0);
+        let mut faults = Vec::<ActiveFault>::new();
+        let mut first_id = 0;
         for episode in plan.episodes() {
             let due = Duration::from_millis(episode[0].start_ms);
             origin += (origin + due).elapsed();
@@ -161,7 +167,8 @@ impl Run<'_> {
                 faults[index].heal(self.cluster).await?;
                 self.print_event(&format!("ended: {}", faults[index].description));
             } else {
-                let (id, fault) = (first_id + index as u32, &episode[index]);
+                let id = first_id + index as u32;
+                let fault = &episode[index];
                 let fault =
                     ActiveFault::inject(id, fault, abuser, self.cluster, self.recorder).await?;
                 self.print_event(&fault.description);

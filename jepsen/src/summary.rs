@@ -54,13 +54,14 @@ pub(crate) fn print(dir: &Path) -> anyhow::Result<Validity> {
         };
         let settings = plan.settings;
         // Runs with overrides get rows of their own, because they do not test the defaults.
-        let workload = match settings.overrides.is_empty() {
-            true => settings.workload,
-            false => format!(
+        let workload = if settings.overrides.is_empty() {
+            settings.workload
+        } else {
+            format!(
                 "{} with {}",
                 settings.workload,
                 settings.overrides.join(" ")
-            ),
+            )
         };
         let key = (workload, settings.nemesis, settings.tier.name());
         let row = rows.entry(key).or_default();

@@ -151,10 +151,11 @@ pub(crate) fn describe(settings: &Settings) -> String {
 
 /// How long the clients take to connect at the start of the load. Faults begin only afterwards.
 pub(crate) fn ramp_up_ms(settings: &Settings) -> u64 {
-    match settings.workload == FLEET.name {
+    if settings.workload == FLEET.name {
         // At most half of what exceeds the shortest load.
-        true => u64::from(settings.fleet_size).min(settings.time.saturating_sub(5) * 500),
-        false => 0,
+        u64::from(settings.fleet_size).min(settings.time.saturating_sub(5) * 500)
+    } else {
+        0
     }
 }
 
@@ -178,9 +179,10 @@ fn add_ticker(builder: &mut ScriptBuilder<'_>) {
     builder.add_steps(1.0, |_| {
         let filter = "tick".to_owned();
         is_subscribed = !is_subscribed;
-        match is_subscribed {
-            true => Op::Subscribe(Subscription { filter, qos: 0 }),
-            false => Op::Unsubscribe { filter },
+        if is_subscribed {
+            Op::Subscribe(Subscription { filter, qos: 0 })
+        } else {
+            Op::Unsubscribe { filter }
         }
     });
 }
@@ -413,7 +415,8 @@ fn will(builder: &mut ScriptBuilder<'_>) {
     let devices = builder.client_share(70, nodes);
     for index in 0..devices {
         let device = builder.add_client("device");
-        (device.has_will, device.replicant) = (true, index % nodes);
+        device.has_will = true;
+        device.replicant = index % nodes;
         let disconnect_rate = builder.rate_share(devices).min(0.5);
         builder.add_steps(disconnect_rate, |rng| Op::Disconnect {
             graceful: rng.percent(40),
@@ -470,8 +473,10 @@ fn ghost(builder: &mut ScriptBuilder<'_>) {
 /// therefore depends on the rate and the number of devices, but not on their product.
 fn fleet(builder: &mut ScriptBuilder<'_>) {
     let settings = builder.settings;
-    let (devices, ramp_up_ms) = (u64::from(settings.fleet_size), ramp_up_ms(settings));
-    let (first_ms, end_ms) = (ramp_up_ms + 1_000, settings.time * 1_000);
+    let devices = u64::from(settings.fleet_size);
+    let ramp_up_ms = ramp_up_ms(settings);
+    let first_ms = ramp_up_ms + 1_000;
+    let end_ms = settings.time * 1_000;
     let interval_ms = (devices * 1_000 / u64::from(builder.rate)).clamp(1, end_ms - first_ms);
     builder
         .add_client("backend")
@@ -488,7 +493,8 @@ fn fleet(builder: &mut ScriptBuilder<'_>) {
         device.subscribe(format!("fleet/{index}"), 2).is_persistent = true;
         device.start_ms = index * ramp_up_ms / devices;
         // Like real devices, these rarely ping, and wait out the queue of a mass reconnect.
-        (device.keep_alive_s, device.connect_timeout_ms) = (60, 30_000);
+        device.keep_alive_s = 60;
+        device.connect_timeout_ms = 30_000;
         for at_ms in (first_ms + phase_ms..end_ms).step_by(interval_ms as usize) {
             let op = op.clone();
             device.steps.push(Step { at_ms, op });
@@ -539,7 +545,8 @@ fn revocation(builder: &mut ScriptBuilder<'_>) {
         let topic = format!("jobs/{round}");
         let revoke_ms = revocation_time(builder, round, CLIENT_ROUNDS);
         let right = builder.add_right("worker", Access::Subscribe, &topic);
-        (right.revoke_ms, right.is_denied) = (Some(revoke_ms), round % 2 == 1);
+        right.revoke_ms = Some(revoke_ms);
+        right.is_denied = round % 2 == 1;
         topics.extend([(topic, false), (add_guest(builder, round), false)]);
     }
     add_writers(builder, &topics);
@@ -564,7 +571,8 @@ fn revocation_time(builder: &mut ScriptBuilder<'_>, round: u64, rounds: u64) -> 
 
 /// Adds a user that is removed in `round`, and its clients. Returns their topic.
 fn add_guest(builder: &mut ScriptBuilder<'_>, round: u64) -> String {
-    let (user, topic) = (format!("guest{round}"), format!("rights/guest/{round}"));
+    let user = format!("guest{round}");
+    let topic = format!("rights/guest/{round}");
     builder.add_right(&user, Access::Publish, &topic);
     builder.add_right(&user, Access::Subscribe, &topic);
     let revoke_ms = revocation_time(builder, round, CLIENT_ROUNDS);
@@ -620,15 +628,17 @@ fn add_readers(builder: &mut ScriptBuilder<'_>) {
         builder.add_steps(1.0, |_| {
             let filter = FILTER.to_owned();
             is_subscribed = !is_subscribed;
-            match is_subscribed {
-                true => Op::Subscribe(Subscription { filter, qos: 1 }),
-                false => Op::Unsubscribe { filter },
+            if is_subscribed {
+                Op::Subscribe(Subscription { filter, qos: 1 })
+            } else {
+                Op::Unsubscribe { filter }
             }
         });
     }
     // Misses some revocations while it is offline, and resumes its session on any node.
     let client = builder.add_user_client("reader", 0).subscribe(FILTER, 1);
-    (client.is_persistent, client.is_pinned) = (true, false);
+    client.is_persistent = true;
+    client.is_pinned = false;
     builder.add_steps(0.25, |rng| Op::Disconnect {
         graceful: rng.percent(50),
         offline_ms: rng.below(3_000),

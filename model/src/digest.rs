@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn set_digest_is_order_independent() {
-        let (a, b) = (hash_row(&["a"]), hash_row(&["b"]));
+        let a = hash_row(&["a"]);
+        let b = hash_row(&["b"]);
         assert_eq!(Digest::EMPTY.with(a).with(b), Digest::EMPTY.with(b).with(a));
         assert_eq!(
             Digest::EMPTY.with(a).with(b).without(a),

@@ -78,13 +78,15 @@ impl Distribution {
     /// Estimates a quantile between 0 and 1 by linear interpolation within its bucket, as
     /// Prometheus does. `None` if there are no observations.
     pub fn quantile(&self, quantile: f64) -> Option<Duration> {
-        let (mut rank, mut lower) = (quantile * self.count() as f64, Duration::ZERO);
+        let mut rank = quantile * self.count() as f64;
+        let mut lower = Duration::ZERO;
         for (upper, count) in self.buckets() {
             let upper = upper.unwrap_or(lower);
             if count > 0 && rank <= count as f64 {
                 return Some(lower + (upper - lower).mul_f64(rank / count as f64));
             }
-            (rank, lower) = (rank - count as f64, upper);
+            rank = rank - count as f64;
+            lower = upper;
         }
         None
     }

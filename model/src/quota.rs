@@ -79,9 +79,10 @@ impl Quotas {
         let limit = u128::from(self.ceiling(resource)) * u128::from(percent) / 100;
         let limit = u64::try_from(limit).unwrap_or(u64::MAX);
         let kind = CommandLimit::Quota(resource, scope);
-        match usage <= limit {
-            true => Ok(()),
-            false => Err(Exceeded { kind, limit }),
+        if usage <= limit {
+            Ok(())
+        } else {
+            Err(Exceeded { kind, limit })
         }
     }
 
@@ -103,7 +104,8 @@ impl Quotas {
         in_use: usize,
         is_first: impl FnOnce() -> bool,
     ) -> Result<(), Exceeded> {
-        let (resource, count) = (Resource::ComplexShapes, in_use as u64 + 1);
+        let resource = Resource::ComplexShapes;
+        let count = in_use as u64 + 1;
         self.check(resource, Scope::Ceiling, count)?;
         match self.check(resource, Scope::Reserve, count) {
             Err(exceeded) if !is_first() => Err(exceeded),
@@ -174,7 +176,8 @@ mod tests {
 
     #[test]
     fn large_principal_leaves_a_share_and_all_large_ones_leave_the_reserve() {
-        let (quotas, resource) = (Quotas::DEFAULT, Resource::RetainedBytes);
+        let quotas = Quotas::DEFAULT;
+        let resource = Resource::RetainedBytes;
         let percent = |percent| quotas.retained_bytes / 100 * percent;
         for (total, own, scope) in [
             (percent(74), percent(74), None),

@@ -27,8 +27,9 @@ pub const V2: u16 = 2;
 pub struct Unsupported(pub u16);
 
 pub const fn check(cluster_version: u16) -> Result<(), Unsupported> {
-    match cluster_version <= NEWEST {
-        true => Ok(()),
-        false => Err(Unsupported(cluster_version)),
+    if cluster_version <= NEWEST {
+        Ok(())
+    } else {
+        Err(Unsupported(cluster_version))
     }
 }

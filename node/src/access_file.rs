@@ -67,15 +67,18 @@ pub(crate) async fn watch(node: Arc<LocalNode>) {
                 tracing::warn!(%error, "access file is invalid; keeping the old users and rules");
             }
         }
-        (handled, retry_delay) = (Some(seen), MIN_RETRY_DELAY);
+        handled = Some(seen);
+        retry_delay = MIN_RETRY_DELAY;
     }
 }
 
 async fn apply(node: &LocalNode, cluster: ClusterId, file: AccessFile) -> Result<(), Problem> {
-    let (users, rules) = (file.users.len(), file.rules.len());
-    match apply_access_file(node, cluster, file).await? {
-        true => tracing::info!(users, rules, "applied the access file"),
-        false => tracing::info!(users, rules, "access file is already in effect"),
+    let users = file.users.len();
+    let rules = file.rules.len();
+    if apply_access_file(node, cluster, file).await? {
+        tracing::info!(users, rules, "applied the access file")
+    } else {
+        tracing::info!(users, rules, "access file is already in effect")
     }
     Ok(())
 }
@@ -106,7 +109,8 @@ async fn parse_in_background(
     path: &Path,
     content: Result<String, Problem>,
 ) -> Result<AccessFile, Problem> {
-    let (path, text) = (path.to_owned(), content?);
+    let path = path.to_owned();
+    let text = content?;
     // A shell redirection leaves an empty file until its command writes, or for good if that fails.
     if text.is_empty() {
         let error = "the file is empty; to declare no users and no rules, leave a comment in it";

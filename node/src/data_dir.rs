@@ -104,7 +104,8 @@ impl DataDir {
 
     /// Exchanges two stores, each with its message log, in one atomic step.
     pub(crate) fn swap_stores(&self, node: NodeId, other: NodeId) -> Result<(), DiskError> {
-        let (path, other) = (self.store_path(node), self.store_path(other));
+        let path = self.store_path(node);
+        let other = self.store_path(other);
         let swap = || {
             renameat_with(CWD, &path, CWD, &other, RenameFlags::EXCHANGE)?;
             File::open(&self.path)?.sync_all()
@@ -189,12 +190,13 @@ impl DataDir {
     pub(crate) fn set_discovery_enabled(&self, enabled: bool) -> Result<(), DiskError> {
         let file = self.path.join(DISCOVERY_OFF_FILE);
         let write = || -> io::Result<()> {
-            match enabled {
-                true => match fs::remove_file(&file) {
+            if enabled {
+                match fs::remove_file(&file) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                     _ => {}
-                },
-                false => private_file_options().open(&file)?.sync_all()?,
+                }
+            } else {
+                private_file_options().open(&file)?.sync_all()?
             }
             File::open(&self.path)?.sync_all()
         };
@@ -404,7 +406,8 @@ mod tests {
     fn stores_of_other_node_ids_are_deleted() {
         let temp_dir = tempfile::tempdir().unwrap();
         let dir = DataDir::open(&temp_dir.path().join("data")).unwrap();
-        let (old, new) = (NodeId::new(1), NodeId::new(2));
+        let old = NodeId::new(1);
+        let new = NodeId::new(2);
         for node in [old, new] {
             fs::create_dir(dir.store_path(node)).unwrap();
         }

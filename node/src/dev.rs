@@ -196,9 +196,10 @@ async fn form_and_watch(
     for index in plan.cores.len()..nodes.len() {
         formation::wait_until_serving(nodes, index, output).await?;
     }
-    let devices = match with_demo {
-        true => demo::start(plan),
-        false => JoinSet::new(),
+    let devices = if with_demo {
+        demo::start(plan)
+    } else {
+        JoinSet::new()
     };
     summary::show(nodes, plan, console_link.as_deref(), devices.len(), output)?;
     loop {

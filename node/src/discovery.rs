@@ -229,9 +229,10 @@ fn build_strategy(
         quorate_conf::Discovery::Mcast(mcast) => {
             let derive = |key: &CookieKey| key.derive_secret(b"quorate multicast discovery v1");
             // Configuration validation guarantees a key for multicast discovery.
-            let own_key = match config.node.roles.is_core() {
-                true => cookie?,
-                false => replicant_secret.or(cookie)?,
+            let own_key = if config.node.roles.is_core() {
+                cookie?
+            } else {
+                replicant_secret.or(cookie)?
             };
             let mut mcast = Mcast::new(mcast, &derive(own_key), local_core());
             if let Some(key) = replicant_secret {

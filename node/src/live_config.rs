@@ -91,7 +91,8 @@ impl LiveConfig {
 
     /// Applies the cluster-wide values in this node's view, if they have changed.
     pub(crate) fn sync(&self, cluster: &ClusterHandle) {
-        let (mut state, mut changed) = (self.state.lock(), None);
+        let mut state = self.state.lock();
+        let mut changed = None;
         cluster.view(|view| {
             changed = (*view.config() != state.overrides).then(|| view.config().clone());
         });
@@ -117,7 +118,8 @@ impl LiveConfig {
             .map(|entry| entry.key);
         let is_overridden = |key: &String| state.overrides.values.iter().any(|(set, _)| set == key);
         let overridden = edited.filter(is_overridden).collect();
-        (state.local, state.needs_restart) = (local, needs_restart.clone());
+        state.local = local;
+        state.needs_restart = needs_restart.clone();
         Ok(ConfigReloaded {
             changed: self.apply(&mut state),
             needs_restart,
@@ -157,7 +159,8 @@ fn overlay(local: &LoadedConfig, overrides: &[(String, String)]) -> (LoadedConfi
     if let Ok(effective) = local.with_overrides(overrides) {
         return (effective, Vec::new());
     }
-    let (mut effective, mut problems) = (local.clone(), Vec::new());
+    let mut effective = local.clone();
+    let mut problems = Vec::new();
     // A value can depend on a later key in the list, so rejected values are tried a second time.
     let mut rejected = Vec::new();
     for one in overrides.chunks(1) {
@@ -186,7 +189,8 @@ pub(crate) fn entries(config: &LoadedConfig) -> Vec<ConfigEntry> {
 
 /// The keys that were added, changed or removed. A removed key gets the value `""`.
 fn changed_entries(old: &LoadedConfig, new: &LoadedConfig) -> Vec<ConfigEntry> {
-    let (mut removed, mut changed) = (BTreeSet::from_iter(old.entries()), entries(new));
+    let mut removed = BTreeSet::from_iter(old.entries());
+    let mut changed = entries(new);
     changed.retain(|entry| !removed.remove(&(entry.key.clone(), entry.value.clone())));
     removed.retain(|(key, _)| changed.iter().all(|entry| entry.key != *key));
     changed.extend(removed.into_iter().map(|(key, _)| ConfigEntry {

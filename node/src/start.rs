@@ -302,7 +302,8 @@ fn problems_source(metrics: BrokerMetricsHandle) -> Arc<dyn Fn() -> Vec<String> 
 
 fn core_settings(config: &Config, components: Components) -> NodeSettings {
     let Components { metrics, peers, .. } = components;
-    let (storage, cluster) = (components.live_config.storage(), config.cluster.clone());
+    let storage = components.live_config.storage();
+    let cluster = config.cluster.clone();
     NodeSettings {
         name: config.node.name.clone(),
         roles: config.node.roles,

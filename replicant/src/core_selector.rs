@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn replicants_spread_evenly() {
-        let (cores, now) = (cores(&[11, 12, 13]), Instant::now());
+        let cores = cores(&[11, 12, 13]);
+        let now = Instant::now();
         let mut replicants_per_core = BTreeMap::<NodeId, u32>::new();
         for replicant in 0..3_000 {
             let mut selector = CoreSelector::new(NodeId::new(replicant));
@@ -137,7 +138,8 @@ mod tests {
 
     #[test]
     fn returns_to_the_preferred_core_after_the_cooldown() {
-        let (cores, start) = (cores(&[11, 12, 13]), Instant::now());
+        let cores = cores(&[11, 12, 13]);
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut selector = CoreSelector::new(NodeId::new(7));
         let first = selector.choose(&cores, at(0)).unwrap();
@@ -153,7 +155,8 @@ mod tests {
 
     #[test]
     fn leaves_a_lagging_core_only_for_one_that_has_not_failed() {
-        let (cores, now) = (cores(&[11, 12]), Instant::now());
+        let cores = cores(&[11, 12]);
+        let now = Instant::now();
         let mut selector = CoreSelector::new(NodeId::new(7));
         let first = selector.choose(&cores, now).unwrap();
         assert!(selector.avoid(first, &cores, now));
@@ -166,7 +169,8 @@ mod tests {
 
     #[test]
     fn leaves_a_cut_off_core_only_for_one_that_is_ahead() {
-        let (cores, now) = (cores(&[11, 12, 13]), Instant::now());
+        let cores = cores(&[11, 12, 13]);
+        let now = Instant::now();
         let mut selector = CoreSelector::new(NodeId::new(7));
         let failed = selector.choose(&cores, now).unwrap();
         selector.mark_failed(failed, now);
@@ -179,7 +183,8 @@ mod tests {
 
     #[test]
     fn retries_the_earliest_failure_when_all_cores_have_failed() {
-        let (cores, now) = (cores(&[11, 12]), Instant::now());
+        let cores = cores(&[11, 12]);
+        let now = Instant::now();
         let mut selector = CoreSelector::new(NodeId::new(7));
         let first = selector.choose(&cores, now).unwrap();
         selector.mark_failed(first, now);

@@ -78,7 +78,8 @@ impl Joiner {
 
     /// Retries until a core admits this node.
     pub(crate) async fn join(&self) -> Membership {
-        let (started_at, mut has_warned) = (Instant::now(), false);
+        let started_at = Instant::now();
+        let mut has_warned = false;
         let mut attempt_number = 0;
         let mut logged_errors = BTreeSet::new();
         let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
@@ -89,9 +90,10 @@ impl Joiner {
             };
             // Log each distinct error once, not on every attempt.
             if logged_errors.len() < MAX_LOGGED_ERRORS && logged_errors.insert(error.to_string()) {
-                match error.is_transient() {
-                    true => tracing::info!(reason = %error, "waiting to join the cluster"),
-                    false => tracing::warn!(%error, "failed to join the cluster; retrying"),
+                if error.is_transient() {
+                    tracing::info!(reason = %error, "waiting to join the cluster")
+                } else {
+                    tracing::warn!(%error, "failed to join the cluster; retrying")
                 }
             }
             if !has_warned && started_at.elapsed() >= SLOW_JOIN_THRESHOLD {

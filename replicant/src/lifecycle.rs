@@ -154,9 +154,10 @@ impl Lifecycle {
         let transport = self.upstream.disconnect();
         self.status.update_readiness();
         if let Some(transport) = transport {
-            let timeout = match self.status.has_lease_lapsed() {
-                true => FENCED_SHUTDOWN_TIMEOUT,
-                false => TRANSPORT_SHUTDOWN_TIMEOUT,
+            let timeout = if self.status.has_lease_lapsed() {
+                FENCED_SHUTDOWN_TIMEOUT
+            } else {
+                TRANSPORT_SHUTDOWN_TIMEOUT
             };
             transport.shutdown(timeout).await;
         }

@@ -96,9 +96,10 @@ impl Readiness {
         } else if !inputs.is_joined {
             Self::NotJoined
         } else if inputs.stage != Stage::Synced || !has_lease {
-            match has_served {
-                true => Self::Fenced,
-                false => Self::CatchingUp,
+            if has_served {
+                Self::Fenced
+            } else {
+                Self::CatchingUp
             }
         } else if !inputs.has_view || inputs.lag > max_lag {
             Self::CatchingUp
@@ -140,10 +141,8 @@ mod tests {
         use Readiness::{CatchingUp, Fenced, NotJoined, Ready, Stopping};
         use Stage::{Registered, Synced};
         let now = Instant::now();
-        let (valid, expired) = (
-            Some(now + Duration::from_secs(1)),
-            Some(now - Duration::from_millis(1)),
-        );
+        let valid = Some(now + Duration::from_secs(1));
+        let expired = Some(now - Duration::from_millis(1));
         let inputs = |is_joined, stage, lease_deadline, lag| ReadinessInputs {
             is_joined,
             stage,

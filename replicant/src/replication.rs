@@ -109,8 +109,8 @@ impl Replication<'_> {
         // Consecutive upstream failures since the last successful poll.
         let mut failures = 0;
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
-        let (mut snapshot_log, mut divergence_log) =
-            (LogThrottle::default(), LogThrottle::default());
+        let mut snapshot_log = LogThrottle::default();
+        let mut divergence_log = LogThrottle::default();
         loop {
             let cores = self.view.cores(self.identity);
             let Some(core) = selector.choose(&cores, Instant::now()) else {

@@ -116,7 +116,8 @@ impl ViewReplica {
                 expected,
             });
         }
-        (self.revision, self.chain_hash) = (update.revision, update.chain_hash);
+        self.revision = update.revision;
+        self.chain_hash = update.chain_hash;
         self.view.advance(update.revision);
         Ok(effects)
     }
@@ -166,7 +167,8 @@ mod tests {
         });
         let mut view = ClusterView::new(2);
         view.apply_change(&formed);
-        let (changes, digest) = (feed::encode_changes(&vec![formed]), view.digest());
+        let changes = feed::encode_changes(&vec![formed]);
+        let digest = view.digest();
         let valid = update(6, vec![changes.clone()], Some(digest));
         assert!(replica().apply(&valid).is_ok());
         // An entry is missing, so the digests differ.
@@ -190,7 +192,8 @@ mod tests {
             key: String::from("key"),
             value: String::from("value"),
         }]);
-        let (mut replica, mut partial) = (replica(), PartialEntry::default());
+        let mut replica = replica();
+        let mut partial = PartialEntry::default();
         // An empty response in between must not discard the buffer.
         for page in [0..10, 10..10, 10..20] {
             let mut response = update(5, Vec::new(), Some(replica.view().digest()));

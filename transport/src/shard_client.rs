@@ -125,7 +125,8 @@ impl ShardClient {
         };
         let mut backoff = Backoff::default();
         loop {
-            let (started, latency) = (Instant::now(), self.routes.lock().write_latency);
+            let started = Instant::now();
+            let latency = self.routes.lock().write_latency;
             let hedge = (4 * latency).clamp(MIN_WRITE_HEDGE, MAX_WRITE_HEDGE);
             match self.call(cores, &request, Some(hedge), WRITE_TIMEOUT).await {
                 Ok(LogResponse::Proposed { outcome }) => {
@@ -216,7 +217,8 @@ impl ShardClient {
             .lock()
             .rank(shard, &mut replicas, local, Instant::now());
         replicas.truncate(if hedge.is_some() { usize::MAX } else { 1 });
-        let (mut untried, mut awaited) = (replicas.into_iter(), Vec::new());
+        let mut untried = replicas.into_iter();
+        let mut awaited = Vec::new();
         let mut attempts = FuturesUnordered::new();
         let mut refusal = None;
         loop {
@@ -233,7 +235,8 @@ impl ShardClient {
                 let no_replica = || FeedRefusal::unavailable("no core stores the shard yet");
                 return Err(refusal.unwrap_or_else(no_replica));
             };
-            let (mut routes, now) = (self.routes.lock(), Instant::now());
+            let mut routes = self.routes.lock();
+            let now = Instant::now();
             match result {
                 Ok(LogReply {
                     leader,
@@ -309,23 +312,22 @@ mod tests {
                 leader: self.leader.map(NodeId::new),
                 response: LogResponse::Messages(MessageBatch::default()),
             };
-            match self.silent == Some(to.get()) {
-                true => Box::pin(std::future::pending()),
-                false => Box::pin(std::future::ready(Ok(reply))),
+            if self.silent == Some(to.get()) {
+                Box::pin(std::future::pending())
+            } else {
+                Box::pin(std::future::ready(Ok(reply)))
             }
         }
     }
 
     /// Reads four times and returns the cores that were called.
     async fn calls(leader: Option<u64>, silent: Option<u64>) -> Vec<u64> {
-        let (client, cores) = (
-            ShardClient::default(),
-            Cores {
-                leader,
-                silent,
-                ..Cores::default()
-            },
-        );
+        let client = ShardClient::default();
+        let cores = Cores {
+            leader,
+            silent,
+            ..Cores::default()
+        };
         for _ in 0..4 {
             let read = LogRead {
                 shard: 0,

@@ -58,7 +58,8 @@ pub fn access_file(text: &str) -> Result<AccessFile, ImportError> {
     };
     root.check_keys(&["user", "rule"])?;
 
-    let (mut list, mut rules) = (UserList::default(), Vec::new());
+    let mut list = UserList::default();
+    let mut rules = Vec::new();
     for table in root.get("user").into_iter().flat_map(Field::items) {
         add_user(table, &mut list)?;
     }
@@ -85,10 +86,13 @@ fn add_user(table: Field<'_>, list: &mut UserList) -> Result<(), ImportError> {
     let name = table.require("name")?;
     let secret = match (table.get("password_hash"), table.get("password")) {
         (Some(hash), None) => hash.parse(ImportedSecret::hash)?,
-        (None, Some(password)) => password.parse(|text| match text.starts_with("file://") {
-            // Taken literally, this would be a guessable password.
-            true => Err("a password cannot be read from a file; use `password_hash`".to_owned()),
-            false => ImportedSecret::cleartext(text),
+        (None, Some(password)) => password.parse(|text| {
+            if text.starts_with("file://") {
+                // Taken literally, this would be a guessable password.
+                Err("a password cannot be read from a file; use `password_hash`".to_owned())
+            } else {
+                ImportedSecret::cleartext(text)
+            }
         })?,
         _ => return Err(table.error("set exactly one of `password_hash` and `password`")),
     };

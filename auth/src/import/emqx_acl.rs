@@ -21,7 +21,8 @@ const REPEATED_CONDITION: &str =
 /// Translates `acl.conf`. Except for syntax errors, an error reports the first line of its rule.
 pub fn emqx_rules(text: &str) -> Result<Vec<Rule>, ImportError> {
     let text = without_bom(text);
-    let (mut parser, mut budget) = (Parser::new(text), Budget::for_input(text));
+    let mut parser = Parser::new(text);
+    let mut budget = Budget::for_input(text);
     let mut rules = Vec::new();
     while let Some((start, term)) = parser.next_term()? {
         let translated = translate(&term, &mut budget);

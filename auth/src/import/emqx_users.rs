@@ -56,9 +56,10 @@ pub fn emqx_users(
         };
         list.add(record.user_id, record.secret(hashing)?, is_superuser)
     };
-    match text.trim_ascii_start().starts_with(['[', '{']) {
-        true => read_json(text, add)?,
-        false => read_csv(text, add)?,
+    if text.trim_ascii_start().starts_with(['[', '{']) {
+        read_json(text, add)?
+    } else {
+        read_csv(text, add)?
     }
     Ok(list.users)
 }
@@ -219,9 +220,10 @@ fn check_header(header: &StringRecord) -> Result<(), String> {
     let is_valid = names.len() == header.len()
         && names.contains("user_id")
         && csv_record(header, header).is_ok();
-    match is_valid {
-        true => Ok(()),
-        false => Err(format!("expected a header with the columns {FIELDS}")),
+    if is_valid {
+        Ok(())
+    } else {
+        Err(format!("expected a header with the columns {FIELDS}"))
     }
 }
 
@@ -230,7 +232,8 @@ fn csv_record<'a>(header: &StringRecord, row: &'a StringRecord) -> Result<Record
     if row.as_slice().contains('\n') {
         return Err("a field spans several lines; close its quote".to_owned());
     }
-    let (expected, found) = (header.len(), row.len());
+    let expected = header.len();
+    let found = row.len();
     if found != expected {
         return Err(format!(
             "expected {expected} fields, as in the header, but found {found}"

@@ -59,13 +59,14 @@ impl<'a> Parser<'a> {
         let start = self.offset();
         let term = self.term(0)?;
         let end = self.offset();
-        match self.eat(".") {
-            true => Ok(Some((start, term))),
-            false => Err(ImportError::at(
+        if self.eat(".") {
+            Ok(Some((start, term)))
+        } else {
+            Err(ImportError::at(
                 self.text,
                 end,
                 "expected `.` after the rule",
-            )),
+            ))
         }
     }
 
@@ -115,15 +116,17 @@ impl<'a> Parser<'a> {
         if !self.eat("/utf8") && !text.is_ascii() {
             return Err(self.error("a binary that is not ASCII needs `/utf8` after its string"));
         }
-        match self.eat(">>") {
-            true => Ok(text),
-            false => Err(self.error("expected `>>`")),
+        if self.eat(">>") {
+            Ok(text)
+        } else {
+            Err(self.error("expected `>>`"))
         }
     }
 
     /// Reads up to the closing quote, which must be on the same line.
     fn quoted(&mut self, quote: char) -> Result<String, ImportError> {
-        let (start, mut text) = (self.offset(), String::new());
+        let start = self.offset();
+        let mut text = String::new();
         let message = loop {
             match self.next_char() {
                 None | Some('\n') => break "the closing quote is missing",

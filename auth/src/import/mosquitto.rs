@@ -24,7 +24,8 @@ pub fn mosquitto_users(text: &str) -> Result<Vec<ImportedUser>, ImportError> {
 /// mosquitto denies what no line allows, even if the file is empty. The caller must therefore make
 /// denial the default, whether or not there are rules.
 pub fn mosquitto_rules(text: &str) -> Result<Vec<Rule>, ImportError> {
-    let (mut rules, mut patterns) = (Vec::new(), Patterns::default());
+    let mut rules = Vec::new();
+    let mut patterns = Patterns::default();
     let mut user = NameMatcher::Absent;
     for_each_line(text, |line| {
         // mosquitto separates words with spaces only.

@@ -121,7 +121,8 @@ fn mosquitto_rules_follow_its_precedence() {
 
 #[test]
 fn names_with_wildcards_get_nothing_from_any_pattern() {
-    let (user, client) = ("Deny All (any) user~[+#]", "Deny All (any) client~[+#]");
+    let user = "Deny All (any) user~[+#]";
+    let client = "Deny All (any) client~[+#]";
     assert_rules(
         mosquitto_rules("pattern %u"),
         &[client, "Allow All ${username}"],

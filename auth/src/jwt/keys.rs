@@ -156,7 +156,8 @@ fn from_jwk(jwk: &Value) -> Option<Key> {
 fn rsa(modulus: &[u8], exponent: &[u8]) -> Option<Material> {
     // ring rejects leading zeros.
     let minimal = |number: &[u8]| Vec::from_iter(number.iter().copied().skip_while(|&b| b == 0));
-    let (n, e) = (minimal(modulus), minimal(exponent));
+    let n = minimal(modulus);
+    let e = minimal(exponent);
     let is_supported = (2048..=8192).contains(&(n.len() * 8));
     is_supported.then_some(Material::Rsa(RsaPublicKeyComponents { n, e }))
 }

@@ -162,9 +162,10 @@ impl Jwt {
         }
         // The names of all public-key algorithms start with one of these letters.
         let needs_public_key = algorithm.starts_with(['R', 'P', 'E']);
-        match self.key_server.is_some() && needs_public_key && !is_key_known {
-            true => Err(TokenError::UnknownKey),
-            false => Err(TokenError::Invalid("wrong signature or algorithm")),
+        if self.key_server.is_some() && needs_public_key && !is_key_known {
+            Err(TokenError::UnknownKey)
+        } else {
+            Err(TokenError::Invalid("wrong signature or algorithm"))
         }
     }
 
@@ -226,9 +227,10 @@ impl Jwt {
             Some(Value::Number(number)) => external_name(&number.to_string()),
             None if self.config.username_claim == "sub" => {
                 let mut expected = self.config.claims.values();
-                match expected.any(|value| value == "${username}") {
-                    true => external_name(login.user_name.as_deref()?),
-                    false => login.name_from_client_id(),
+                if expected.any(|value| value == "${username}") {
+                    external_name(login.user_name.as_deref()?)
+                } else {
+                    login.name_from_client_id()
                 }
             }
             _ => None,
@@ -245,9 +247,10 @@ fn secret_key(text: &str, is_base64: bool) -> Result<Key, &'static str> {
         let decoded = decoded.or_else(|_| BASE64URL_NOPAD.decode(unpadded));
         bytes = decoded.map_err(|_| "not valid base64, although secret_base64 is true")?;
     }
-    match bytes.is_empty() {
-        true => Err("must not be empty"),
-        false => Ok(Key::secret(bytes)),
+    if bytes.is_empty() {
+        Err("must not be empty")
+    } else {
+        Ok(Key::secret(bytes))
     }
 }
 

@@ -85,7 +85,8 @@ fn verify(jwt: &Jwt, token: &str) -> Result<(), TokenError> {
 #[test]
 fn secret_verifies_only_hmac_tokens_signed_with_it() {
     let jwt = verifier(|config| config.secret = Some(Secret::new(SECRET)));
-    let (header, claims) = (json!({"alg": "HS256"}), json!({"sub": "alice"}));
+    let header = json!({"alg": "HS256"});
+    let claims = json!({"sub": "alice"});
     let valid = hs256(SECRET, &header, &claims);
     assert_eq!(verify(&jwt, &valid), Ok(()));
     for forged in [
@@ -120,7 +121,8 @@ fn rsa_key_cannot_be_used_as_a_secret() {
 
 #[test]
 fn elliptic_curve_keys_come_from_keys_certificates_and_key_sets() {
-    let (random, claims) = (SystemRandom::new(), json!({"sub": "alice"}));
+    let random = SystemRandom::new();
+    let claims = json!({"sub": "alice"});
     let p256 = (
         &rcgen::PKCS_ECDSA_P256_SHA256,
         &signature::ECDSA_P256_SHA256_FIXED_SIGNING,
@@ -165,10 +167,8 @@ fn key_set_restricts_its_keys() {
     let forged = |header: Value| verify(&jwt, &hs256(SECRET, &header, &json!({"sub": "alice"})));
     assert_eq!(forged(json!({"alg": "HS256"})), Err(WRONG_SIGNATURE));
     // Only an unknown key ID gives `UnknownKey`, the error that a newer key set might resolve.
-    let (known, unknown) = (
-        json!({"alg": "RS256", "kid": "1"}),
-        json!({"alg": "RS256", "kid": "2"}),
-    );
+    let known = json!({"alg": "RS256", "kid": "1"});
+    let unknown = json!({"alg": "RS256", "kid": "2"});
     assert_eq!(forged(known), Err(WRONG_SIGNATURE));
     assert_eq!(forged(unknown), Err(TokenError::UnknownKey));
 }

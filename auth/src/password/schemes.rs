@@ -191,9 +191,10 @@ impl<'a> Hash<'a> {
                 expected,
                 ..
             } => {
-                let input = match is_salt_first {
-                    true => [salt.as_slice(), password].concat(),
-                    false => [password, salt.as_slice()].concat(),
+                let input = if is_salt_first {
+                    [salt.as_slice(), password].concat()
+                } else {
+                    [password, salt.as_slice()].concat()
                 };
                 match algorithm {
                     Some(sha) => is_equal(digest::digest(sha, &input).as_ref(), &expected),
@@ -253,7 +254,8 @@ fn scram_key(field: &'static str, text: &str) -> Result<Digest, HashError> {
 }
 
 fn number(field: &'static str, text: &str, range: RangeInclusive<u32>) -> Result<u32, HashError> {
-    let (min, max) = (*range.start(), *range.end());
+    let min = *range.start();
+    let max = *range.end();
     let number = text.parse().ok().filter(|number| range.contains(number));
     number.ok_or(HashError::Cost { field, min, max })
 }

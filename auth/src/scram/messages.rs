@@ -63,9 +63,10 @@ fn check_authzid(authzid: &str, user: &str) -> Result<(), Refusal> {
         return Ok(());
     }
     let name = authzid.strip_prefix("a=").ok_or(MALFORMED_FIRST)?;
-    match unescape(name)? == user {
-        true => Ok(()),
-        false => Err(Refusal::Unsupported("acting as another user")),
+    if unescape(name)? == user {
+        Ok(())
+    } else {
+        Err(Refusal::Unsupported("acting as another user"))
     }
 }
 

@@ -222,7 +222,8 @@ mod tests {
 
     #[test]
     fn only_rumqttd_uses_separate_mqtt_5_port() {
-        let (mosquitto, rumqttd) = (broker(Kind::Mosquitto), broker(Kind::Rumqttd));
+        let mosquitto = broker(Kind::Mosquitto);
+        let rumqttd = broker(Kind::Rumqttd);
         let ports = [&mosquitto, &rumqttd].map(|broker| broker.client_ports(1001, true)[0]);
         assert_eq!(ports, [1001, 1002]);
         for port in ["127.0.0.1:1001", "127.0.0.1:1002"] {

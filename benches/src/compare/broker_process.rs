@@ -38,7 +38,8 @@ impl BrokerProcess {
             first_port: free_ports()?,
             dir: tempfile::tempdir().context("cannot create a temporary directory")?,
         };
-        let (first_port, dir) = (running.first_port, running.dir.path());
+        let first_port = running.first_port;
+        let dir = running.dir.path();
         let log = File::create(dir.join("log")).context("cannot create the broker's log file")?;
         for process in 0..broker.process_count() {
             let configuration = broker.configuration(first_port, dir, process);

@@ -136,9 +136,10 @@ impl Cli {
             return Ok(list_settings(&brokers));
         }
         ensure!(self.rounds > 0, "--rounds must be at least 1");
-        let lines: Vec<&str> = match self.scenarios.is_empty() {
-            true => DEFAULT_SCENARIOS.to_vec(),
-            false => self.scenarios.iter().map(String::as_str).collect(),
+        let lines: Vec<&str> = if self.scenarios.is_empty() {
+            DEFAULT_SCENARIOS.to_vec()
+        } else {
+            self.scenarios.iter().map(String::as_str).collect()
         };
         let scenarios = lines.into_iter().map(Scenario::parse);
         let scenarios: Vec<_> = scenarios.collect::<Result<_>>()?;

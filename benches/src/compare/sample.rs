@@ -124,7 +124,8 @@ impl Runner {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        let (start, cpu_before) = (Instant::now(), CpuTime::for_cpus(self.cpus)?);
+        let start = Instant::now();
+        let cpu_before = CpuTime::for_cpus(self.cpus)?;
         let mut child = spawn_pinned(&mut command, generator_cpu)?;
         // The output fits into the pipes, so it can be read afterwards.
         while child.try_wait()?.is_none() {

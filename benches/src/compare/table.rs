@@ -61,9 +61,10 @@ fn problem_list(comparison: &Comparison) -> String {
 
 fn format_summary(summary: Summary) -> String {
     let [median, min, max] = [summary.median, summary.min, summary.max].map(format_compact);
-    match min == max {
-        true => median,
-        false => format!("{median} ({min}..{max})"),
+    if min == max {
+        median
+    } else {
+        format!("{median} ({min}..{max})")
     }
 }
 

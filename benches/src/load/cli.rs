@@ -73,14 +73,16 @@ impl Cli {
     /// Runs the scenario and prints its report.
     pub fn run(&self) -> Result<ExitCode> {
         let report = self.run_scenario()?;
-        let text = match self.target.json {
-            true => report.to_json() + "\n",
-            false => report.to_table(),
+        let text = if self.target.json {
+            report.to_json() + "\n"
+        } else {
+            report.to_table()
         };
         std::io::stdout().lock().write_all(text.as_bytes())?;
-        Ok(match report.is_success() {
-            true => ExitCode::SUCCESS,
-            false => ExitCode::FAILURE,
+        Ok(if report.is_success() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
         })
     }
 

@@ -18,9 +18,10 @@ pub fn raise_fd_limit(connections: usize) -> Result<()> {
     }
     // Raise the soft limit to the hard limit. If that is too low as well, try to raise both, which
     // only a privileged process may do.
-    let maximum = match is_enough(limits.maximum) {
-        true => limits.maximum,
-        false => Some(needed),
+    let maximum = if is_enough(limits.maximum) {
+        limits.maximum
+    } else {
+        Some(needed)
     };
     let current = maximum;
     let result = setrlimit(Resource::Nofile, Rlimit { current, maximum });

@@ -173,7 +173,8 @@ impl ConnectionPool {
         let Some(Some(connection)) = connections.by_client.get_mut(client) else {
             return;
         };
-        let (buffer, context) = (&mut connections.buffer, connections.context);
+        let buffer = &mut connections.buffer;
+        let context = connections.context;
         match connection.read_limited(client, buffer, context, max_bytes, handler) {
             Ok(()) => connections.mark_dirty(client),
             Err(cause) => connections.drop_client(client, cause, handler),
@@ -188,9 +189,10 @@ impl ConnectionPool {
     ) -> Result<()> {
         self.connections.flush(handler);
         let pending_reads = std::mem::take(&mut self.connections.pending_reads);
-        let timeout = match pending_reads.is_empty() {
-            true => timeout,
-            false => Some(Duration::ZERO),
+        let timeout = if pending_reads.is_empty() {
+            timeout
+        } else {
+            Some(Duration::ZERO)
         };
         match self.poll.poll(&mut self.events, timeout) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => {

@@ -126,7 +126,8 @@ impl Report {
             self.rows.iter().all(|row| row.key != key),
             "duplicate report key {key}"
         );
-        let (key, label) = (key.to_owned(), label.to_owned());
+        let key = key.to_owned();
+        let label = label.to_owned();
         self.rows.push(Row { key, label, metric });
     }
 
@@ -146,8 +147,8 @@ impl Report {
         let char_count = |text: &str| text.chars().count();
         let max_label = self.rows.iter().map(|row| char_count(&row.label)).max();
         let max_value = formatted.iter().map(|text| char_count(text)).max();
-        let (label_width, value_width) =
-            (max_label.unwrap_or_default(), max_value.unwrap_or_default());
+        let label_width = max_label.unwrap_or_default();
+        let value_width = max_value.unwrap_or_default();
         let mut table = format!("{}\n", self.scenario);
         for (row, text) in self.rows.iter().zip(&formatted) {
             // Writing to a `String` cannot fail.

@@ -42,9 +42,10 @@ impl CompleteTracker {
             self.next_expected = sequence + 1;
             return Arrival::InOrder;
         }
-        match self.remove_missing(sequence) {
-            true => Arrival::OutOfOrder,
-            false => Arrival::Duplicate,
+        if self.remove_missing(sequence) {
+            Arrival::OutOfOrder
+        } else {
+            Arrival::Duplicate
         }
     }
 

@@ -12,7 +12,8 @@ impl SequenceSet {
     /// Records `sequence`. Returns `false` if it was already present.
     #[inline]
     pub fn insert(&mut self, sequence: u32) -> bool {
-        let (word, bit) = (sequence as usize / 64, 1 << (sequence % 64));
+        let word = sequence as usize / 64;
+        let bit = 1 << (sequence % 64);
         if word >= self.bits.len() {
             self.bits.resize((word + 1).next_power_of_two(), 0);
         }

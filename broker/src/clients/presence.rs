@@ -24,7 +24,8 @@ pub(crate) fn on_connected(
     shared: &Shared,
     turn: &mut Turn,
 ) {
-    (entry.since, entry.disconnect_cause) = (shared.clock.wall_now(), None);
+    entry.since = shared.clock.wall_now();
+    entry.disconnect_cause = None;
     shared.metrics.connects.fetch_add(1, Ordering::Relaxed);
     let subject = Subject::client(entry.session.client_id());
     shared.tracer.record(TraceKind::Connected, subject, || {
@@ -58,8 +59,10 @@ pub(crate) fn announce_connected(
 
 /// Must be called before the session learns that its connection has closed.
 pub(crate) fn on_disconnected(entry: &mut SessionEntry, shared: &Shared, turn: &mut Turn) {
-    let (reason, time) = (entry.session.close_reason(), shared.clock.wall_now());
-    let (client, cause) = (entry.session.client_id(), cause(reason));
+    let reason = entry.session.close_reason();
+    let time = shared.clock.wall_now();
+    let client = entry.session.client_id();
+    let cause = cause(reason);
     shared.metrics.disconnects[cause as usize].fetch_add(1, Ordering::Relaxed);
     shared.tracer.record(
         TraceKind::Disconnected,
@@ -81,7 +84,8 @@ pub(crate) fn on_disconnected(entry: &mut SessionEntry, shared: &Shared, turn: &
         reason: cause.name(),
     };
     announce(entry, transition, time, shared, turn);
-    (entry.since, entry.disconnect_cause) = (time, Some(cause));
+    entry.since = time;
+    entry.disconnect_cause = Some(cause);
 }
 
 const fn cause(close_reason: Option<ReasonCode>) -> DisconnectCause {
@@ -112,7 +116,8 @@ fn announce(
     shared: &Shared,
     turn: &mut Turn,
 ) {
-    let (identity, version) = (entry.access.identity(), entry.session.negotiated().version);
+    let identity = entry.access.identity();
+    let version = entry.session.negotiated().version;
     let listener = shared.listeners.get(usize::from(identity.listener));
     let event = ClientEvent {
         clientid: entry.session.client_id().as_str(),

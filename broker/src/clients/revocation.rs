@@ -47,7 +47,8 @@ impl Sweep {
     }
 
     pub(crate) const fn restart(&mut self, slots: u32) {
-        (self.slots, self.remaining) = (slots, slots);
+        self.slots = slots;
+        self.remaining = slots;
     }
 
     pub(crate) const fn is_active(&self) -> bool {
@@ -57,7 +58,8 @@ impl Sweep {
     fn next(&mut self) -> Option<SessionKey> {
         self.budget = self.budget.checked_sub(1).filter(|_| self.is_active())?;
         let slot = self.next_slot % self.slots;
-        (self.next_slot, self.remaining) = (slot + 1, self.remaining - 1);
+        self.next_slot = slot + 1;
+        self.remaining = self.remaining - 1;
         Some(SessionKey(slot))
     }
 }
@@ -83,10 +85,12 @@ impl RevocationHandler<'_> {
         let Some(entry) = self.sessions.get(session) else {
             return;
         };
-        let (client, identity) = (entry.session.client_id(), entry.access.identity());
+        let client = entry.session.client_id();
+        let identity = entry.access.identity();
         let is_banned = entry.connection.is_some()
             && authorization::is_banned(self.shared, client, identity.user(), identity.address);
-        let (sessions, connections) = (&mut *self.sessions, &mut *self.connections);
+        let sessions = &mut *self.sessions;
+        let connections = &mut *self.connections;
         if is_banned {
             // The Banned reason code is valid only in CONNACK.
             sessions.disconnect(
@@ -107,11 +111,13 @@ impl RevocationHandler<'_> {
     }
 
     fn review_subscriptions(&mut self, session: SessionKey) {
-        let (addr, entry) = (self.turn.addr(session), &mut self.sessions[session]);
+        let addr = self.turn.addr(session);
+        let entry = &mut self.sessions[session];
         let client = entry.session.client_id().clone();
         let mut has_resumed = false;
         for subscription in entry.access.take_suspended() {
-            let (filter, qos) = (&subscription.filter, subscription.params.qos);
+            let filter = &subscription.filter;
+            let qos = subscription.params.qos;
             if entry.access.may_subscribe(&client, filter, qos) {
                 subscribe::restore_subscription(
                     session,
@@ -132,9 +138,10 @@ impl RevocationHandler<'_> {
         }
         let reviews_all =
             entry.filters.len() <= MAX_REVIEWED_FILTERS || entry.access.has_literal_rules(&client);
-        let filters: Vec<TopicFilter> = match reviews_all {
-            true => entry.filters.iter().cloned().collect(),
-            false => entry.filters.shared().cloned().collect(),
+        let filters: Vec<TopicFilter> = if reviews_all {
+            entry.filters.iter().cloned().collect()
+        } else {
+            entry.filters.shared().cloned().collect()
         };
         let mut may_receive_all = reviews_all;
         for filter in filters {
@@ -165,7 +172,8 @@ impl RevocationHandler<'_> {
         if entry.connection.is_none() {
             return;
         }
-        let (client, access) = (entry.session.client_id().clone(), &entry.access);
+        let client = entry.session.client_id().clone();
+        let access = &entry.access;
         // A queued message does not record the QoS of its subscription.
         let is_denied = |topic: &str| {
             let mut levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce].into_iter();

@@ -42,7 +42,8 @@ impl Shedder {
         let Some(usage) = health.memory().filter(|_| is_due) else {
             return Vec::new();
         };
-        let (mut holders, mut visited) = (Vec::new(), 0_u64);
+        let mut holders = Vec::new();
+        let mut visited = 0_u64;
         for session in sessions.handles() {
             visited += 1;
             let entry = &sessions[session.key];

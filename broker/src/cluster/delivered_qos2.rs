@@ -301,7 +301,8 @@ mod tests {
 
     #[test]
     fn late_release_reveals_a_message_that_was_taken_for_a_retransmission() {
-        let (original, reuse) = ((10, 10), (0, 20));
+        let original = (10, 10);
+        let reuse = (0, 20);
         for transmissions in [[original, reuse], [reuse, original]] {
             let mut delivered = DeliveredQos2::default();
             for (earliest_epoch, epoch) in transmissions {

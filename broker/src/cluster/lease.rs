@@ -67,7 +67,8 @@ impl Lease {
         // expiry had passed, `was_valid` is then certain to be false, so a renewal always tells
         // that reactor to resume.
         let now = self.clock.now();
-        let (was_valid, is_valid) = (now.millis() < previous_ms, now < expiry);
+        let was_valid = now.millis() < previous_ms;
+        let is_valid = now < expiry;
         // Also notify if the lease had already run out and is now set to a different past expiry:
         // an idle reactor does not check the clock, so it may not have noticed the first expiry.
         let is_newly_expired = !is_valid && previous_ms != expiry.millis();

@@ -123,7 +123,8 @@ impl LogClient {
         let mut retry_at = MonotonicTime::NEVER;
         for (shard_index, shard) in (0..).zip(self.shards()) {
             if let Some(mut batch) = shard.writer.start_write(now, &mut retry_at) {
-                let (bytes, waiters) = (batch.bytes, std::mem::take(&mut batch.waiters));
+                let bytes = batch.bytes;
+                let waiters = std::mem::take(&mut batch.waiters);
                 let client = Arc::clone(self);
                 let done = move |outcome| client.on_written(shard_index, bytes, waiters, outcome);
                 let commands = batch.into_commands();
@@ -249,8 +250,11 @@ impl LogClient {
 
     /// Sends a report or a poll for a reactor's groups. The response arrives in its mailbox.
     pub(crate) fn send_group_fetch(&self, request: GroupFetch) {
-        let (mailboxes, reactor) = (Arc::clone(&self.mailboxes), usize::from(request.reactor));
-        let (shard, session, is_poll) = (request.shard, request.session, request.report.is_none());
+        let mailboxes = Arc::clone(&self.mailboxes);
+        let reactor = usize::from(request.reactor);
+        let shard = request.shard;
+        let session = request.session;
+        let is_poll = request.report.is_none();
         let done = move |response: Result<Assignment, Unavailable>| {
             mailboxes[reactor].push(ReactorEvent::GroupResponse(Box::new(GroupResponse {
                 shard,
@@ -264,7 +268,8 @@ impl LogClient {
 
     /// Sends a read for sessions that lag behind. The response arrives in the reactor's mailbox.
     pub(crate) fn send_catch_up_read(self: &Arc<Self>, reactor: ReactorNumber, read: LogRead) {
-        let (client, shard) = (Arc::clone(self), read.shard);
+        let client = Arc::clone(self);
+        let shard = read.shard;
         let done = move |response: Result<MessageBatch, Unavailable>| {
             let response = response.ok();
             client.mailboxes[reactor.index()].push(ReactorEvent::CatchUp { shard, response });

@@ -103,9 +103,10 @@ impl PendingRetained {
             return;
         }
         // The quota is assumed not to affect a message that replaces an existing one.
-        let wait_ms = match fits_quota || view_entry.revision.is_some() {
-            true => MAX_WAIT_MS,
-            false => OVER_QUOTA_WAIT_MS,
+        let wait_ms = if fits_quota || view_entry.revision.is_some() {
+            MAX_WAIT_MS
+        } else {
+            OVER_QUOTA_WAIT_MS
         };
         let seq = self.last_seq.fetch_add(1, Ordering::SeqCst) + 1;
         let pending = PendingMessage {

@@ -66,7 +66,8 @@ mod tests {
 
     #[test]
     fn route_is_remembered_until_its_latest_addition_is_visible() {
-        let (routes, filter) = (RecentRoutes::default(), TopicFilter::new("t").unwrap());
+        let routes = RecentRoutes::default();
+        let filter = TopicFilter::new("t").unwrap();
         let [early, late] = [3, 5].map(Revision::new);
         for revision in [late, early] {
             routes.record(&filter, revision, Revision::default());

@@ -77,7 +77,8 @@ fn reload(
     turn: &mut Turn,
 ) -> bool {
     let (policy, version) = shared.policy.get_with_version();
-    let (handle, entry) = (sessions.handle(session), &mut sessions[session]);
+    let handle = sessions.handle(session);
+    let entry = &mut sessions[session];
     let client = entry.session.client_id();
     if entry.access.update(client, &policy, version) {
         turn.emit(Effect::ReviewSubscriptions(handle));
@@ -105,9 +106,10 @@ pub(crate) fn report(shared: &Shared, action: Denied, client: &ClientId, topic: 
         Denied::Subscribe => &shared.metrics.denied_subscriptions,
     };
     let total = counter.fetch_add(1, Ordering::Relaxed) + 1;
-    match shared.denial_notice.should_log(turn.now()) {
-        true => tracing::info!(?action, ?client, ?topic, total, "request not authorised"),
-        false => tracing::debug!(?action, ?client, ?topic, "request not authorised"),
+    if shared.denial_notice.should_log(turn.now()) {
+        tracing::info!(?action, ?client, ?topic, total, "request not authorised")
+    } else {
+        tracing::debug!(?action, ?client, ?topic, "request not authorised")
     }
 }
 
@@ -123,12 +125,14 @@ pub(crate) fn trace(
     if !shared.tracer.is_active() {
         return;
     }
-    let (id, policy) = (entry.session.client_id(), shared.policy.get());
+    let id = entry.session.client_id();
+    let policy = shared.policy.get();
     let client = entry.access.identity().client(id);
     let decision = decide(&policy.permissions(client), client);
-    let kind = match decision.is_allowed() {
-        true => TraceKind::Allowed,
-        false => TraceKind::Denied,
+    let kind = if decision.is_allowed() {
+        TraceKind::Allowed
+    } else {
+        TraceKind::Denied
     };
     shared
         .tracer

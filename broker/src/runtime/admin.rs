@@ -117,19 +117,19 @@ impl BrokerAdmin {
 
     /// Disconnects up to `count` clients with the reason Use Another Server. Returns their number.
     pub async fn redirect(&self, count: usize) -> usize {
-        let (mailboxes, mut moved) = (&self.0.mailboxes, 0);
+        let mailboxes = &self.0.mailboxes;
+        let mut moved = 0;
         // A random start spreads small counts over the reactors too.
-        let (reactors, first) = (
-            mailboxes.len(),
-            usize::from(u16::from_le_bytes(random_bytes())),
-        );
+        let reactors = mailboxes.len();
+        let first = usize::from(u16::from_le_bytes(random_bytes()));
         // The first pass takes even shares, and the second what is still missing.
         let shares = (1..=reactors).rev().chain(std::iter::repeat_n(1, reactors));
         for (index, shares) in shares.enumerate() {
             if moved == count {
                 break;
             }
-            let (count, (reply, result)) = ((count - moved).div_ceil(shares), oneshot::channel());
+            let count = (count - moved).div_ceil(shares);
+            let (reply, result) = oneshot::channel();
             mailboxes[(first + index) % reactors].push(ReactorEvent::RedirectSome { count, reply });
             moved += result.await.unwrap_or(0);
         }
@@ -180,7 +180,8 @@ impl BrokerAdmin {
         let query = Arc::new(query);
         let results = self.0.mailboxes.iter().enumerate().map(|(index, mailbox)| {
             // Weak, because the mailbox of a stopped reactor keeps the closure.
-            let (shared, query) = (Arc::downgrade(&self.0), Arc::clone(&query));
+            let shared = Arc::downgrade(&self.0);
+            let query = Arc::clone(&query);
             let (reply, result) = oneshot::channel();
             let inspect = move |sessions: &Sessions, connections: &Connections| {
                 if let Some(shared) = &shared.upgrade().filter(|_| !reply.is_closed()) {
@@ -208,7 +209,9 @@ impl BrokerAdmin {
         properties: &PublishProperties<'_>,
         payload: &[u8],
     ) -> Result<bool, ReasonCode> {
-        let (shared, topic, mut encoded) = (&self.0, topic.as_str(), Vec::new());
+        let shared = &self.0;
+        let topic = topic.as_str();
+        let mut encoded = Vec::new();
         let limits = &shared.limits.get();
         write_properties(properties, &mut encoded);
         if topic.split('/').next() == Some("$SYS") {
@@ -238,7 +241,8 @@ impl BrokerAdmin {
             publisher: None,
         };
         let message = Arc::new(Message::new(meta, topic, &encoded, payload));
-        let (size, (reply, result)) = (message.memory_size(), oneshot::channel());
+        let size = message.memory_size();
+        let (reply, result) = oneshot::channel();
         // Always the same reactor, so that consecutive messages stay in order.
         let event = ReactorEvent::Publish(PublishRequest { message, reply });
         shared.mailboxes[0].push_with_size(event, size);
@@ -268,13 +272,11 @@ struct Tables<'a> {
 impl Tables<'_> {
     fn describe(&self, client: &ClientId, include_details: bool) -> Option<ClientReport> {
         let session = self.sessions.find(client)?;
-        let (addr, entry) = (
-            SessionAddr {
-                reactor: self.reactor,
-                session,
-            },
-            &self.sessions[session],
-        );
+        let addr = SessionAddr {
+            reactor: self.reactor,
+            session,
+        };
+        let entry = &self.sessions[session];
         let connection = entry.connection.and_then(|key| self.connections.get(key));
         let listener = &self.shared.listeners[usize::from(entry.access.identity().listener)];
         let limit = |limit| if include_details { limit } else { 0 };
@@ -312,7 +314,8 @@ impl Tables<'_> {
         selector: &SubscriptionSelector,
         limit: usize,
     ) -> (Vec<SubscriptionReport>, usize) {
-        let (mut addresses, mut total) = (BTreeSet::new(), 0);
+        let mut addresses = BTreeSet::new();
+        let mut total = 0;
         self.shared
             .router
             .read()
@@ -353,7 +356,8 @@ impl Tables<'_> {
         filter: &TopicFilter,
         topics: &str,
     ) -> Option<SubscriptionReport> {
-        let (client, suspended) = (entry.session.client_id(), entry.access.suspended(filter));
+        let client = entry.session.client_id();
+        let suspended = entry.access.suspended(filter);
         let active = self.shared.router.read().subscription(addr, filter);
         let subscription = active.or_else(|| suspended.cloned())?;
         let coverage = entry

@@ -118,7 +118,8 @@ impl Fixture {
         connect.session_expiry_s = Some(60);
         let limits = &self.shared.limits.get();
         let params = ConnectParams::negotiate(&connect, limits, || panic!("no client ID"));
-        let (number, now) = (self.shared.session_numbers.allocate(), self.turn.now());
+        let number = self.shared.session_numbers.allocate();
+        let now = self.turn.now();
         let session = Session::open(params.unwrap(), number, now);
         let key = self.sessions.insert(session, epoch(1), anonymous());
         self.sessions
@@ -138,7 +139,8 @@ impl Fixture {
 
     /// Removes and returns the queued commands.
     pub(crate) fn proposed(&self) -> Vec<Command> {
-        let (proposals, mut proposed) = (&self.shared.proposals, Vec::new());
+        let proposals = &self.shared.proposals;
+        let mut proposed = Vec::new();
         proposals.submit_ready(|commands, waiters| {
             proposed.extend(commands);
             proposals.complete(&waiters);

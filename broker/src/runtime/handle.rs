@@ -242,7 +242,8 @@ impl Broker {
 fn warn_of_open_listeners(shared: &Shared) {
     let policy = shared.policy.get();
     for (index, listener) in shared.config.listeners.iter().enumerate() {
-        let (address, tls) = (listener.common.bind, listener.tls.as_ref());
+        let address = listener.common.bind;
+        let tls = listener.tls.as_ref();
         let is_restricted = address.ip().to_canonical().is_loopback()
             || tls.is_some_and(|tls| tls.verify == Verify::Required);
         if !is_restricted && shared.authenticator.allows_anonymous(index, &policy) {
@@ -258,14 +259,16 @@ fn warn_of_open_listeners(shared: &Shared) {
 
 /// Waits a bounded time for the work that the reactors left queued when they exited.
 fn flush(shared: &Shared) {
-    let (mut commits, mut committed_at) = (shared.proposer.commit_count(), Instant::now());
+    let mut commits = shared.proposer.commit_count();
+    let mut committed_at = Instant::now();
     let mut is_cut_off = false;
     // Wait for queued commands, so that retained messages are not lost at shutdown.
     let is_proposed = wait_until(shared.config.mqtt.drain_timeout.get(), || {
         shared.proposer.submit();
         let count = shared.proposer.commit_count();
         if count != commits {
-            (commits, committed_at) = (count, Instant::now());
+            commits = count;
+            committed_at = Instant::now();
         }
         // Neither sign is enough alone: a busy majority commits slowly but renews the lease, and a
         // node that is catching up has no lease but can commit.
@@ -317,9 +320,10 @@ pub(super) fn create_polls(reactors: usize) -> io::Result<(Vec<Poll>, Vec<Mailbo
 impl BoundSocket {
     fn bind(listener: &quorate_conf::Listener) -> Result<Self, ListenerError> {
         let address = listener.common.bind;
-        let bound = match listener.id.kind == ListenerKind::Quic {
-            true => UdpSocket::bind(address).map(Self::Udp),
-            false => bind_tcp(address).map(Self::Tcp),
+        let bound = if listener.id.kind == ListenerKind::Quic {
+            UdpSocket::bind(address).map(Self::Udp)
+        } else {
+            bind_tcp(address).map(Self::Tcp)
         };
         bound.map_err(|source| ListenerError::Bind {
             name: listener.id.to_string(),

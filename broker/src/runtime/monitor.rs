@@ -55,9 +55,10 @@ struct Progress {
 impl Progress {
     /// Returns the length of the stall in seconds, once it is worth reporting.
     fn observe(&mut self, count: u64, has_work: bool, elapsed: Duration) -> Option<u64> {
-        self.stalled_for = match has_work && count == self.count {
-            true => self.stalled_for + elapsed,
-            false => Duration::ZERO,
+        self.stalled_for = if has_work && count == self.count {
+            self.stalled_for + elapsed
+        } else {
+            Duration::ZERO
         };
         self.count = count;
         (self.stalled_for >= STALLED_AFTER).then_some(self.stalled_for.as_secs())
@@ -109,9 +110,10 @@ impl Monitor {
                 continue;
             }
             wait.total += elapsed;
-            wait.since_turn = match has_turned {
-                true => Duration::ZERO,
-                false => wait.since_turn + elapsed,
+            wait.since_turn = if has_turned {
+                Duration::ZERO
+            } else {
+                wait.since_turn + elapsed
             };
             if wait.total >= STUCK_AFTER {
                 let seconds = wait.total.as_secs();
@@ -157,7 +159,8 @@ mod tests {
     #[test]
     fn reactor_with_a_backlog_is_not_hung() {
         let shared = Arc::new(fixture::shared());
-        let (mut monitor, health) = (Monitor::new(&shared), &shared.metrics.health);
+        let mut monitor = Monitor::new(&shared);
+        let health = &shared.metrics.health;
         for _ in 0..60 {
             for reactor in 0..shared.mailboxes.len() {
                 health.record_turn(ReactorNumber::new(reactor));

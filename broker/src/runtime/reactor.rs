@@ -400,7 +400,8 @@ impl Reactor {
     fn handle_input(&mut self, key: ConnectionKey, received: Received<'_>) {
         // The process may have been suspended since the poll, and this input sent much later.
         self.check_policy_freshness();
-        let (bytes, mut consumed) = (received.bytes(), 0);
+        let bytes = received.bytes();
+        let mut consumed = 0;
         let started_at = self.turn.work();
         let outer = self.reading.replace(key);
         while consumed < bytes.len() {
@@ -488,9 +489,10 @@ impl Reactor {
         self.turn.counters().packets_received += 1;
         // Clear the cost, so that the check below sees only this packet's proposals.
         self.turn.take_proposed_cost();
-        self.turn.add_work(match frame.is_subscription_change() {
-            true => PACKET_WORK + frame.body.len(),
-            false => PACKET_WORK,
+        self.turn.add_work(if frame.is_subscription_change() {
+            PACKET_WORK + frame.body.len()
+        } else {
+            PACKET_WORK
         });
         let session = self.connections.session(key);
         match session {
@@ -846,9 +848,10 @@ impl Reactor {
     /// Keeps the publishes that overtake a SUBACK behind its subscription on the other nodes.
     fn order_after_subscribes(&mut self) {
         let sessions = self.subscriptions.take_overtakable();
-        match self.subscriptions.awaits_visibility() {
-            true => self.forward_handler().order_after_subscriptions(sessions),
-            false => self.forward_handler().end_ordering(),
+        if self.subscriptions.awaits_visibility() {
+            self.forward_handler().order_after_subscriptions(sessions)
+        } else {
+            self.forward_handler().end_ordering()
         }
     }
 
@@ -1332,7 +1335,8 @@ impl Reactor {
 
     /// Answers the monitor, and acts on the memory pressure.
     fn on_probe(&mut self) {
-        let (shared, now) = (Arc::clone(&self.shared), self.turn.now());
+        let shared = Arc::clone(&self.shared);
+        let now = self.turn.now();
         let health = &shared.metrics.health;
         if self.turn.reactor().index() == 0 {
             // The monitor must not wait for the lock on the view itself.
@@ -1556,10 +1560,12 @@ mod tests {
                     id: 0,
                 },
             };
-            let (entry, turn) = (&mut fixture.sessions[session], &mut fixture.turn);
+            let entry = &mut fixture.sessions[session];
+            let turn = &mut fixture.turn;
             subscribe::restore_subscription(session, entry, subscription, &fixture.shared, turn);
         }
-        let (shared, poll) = (Arc::new(fixture.shared), Poll::new().unwrap());
+        let shared = Arc::new(fixture.shared);
+        let poll = Poll::new().unwrap();
         let number = ReactorNumber::new(0);
         let mut reactor = Reactor::new(number, poll, Arc::clone(&shared), Vec::new()).unwrap();
         reactor.sessions = fixture.sessions;

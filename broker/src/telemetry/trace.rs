@@ -194,7 +194,8 @@ impl Tracer {
     /// Discards the events up to `cursor` and returns the rest, so a poll can be repeated. Starts
     /// the trace if necessary, or returns `None` if there are too many.
     pub fn poll(&self, id: u64, filter: TraceFilter, cursor: u64) -> Option<TraceEvents> {
-        let (mut traces, polled_at) = (self.traces.write(), self.clock.now());
+        let mut traces = self.traces.write();
+        let polled_at = self.clock.now();
         let found = traces
             .iter()
             .position(|trace| trace.id == id && trace.filter == filter);

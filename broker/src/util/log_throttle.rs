@@ -20,7 +20,8 @@ impl LogThrottle {
             return false;
         }
         let next_allowed = now.plus_millis(INTERVAL_MS).millis();
-        let (success, failure) = (Ordering::Relaxed, Ordering::Relaxed);
+        let success = Ordering::Relaxed;
+        let failure = Ordering::Relaxed;
         let shared_not_before = &self.not_before;
         shared_not_before
             .compare_exchange(not_before, next_allowed, success, failure)

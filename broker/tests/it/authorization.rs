@@ -172,9 +172,10 @@ fn expect_all(subscriber: &mut Client, topics: &[&str]) {
 #[track_caller]
 fn expect_subscribe_refused(client: &mut Client, filter: &str) {
     let codes = client.subscribe(&[(filter, SubscriptionOptions::from_qos(AtLeastOnce))]);
-    let expected = match client.version.is_v5() {
-        true => NotAuthorized,
-        false => ReasonCode::UnspecifiedError,
+    let expected = if client.version.is_v5() {
+        NotAuthorized
+    } else {
+        ReasonCode::UnspecifiedError
     };
     assert_eq!(codes, [expected], "{filter}");
 }
@@ -190,10 +191,11 @@ fn denied_publish_is_neither_delivered_nor_retained() {
         let mut client = cluster.client(version, "client");
         for qos in EVERY_QOS {
             let publish = retained_message("secret", qos, b"x");
-            match version.is_v5() && qos != AtMostOnce {
-                true => assert_eq!(client.publish_for_reason(&publish), NotAuthorized),
+            if version.is_v5() && qos != AtMostOnce {
+                assert_eq!(client.publish_for_reason(&publish), NotAuthorized)
+            } else {
                 // MQTT 3 cannot report the error.
-                false => client.publish(&publish),
+                client.publish(&publish)
             }
         }
         send_all(&mut client, &["open"]);
@@ -256,9 +258,11 @@ fn sys_topics_cannot_be_forged() {
     const TOPICS: [&str; 3] = ["$SYS", "$SYS/a", "$SYS/broker/connection/other/state"];
     const OWN_STATE: &str = "$SYS/broker/connection/forger/state";
     // Without rules, and with a rule that allows everything to a superuser.
-    let (open, closed) = (Cluster(TestBroker::start()), Cluster::start());
+    let open = Cluster(TestBroker::start());
+    let closed = Cluster::start();
     closed.add_user("root", true);
-    let (watcher, forger) = (Connect::new(V5, "watcher"), Connect::new(V5, "forger"));
+    let watcher = Connect::new(V5, "watcher");
+    let forger = Connect::new(V5, "forger");
     for (cluster, watcher, forger) in [
         (open, watcher.clone(), forger.clone()),
         (closed, as_user("root", watcher), as_user("root", forger)),
@@ -389,9 +393,10 @@ fn revocation_stops_an_existing_subscription_until_the_right_returns() {
         // The first rule of all must reach the sessions that exist already.
         let cluster = Cluster(TestBroker::start());
         cluster.control_plane.enable_message_log();
-        let connect = match is_persistent {
-            true => persistent_connect(V5, "client"),
-            false => Connect::new(V5, "client"),
+        let connect = if is_persistent {
+            persistent_connect(V5, "client")
+        } else {
+            Connect::new(V5, "client")
         };
         let mut client = cluster.subscriber_with(&connect, "t", AtLeastOnce);
         client.subscribe_to("open", AtLeastOnce);
@@ -459,9 +464,10 @@ fn revoked_member_leaves_its_group_until_the_right_returns() {
     for is_persistent in [false, true] {
         let cluster = Cluster::with_log();
         let [mut revoked, mut other] = ["revoked", "other"].map(|id| {
-            let connect = match is_persistent {
-                true => persistent_connect(V5, id),
-                false => Connect::new(V5, id),
+            let connect = if is_persistent {
+                persistent_connect(V5, id)
+            } else {
+                Connect::new(V5, id)
             };
             cluster.subscriber_with(&connect, "$share/g/t/+", AtLeastOnce)
         });

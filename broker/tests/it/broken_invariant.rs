@@ -29,9 +29,10 @@ struct FaultyControlPlane {
 
 impl ControlPlane for FaultyControlPlane {
     fn propose(&self, _: Vec<Command>, done: ProposalCallback) {
-        match self.replies_on_other_thread {
-            true => drop(std::thread::spawn(|| done(Ok(NO_REPLIES)))),
-            false => done(Ok(NO_REPLIES)),
+        if self.replies_on_other_thread {
+            drop(std::thread::spawn(|| done(Ok(NO_REPLIES))))
+        } else {
+            done(Ok(NO_REPLIES))
         }
     }
 

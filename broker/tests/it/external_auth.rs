@@ -38,7 +38,8 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/path", listener.local_addr().unwrap());
         let connections = Arc::new(AtomicUsize::new(0));
-        let (count, respond) = (Arc::clone(&connections), Arc::new(respond));
+        let count = Arc::clone(&connections);
+        let respond = Arc::new(respond);
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 count.fetch_add(1, Ordering::SeqCst);
@@ -94,7 +95,8 @@ fn serve(
     mut stream: &TcpStream,
     respond: &impl Fn(&str) -> Option<(u16, String)>,
 ) -> io::Result<()> {
-    let (mut reader, mut length) = (BufReader::new(stream), 0_usize);
+    let mut reader = BufReader::new(stream);
+    let mut length = 0_usize;
     loop {
         let mut line = String::new();
         if reader.read_line(&mut line)? == 0 {
@@ -219,7 +221,8 @@ fn key_set_is_fetched_again_for_an_unknown_key() {
     let broker = TestBroker::with_config(|config| {
         config.auth_jwt.jwks_url = Some(server.url.clone());
     });
-    let (old, new) = (signed_with_key(1), signed_with_key(2));
+    let old = signed_with_key(1);
+    let new = signed_with_key(2);
     broker.connect(&guest("old", &old));
 
     // A failed fetch leaves the keys in place.

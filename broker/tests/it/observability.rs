@@ -38,7 +38,8 @@ fn field<'a>(json: &'a str, name: &str) -> Option<&'a str> {
 fn add_rule(broker: &TestBroker, permission: Permission, filter: &str) {
     let rule = Rule::new(permission, Action::All, RuleTopic::filter(filter).unwrap());
     let edit = AccessCommand::Edit(Edit::AddRule { rule, priority: 0 });
-    let (command, control_plane) = (Command::Access(Box::new(edit)), &*broker.control_plane);
+    let command = Command::Access(Box::new(edit));
+    let control_plane = &*broker.control_plane;
     let done = Box::new(|result: Result<_, _>| assert!(result.is_ok()));
     quorate_broker::ControlPlane::propose(control_plane, vec![command], done);
 }
@@ -70,7 +71,8 @@ fn admin_publish(
     flags: (QoS, bool),
     payload: &[u8],
 ) -> Result<bool, ReasonCode> {
-    let (admin, topic) = (broker.broker().admin(), TopicName::new(topic).unwrap());
+    let admin = broker.broker().admin();
+    let topic = TopicName::new(topic).unwrap();
     let properties = PublishProperties {
         content_type: Some("text/plain"),
         ..PublishProperties::default()
@@ -305,7 +307,8 @@ fn subscriptions_are_listed_and_counted_until_they_end() {
         let (reports, total) = block_on_timeout(TEST_TIMEOUT, query).unwrap();
         assert_eq!(reports.len(), total);
         let lines = reports.iter().map(|report| {
-            let (client, filter) = (&report.client, &report.subscription.filter);
+            let client = &report.client;
+            let filter = &report.subscription.filter;
             format!("{client} {filter} {}", report.is_connected)
         });
         let mut lines: Vec<_> = lines.collect();

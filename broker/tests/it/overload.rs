@@ -54,9 +54,10 @@ fn qos_2_is_delivered_once_after_a_write_with_an_unknown_outcome() {
         let clean = broker.watcher("t");
         let connect = persistent_connect(Version::V5, "publisher");
         let mut publisher = broker.connect(&connect);
-        match retain {
-            true => broker.control_plane.set_unavailable(true),
-            false => broker.control_plane.log.lose_next_reply(),
+        if retain {
+            broker.control_plane.set_unavailable(true)
+        } else {
+            broker.control_plane.log.lose_next_reply()
         }
         let mut publish = Publish {
             retain,
@@ -229,7 +230,8 @@ fn memory_pressure_frees_the_unacknowledged_messages_of_an_offline_session() {
 fn retained_messages_of_a_shed_client_are_resent_as_duplicates() {
     let broker = single_reactor();
     broker.control_plane.enable_message_log();
-    let (topics, payload) = (["t/1", "t/2", "t/3"], vec![0; 400_000]);
+    let topics = ["t/1", "t/2", "t/3"];
+    let payload = vec![0; 400_000];
     let mut publisher = broker.client(Version::V5, "publisher");
     for topic in topics {
         publisher.publish(&retained_message(topic, QoS::AtLeastOnce, &payload));
@@ -324,7 +326,8 @@ fn stuck_reactor_is_reported_but_an_idle_one_is_not() {
 #[test]
 fn hung_reactor_costs_the_lease_only_if_another_node_serves() {
     let broker = single_reactor();
-    let (mut monitor, peers) = (broker.broker().monitor(), &broker.control_plane.peers);
+    let mut monitor = broker.broker().monitor();
+    let peers = &broker.control_plane.peers;
     // Returns whether the node would let its lease expire while the reactor is blocked.
     let mut hang = || {
         // The reactor reads the view for each probe.

@@ -148,7 +148,8 @@ fn handover_finds_a_disconnect_that_backpressure_has_left_unread() {
     let mut watcher = broker.watcher("will");
     let mut client = broker.connect(&with_will(Connect::new(Version::V5, ID)));
     // Critical memory pressure pauses a connection at its next PUBLISH.
-    let (used, limit) = (16 << 20, 16 << 20);
+    let used = 16 << 20;
+    let limit = 16 << 20;
     let mut monitor = broker.broker().monitor();
     monitor.tick(Duration::ZERO, Some(MemoryUsage { used, limit }));
     client.send_publish(&message("t", QoS::AtMostOnce, b"held"));
@@ -198,7 +199,8 @@ fn unhandled_disconnect_cancels_the_will_when_an_earlier_publish_fails() {
     client.send_publish(&retained_message("t", QoS::AtLeastOnce, b"fails"));
     broker.control_plane.wait_for_pending_proposals(1);
     // Critical memory pressure pauses a connection at its next PUBLISH.
-    let (used, limit) = (16 << 20, 16 << 20);
+    let used = 16 << 20;
+    let limit = 16 << 20;
     let mut monitor = broker.broker().monitor();
     monitor.tick(Duration::ZERO, Some(MemoryUsage { used, limit }));
     publish_and_disconnect(&mut client, ReasonCode::Success);

@@ -46,9 +46,10 @@ fn only_the_correct_password_is_accepted() {
                 broker.expect_refusal(&wrong, ReasonCode::BadUserNameOrPassword);
             }
             let anonymous = Connect::new(version, "nobody");
-            match allow_anonymous {
-                true => broker.connect(&anonymous).expect_nothing_pending(),
-                false => broker.expect_refusal(&anonymous, ReasonCode::NotAuthorized),
+            if allow_anonymous {
+                broker.connect(&anonymous).expect_nothing_pending()
+            } else {
+                broker.expect_refusal(&anonymous, ReasonCode::NotAuthorized)
             }
             client.expect_nothing_pending();
         }

@@ -108,7 +108,8 @@ fn start_member() -> (Broker, Arc<LocalControlPlane>, Peers) {
 }
 
 fn start_member_with(config: BrokerConfig) -> (Broker, Arc<LocalControlPlane>, Peers) {
-    let (peers, control_plane) = (Peers::default(), Arc::new(LocalControlPlane::new()));
+    let peers = Peers::default();
+    let control_plane = Arc::new(LocalControlPlane::new());
     let broker = Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
     (broker, control_plane, peers)
 }
@@ -344,9 +345,10 @@ async fn subscribe_that_cannot_complete_is_refused_and_undone() {
         let cluster = TestCluster::with_config(config.clone());
         let [mut client, mut watcher] = ["client", "watcher"].map(|id| cluster.client(id, false));
         watcher.subscribe_to("later", QoS::AtMostOnce);
-        match has_quorum {
-            true => cluster.control_plane.hold_watermark(),
-            false => cluster.control_plane.pause_commits(),
+        if has_quorum {
+            cluster.control_plane.hold_watermark()
+        } else {
+            cluster.control_plane.pause_commits()
         }
         send_subscribe(&mut client, "t");
         client.send_publish(&message("later", QoS::AtMostOnce, b"x"));

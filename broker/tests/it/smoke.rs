@@ -160,7 +160,8 @@ fn max_subscription_bytes_is_enforced() {
     let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     // The limit is on the total length of a client's filters. Repeating a filter adds nothing.
     let codes = client.subscribe(&["12345", "67890", "1", "12345"].map(|filter| (filter, options)));
-    let (granted, refused) = (ReasonCode::Success, ReasonCode::QuotaExceeded);
+    let granted = ReasonCode::Success;
+    let refused = ReasonCode::QuotaExceeded;
     assert_eq!(codes, [granted, granted, refused, granted]);
     client.unsubscribe(&["67890"]);
     let codes = client.subscribe(&[("1", options)]);

@@ -55,7 +55,8 @@ impl Layers {
         if let Some((_, section)) = path.split_last() {
             self.mention_section(section, origin_at(offset));
         }
-        let (path, value_type) = (path.join("."), key.syntax.value_type);
+        let path = path.join(".");
+        let value_type = key.syntax.value_type;
         if let (ValueType::Table, DeValue::Table(table)) = (value_type, value) {
             for (entry, value) in table {
                 let origin = origin_at(entry.span().start);

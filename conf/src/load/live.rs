@@ -68,7 +68,8 @@ impl Values {
 
     /// The keys whose values differ. Of a listener that only one side has, names only the section.
     pub(super) fn differences(&self, other: &Self) -> BTreeSet<String> {
-        let (ours, theirs) = (&self.layers, &other.layers);
+        let ours = &self.layers;
+        let theirs = &other.layers;
         let sections = ours.listeners.symmetric_difference(&theirs.listeners);
         let common = self.keys.iter().filter(|used| other.has_key(&used.path()));
         let changed = common.filter(|used| {
@@ -86,7 +87,8 @@ impl Values {
 }
 
 fn parse(path: &str, text: &str) -> Result<Value, Vec<Problem>> {
-    let (parts, origin) = (Vec::from_iter(path.split('.')), ValueOrigin::CLUSTER);
+    let parts = Vec::from_iter(path.split('.'));
+    let origin = ValueOrigin::CLUSTER;
     let key = match schema::lookup(&parts) {
         PathKind::Key(key) if key.is_live => key,
         PathKind::Key(_) => {

@@ -81,7 +81,8 @@ pub(super) fn add_defaults(layers: &mut Layers) -> Vec<SectionKey> {
 pub(super) fn validate(layers: &mut Layers, keys: &[SectionKey]) -> bool {
     let problem_count = layers.problems.len();
     for used in keys {
-        let (path, key) = (used.path(), used.key);
+        let path = used.path();
+        let key = used.key;
         match layers.value(&path) {
             None => {}
             // Each entry of a table has its own origin.

@@ -209,7 +209,8 @@ fn strings(value: &Value) -> Result<(BTreeMap<String, String>, Value), ConfigErr
 }
 
 fn secrets(value: &Value) -> Result<(BTreeMap<String, Secret>, Value), ConfigError> {
-    let (mut entries, mut canonical) = (BTreeMap::new(), Table::new());
+    let mut entries = BTreeMap::new();
+    let mut canonical = Table::new();
     for (name, text) in strings(value)?.0 {
         if text == REDACTED {
             let message = format!("`{REDACTED}` is the placeholder that `config show` prints");

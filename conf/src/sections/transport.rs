@@ -76,7 +76,8 @@ fn dial(value: &Value) -> Result<(BTreeMap<NodeName, HostPort>, Value), ConfigEr
     let entries = value
         .as_table()
         .ok_or_else(|| to_problem("expected a table"))?;
-    let (mut targets, mut canonical) = (BTreeMap::new(), Table::new());
+    let mut targets = BTreeMap::new();
+    let mut canonical = Table::new();
     for (entry, target) in entries {
         let name = node_name(entry)?;
         let target = parsed::<HostPort>().parse(target)?;

@@ -213,7 +213,8 @@ pub(crate) fn float(range: RangeInclusive<f64>) -> Syntax<f64> {
 
 /// A size within `bytes`, which must not include 0.
 pub(crate) fn size(bytes: RangeInclusive<u64>) -> Syntax<ByteSize> {
-    let (min, max) = (ByteSize::new(*bytes.start()), ByteSize::new(*bytes.end()));
+    let min = ByteSize::new(*bytes.start());
+    let max = ByteSize::new(*bytes.end());
     let parse = move |text: &str| -> Result<ByteSize, Problem> {
         let size = ByteSize::from_str(text).map_err(to_problem)?;
         if (min..=max).contains(&size) {
@@ -238,7 +239,8 @@ pub(crate) fn list<T: 'static>(label: &'static str, item: Syntax<T>) -> Syntax<V
         _ => ValueType::StringList,
     };
     Syntax::new(value_type, move |value| {
-        let (mut items, mut problems) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut problems = Vec::new();
         for text in items_of(value) {
             match (item.parser)(&Value::from(text.as_str())) {
                 Ok(parsed) => items.push(parsed),
@@ -290,7 +292,8 @@ pub(crate) fn parse_integer<T: FromStr>(
         .ok()
         .filter(|_| is_in_range)
         .ok_or_else(|| {
-            let (min, max) = (range.start(), range.end());
+            let min = range.start();
+            let max = range.end();
             Problem::new(format!("`{text}` is not an integer from {min} to {max}"))
         })
 }

@@ -162,10 +162,8 @@ impl ControlService {
         from: String,
         limit: u32,
     ) -> Result<ControlResponse, ControlRefusal> {
-        let (from, limit) = (
-            list::start_of_page(from),
-            limit.min(MAX_CLIENTS_PER_RESPONSE) as usize,
-        );
+        let from = list::start_of_page(from);
+        let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
         let owners = self.peers.core().read_local(ClusterState::owners_snapshot);
         // A search visits every client, and there may be a million.
         let task = tokio::task::spawn_blocking(move || owners.list(&selector, from, limit));

@@ -200,7 +200,8 @@ impl ExportService {
     }
 
     fn start(&self, id: u64, purpose: Purpose) -> Result<(), String> {
-        let (mut jobs, expires) = (self.jobs.lock(), Instant::now() + JOB_TIMEOUT);
+        let mut jobs = self.jobs.lock();
+        let expires = Instant::now() + JOB_TIMEOUT;
         if jobs.len() >= MAX_JOBS && !jobs.contains_key(&id) {
             return Err(String::from("too many backups are running"));
         }
@@ -289,7 +290,8 @@ impl Export {
         match self {
             Self::State(snapshot) => Ok(snapshot.next_chunk().map(Record::State)),
             Self::Shard(shard, export) => {
-                let (shard, batch) = (*shard, export.next().await?);
+                let shard = *shard;
+                let batch = export.next().await?;
                 Ok(batch.map(|batch| Record::Messages { shard, batch }))
             }
         }

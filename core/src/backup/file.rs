@@ -187,7 +187,8 @@ impl<R: Read> Decoder<R> {
         if self.has_ended {
             return Ok(None);
         }
-        let (expected, bytes) = (self.hasher.digest128(), self.read_frame()?);
+        let expected = self.hasher.digest128();
+        let bytes = self.read_frame()?;
         let damaged = |detail: &str| Err(BackupError::Damaged(detail.to_owned()));
         match frame::decode(
             ITEM_FORMAT,

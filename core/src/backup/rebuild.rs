@@ -51,8 +51,10 @@ impl<'a> Reader<'a> {
         });
         let state = ClusterState::restore(HASH_SEED, chunks);
         // A failure to read explains why the snapshot is incomplete.
-        let (peeked, state) = (after_state?, state?);
-        let (view, policy) = (state.view(), state.view().policy());
+        let peeked = after_state?;
+        let state = state?;
+        let view = state.view();
+        let policy = state.view().policy();
         let contents = Contents {
             users: policy.user_count() as u64,
             rules: policy.rule_count() as u64,
@@ -139,10 +141,8 @@ pub(crate) fn write_stores(
         let engine = platform
             .open_shard(store, shard, true)?
             .ok_or(StoreError::Stopped)?;
-        let (mut seeder, mut sequence) = (
-            Seeder::new(&*engine, SHARD_SNAPSHOT_INDEX),
-            Sequence::default(),
-        );
+        let mut seeder = Seeder::new(&*engine, SHARD_SNAPSHOT_INDEX);
+        let mut sequence = Sequence::default();
         let mut write = |from, kept| {
             sequence = sequence.next();
             Ok(seeder.append(encode_entry(plan, sequence, Compaction { from, kept }))?)

@@ -55,7 +55,8 @@ impl Source {
 
     /// Succeeds only if the job has existed without a gap on every core where it was started.
     pub(crate) async fn renew(&self) -> Result<(), String> {
-        let (job, cores) = (self.job, self.cores.lock().clone());
+        let job = self.job;
+        let cores = self.cores.lock().clone();
         let renew = |core| {
             self.exports
                 .call(core, Request::Renew { job }, CONTROL_TIMEOUT)
@@ -65,7 +66,8 @@ impl Source {
     }
 
     pub(crate) async fn start(&self, core: NodeId) -> Result<(), String> {
-        let (job, purpose) = (self.job, self.purpose);
+        let job = self.job;
+        let purpose = self.purpose;
         self.exports
             .call(core, Request::Start { job, purpose }, CONTROL_TIMEOUT)
             .await?;
@@ -109,7 +111,8 @@ impl Source {
 
     /// Ends the job at once, instead of letting it expire.
     pub(crate) async fn close(self) {
-        let (job, cores) = (self.job, self.cores.into_inner());
+        let job = self.job;
+        let cores = self.cores.into_inner();
         let close = |core| {
             self.exports
                 .call(core, Request::Close { job }, CONTROL_TIMEOUT)

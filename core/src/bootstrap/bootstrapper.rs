@@ -284,7 +284,8 @@ impl Bootstrapper {
 
     /// Chooses the next action. `candidacy` is this node's state from before the probes were sent.
     fn decide(&mut self, candidacy: Candidacy, probes: &[ProbeOutcome]) -> BootstrapAction {
-        let (node, initial_promise) = (candidacy.node, candidacy.promise);
+        let node = candidacy.node;
+        let initial_promise = candidacy.promise;
         // Without an expected number of cores, `BootstrapState` only joins existing clusters.
         let expected_cores = self
             .discovery

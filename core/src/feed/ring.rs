@@ -117,10 +117,13 @@ impl Ring {
         while self.entries.len() > 1 {
             let base = self.base.revision;
             // A pin at `base` means that a replicant still needs the oldest entry.
-            let limit = match self.pins.lowest(base, now) == Some(base) {
-                true => self.max_bytes.saturating_mul(PINNED_GROWTH),
-                false if now - self.entries[0].applied_at > MAX_AGE => 0,
-                false => self.max_bytes,
+            let is_pinned = self.pins.lowest(base, now) == Some(base);
+            let limit = if is_pinned {
+                self.max_bytes.saturating_mul(PINNED_GROWTH)
+            } else if now - self.entries[0].applied_at > MAX_AGE {
+                0
+            } else {
+                self.max_bytes
             };
             if self.bytes <= limit {
                 break;
@@ -271,7 +274,8 @@ mod tests {
     #[test]
     fn small_reads_add_up_to_one_large_read() {
         let ring = ring(20, UNLIMITED);
-        let (mut revision, mut changes) = (10, Vec::new());
+        let mut revision = 10;
+        let mut changes = Vec::new();
         while let Some(range) = read_after(&ring, revision, 15).unwrap() {
             assert!(range.changes.len() <= 1);
             changes.extend(range.changes);

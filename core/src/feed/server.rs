@@ -144,11 +144,13 @@ impl FeedServer {
             .record_poll(from.origin(), poll.poll_seq, processed);
         // A replicant that polls no longer needs its snapshot.
         self.transfers.finish(from.node);
-        let deadline = match self.health.is_lagging() || self.health.may_be_cut_off() {
-            true => Instant::now() + LAGGING_POLL_TIMEOUT,
-            false => Instant::now() + LONG_POLL_TIMEOUT,
+        let deadline = if self.health.is_lagging() || self.health.may_be_cut_off() {
+            Instant::now() + LAGGING_POLL_TIMEOUT
+        } else {
+            Instant::now() + LONG_POLL_TIMEOUT
         };
-        let (mut log_changed, mut watermark) = (self.log.watch(), self.watermark.clone());
+        let mut log_changed = self.log.watch();
+        let mut watermark = self.watermark.clone();
         loop {
             // The lease agent stops first when the core shuts down. The replicant's progress then
             // no longer reaches the leader, so it must switch to another core.

@@ -84,7 +84,8 @@ impl FeedSubscribers {
             .iter()
             .filter(|(_, subscriber)| subscriber.granted_seq != subscriber.poll_seq);
         let pending = pending.filter_map(|(node, subscriber)| {
-            let (node, incarnation) = (*node, subscriber.incarnation);
+            let node = *node;
+            let incarnation = subscriber.incarnation;
             Some((Origin { node, incarnation }, subscriber.poll_seq?))
         });
         pending.collect()

@@ -252,13 +252,13 @@ impl LeaseAgent {
         let core = self.peers.core();
         let leader = core.metrics().leader?;
         let call = async {
-            match leader == core.node() {
-                true => self.service.serve(request).await.ok(),
-                false => self
-                    .peers
+            if leader == core.node() {
+                self.service.serve(request).await.ok()
+            } else {
+                self.peers
                     .call(leader, &request, REQUEST_TIMEOUT)
                     .await
-                    .ok(),
+                    .ok()
             }
         };
         tokio::select! {
@@ -310,7 +310,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_renewal_is_sent_again_without_being_cancelled() {
-        let (fast, slow) = (RENEWAL_HEDGE_DELAY / 10, RENEWAL_HEDGE_DELAY * 2);
+        let fast = RENEWAL_HEDGE_DELAY / 10;
+        let slow = RENEWAL_HEDGE_DELAY * 2;
         assert_eq!(race([fast, fast]).await, (0, 1));
         assert_eq!(race([REQUEST_TIMEOUT, fast]).await, (1, 2));
         assert_eq!(race([slow, slow]).await, (0, 2));
@@ -328,7 +329,8 @@ mod tests {
                 required_revision: Revision::new(required_revision),
             })));
         };
-        let (mut grants, mut entries) = (grant_tx.subscribe(), entry_count.subscribe());
+        let mut grants = grant_tx.subscribe();
+        let mut entries = entry_count.subscribe();
         let mut next = pin!(LeaseGrant::next_effective(&mut grants, &mut entries));
         assert!(next.as_mut().now_or_never().is_none());
         // Only entries 0 to 2 have been applied.

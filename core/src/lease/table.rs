@@ -153,7 +153,8 @@ impl LeaseTable {
             let (leased_incarnation, deadline) = lease.or_insert((incarnation, now + self.expiry));
             // A new incarnation does not inherit the previous one's deadline.
             if *leased_incarnation < incarnation {
-                (*leased_incarnation, *deadline) = (incarnation, now + self.expiry);
+                *leased_incarnation = incarnation;
+                *deadline = now + self.expiry;
             }
             if *deadline <= now {
                 expired.push(Origin { node, incarnation });
@@ -208,7 +209,8 @@ impl TermState {
     /// Records that `member` has processed `revision`. A lower revision for the same incarnation is
     /// ignored: after a node switches cores, its previous core may still send an old report.
     fn record_processed(&mut self, member: &Member, revision: Revision) {
-        let (node, incarnation) = (member.id, member.incarnation);
+        let node = member.id;
+        let incarnation = member.incarnation;
         let previous = self.processed_by(node);
         let is_same_incarnation = self
             .processed

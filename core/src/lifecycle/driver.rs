@@ -230,13 +230,15 @@ impl Lifecycle {
         if self.bootstrap_transport.lock().await.is_some() || self.tasks.is_stopping() {
             return Ok(());
         }
-        let (context, identity) = (&self.context, self.identity.get());
+        let context = &self.context;
+        let identity = self.identity.get();
         let MembershipState::Bootstrapping(candidacy) = &identity.state else {
             return Ok(());
         };
         // Probing cores check only the roles in a certificate, so a throwaway cluster will do.
         let placeholder = founding_membership(context, candidacy.node, context.new_cluster_id())?;
-        let (socket, directory) = (self.bind().await?, Arc::default());
+        let socket = self.bind().await?;
+        let directory = Arc::default();
         let transport = context.start_transport(
             &placeholder,
             identity.incarnation,

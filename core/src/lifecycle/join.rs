@@ -196,10 +196,13 @@ impl Joiner {
             let delay = match error
                 .retry_decision(pending.may_have_been_admitted(), saw_transient_error)
             {
-                RetryDecision::GiveUp => match self.fail_join(&pending, error).await {
-                    true => return,
-                    false => continue,
-                },
+                RetryDecision::GiveUp => {
+                    if self.fail_join(&pending, error).await {
+                        return;
+                    } else {
+                        continue;
+                    }
+                }
                 RetryDecision::Retry => {
                     if self.operation.record_retry(&error) {
                         tracing::warn!(%error, "join attempt failed; retrying");

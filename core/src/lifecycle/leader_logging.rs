@@ -58,7 +58,8 @@ pub(crate) async fn run(core: Core) {
                 tracing::info!(leader, term = metrics.term, "cluster leader established");
             }
             Some(LeaderEvent::NoLeader) => {
-                let (voters, term) = (metrics.voters.len(), metrics.term);
+                let voters = metrics.voters.len();
+                let term = metrics.term;
                 tracing::warn!(
                     voters,
                     quorum = voters / 2 + 1,
@@ -79,8 +80,10 @@ mod tests {
 
     #[test]
     fn logs_each_leader_change_once_and_ignores_short_elections() {
-        let (node1, node2) = (NodeId::new(1), NodeId::new(2));
-        let (mut tracker, start) = (LeaderTracker::default(), Instant::now());
+        let node1 = NodeId::new(1);
+        let node2 = NodeId::new(2);
+        let mut tracker = LeaderTracker::default();
+        let start = Instant::now();
         for (after_ms, leader, expected) in [
             (0, None, None),
             (500, Some(node1), Some(LeaderEvent::Established(node1))),

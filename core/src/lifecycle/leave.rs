@@ -243,7 +243,8 @@ pub(crate) async fn force_leave(active: &ActiveMember, name: NodeName) -> Result
 /// Fails fast, with the voter counts, if there is no quorum, instead of waiting for a timeout.
 async fn check_quorum(active: &ActiveMember) -> Result<(), LeaveError> {
     let status = active.queries.status().await;
-    let (alive, needed) = (status.voters_alive(), status.voters_needed());
+    let alive = status.voters_alive();
+    let needed = status.voters_needed();
     if alive >= needed {
         return Ok(());
     }

@@ -115,7 +115,9 @@ pub(crate) async fn plan(active: &ActiveMember) -> Result<RecoveryPlan, Recovery
         return Err(RecoveryError::NotInCluster);
     }
     let lists = join_all(cores.iter().map(|(core, _)| list_replicas(active, *core))).await;
-    let (mut survivors, mut lost, mut replicas) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let mut survivors = BTreeMap::new();
+    let mut lost = BTreeMap::new();
+    let mut replicas = Vec::new();
     for ((node, core), list) in cores.into_iter().zip(lists) {
         match list {
             None => drop(lost.insert(node, core)),
@@ -193,10 +195,8 @@ impl Recovery {
         tracing::warn!(?lost, "recovering the cluster without its lost cores");
 
         *self.progress.lock() = Some(0);
-        let (job, scratch) = (
-            self.context.platform.random() as u64,
-            self.context.new_node_id(),
-        );
+        let job = self.context.platform.random() as u64;
+        let scratch = self.context.new_node_id();
         let source = Source::new(Arc::clone(&active.exports), job, Purpose::Recovery);
         let copy = self.copy(&active, &source, &first_plan, scratch, audit);
         let mut result = source.keep_alive(copy).await;

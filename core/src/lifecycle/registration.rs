@@ -125,7 +125,8 @@ async fn register_and_watch_state(
 /// core refuses connections from a removed node, and [`wait_for_peer_refusal`] detects that
 /// refusal.
 async fn probe_for_removal(peers: &Peers) {
-    let (core, node) = (peers.core(), peers.core().node());
+    let core = peers.core();
+    let node = peers.core().node();
     if core.metrics().voters.contains(&node) {
         return;
     }

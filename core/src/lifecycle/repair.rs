@@ -71,19 +71,21 @@ impl Repairer {
         if former.peers.is_empty() {
             return Err(NodeError::Unrepairable { reason });
         }
-        let (node, credentials) = (self.context.new_node_id(), former.credentials.load()?);
+        let node = self.context.new_node_id();
+        let credentials = former.credentials.load()?;
         tracing::error!(
             reason, old_id = %former.node, new_id = %node, "rebuilding this core from its peers"
         );
         self.operation.begin(OperationStep::RequestingAdmission);
         let mut attempt = 0;
         while self.lifecycle.awaits_repair() {
-            let result = match self.identity.is_joining() {
-                true => None,
-                false => Some(
+            let result = if self.identity.is_joining() {
+                None
+            } else {
+                Some(
                     self.request(&former, &credentials, node, &reason, attempt)
                         .await,
-                ),
+                )
             };
             match result {
                 Some(Ok(grant)) => {

@@ -57,12 +57,13 @@ enum Failure {
 impl From<NodeError> for Failure {
     fn from(error: NodeError) -> Self {
         let reason = error.to_string();
-        match error.is_damage() {
-            true => Self::Damaged(Damage {
+        if error.is_damage() {
+            Self::Damaged(Damage {
                 reason,
                 is_latent: false,
-            }),
-            false => Self::Fatal(reason),
+            })
+        } else {
+            Self::Fatal(reason)
         }
     }
 }
@@ -199,7 +200,8 @@ impl ShardHost {
         if let Some((shard, _)) = running.get(&number) {
             return Ok(Some(shard.clone()));
         }
-        let (peers, platform) = (self.log.peers.clone(), Arc::clone(&self.context.platform));
+        let peers = self.log.peers.clone();
+        let platform = Arc::clone(&self.context.platform);
         let shards = Arc::clone(&self.log.shards);
         let open = shards.open(number, may_create, peers, platform, Arc::clone(&self.clock));
         let shard = to_completion(open).await?;
@@ -210,7 +212,8 @@ impl ShardHost {
     }
 
     fn spawn_tasks(&self, shard: &Shard) -> watch::Sender<()> {
-        let (peers, stop) = (&self.log.peers, watch::Sender::new(()));
+        let peers = &self.log.peers;
+        let stop = watch::Sender::new(());
         let group = ReconciledGroup::Shard(shard.clone());
         let tasks = [
             Arc::clone(&self.reconciler)

@@ -204,7 +204,8 @@ impl AdmissionService {
             return Ok(None);
         };
         self.check_replacement(&holder, candidate).await?;
-        let (node, incarnation) = (holder.id, holder.incarnation);
+        let node = holder.id;
+        let incarnation = holder.incarnation;
         Ok(Some(Origin { node, incarnation }))
     }
 
@@ -216,9 +217,10 @@ impl AdmissionService {
         holder: &Member,
         candidate: &Candidate,
     ) -> Result<(), AdmissionRefusal> {
-        let deadline = match holder.key == candidate.key {
-            true => Instant::now(),
-            false => Instant::now() + self.core.config().timing.lease_expiry,
+        let deadline = if holder.key == candidate.key {
+            Instant::now()
+        } else {
+            Instant::now() + self.core.config().timing.lease_expiry
         };
         let request = ControlRequest::CheckReplacement { node: holder.id };
         loop {
@@ -234,7 +236,8 @@ impl AdmissionService {
                 Ok(_) if Instant::now() >= deadline => return Ok(()),
                 Ok(_) => tokio::time::sleep(REPLACEMENT_CHECK_INTERVAL).await,
                 Err(ControlRefusal::NotAllowed { .. }) => {
-                    let (name, holder) = (holder.name.clone(), holder.id);
+                    let name = holder.name.clone();
+                    let holder = holder.id;
                     let refusal = JoinRefusal::NameTaken { name, holder };
                     return Err(AdmissionRefusal::Rejected(Rejection::Join(refusal)));
                 }

@@ -165,7 +165,8 @@ impl Certificates {
         node: NodeId,
         current: &HeldCredentials,
     ) -> Result<Option<IssuedCredentials>, String> {
-        let (now, signer) = (self.context.clock.now(), self.signing_ca_serial());
+        let now = self.context.clock.now();
+        let signer = self.signing_ca_serial();
         let issue = |state: &ClusterState| {
             let view = state.view();
             let (Some(cluster), Some(member)) = (view.cluster(), view.member(node)) else {
@@ -226,7 +227,8 @@ impl Certificates {
         cluster_cas: Vec<(u32, Vec<u8>)>,
         signer: u32,
     ) -> Result<(), NodeError> {
-        let (cluster, now) = (membership.cluster, self.context.clock.now());
+        let cluster = membership.cluster;
+        let now = self.context.clock.now();
         let core = self.peers.core();
         let authority = core.read_local(|state| load_authority(cluster, state, signer));
         let Some(authority) = authority.transpose()? else {
@@ -253,7 +255,8 @@ impl Certificates {
         credentials: StoredCredentials,
     ) -> Result<(), NodeError> {
         let loaded = credentials.load()?;
-        let (signer, trusted) = (credentials.issuer_serial(), credentials.newest_ca_serial());
+        let signer = credentials.issuer_serial();
+        let trusted = credentials.newest_ca_serial();
         self.identity
             .update_membership(|membership| membership.credentials = credentials)
             .await?;
@@ -279,7 +282,8 @@ pub(crate) fn load_authority(
     serial: u32,
 ) -> Option<Result<CertificateAuthority, CaError>> {
     let (_, stored) = state.authorities().find(|(other, _)| *other == serial)?;
-    let (certificate, key) = (stored.certificate.clone(), stored.key.as_bytes());
+    let certificate = stored.certificate.clone();
+    let key = stored.key.as_bytes();
     Some(CertificateAuthority::restore(
         cluster,
         serial,

@@ -70,9 +70,10 @@ impl JoinError {
     ) -> RetryDecision {
         // Only errors from the admission request are retried automatically.
         let Self::Admission(error) = self else {
-            return match may_have_been_admitted {
-                true => RetryDecision::WaitForOperator,
-                false => RetryDecision::GiveUp,
+            return if may_have_been_admitted {
+                RetryDecision::WaitForOperator
+            } else {
+                RetryDecision::GiveUp
             };
         };
         match error {

@@ -32,7 +32,8 @@ pub(crate) async fn run(
     shards: Arc<Shards>,
 ) {
     status.publish_join_progress(MembershipOperation::new(OperationStep::CatchingUp));
-    let (core, incarnation) = (peers.core(), identity.get().incarnation);
+    let core = peers.core();
+    let incarnation = identity.get().incarnation;
     let node = core.node();
     let mut was_registered = false;
     // Zero until the leader has reported it.
@@ -96,7 +97,8 @@ fn peer_refusal(identity: &IdentityStore, peers: &Peers, metrics: &CoreMetrics) 
     if metrics.leader.is_some() {
         return None;
     }
-    let (membership, transport) = (identity.membership()?, peers.transport().get()?);
+    let membership = identity.membership()?;
+    let transport = peers.transport().get()?;
     membership.peers.iter().find_map(|peer| {
         let refusal = transport.persistent_refusal(peer.node)?;
         Some(format!("{}: {refusal}", peer.name))

@@ -113,7 +113,8 @@ impl Reconciler {
 
     /// Executes the next membership change that is safe now, if there is one.
     async fn reconcile_once(&self, target: &ReconciledGroup) -> RoundOutcome {
-        let (peers, core) = (&self.peers, self.peers.core());
+        let peers = &self.peers;
+        let core = self.peers.core();
         let metrics = target.metrics(core);
         if metrics.role != Role::Leader {
             return RoundOutcome::Idle;

@@ -72,7 +72,8 @@ pub(crate) async fn measure(
 ) -> Result<ShardBacklogs, StoreError> {
     let deadline = time_limit.map(|limit| Instant::now() + limit);
     let stored = shard.retained();
-    let (mut index, mut filters) = (FilterIndex::new(*HASH_SEED), Vec::new());
+    let mut index = FilterIndex::new(*HASH_SEED);
+    let mut filters = Vec::new();
     let mut from = stored.end;
     for (session, reader) in readers.iter().enumerate() {
         for (filter, position) in sessions.positions(reader, shard.number) {
@@ -88,13 +89,15 @@ pub(crate) async fn measure(
     }
     // The topic index cannot rule out any part of the shard for very many filters.
     let filters = (filters.len() < WORK_PER_YIELD).then(|| FilterSet::new(&filters));
-    let (mut backlogs, mut work) = (vec![Spans::EMPTY; readers.len()], 0);
+    let mut backlogs = vec![Spans::EMPTY; readers.len()];
+    let mut work = 0;
     let visit = |provenance, message: FetchedMessage<'_>| {
         if work >= WORK_PER_YIELD {
             work = 0;
-            return match deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-                true => Flow::Stop,
-                false => Flow::Retry,
+            return if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                Flow::Stop
+            } else {
+                Flow::Retry
             };
         }
         work += 1 + message.body.len() / 1_024;

@@ -42,9 +42,10 @@ impl Shard {
     /// snapshot, and has yet to receive the older messages.
     pub(crate) fn complete_until(&self) -> Timestamp {
         let machine = machine::read(&self.machine);
-        match machine.is_readable(machine.state().trim_offset()) {
-            true => machine.state().time(),
-            false => Timestamp::default(),
+        if machine.is_readable(machine.state().trim_offset()) {
+            machine.state().time()
+        } else {
+            Timestamp::default()
         }
     }
 }

@@ -23,12 +23,14 @@ const MAX_SUCCESSOR_LAG_ENTRIES: u64 = 4;
 /// Transfers leadership once the preferred core has been ready for the `rebalance_quiet` period.
 pub(crate) async fn run(peers: Peers, shard: Shard) {
     let core = peers.core();
-    let (mut ready_since, mut previous) = (Instant::now(), None);
+    let mut ready_since = Instant::now();
+    let mut previous = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let candidate = transfer_target(core, &shard);
         if candidate.is_none() || candidate != previous {
-            (ready_since, previous) = (Instant::now(), candidate);
+            ready_since = Instant::now();
+            previous = candidate;
         } else if let Some(target) = candidate
             && ready_since.elapsed() >= core.config().timing.rebalance_quiet
             && peers.has_good_disk(target).await

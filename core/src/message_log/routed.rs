@@ -86,10 +86,12 @@ impl RoutedCache {
 
 async fn route(core: &Core, batch: &MessageBatch) -> BTreeMap<NodeId, Vec<(u32, u32)>> {
     let mut readers = BTreeMap::<NodeId, Vec<_>>::new();
-    let (mut messages, mut position) = ((0..).zip(batch.messages()).peekable(), 0);
+    let mut messages = (0..).zip(batch.messages()).peekable();
+    let mut position = 0;
     loop {
         core.read_local(|state| {
-            let (view, mut cache) = (state.view(), MatchCache::new(CACHED_TOPICS));
+            let view = state.view();
+            let mut cache = MatchCache::new(CACHED_TOPICS);
             let reader = |target: Target<'_>| match target {
                 Target::LogReader(node) => Some(node),
                 _ => None,

@@ -147,11 +147,12 @@ impl LogServer {
     /// would silently skip messages.
     fn check_live(&self, from: Option<&KnownPeer>) -> Result<(), FeedRefusal> {
         let core = self.peers.core();
-        match from.is_none_or(|from| core.read_local(|state| is_live(state, from.origin()))) {
-            true => Ok(()),
-            false => Err(FeedRefusal::unavailable(
+        if from.is_none_or(|from| core.read_local(|state| is_live(state, from.origin()))) {
+            Ok(())
+        } else {
+            Err(FeedRefusal::unavailable(
                 "this incarnation of the node is not up in this core's view",
-            )),
+            ))
         }
     }
 
@@ -161,7 +162,8 @@ impl LogServer {
         read: &LogRead,
     ) -> Result<LogResponse, FeedRefusal> {
         self.check_live(from)?;
-        let (shard, core) = (self.shard(read.shard)?, self.peers.core());
+        let shard = self.shard(read.shard)?;
+        let core = self.peers.core();
         let node = from.map_or(core.node(), |from| from.node);
         let batch = serve_read(&shard, core, node, read).await?;
         // If the node was marked down during the read, its routes were gone and messages may have
@@ -201,7 +203,8 @@ impl LogServer {
             let detail = String::from("only cores may measure backlogs");
             return Err(FeedRefusal::NotAllowed { detail });
         }
-        let (shard, core) = (self.shard(query.shard)?, self.peers.core());
+        let shard = self.shard(query.shard)?;
+        let core = self.peers.core();
         let caught_up = core
             .replica()
             .wait_applied(query.min_revision.get().saturating_add(1));
@@ -209,10 +212,8 @@ impl LogServer {
             return Err(FeedRefusal::unavailable("this core lags behind the caller"));
         }
         let sessions = core.read_stale(|state| state.sessions_snapshot());
-        let (sessions, max_spans) = (
-            (&sessions.value, sessions.revision),
-            query.max_spans as usize,
-        );
+        let sessions = (&sessions.value, sessions.revision);
+        let max_spans = query.max_spans as usize;
         let time_limit = Some(Duration::from_millis(query.time_limit_ms));
         let scan = backlog::measure(&shard, sessions, &query.readers, max_spans, time_limit);
         let mut backlogs = scan.await.map_err(FeedRefusal::unavailable)?;
@@ -342,9 +343,10 @@ async fn serve_read(
     }
     // Route lookups omit this node's own routes, so its own broker gets every message and does the
     // filtering itself.
-    let reader = match node == core.node() {
-        true => Reader::Local,
-        false => Reader::Node(node, read.min_revision),
+    let reader = if node == core.node() {
+        Reader::Local
+    } else {
+        Reader::Node(node, read.min_revision)
     };
     let deadline = if read.no_wait {
         Instant::now()
@@ -369,13 +371,15 @@ async fn catch_up(
             "catch-up read has too many sessions or unsorted offsets",
         ));
     }
-    let (mut shard_applied, mut state_applied) =
-        (shard.replica.watch_applied(), core.watch_applied());
+    let mut shard_applied = shard.replica.watch_applied();
+    let mut state_applied = core.watch_applied();
     shard_applied.borrow_and_update();
     state_applied.borrow_and_update();
     // `skipped` lists the sessions that this read does not cover, because the node does not own
     // them or the filter limit was reached.
-    let (mut from, mut filters, mut skipped) = (None, Vec::new(), Vec::new());
+    let mut from = None;
+    let mut filters = Vec::new();
+    let mut skipped = Vec::new();
     // The filters are valid as of this revision, so the scan stops at the first message that was
     // published under a later one.
     let revision = core.read_local(|state| {
@@ -460,7 +464,8 @@ async fn read_routed(
     min_revision: Revision,
     mut from: Offset,
 ) -> Result<MessageBatch, StoreError> {
-    let (mut selected, end) = (MessageBatchWriter::default(), shard.end_offset());
+    let mut selected = MessageBatchWriter::default();
+    let end = shard.end_offset();
     let deadline = Instant::now() + SCAN_TIME_LIMIT;
     while from < end && Instant::now() < deadline {
         let read = || shard.read(from, ROUTED_READ_BYTES);
@@ -489,8 +494,8 @@ async fn tail(
     mut from: Offset,
     deadline: Instant,
 ) -> Result<MessageBatch, FeedRefusal> {
-    let (mut shard_applied, mut state_applied) =
-        (shard.replica.watch_applied(), core.watch_applied());
+    let mut shard_applied = shard.replica.watch_applied();
+    let mut state_applied = core.watch_applied();
     loop {
         shard_applied.borrow_and_update();
         state_applied.borrow_and_update();

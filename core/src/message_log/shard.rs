@@ -199,7 +199,8 @@ impl Shard {
     ) -> Result<Option<EntryRange>, StoreError> {
         let (mut found, indexes) = {
             let machine = machine::read(&self.machine);
-            let (state, offsets) = (machine.state(), machine.offsets());
+            let state = machine.state();
+            let offsets = machine.offsets();
             let from = range.start.max(state.trim_offset());
             if from >= state.next_offset() || !machine.is_readable(from) {
                 return Ok(None);
@@ -248,7 +249,8 @@ impl Shard {
         min_bytes: usize,
         deadline: Instant,
     ) -> Result<MessageBatch, StoreError> {
-        let (mut batch, mut next) = (MessageBatchWriter::default(), from);
+        let mut batch = MessageBatchWriter::default();
+        let mut next = from;
         loop {
             let range = self.next_candidates(next, revision, filters);
             next = range.start;
@@ -293,9 +295,10 @@ impl Shard {
             };
             let mut flow = Flow::Continue;
             let end = entries.visit_with_provenance(revision, |provenance, message| {
-                flow = match message.offset < range.end {
-                    true => visitor(provenance, message),
-                    false => Flow::Stop,
+                flow = if message.offset < range.end {
+                    visitor(provenance, message)
+                } else {
+                    Flow::Stop
                 };
                 flow == Flow::Continue
             })?;
@@ -319,9 +322,10 @@ impl Shard {
         mut visitor: impl FnMut(NodeId, FetchedMessage<'_>) -> bool,
     ) -> Result<(Offset, usize), StoreError> {
         let from = range.start.max(self.trim_offset());
-        let entries = match from < range.end {
-            true => self.read_within(from..range.end, SCAN_READ_BYTES)?,
-            false => None,
+        let entries = if from < range.end {
+            self.read_within(from..range.end, SCAN_READ_BYTES)?
+        } else {
+            None
         };
         let Some(entries) = entries else {
             return Ok((from, 0));

@@ -212,10 +212,8 @@ impl Shards {
         let Some(engine) = run_blocking(&platform, open_store).await? else {
             return Ok(None);
         };
-        let (config, link) = (
-            peers.core().config().clone(),
-            peers.transport().link(Service::Shard),
-        );
+        let config = peers.core().config().clone();
+        let link = peers.transport().link(Service::Shard);
         let shard = Shard::start(number, config, engine, platform.io_mode(), link, clock).await?;
         self.open.write().insert(number, shard.clone());
         Ok(Some(shard))

@@ -198,14 +198,17 @@ mod tests {
         let mut index = TopicIndex::default();
         let rare = [3, 500_000, 999_999];
         for offset in 0..1_000_000 {
-            let topic = match rare.contains(&offset) {
-                true => String::from("rare/x"),
-                false => format!("meters/{}/power", offset * 7 % 30_000),
+            let topic = if rare.contains(&offset) {
+                String::from("rare/x")
+            } else {
+                format!("meters/{}/power", offset * 7 % 30_000)
             };
             index.add(Offset::new(offset), REVISION, &topic);
         }
         for filter in ["rare/x", "rare/#", "+/x"] {
-            let (terms, mut cursor, mut blocks) = (terms_of(filter), 0, 0);
+            let terms = terms_of(filter);
+            let mut cursor = 0;
+            let mut blocks = 0;
             let mut found: Vec<u64> = Vec::new();
             while let Some(next) = index.find(Offset::new(cursor), REVISION, &terms) {
                 let next = next.start.get()..next.end.get().min(1_000_000);

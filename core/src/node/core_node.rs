@@ -131,7 +131,8 @@ impl CoreNode {
     /// Resumes from the persisted identity: runs as a member, bootstraps or continues a pending
     /// join.
     async fn resume(&self) -> Result<(), NodeError> {
-        let (stored, tasks) = (self.identity.get(), self.lifecycle.tasks());
+        let stored = self.identity.get();
+        let tasks = self.lifecycle.tasks();
         if stored.damage.is_none() {
             self.lifecycle.discard_old_stores().await?;
         }

@@ -63,7 +63,8 @@ impl Link for DeferredLink {
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
-        let (transport, service) = (self.transport.clone(), self.service);
+        let transport = self.transport.clone();
+        let service = self.service;
         Box::pin(async move { transport.call(to, service, request, timeout).await })
     }
 }

@@ -116,9 +116,11 @@ fn majority_time(
         return None;
     }
     // Up to `max_faulty` clocks may be ahead, so skip at least that many of the latest times.
-    let (last_index, max_faulty) = (times.len() - 1, (voters - 1) / 2);
+    let last_index = times.len() - 1;
+    let max_faulty = (voters - 1) / 2;
     let index = (last_index / 2).min(last_index - max_faulty);
-    let (earliest, latest) = (times[index], times[index.max(max_faulty)]);
+    let earliest = times[index];
+    let latest = times[index.max(max_faulty)];
     Some(previous.map_or(earliest, |previous| previous.clamp(earliest, latest)))
 }
 

@@ -110,7 +110,8 @@ impl Group {
     /// Whether this node leads, and every voter has stored the latest membership.
     pub(crate) fn is_membership_replicated(&self) -> bool {
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let (membership, matched) = (&metrics.membership_config, &metrics.replication);
+        let membership = &metrics.membership_config;
+        let matched = &metrics.replication;
         membership.voter_ids().all(|voter| {
             let matched = matched.as_ref().and_then(|matched| matched.get(&voter));
             matched.is_some_and(|matched| matched >= membership.log_id())

@@ -88,10 +88,8 @@ impl Link for ReorderingLink {
         let Ok(PeerRequest::Append(append)) = PeerRequest::decode(&request, usize::MAX) else {
             panic!("expected an append");
         };
-        let (previous, last_index) = (
-            append.prev_log_id.unwrap().index,
-            Arc::clone(&self.last_index),
-        );
+        let previous = append.prev_log_id.unwrap().index;
+        let last_index = Arc::clone(&self.last_index);
         async move {
             sleep(Duration::from_millis(100 - 10 * previous)).await;
             if last_index.load(Ordering::Relaxed) < previous {
@@ -127,7 +125,8 @@ async fn reordered_appends_are_not_reported_as_conflicts() {
 async fn leader_adopts_higher_vote_without_failing() {
     let config = CoreConfig::new(LEADER, Incarnation::new(1));
     let engine = Arc::new(MemoryEngine::new());
-    let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
+    let clock = Arc::new(SystemClock);
+    let observer = Arc::new(NoObserver);
     let core = Core::start(
         config,
         engine,

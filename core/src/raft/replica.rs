@@ -115,11 +115,14 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
         let raft_config = config.raft_config().validate();
         let raft_config = raft_config.map_err(|error| StartError::Config(error.to_string()))?;
         let store_config = io.store_config(&config);
-        let (offload, machine) = (store_config.offload, state.machine);
+        let offload = store_config.offload;
+        let machine = state.machine;
         let open = move || quorate_raft_store::open::<TypeConfig, M>(engine, machine, store_config);
         let (log, state_store, worker) = offload.run(open).await?;
         let snapshots = state_store.snapshots();
-        let (health, meter, log_reader) = (log.health(), log.meter(), log.reader());
+        let health = log.health();
+        let meter = log.meter();
+        let log_reader = log.reader();
         let sync_latency = log.sync_latency();
         let io = io.start_worker(worker)?;
         let quorum_gate = QuorumGate::new(config.heartbeat_interval);
@@ -267,7 +270,8 @@ impl<C: RaftCommand> Replica<C> {
 
     /// Waits until this replica has applied every entry that was committed before the call.
     pub(crate) async fn catch_up(&self) -> Result<(), Refusal> {
-        let (group, rounds) = (Arc::clone(&self.group), self.leader_reads.clone());
+        let group = Arc::clone(&self.group);
+        let rounds = self.leader_reads.clone();
         let read_index = reader::fetch_read_index(group, rounds).await?;
         let is_applied = self.wait_applied(read_index).await;
         is_applied.then_some(()).ok_or(Refusal::Stopped)

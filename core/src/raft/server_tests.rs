@@ -45,7 +45,8 @@ async fn start_follower_with_disk(engine: Arc<MemoryEngine>, disk: Arc<RwLock<()
     let mut config = CoreConfig::new(node, Incarnation::new(1));
     config.store.snapshot_sync_bytes = 1;
     let link = MemoryNetwork::default().link(node);
-    let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
+    let clock = Arc::new(SystemClock);
+    let observer = Arc::new(NoObserver);
     // Disk I/O runs in a task instead of a thread, so that tests can pause the clock.
     let io = IoMode::Paced(Box::new(move || {
         let disk = Arc::clone(&disk);

@@ -29,9 +29,10 @@ pub enum CoreFailure {
 
 impl From<StoreError> for CoreFailure {
     fn from(error: StoreError) -> Self {
-        match error.is_damage() {
-            true => Self::Damaged(error.to_string()),
-            false => Self::Store(error.to_string()),
+        if error.is_damage() {
+            Self::Damaged(error.to_string())
+        } else {
+            Self::Store(error.to_string())
         }
     }
 }
@@ -70,7 +71,8 @@ impl Supervisor {
 
     /// Runs until the node stops and all its tasks have ended.
     pub(crate) async fn run(self) {
-        let (group, health) = (self.group, self.health);
+        let group = self.group;
+        let health = self.health;
         let stop = group.stop.clone();
         let mut running: FuturesUnordered<_> = self
             .tasks

@@ -44,7 +44,8 @@ impl TieBreak {
     }
 
     fn back_unless(&self, candidate: Candidate, prevails: impl Fn(Candidate) -> bool) -> bool {
-        let (mut backed, now) = (self.0.lock(), Instant::now());
+        let mut backed = self.0.lock();
+        let now = Instant::now();
         if backed.is_some_and(|(backed, since)| now < since + BACKING && prevails(backed)) {
             return false;
         }
@@ -66,7 +67,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_one_of_two_simultaneous_candidates_gets_a_pre_vote() {
-        let (first, second) = (TieBreak::default(), TieBreak::default());
+        let first = TieBreak::default();
+        let second = TieBreak::default();
         assert!(first.campaign(candidate(1)).is_ok());
         assert!(second.campaign(candidate(2)).is_ok());
         assert!(first.grant(candidate(2)));

@@ -44,14 +44,13 @@ pub(crate) async fn list(
     order: SessionOrder,
     limit: u32,
 ) -> Result<SessionReports, ControlRefusal> {
-    let (core, limit) = (
-        log.peers.core(),
-        limit.min(MAX_CLIENTS_PER_RESPONSE) as usize,
-    );
+    let core = log.peers.core();
+    let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
     // Try to catch up, but list the sessions even without a quorum.
     let _ = core.read_with_timeout(READ_TIMEOUT, |_| ()).await;
     let snapshot = core.read_stale(|state| state.sessions_snapshot());
-    let (sessions, revision) = (snapshot.value, snapshot.revision);
+    let sessions = snapshot.value;
+    let revision = snapshot.revision;
     let shards = measure(log, revision, &[]).await;
     let is_by_backlog = matches!(order, SessionOrder::ByBacklog);
     // Select the sessions on a blocking thread, as there may be millions of them.

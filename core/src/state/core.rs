@@ -52,8 +52,10 @@ impl Core {
         observer: Arc<dyn ApplyObserver>,
     ) -> Result<Self, StartError> {
         let machine = ClusterMachine::new(&config, observer);
-        let (batch_cache, applied) = (machine.batch_cache(), machine.watch_applied());
-        let (state, state_for_time) = (machine.state(), machine.state());
+        let batch_cache = machine.batch_cache();
+        let applied = machine.watch_applied();
+        let state = machine.state();
+        let state_for_time = machine.state();
         let replica_state = ReplicaState {
             machine: Arc::new(RwLock::new(machine)),
             batch_cache,
@@ -69,7 +71,8 @@ impl Core {
         builder.supervisor.spawn("compaction", compactor.run());
         // Each round fetches one read index from the leader for all local readers that are waiting.
         let (local_reads, round_runner) = ReadRounds::new(group.config.limits.waiting_reads);
-        let (read_group, leader_reads) = (Arc::clone(&group), builder.replica.leader_reads.clone());
+        let read_group = Arc::clone(&group);
+        let leader_reads = builder.replica.leader_reads.clone();
         let fetch_read_index =
             move || reader::fetch_read_index(Arc::clone(&read_group), leader_reads.clone());
         let rounds = round_runner.run(group.stop.clone(), fetch_read_index);

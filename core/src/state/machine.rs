@@ -118,13 +118,16 @@ impl Machine for ClusterMachine {
 
     fn decoder(&self) -> SnapshotDecoder<ClusterState> {
         let state = self.state.read();
-        let (hash_seed, view) = (state.hash_seed(), state.view());
-        let (local_node, excludes_log_routes) = (view.local_node(), view.excludes_log_routes());
+        let hash_seed = state.hash_seed();
+        let view = state.view();
+        let local_node = view.local_node();
+        let excludes_log_routes = view.excludes_log_routes();
         Box::new(move |last_index, chunks| {
             let mut restored =
                 ClusterState::restore(hash_seed, chunks).map_err(MachineError::new)?;
             version::check(restored.view().cluster_version()).map_err(MachineError::new)?;
-            let (actual, announced) = (restored.revision(), Revision::new(last_index.unwrap_or(0)));
+            let actual = restored.revision();
+            let announced = Revision::new(last_index.unwrap_or(0));
             if actual != announced {
                 return Err(MachineError::new(format!(
                     "the snapshot contains revision {actual}, but its metadata says {announced}"

@@ -139,7 +139,8 @@ async fn retried_request_is_applied_once() {
     let is_lossy = Arc::new(AtomicBool::new(false));
     let mut cores = Vec::new();
     for id in 1..=3 {
-        let (drop_count, is_lossy) = (Arc::clone(&drop_count), Arc::clone(&is_lossy));
+        let drop_count = Arc::clone(&drop_count);
+        let is_lossy = Arc::clone(&is_lossy);
         // Only proposals contain the magic bytes of an encoded request.
         let should_drop = move |request: &Bytes| {
             let is_proposal = request.windows(4).any(|bytes| bytes == b"QREQ");

@@ -17,7 +17,8 @@ async fn start_group(network: &MemoryNetwork) -> [Core; 3] {
         let config = config(id, 1);
         let link = network.link(config.node);
         let io = IoMode::Paced(Box::new(|| Box::pin(sleep(Duration::from_millis(2)))));
-        let (engine, clock) = (Arc::new(MemoryEngine::new()), Arc::new(SystemClock));
+        let engine = Arc::new(MemoryEngine::new());
+        let clock = Arc::new(SystemClock);
         let core = Core::start(config, engine, io, link, clock, Arc::new(NoObserver));
         let core = core.await.unwrap();
         core.attach_to(network);

@@ -61,7 +61,8 @@ async fn isolated_leader_serves_only_stale_reads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_inbound_traffic_blocked_is_replaced() {
     let network = MemoryNetwork::default();
-    let (mut cores, mut drop_flags) = (Vec::new(), Vec::new());
+    let mut cores = Vec::new();
+    let mut drop_flags = Vec::new();
     for id in 1..=3 {
         let drop_responses = Arc::new(AtomicBool::new(false));
         drop_flags.push(Arc::clone(&drop_responses));
@@ -109,7 +110,8 @@ async fn proposal_limits_are_enforced() {
         matches!(too_large, ProposeError::TooLarge { limit: 4096, .. }),
         "{too_large:?}"
     );
-    let (commands, limit) = (3, 2);
+    let commands = 3;
+    let limit = 2;
     let too_many = core.propose_many(vec![set_setting("k", "v"); 3]).await;
     assert_eq!(too_many, Err(ProposeError::TooMany { commands, limit }));
 

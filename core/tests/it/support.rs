@@ -57,7 +57,8 @@ async fn start_with_link(
     network: &MemoryNetwork,
     link: Arc<dyn Link>,
 ) -> Core {
-    let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
+    let clock = Arc::new(SystemClock);
+    let observer = Arc::new(NoObserver);
     let core = Core::start(config, engine, IoMode::Thread, link, clock, observer);
     let core = core.await.unwrap();
     core.attach_to(network);
@@ -83,7 +84,8 @@ pub(crate) async fn start_cores(
     count: u64,
     adjust: fn(&mut CoreConfig),
 ) -> (MemoryNetwork, Vec<Core>) {
-    let (network, mut cores) = (MemoryNetwork::default(), Vec::new());
+    let network = MemoryNetwork::default();
+    let mut cores = Vec::new();
     for id in 1..=count {
         let mut config = config(id, 1);
         adjust(&mut config);

@@ -234,7 +234,8 @@ impl EtcdClient {
         body: &[u8],
     ) -> Result<Bytes, EtcdError> {
         let servers = &self.servers;
-        let (mut reasons, mut has_tls_error) = (Vec::new(), false);
+        let mut reasons = Vec::new();
+        let mut has_tls_error = false;
         let start = *preferred_server;
         for attempt in 0..servers.len() {
             let index = (start + attempt) % servers.len();
@@ -267,9 +268,10 @@ impl EtcdClient {
             reasons.push(reason);
         }
         let reasons = reasons.join("; ");
-        Err(match has_tls_error {
-            true => EtcdError::Tls(reasons),
-            false => EtcdError::Unreachable(reasons),
+        Err(if has_tls_error {
+            EtcdError::Tls(reasons)
+        } else {
+            EtcdError::Unreachable(reasons)
         })
     }
 }

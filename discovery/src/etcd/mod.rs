@@ -47,7 +47,8 @@ impl Etcd {
     }
 
     fn key(&self, suffix: &str) -> String {
-        let (prefix, cluster_name) = (&self.client.config.prefix, &self.cluster_name);
+        let prefix = &self.client.config.prefix;
+        let cluster_name = &self.cluster_name;
         format!("{prefix}/{cluster_name}/{suffix}")
     }
 

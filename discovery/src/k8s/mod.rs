@@ -108,12 +108,14 @@ impl K8s {
     async fn list_slices(
         &self,
     ) -> Result<Result<Vec<EndpointSlice>, HttpResponse>, DiscoveryError> {
-        let (namespace, service_name) = (&self.config.namespace, &self.config.service_name);
+        let namespace = &self.config.namespace;
+        let service_name = &self.config.service_name;
         let path = format!(
             "/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices\
              ?labelSelector=kubernetes.io%2Fservice-name%3D{service_name}&limit={PAGE_SIZE}"
         );
-        let (mut slices, mut continue_token) = (Vec::new(), String::new());
+        let mut slices = Vec::new();
+        let mut continue_token = String::new();
         for _ in 0..MAX_PAGES {
             let page_path = match continue_token.as_str() {
                 "" => path.clone(),
@@ -147,7 +149,8 @@ impl K8s {
     /// Fetches the Service's legacy Endpoints object. The inner error is the API server's
     /// rejection.
     async fn get_endpoints(&self) -> Result<Result<Endpoints, HttpResponse>, DiscoveryError> {
-        let (namespace, service_name) = (&self.config.namespace, &self.config.service_name);
+        let namespace = &self.config.namespace;
+        let service_name = &self.config.service_name;
         let path = format!("/api/v1/namespaces/{namespace}/endpoints/{service_name}");
         let response = self.send(Method::GET, &path, Vec::new()).await?;
         match response.status {
@@ -159,7 +162,8 @@ impl K8s {
     /// Returns a pod's addresses in the form that `address_type` selects. With `Hostname`, the
     /// result is empty if the pod has no hostname.
     fn hosts(&self, endpoint: &Endpoint) -> Vec<String> {
-        let (namespace, service_name) = (&self.config.namespace, &self.config.service_name);
+        let namespace = &self.config.namespace;
+        let service_name = &self.config.service_name;
         let suffix = &self.config.suffix;
         let addresses = endpoint.addresses.iter();
         match self.config.address_type {
@@ -182,7 +186,8 @@ impl K8s {
     /// Creates the `SERVICE-formed` Lease with the cluster ID `cluster` as its holder. Also
     /// succeeds if the Lease already exists with that holder.
     async fn create_formed_lease(&self, cluster: &str) -> Result<(), DiscoveryError> {
-        let (namespace, service_name) = (&self.config.namespace, &self.config.service_name);
+        let namespace = &self.config.namespace;
+        let service_name = &self.config.service_name;
         let name = format!("{service_name}-formed");
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
         let lease = json!({
@@ -240,7 +245,8 @@ impl K8s {
         let response = self.apiserver.request(request).await;
         let response = response.map_err(|error| self.to_discovery_error(&error))?;
         if response.status.is_server_error() || response.status == StatusCode::TOO_MANY_REQUESTS {
-            let (server, status) = (&self.apiserver, response.status);
+            let server = &self.apiserver;
+            let status = response.status;
             let message = format!(
                 "{server} is unavailable: {status}{}",
                 status_message_suffix(&response)
@@ -257,7 +263,8 @@ impl K8s {
     }
 
     fn rejection_error(&self, response: &HttpResponse, rule: &RbacRule) -> DiscoveryError {
-        let (server, namespace) = (&self.apiserver, &self.config.namespace);
+        let server = &self.apiserver;
+        let namespace = &self.config.namespace;
         let status = response.status;
         let base_error = DiscoveryError::new(format!(
             "{server} rejected the request: {status}{}",
@@ -292,7 +299,8 @@ impl K8s {
     }
 
     fn no_pods_warning(&self) -> DiscoveryError {
-        let (namespace, service_name) = (&self.config.namespace, &self.config.service_name);
+        let namespace = &self.config.namespace;
+        let service_name = &self.config.service_name;
         DiscoveryError::new(format!(
             "no pods found behind the service {service_name} in the namespace {namespace}"
         ))

@@ -74,7 +74,8 @@ pub(super) fn to_qos(level: u8) -> QoS {
 }
 
 pub(super) fn to_last_will(will: &Message) -> LastWill {
-    let (payload, qos) = (payload::encode(&will.id), to_qos(will.qos));
+    let payload = payload::encode(&will.id);
+    let qos = to_qos(will.qos);
     LastWill::new(will.topic.as_str(), payload, qos, will.retain, None)
 }
 
@@ -214,7 +215,8 @@ impl Connection {
             topic: topic.to_owned(),
         });
         tracker.start_read(topic, operation);
-        let (filter, topic) = (topic.to_owned(), topic.to_owned());
+        let filter = topic.to_owned();
+        let topic = topic.to_owned();
         let pending = PendingRequest::ReadRetained { topic };
         let request = raw::Request::Subscribe { filter, qos: 1 };
         self.submit(&mut tracker, pending, request);

@@ -106,7 +106,8 @@ impl Client {
     ) -> (Self, watch::Receiver<bool>) {
         let (is_ready, ready_rx) = watch::channel(false);
         let now = Instant::now();
-        let (mut topics, mut last_publishes) = (BTreeSet::new(), BTreeMap::new());
+        let mut topics = BTreeSet::new();
+        let mut last_publishes = BTreeMap::new();
         for step in &script.steps {
             if let Op::Publish { topic, qos, retain } = &step.op {
                 topics.insert((topic.clone(), *retain));
@@ -182,9 +183,10 @@ impl Client {
                 .peek()
                 .map(|step| self.start + Duration::from_millis(step.at_ms));
             let has_step = phase == Phase::Load && next_step_at.is_some();
-            let poll_interval = match is_ready && self.superseded.is_empty() {
-                true => READY_POLL_INTERVAL,
-                false => RETRY_INTERVAL,
+            let poll_interval = if is_ready && self.superseded.is_empty() {
+                READY_POLL_INTERVAL
+            } else {
+                RETRY_INTERVAL
             };
             let next_poll = Instant::now() + poll_interval;
             let state = self

@@ -400,9 +400,10 @@ impl Driver {
     /// the node may have timed out on a publish that still takes effect later.
     fn record_ack(&self, operation: u64, ack: &Packet) {
         let tracker = self.reporter.tracker.lock();
-        match is_accepted(ack) {
-            true => tracker.recorder.ok(operation, Response::Done),
-            false => tracker.recorder.info(operation, format!("{ack:?}")),
+        if is_accepted(ack) {
+            tracker.recorder.ok(operation, Response::Done)
+        } else {
+            tracker.recorder.info(operation, format!("{ack:?}"))
         }
     }
 

@@ -227,12 +227,12 @@ impl RequestTracker {
             duplicate: publish.dup,
         }));
         let operation = self.reads.remove(&topic)?;
-        match publish.retain {
-            true => self
-                .recorder
-                .ok(operation, Response::Retained { message_id }),
+        if publish.retain {
+            self.recorder
+                .ok(operation, Response::Retained { message_id })
+        } else {
             // A live message, not a retained one: it reveals nothing about the retained value.
-            false => self.recorder.ok(operation, Response::Done),
+            self.recorder.ok(operation, Response::Done)
         }
         Some(topic)
     }

@@ -34,7 +34,8 @@ pub(super) fn keys(node: usize, layout: &Layout, run: &Settings, work_dir: &Path
     ];
     // Reach the other nodes through the fault-injecting network.
     for other in (0..layout.node_count()).filter(|other| *other != node) {
-        let (name, address) = (layout.full_name(other), layout.dial_address(node, other));
+        let name = layout.full_name(other);
+        let address = layout.dial_address(node, other);
         keys.push(format!("transport.dial.\"{name}\"={address}"));
     }
     if is_core {
@@ -43,9 +44,10 @@ pub(super) fn keys(node: usize, layout: &Layout, run: &Settings, work_dir: &Path
     // The spare core has no discovery, because it tests the manual join.
     if node < (run.cores + run.replicants) as usize {
         let seeds = (0..run.cores as usize).map(|core| {
-            let address = match core == node {
-                true => layout.transport_address(node),
-                false => layout.dial_address(node, core),
+            let address = if core == node {
+                layout.transport_address(node)
+            } else {
+                layout.dial_address(node, core)
             };
             format!("{}@{address}", layout.name(core))
         });
@@ -87,7 +89,8 @@ mod tests {
             "listeners.tls.default.key=",
         ];
         let mut run = settings("all", "all", 1);
-        (run.tls, run.overrides) = (true, vec!["mqtt.max_inflight=1".to_owned()]);
+        run.tls = true;
+        run.overrides = vec!["mqtt.max_inflight=1".to_owned()];
         let layout = Layout::new(NetworkMode::Namespaces, run.cores, run.replicants, 1);
         for node in 0..layout.node_count() {
             let mut keys = keys(node, &layout, &run, Path::new("dir"));

@@ -78,10 +78,12 @@ impl Cluster {
         };
         // The spare core comes last, and is not a member until a fault adds it.
         let spares = u32::from(plan.has_fault(|kind| *kind == FaultKind::AddCore));
-        let (cores, replicants) = (plan.settings.cores, plan.settings.replicants);
+        let cores = plan.settings.cores;
+        let replicants = plan.settings.replicants;
         let layout = Layout::new(network_mode, cores, replicants, spares);
         let network = Network::start(&layout).await?;
-        let (settings, dir) = (&plan.settings, work_dir.path());
+        let settings = &plan.settings;
+        let dir = work_dir.path();
         let tls = settings.tls.then(|| tls::issue(&layout, &work_dir));
         let tls = tls.transpose().context("cannot create a TLS certificate")?;
         let mut nodes = Vec::new();

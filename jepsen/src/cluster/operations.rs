@@ -16,7 +16,8 @@ impl Cluster {
     /// Takes a backup through the last core, then kills and wipes every node. Returns a description
     /// of the backup.
     pub(crate) async fn back_up_and_destroy(&mut self) -> anyhow::Result<String> {
-        let (file, cores) = (self.backup_file(), self.members_with_role(Role::Core));
+        let file = self.backup_file();
+        let cores = self.members_with_role(Role::Core);
         let core = &self.nodes[cores[cores.len() - 1]];
         core.run(["backup".as_ref(), "create".as_ref(), file.as_os_str()])
             .await?;
@@ -75,7 +76,8 @@ impl Cluster {
             .await?;
         core.run(["config", "set", "mqtt.max_qos", "2"].map(OsStr::new))
             .await?;
-        let (from, to) = (before.cluster_version, before.target_version);
+        let from = before.cluster_version;
+        let to = before.target_version;
         Ok(format!("the cluster version went from {from} to {to}"))
     }
 }

@@ -75,9 +75,10 @@ impl ActiveFault {
     ) -> anyhow::Result<Self> {
         let targets = fault.kind.targets();
         let is_bridge = matches!(fault.kind, FaultKind::Bridge { .. });
-        let leader = match is_bridge || targets.contains(&Target::Leader) {
-            true => await_leader(cluster).await,
-            false => None,
+        let leader = if is_bridge || targets.contains(&Target::Leader) {
+            await_leader(cluster).await
+        } else {
+            None
         };
         let mut seen = BTreeSet::new();
         let nodes = targets.iter().map(|target| match target {
@@ -169,7 +170,8 @@ impl ActiveFault {
             // The first target is the bridge: a node that still reaches both sides.
             FaultKind::Bridge { .. } => {
                 let (bridge, side) = self.nodes.split_at(1);
-                let (bridge, side) = (names(bridge), names(side));
+                let bridge = names(bridge);
+                let side = names(side);
                 format!("{side} partitioned from the other nodes, with {bridge} as a bridge")
             }
             FaultKind::Packet(LinkFaults {
@@ -196,10 +198,13 @@ impl ActiveFault {
                 DiskFault::Full => format!("disk of {targets} is full"),
                 DiskFault::PowerLoss => format!("{targets} loses power"),
             },
-            FaultKind::Corrupt { is_killed, .. } => match is_killed {
-                true => format!("{targets} killed and its data damaged"),
-                false => format!("{targets} stopped and its data damaged"),
-            },
+            FaultKind::Corrupt { is_killed, .. } => {
+                if is_killed {
+                    format!("{targets} killed and its data damaged")
+                } else {
+                    format!("{targets} stopped and its data damaged")
+                }
+            }
             FaultKind::Abuse { name, .. } => format!("abusive clients on {targets}: {name}"),
             FaultKind::Switch {
                 release: Release::New,
@@ -249,9 +254,10 @@ impl ActiveFault {
                 FaultKind::Corrupt {
                     is_killed, damage, ..
                 } => {
-                    match is_killed {
-                        true => node.kill().await?,
-                        false => node.stop().await,
+                    if is_killed {
+                        node.kill().await?
+                    } else {
+                        node.stop().await
                     }
                     node.is_damaged = true;
                     let result = damage.apply(&node.machine.data_dir());
@@ -312,9 +318,10 @@ impl ActiveFault {
             self.poll_restart(cluster, since).await?;
         } else if let Some(attack) = self.attack.take_if(|attack| attack.is_finished()) {
             let problems = attack.finish();
-            let result = match problems.is_empty() {
-                true => Ok(()),
-                false => Err(anyhow!("{}", problems.join("; "))),
+            let result = if problems.is_empty() {
+                Ok(())
+            } else {
+                Err(anyhow!("{}", problems.join("; ")))
             };
             self.record_admin_command(&format!("the check of the {}", self.description), result);
             self.end(Stage::Healed);
@@ -429,15 +436,17 @@ impl ActiveFault {
             FaultKind::Disk {
                 mode: DiskFault::Full,
                 ..
-            } => match nodes.clone().all(|node| !node.is_up()) {
-                true => Some("the process exited".to_owned()),
-                false if nodes.clone().all(Node::reports_disk_full) => {
+            } => {
+                if nodes.clone().all(|node| !node.is_up()) {
+                    Some("the process exited".to_owned())
+                } else if nodes.clone().all(Node::reports_disk_full) {
                     // The core keeps running and, if it is the leader, keeps its leadership.
                     self.leader_to_depose = None;
                     Some("the node rejects new messages".to_owned())
+                } else {
+                    None
                 }
-                false => None,
-            },
+            }
             FaultKind::Pause(_) => {
                 evidence_if(nodes.all(Node::is_paused), "the process is suspended")
             }

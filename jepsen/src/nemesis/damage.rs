@@ -113,7 +113,8 @@ fn pick_file(
     kind: FileKind,
     rng: &mut Rng,
 ) -> anyhow::Result<Option<(PathBuf, Vec<u8>)>> {
-    let (mut dirs, mut files) = (vec![PathBuf::new()], Vec::new());
+    let mut dirs = vec![PathBuf::new()];
+    let mut files = Vec::new();
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(data_dir.join(&dir))? {
             let entry = entry?;

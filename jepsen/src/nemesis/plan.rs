@@ -170,7 +170,8 @@ fn upgrade(settings: &Settings, rng: &mut Rng) -> Vec<PlannedFault> {
                 RECOVERY_GAP_MS.1,
             ),
         };
-        let (start_ms, end_ms) = (next_ms, next_ms + duration_ms);
+        let start_ms = next_ms;
+        let end_ms = next_ms + duration_ms;
         next_ms = end_ms + gap_ms;
         PlannedFault {
             start_ms,
@@ -195,9 +196,10 @@ pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<Planned
     let mut faults = Vec::new();
     let mut start_ms = workload::ramp_up_ms(settings) + FIRST_FAULT_MS;
     let deadline_ms = settings.time * 1_000 - FINAL_LOAD_MS;
-    let mut required = match settings.nemesis == ALL {
-        true => required_kills(settings, deadline_ms - start_ms, rng),
-        false => Vec::new(),
+    let mut required = if settings.nemesis == ALL {
+        required_kills(settings, deadline_ms - start_ms, rng)
+    } else {
+        Vec::new()
     };
     // `--nemesis none` selects no nemesis. Otherwise, the loop ends when no further fault fits.
     while !nemeses.is_empty() {
@@ -326,9 +328,10 @@ fn any_node(settings: &Settings, rng: &mut Rng) -> Target {
 }
 
 fn any_core(settings: &Settings, rng: &mut Rng) -> Target {
-    match rng.percent(40) {
-        true => Target::Leader,
-        false => Target::Core(rng.below(u64::from(settings.cores)) as u32),
+    if rng.percent(40) {
+        Target::Leader
+    } else {
+        Target::Core(rng.below(u64::from(settings.cores)) as u32)
     }
 }
 
@@ -355,17 +358,19 @@ fn random_subset(mut nodes: Vec<Target>, rng: &mut Rng) -> Vec<Target> {
 
 /// Picks the nodes on one side of a partition; all other nodes are on the other side.
 fn partition(settings: &Settings, rng: &mut Rng) -> FaultKind {
-    FaultKind::Partition(match rng.percent(50) {
-        true => vec![any_node(settings, rng)],
-        false => random_subset(all_nodes(settings), rng),
+    FaultKind::Partition(if rng.percent(50) {
+        vec![any_node(settings, rng)]
+    } else {
+        random_subset(all_nodes(settings), rng)
     })
 }
 
 fn oneway(settings: &Settings, rng: &mut Rng) -> FaultKind {
     let target = any_node(settings, rng);
-    match rng.percent(50) {
-        true => FaultKind::DropInbound(target),
-        false => FaultKind::DropOutbound(target),
+    if rng.percent(50) {
+        FaultKind::DropInbound(target)
+    } else {
+        FaultKind::DropOutbound(target)
     }
 }
 
@@ -478,9 +483,10 @@ fn outage(target: Target, rng: &mut Rng) -> FaultKind {
 }
 
 fn corrupt(settings: &Settings, rng: &mut Rng) -> FaultKind {
-    let target = match settings.cores >= MIN_CORES_TO_CORRUPT && rng.percent(85) {
-        true => any_core(settings, rng),
-        false => any_replicant(settings, rng),
+    let target = if settings.cores >= MIN_CORES_TO_CORRUPT && rng.percent(85) {
+        any_core(settings, rng)
+    } else {
+        any_replicant(settings, rng)
     };
     corruption_of(target, rng)
 }
@@ -530,7 +536,8 @@ mod tests {
     fn schedule_is_deterministic_valid_and_ends_before_load() {
         for seed in 0..500 {
             let mut settings = settings("all", "all", seed);
-            (settings.random, settings.time) = (true, 300);
+            settings.random = true;
+            settings.time = 300;
             let plan = schedule(settings.clone()).validated().unwrap();
             assert_eq!(plan, schedule(settings));
             for episode in plan.episodes() {
@@ -591,7 +598,8 @@ mod tests {
         for nemesis in NEMESES {
             for seed in 0..50 {
                 let mut settings = settings("qos", nemesis.name, seed);
-                (settings.cores, settings.replicants) = (1, 2);
+                settings.cores = 1;
+                settings.replicants = 2;
                 assert!(!schedule(settings).validated().unwrap().faults.is_empty());
             }
         }

@@ -68,7 +68,8 @@ impl<'a> ScriptBuilder<'a> {
     pub(crate) fn add_user_client(&mut self, user: &str, replicant: u32) -> &mut Script {
         let script = self.add_client(&format!("{user}-"));
         script.user = Some(user.to_owned());
-        (script.replicant, script.is_pinned) = (replicant, true);
+        script.replicant = replicant;
+        script.is_pinned = true;
         script
     }
 
@@ -79,7 +80,8 @@ impl<'a> ScriptBuilder<'a> {
         access: Access,
         topic: &str,
     ) -> &mut PlannedRight {
-        let (user, topic) = (user.to_owned(), topic.to_owned());
+        let user = user.to_owned();
+        let topic = topic.to_owned();
         self.rights.push(PlannedRight {
             right: Right {
                 user,

@@ -99,18 +99,20 @@ const fn default_fleet_size() -> u32 {
 }
 
 fn parse_override(text: &str) -> Result<String, &'static str> {
-    match text.contains('=') {
-        true => Ok(text.to_owned()),
-        false => Err("expected KEY=VALUE"),
+    if text.contains('=') {
+        Ok(text.to_owned())
+    } else {
+        Err("expected KEY=VALUE")
     }
 }
 
 impl Settings {
     /// The number of nodes that serve clients. Scripts number the replicants first.
     pub(crate) const fn serving_nodes(&self) -> u32 {
-        match self.both_roles {
-            true => self.replicants + self.cores,
-            false => self.replicants,
+        if self.both_roles {
+            self.replicants + self.cores
+        } else {
+            self.replicants
         }
     }
 
@@ -170,7 +172,9 @@ impl Plan {
 
     /// Divides the faults into *episodes*: groups that overlap, with a healthy cluster in between.
     pub(crate) fn episodes(&self) -> Vec<&[PlannedFault]> {
-        let (mut episodes, mut first, mut end_ms) = (Vec::new(), 0, 0);
+        let mut episodes = Vec::new();
+        let mut first = 0;
+        let mut end_ms = 0;
         for (index, fault) in self.faults.iter().enumerate() {
             end_ms = fault.end_ms.max(end_ms);
             let next = self.faults.get(index + 1);
@@ -209,7 +213,8 @@ impl Plan {
             nemesis::check_episode(episode, settings)?;
         }
         for fault in &self.faults {
-            let (start_ms, end_ms) = (fault.start_ms, fault.end_ms);
+            let start_ms = fault.start_ms;
+            let end_ms = fault.end_ms;
             ensure!(
                 start_ms < end_ms,
                 "invalid plan: a fault starts at {start_ms} ms but ends at {end_ms} ms"
@@ -306,7 +311,8 @@ pub(crate) mod tests {
     fn random_mode_draws_every_option_and_saves_it_in_the_plan() {
         let plans = (0..20).map(|seed| {
             let mut settings = settings("all", "all", seed);
-            (settings.random, settings.rate) = (true, 10);
+            settings.random = true;
+            settings.rate = 10;
             Plan::new(settings)
         });
         let plans: Vec<Plan> = plans.collect();

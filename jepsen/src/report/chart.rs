@@ -87,9 +87,11 @@ impl Chart {
             if fault.span.end < self.time_range.start || self.time_range.end < fault.span.start {
                 continue;
             }
-            let (from, to) = (self.x(fault.span.start), self.x(fault.span.end));
+            let from = self.x(fault.span.start);
+            let to = self.x(fault.span.end);
             // The minimum width keeps brief faults visible.
-            let (width, height) = ((to - from).max(1.5), self.height);
+            let width = (to - from).max(1.5);
+            let height = self.height;
             let description = Escaped(&fault.description);
             self.add(format_args!(
                 "<rect class='fault' x='{from:.1}' y='{MARGIN_TOP}' width='{width:.1}' height='{height}'>\
@@ -111,7 +113,9 @@ impl Chart {
     }
 
     pub(super) fn label(&mut self, y: f64, name: &str) {
-        let (x, y, name) = (MARGIN_LEFT - 8.0, y + 4.0, Escaped(name));
+        let x = MARGIN_LEFT - 8.0;
+        let y = y + 4.0;
+        let name = Escaped(name);
         self.add(format_args!(
             "<text class='faint' x='{x}' y='{y:.1}' text-anchor='end'>{name}</text>"
         ));

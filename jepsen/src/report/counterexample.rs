@@ -71,7 +71,8 @@ pub(super) fn relevant_events(
             } => {
                 if let Some(index) = pending.remove(operation) {
                     let event: &mut TimelineEvent = &mut events[index];
-                    (event.end, event.outcome) = (Some(entry.at), Outcome::Succeeded);
+                    event.end = Some(entry.at);
+                    event.outcome = Outcome::Succeeded;
                     event.description += &response_suffix(response);
                 }
                 continue;
@@ -79,7 +80,8 @@ pub(super) fn relevant_events(
             Event::Fail { operation, reason } => {
                 if let Some(index) = pending.remove(operation) {
                     let event: &mut TimelineEvent = &mut events[index];
-                    (event.end, event.outcome) = (Some(entry.at), Outcome::Failed);
+                    event.end = Some(entry.at);
+                    event.outcome = Outcome::Failed;
                     event.description += &format!(" (failed: {reason})");
                 }
                 continue;
@@ -123,10 +125,13 @@ pub(super) fn relevant_events(
 fn response_suffix(response: &Response) -> String {
     match response {
         Response::Retained { message_id } => format!(": {message_id}"),
-        Response::Connected { session_present } => match session_present {
-            true => ", session resumed".to_owned(),
-            false => String::new(),
-        },
+        Response::Connected { session_present } => {
+            if session_present {
+                ", session resumed".to_owned()
+            } else {
+                String::new()
+            }
+        }
         Response::Done => String::new(),
     }
 }
@@ -140,9 +145,10 @@ impl EventSelector<'_> {
     }
 
     fn is_relevant_message(&self, id: &str, client: &str, topic: &str) -> bool {
-        match self.is_about_messages {
-            true => self.is_subject(id),
-            false => self.is_subject(client) || self.is_subject(topic),
+        if self.is_about_messages {
+            self.is_subject(id)
+        } else {
+            self.is_subject(client) || self.is_subject(topic)
         }
     }
 

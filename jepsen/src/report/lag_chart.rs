@@ -54,7 +54,8 @@ pub(super) fn draw(metrics: &Metrics<'_>, history: &IndexedHistory) -> Chart {
             }
             // Logarithmic, so that small lags are visible too.
             let opacity = ((lag as f64 + 1.0).ln() / FULL_COLOUR_LAG.ln()).min(1.0);
-            let (x, width) = (chart.x(from), chart.x(to) - chart.x(from));
+            let x = chart.x(from);
+            let width = chart.x(to) - chart.x(from);
             chart.add(format_args!(
                 "<rect class='f1' fill-opacity='{opacity:.2}' x='{x:.1}' y='{:.1}' \
                  width='{width:.2}' height='{:.1}'><title>{lag} revisions behind</title></rect>",
@@ -72,7 +73,8 @@ fn draw_leaders(chart: &mut Chart, metrics: &Metrics<'_>, nodes: &BTreeMap<&str,
     for (index, (from, leader, term)) in metrics.leader_changes.iter().enumerate() {
         let next_change = metrics.leader_changes.get(index + 1);
         let to = next_change.map_or(metrics.end, |(at, _, _)| *at);
-        let (x, width) = (chart.x(*from), chart.x(to) - chart.x(*from));
+        let x = chart.x(*from);
+        let width = chart.x(to) - chart.x(*from);
         let leader_index = leader
             .as_deref()
             .and_then(|leader| nodes.keys().position(|name| *name == leader));

@@ -44,14 +44,16 @@ pub(super) fn draw(entries: &[Entry], history: &IndexedHistory, violation: &Viol
     for event in &events {
         let lane = lanes.iter().position(|actor| *actor == event.actor);
         let y = MARGIN_TOP + LANE_HEIGHT * lane.unwrap_or_default() as f64;
-        let (x, end_x) = (chart.x(event.start), chart.x(event.end.unwrap_or(end)));
+        let x = chart.x(event.start);
+        let end_x = chart.x(event.end.unwrap_or(end));
         let class = match event.outcome {
             Outcome::Succeeded => "good",
             Outcome::Failed => "bad",
             Outcome::Indeterminate => "open",
             Outcome::Instant => "f0",
         };
-        let (time, actor) = (format_seconds(event.start), &event.actor);
+        let time = format_seconds(event.start);
+        let actor = &event.actor;
         let tooltip = Escaped(format!("{time}: {actor} {}", event.description));
         match event.outcome {
             Outcome::Instant => chart.add(format_args!(

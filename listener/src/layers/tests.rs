@@ -180,7 +180,8 @@ fn pump(
     client: &mut ClientConnection,
     chunk_size: usize,
 ) -> (Vec<u8>, Vec<u8>) {
-    let (mut decoded, mut response) = (Vec::new(), Vec::new());
+    let mut decoded = Vec::new();
+    let mut response = Vec::new();
     loop {
         let mut to_server = Vec::new();
         while client.wants_write() {

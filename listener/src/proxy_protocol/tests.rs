@@ -173,7 +173,8 @@ fn parses_binary_addresses() {
         &[0xff, 0xff, 0x22, 0xb3],
     ]
     .concat();
-    let (v6_source, v6_destination) = ("[2001:db8::1]:65535", "[::1]:8883");
+    let v6_source = "[2001:db8::1]:65535";
+    let v6_destination = "[::1]:8883";
     let unix = [b'/'; 216];
     // The command, family and body, then the expected source and destination.
     let cases: [(u8, u8, &[u8], &str, &str); 14] = [

@@ -153,9 +153,10 @@ impl Downlink<'_> {
     }
 
     async fn write_control(&mut self, bytes: Bytes) -> Result<(), WriteError> {
-        match bytes.is_empty() {
-            true => Ok(()),
-            false => self.control.write_chunk(bytes).await,
+        if bytes.is_empty() {
+            Ok(())
+        } else {
+            self.control.write_chunk(bytes).await
         }
     }
 
@@ -169,17 +170,16 @@ impl Downlink<'_> {
             return self.write_control(bytes).await;
         }
         // Finish the current packet on the control stream before changing the mode.
-        let rest = match boundary.is_between_packets() {
-            true => bytes,
-            false => {
-                let packet_tail_len = boundary.advance_to_boundary(&bytes);
-                let at_boundary = boundary.is_between_packets();
-                self.write_control(bytes.slice(..packet_tail_len)).await?;
-                if !at_boundary {
-                    return Ok(());
-                }
-                bytes.slice(packet_tail_len..)
+        let rest = if boundary.is_between_packets() {
+            bytes
+        } else {
+            let packet_tail_len = boundary.advance_to_boundary(&bytes);
+            let at_boundary = boundary.is_between_packets();
+            self.write_control(bytes.slice(..packet_tail_len)).await?;
+            if !at_boundary {
+                return Ok(());
             }
+            bytes.slice(packet_tail_len..)
         };
         self.mode = Mode::MultiStream(BytesMut::new());
         self.relay_multi_stream(rest).await

@@ -47,9 +47,10 @@ pub(super) fn is_failure_ack(body: &[u8]) -> bool {
 pub(super) fn publish_topic_and_id(frame: Frame<'_>) -> Option<(&str, Option<u16>)> {
     let (topic, rest) = split_string(frame.body)?;
     let has_packet_id = (frame.first_byte >> 1) & 3 != QoS::AtMostOnce as u8;
-    let id = match has_packet_id {
-        true => Some(packet_id(rest)?),
-        false => None,
+    let id = if has_packet_id {
+        Some(packet_id(rest)?)
+    } else {
+        None
     };
     Some((str::from_utf8(topic).ok()?, id))
 }

@@ -69,7 +69,8 @@ mod tests {
             Some(SplitError::Malformed(DecodeError::TooLarge { .. }))
         ));
         // The first byte and length of each packet visited in the three calls above.
-        let (ping, ack) = ((0xc0, 2), (0x40, 4));
+        let ping = (0xc0, 2);
+        let ack = (0x40, 4);
         assert_eq!(visited, [ping, ack, ping, ack, ack, ping]);
     }
 }

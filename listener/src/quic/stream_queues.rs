@@ -187,10 +187,8 @@ impl StreamSender {
     /// error, so that the caller can send them on the control stream.
     pub(super) async fn send(&self, bytes: Bytes, has_responses: bool) -> Result<(), Bytes> {
         // Cap the permits at each budget, or an oversized chunk would wait forever.
-        let (stream_bytes, total_bytes) = (
-            bytes.len().min(MAX_STREAM_BYTES),
-            bytes.len().min(MAX_TOTAL_BYTES),
-        );
+        let stream_bytes = bytes.len().min(MAX_STREAM_BYTES);
+        let total_bytes = bytes.len().min(MAX_TOTAL_BYTES);
         let stream_permit = Arc::clone(&self.stream_budget)
             .acquire_many_owned(stream_bytes as u32)
             .await;

@@ -66,7 +66,8 @@ pub(crate) fn load(
 }
 
 fn key_pair_error(config: &ListenerTls, cause: rustls::Error) -> CertificateError {
-    let (cert, key) = (config.cert.clone(), config.key.clone());
+    let cert = config.cert.clone();
+    let key = config.key.clone();
     match cause {
         rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
             CertificateError::KeyMismatch { cert, key }

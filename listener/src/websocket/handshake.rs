@@ -214,9 +214,10 @@ fn check_origin(fields: Fields<'_>, allowed: &[String]) -> Result<(), HandshakeE
         let mut allowed = allowed.iter();
         allowed.any(|entry| origin.eq_ignore_ascii_case(entry.as_bytes()))
     };
-    match allowed.is_empty() || fields.values("Origin").all(is_listed) {
-        true => Ok(()),
-        false => Err(HandshakeError::Origin),
+    if allowed.is_empty() || fields.values("Origin").all(is_listed) {
+        Ok(())
+    } else {
+        Err(HandshakeError::Origin)
     }
 }
 

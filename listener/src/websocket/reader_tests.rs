@@ -219,7 +219,8 @@ fn out_of_sequence_fragments_are_rejected() {
 #[test]
 fn size_limit_applies_across_fragments() {
     use Opcode::*;
-    let (half, over_half) = ([1; 500], [1; 501]);
+    let half = [1; 500];
+    let over_half = [1; 501];
     let events = read_frames(&[
         (false, Binary, &half),
         (true, Ping, b"not a part of it"),

@@ -219,9 +219,10 @@ impl Permissions {
 
     pub fn subscribe(&self, client: Client<'_>, filter: &TopicFilter, qos: QoS) -> Decision {
         let decision = self.decide(client, Request::Subscribe { qos }, filter.pattern());
-        match decision.coverage == Coverage::Some && filter.share_group().is_some() {
-            true => Decision::new(Coverage::None, Reason::PartialShare),
-            false => decision,
+        if decision.coverage == Coverage::Some && filter.share_group().is_some() {
+            Decision::new(Coverage::None, Reason::PartialShare)
+        } else {
+            decision
         }
     }
 
@@ -237,7 +238,8 @@ impl Permissions {
             return Decision::new(Coverage::All, Reason::Superuser);
         }
         // The first rule that allows some of the topics, and whether any rule denies some.
-        let (mut first_grant, mut has_denial) = (None, false);
+        let mut first_grant = None;
+        let mut has_denial = false;
         let mut apply = |permission, relation, reason| match (permission, relation) {
             (_, Relation::Disjoint) => None,
             (Permission::Allow, Relation::Covers) if !has_denial => {
@@ -268,9 +270,10 @@ impl Permissions {
                 return decision;
             }
         }
-        let default = match self.denies_by_default {
-            true => Permission::Deny,
-            false => Permission::Allow,
+        let default = if self.denies_by_default {
+            Permission::Deny
+        } else {
+            Permission::Allow
         };
         apply(default, Relation::Covers, Reason::Default)
             .unwrap_or_else(|| panic!("a rule that covers all topics must decide"))

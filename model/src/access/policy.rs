@@ -158,7 +158,8 @@ impl Policy {
     }
 
     pub(crate) fn digest(&self) -> Digest {
-        let (settings, mut hasher) = (&self.settings, RowHasher::new(SETTINGS_TAG));
+        let settings = &self.settings;
+        let mut hasher = RowHasher::new(SETTINGS_TAG);
         hasher.write_u64(u64::from(settings.has_had_users));
         hasher.write_u64(u64::from(settings.denies_by_default));
         hasher.write_bytes(settings.file_digest.as_ref().map_or(&[], |digest| digest));

@@ -27,7 +27,8 @@ impl Policy {
         let names = |matcher: &NameMatcher, name: Option<&str>| {
             name.is_none() || exact_name(matcher) == name
         };
-        let (mut lowest, mut total) = (BinaryHeap::new(), 0);
+        let mut lowest = BinaryHeap::new();
+        let mut total = 0;
         for stored in self.rules() {
             if !(names(&stored.rule.user, query.user) && names(&stored.rule.client, query.client)) {
                 continue;
@@ -60,7 +61,8 @@ impl Policy {
     /// If `rule` could never match once added through the API, returns an earlier rule that decides
     /// in its place. Misses a rule whose topics or clients are covered only by several together.
     pub fn shadowing_rule(&self, rule: &Rule, priority: i32) -> Option<RuleId> {
-        let (user, client) = (exact_name(&rule.user), exact_name(&rule.client));
+        let user = exact_name(&rule.user);
+        let client = exact_name(&rule.client);
         // No topic contains NUL, so a name that the rule leaves open equals only itself.
         let values = Placeholders {
             username: (rule.user != NameMatcher::Absent).then_some(user.unwrap_or("\0user")),

@@ -167,7 +167,8 @@ impl StoredRule {
             RuleTopic::Filter(_) => 1,
             RuleTopic::Literal(_) => 2,
         };
-        let (permission, action) = (rule.permission as u8, rule.action as u8);
+        let permission = rule.permission as u8;
+        let action = rule.action as u8;
         hasher.write_u64(self.id.get());
         hasher.write_bytes(&self.priority.to_le_bytes());
         hasher.write_bytes(&[self.source as u8, permission, action, rule.qos.0, topic_tag]);

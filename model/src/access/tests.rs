@@ -55,7 +55,8 @@ fn policy_of(rules: impl IntoIterator<Item = Rule>) -> Policy {
 
 /// Stores a user, and returns the principal that its password gives.
 fn add_user(policy: &mut Policy, name: &str, hash: &str, is_superuser: bool) -> Principal {
-    let (name, password) = (UserName::new(name).unwrap(), PasswordHash::new(hash));
+    let name = UserName::new(name).unwrap();
+    let password = PasswordHash::new(hash);
     let user = User {
         password: password.clone(),
         is_superuser,
@@ -164,7 +165,8 @@ fn placeholder_values_never_widen_a_grant() {
     let coverage = subscribe(&policy, client(None, "$SYS"), "$SYS/#");
     assert_eq!(coverage, Coverage::None);
     // A value is not expanded again.
-    let (policy, ann) = (policy_of([allow("d/${clientid}")]), certified("ann"));
+    let policy = policy_of([allow("d/${clientid}")]);
+    let ann = certified("ann");
     let sly = client(Some(&ann), "${username}");
     assert!(!may_publish(&policy, sly, "d/ann"));
 }
@@ -237,7 +239,8 @@ fn rules_of_all_scopes_are_ordered_by_priority_source_and_id() {
 
 #[test]
 fn name_conditions_select_clients() {
-    let (ann, joanna) = (certified("ann"), certified("joanna"));
+    let ann = certified("ann");
+    let joanna = certified("joanna");
     for (user, expected) in [
         (NameMatcher::Any, [true, true, true]),
         (NameMatcher::Absent, [true, false, false]),
@@ -298,7 +301,8 @@ fn action_qos_and_retain_conditions_select_requests() {
             ..allow("out")
         },
     ]);
-    let (client, permissions) = (anonymous(), policy.permissions(anonymous()));
+    let client = anonymous();
+    let permissions = policy.permissions(anonymous());
     for qos in EVERY_QOS {
         let publish = |topic, retain| permissions.publish(client, topic, qos, retain).is_allowed();
         let subscribe = |text| {
@@ -381,10 +385,8 @@ fn sys_topics_are_reserved_whatever_the_rules() {
 #[test]
 fn stored_superuser_flag_and_validity_depend_on_the_password() {
     let mut policy = policy_of([deny("#")]);
-    let (root, namesake) = (
-        add_user(&mut policy, "root", "one", true),
-        certified("root"),
-    );
+    let root = add_user(&mut policy, "root", "one", true);
+    let namesake = certified("root");
     assert!(may_publish(&policy, client(Some(&root), "c"), "t"));
     assert!(!may_publish(&policy, client(Some(&namesake), "c"), "t"));
     let renewed = add_user(&mut policy, "root", "two", true);
@@ -414,7 +416,8 @@ fn will_is_checked_against_the_policy_when_it_is_due() {
     let will = ("wills/ann/c", QoS::AtMostOnce, false);
     let author = client(Some(&ann), "c").will_author(will);
     assert!(policy.allows_will(&author, "c", will));
-    let (mut without_rule, mut without_user) = (policy.clone(), policy);
+    let mut without_rule = policy.clone();
+    let mut without_user = policy;
     without_rule.apply(PolicyChange::RuleRemoved(RuleId::new(1)));
     assert!(!without_rule.allows_will(&author, "c", will));
     without_user.apply(PolicyChange::UserRemoved(ann.name));
@@ -500,7 +503,8 @@ proptest! {
             1..12,
         ),
     ) {
-        let (policy, principal) = (ordered_policy(rules), certified("x"));
+        let policy = ordered_policy(rules);
+        let principal = certified("x");
         let client = client(Some(&principal), "x");
         let permissions = policy.permissions(client);
         let mut sorted: Vec<&StoredRule> = policy.rules().collect();
@@ -529,9 +533,11 @@ proptest! {
         text in pattern(),
         qos in select(EVERY_QOS.to_vec()),
     ) {
-        let (policy, principal) = (policy_of(rules), certified("x"));
+        let policy = policy_of(rules);
+        let principal = certified("x");
         let client = client(Some(&principal), "x");
-        let (permissions, request) = (policy.permissions(client), filter(&text));
+        let permissions = policy.permissions(client);
+        let request = filter(&text);
         let mut topics = all_topics();
         topics.retain(|name| request.matches(&topic(name)));
         let is_allowed = |name: &&String| permissions.receive(client, name, qos).is_allowed();
@@ -550,7 +556,8 @@ proptest! {
 
     #[test]
     fn filter_is_granted_exactly_if_it_overlaps_the_rule(grant in pattern(), text in pattern()) {
-        let (granted, request) = (filter(&grant), filter(&text));
+        let granted = filter(&grant);
+        let request = filter(&text);
         let mut topics = all_topics().into_iter().map(|name| topic(&name));
         let overlaps = topics.any(|name| granted.matches(&name) && request.matches(&name));
         let coverage = subscribe(&policy_of([allow(&grant)]), anonymous(), &text);

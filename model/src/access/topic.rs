@@ -132,7 +132,8 @@ impl TopicTemplate {
     }
 
     pub(super) fn expand(&self, values: Placeholders<'_>, is_grant: bool) -> Option<CompactString> {
-        let (mut expanded, mut rest) = (CompactString::default(), self.text.as_str());
+        let mut expanded = CompactString::default();
+        let mut rest = self.text.as_str();
         while let Some(start) = rest.as_bytes().windows(2).position(|pair| pair == b"${") {
             expanded.push_str(rest.get(..start)?);
             rest = rest.get(start..)?;

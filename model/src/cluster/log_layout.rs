@@ -152,7 +152,8 @@ impl LogLayout {
 
     /// The replica that should lead `shard`, chosen so that the cores lead similar numbers.
     pub fn preferred_leader(&self, shard: u8) -> Option<NodeId> {
-        let (mut led, mut leader) = (BTreeMap::<NodeId, usize>::new(), None);
+        let mut led = BTreeMap::<NodeId, usize>::new();
+        let mut leader = None;
         for placement in self.shards.get(..=usize::from(shard))? {
             let active = placement.nodes(|state| state == ReplicaState::Active);
             leader = active.min_by_key(|node| (led.get(node).copied(), self.load(*node)));

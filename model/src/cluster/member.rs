@@ -92,7 +92,8 @@ pub(crate) fn exceeded_attribute_limit(
     version: &str,
 ) -> Option<(CommandLimit, usize)> {
     let longest = addresses.iter().map(String::len).max().unwrap_or(0);
-    let (count, version) = (addresses.len(), version.len());
+    let count = addresses.len();
+    let version = version.len();
     let checks = [
         (count, CommandLimit::MemberAddresses, MAX_ADDRESSES),
         (longest, CommandLimit::MemberAddress, MAX_ADDRESS_BYTES),

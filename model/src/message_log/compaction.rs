@@ -43,7 +43,8 @@ impl Schema for Runs {
     type Value = Run;
 
     fn hash(end: &Offset, run: &Run, hasher: &mut RowHasher) {
-        let (entry, command) = (run.source.entry.get(), u64::from(run.source.command));
+        let entry = run.source.entry.get();
+        let command = u64::from(run.source.command);
         for value in [run.start.get(), end.get(), entry, command, run.messages] {
             hasher.write_u64(value);
         }

@@ -79,7 +79,8 @@ impl ShardSnapshot {
 pub(super) fn restore(
     chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
 ) -> Result<ShardState, RestoreError> {
-    let (mut state, mut order) = (ShardState::default(), ChunkOrder::default());
+    let mut state = ShardState::default();
+    let mut order = ChunkOrder::default();
     let mut recorded = Digest::EMPTY;
     for bytes in chunks {
         let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes.as_ref());
@@ -98,7 +99,8 @@ pub(super) fn restore(
                 state.last_applied = last_applied;
                 state.chain_hash = chain_hash;
                 state.time = time;
-                (state.next_offset, state.trim_offset) = (next_offset, trim_offset);
+                state.next_offset = next_offset;
+                state.trim_offset = trim_offset;
             }
             Chunk::Requests(rows) => state.requests.extend(rows),
             Chunk::Publishers(rows) => state.publishers.extend(rows),

@@ -150,7 +150,8 @@ impl ShardState {
         request: &Request<ShardCommand>,
     ) -> Result<Option<Vec<ShardReply>>, RequestRejection> {
         check_command_count(request)?;
-        let (node, incarnation) = (request.origin.node, request.origin.incarnation);
+        let node = request.origin.node;
+        let incarnation = request.origin.incarnation;
         let Some(last) = self.requests.get(&node) else {
             return Ok(None);
         };
@@ -219,7 +220,8 @@ impl ShardState {
 
     /// Ignores a range that is empty, or that would leave uncompacted messages before it.
     fn compact(&mut self, Compaction { from, kept }: &Compaction, source: RunSource) {
-        let (start, end) = (self.trim_offset.max(*from), kept.next.min(self.next_offset));
+        let start = self.trim_offset.max(*from);
+        let end = kept.next.min(self.next_offset);
         if start >= end || start > self.compacted_to {
             return;
         }

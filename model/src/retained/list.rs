@@ -27,7 +27,8 @@ impl RetainedList {
             let page = self.0.range(TopicName::unchecked(from)..).take(limit);
             return (page.map(|(topic, _)| topic.clone()).collect(), self.0.len());
         }
-        let (mut page, mut total) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut total = 0;
         let mut visit = |topic: &TopicName| {
             if contains_ignore_case(topic.as_str(), search) {
                 total += 1;

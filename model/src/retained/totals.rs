@@ -25,7 +25,8 @@ impl RetainedTotals {
     }
 
     pub(crate) fn add(&mut self, topic: &TopicName, retained: &Retained) {
-        let (owner, size) = (&retained.owner, retained.size(topic));
+        let owner = &retained.owner;
+        let size = retained.size(topic);
         self.bytes.add(owner.user(), size);
         *self.bytes_by_client.entry(owner.clone()).or_default() += size;
         if let Some(expires) = retained.message.expires {
@@ -34,7 +35,8 @@ impl RetainedTotals {
     }
 
     pub(crate) fn remove(&mut self, topic: &TopicName, retained: &Retained) {
-        let (owner, size) = (&retained.owner, retained.size(topic));
+        let owner = &retained.owner;
+        let size = retained.size(topic);
         self.bytes.remove(owner.user(), size);
         if let Some(used) = self.bytes_by_client.get_mut(owner) {
             *used -= size;
@@ -72,9 +74,10 @@ impl RetainedTotals {
         });
         let resource = Resource::RetainedBytes;
         quotas.check_growth(resource, after(self.bytes(), true), principal)?;
-        match client > SMALL_USAGE_BYTES {
-            true => quotas.check(resource, Scope::Client, client),
-            false => Ok(()),
+        if client > SMALL_USAGE_BYTES {
+            quotas.check(resource, Scope::Client, client)
+        } else {
+            Ok(())
         }
     }
 

@@ -209,7 +209,8 @@ impl RouteIndex {
         patterns.extend(expected.keys().copied());
         assert_eq!(self.index.len(), patterns.len(), "patterns in the index");
         for pattern in patterns {
-            let (actual, expected_targets) = (self.index.get(pattern), expected.get(pattern));
+            let actual = self.index.get(pattern);
+            let expected_targets = expected.get(pattern);
             assert_eq!(
                 self.describe_live(actual),
                 self.describe_live(expected_targets),
@@ -323,9 +324,11 @@ mod tests {
 
     #[test]
     fn dropped_shared_routes_are_hidden_without_being_visited() {
-        let (node, other) = (NodeId::new(1), NodeId::new(2));
+        let node = NodeId::new(1);
+        let other = NodeId::new(2);
         let filters = ["$share/g/a", "$share/g/b"].map(|text| TopicFilter::new(text).unwrap());
-        let (mut index, mut routes) = (RouteIndex::new(1), Table::<Routes>::default());
+        let mut index = RouteIndex::new(1);
+        let mut routes = Table::<Routes>::default();
         for filter in filters.clone() {
             index.insert(&filter, node);
             routes.insert(RouteKey { node, filter }, Incarnation::new(1));
@@ -341,10 +344,12 @@ mod tests {
 
     #[test]
     fn dropped_routes_vanish_at_once_and_are_freed_gradually() {
-        let (node, other) = (NodeId::new(1), NodeId::new(2));
+        let node = NodeId::new(1);
+        let other = NodeId::new(2);
         let filters = ["$share/g/x", "a", "b", "c/#", "x", "y", "z"]
             .map(|text| TopicFilter::new(text).unwrap());
-        let (mut index, mut routes) = (RouteIndex::new(1), Table::<Routes>::default());
+        let mut index = RouteIndex::new(1);
+        let mut routes = Table::<Routes>::default();
         for filter in filters.clone() {
             index.insert(&filter, node);
             routes.insert(RouteKey { node, filter }, Incarnation::new(1));

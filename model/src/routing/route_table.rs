@@ -95,7 +95,8 @@ impl RouteTable {
 
     pub(crate) fn insert(&mut self, key: RouteKey, incarnation: Incarnation) {
         let partition = self.partitions.entry(key.node).or_default();
-        let (old_digest, size) = (partition.rows.digest(), row_bytes(&key));
+        let old_digest = partition.rows.digest();
+        let size = row_bytes(&key);
         let selects_disconnects = selects_disconnects(&key.filter);
         if partition.rows.insert(key, incarnation).is_none() {
             partition.disconnect_routes += usize::from(selects_disconnects);
@@ -110,7 +111,8 @@ impl RouteTable {
         let Some(partition) = self.partitions.get_mut(&key.node) else {
             return;
         };
-        let (old_digest, size) = (partition.rows.digest(), row_bytes(key));
+        let old_digest = partition.rows.digest();
+        let size = row_bytes(key);
         if partition.rows.remove(key).is_some() {
             partition.disconnect_routes -= usize::from(selects_disconnects(&key.filter));
             partition.bytes -= size;
@@ -149,7 +151,8 @@ impl RouteTable {
 
     /// Asserts that the digest and the sizes agree with the rows.
     pub(crate) fn validate(&self) {
-        let (mut digest, mut bytes) = (Digest::EMPTY, 0);
+        let mut digest = Digest::EMPTY;
+        let mut bytes = 0;
         for partition in self.partitions.values() {
             partition.rows.validate();
             let sizes = partition.rows.iter().map(|(key, _)| row_bytes(key));
@@ -192,7 +195,8 @@ mod tests {
 
     #[test]
     fn matches_a_single_table_after_a_holder_is_removed() {
-        let (mut routes, mut expected) = (RouteTable::default(), Table::<Routes>::default());
+        let mut routes = RouteTable::default();
+        let mut expected = Table::<Routes>::default();
         for number in 0..300_u64 {
             let key = RouteKey {
                 node: NodeId::new(number % 3),

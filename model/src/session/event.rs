@@ -170,10 +170,8 @@ mod tests {
         assert_eq!(topic("x/+#%é").as_str(), expected);
         let expected = "$SYS/brokers/a@b/clients/%0A%C2%85%EF%BF%BF/disconnected";
         assert_eq!(topic("\n\u{85}\u{ffff}").as_str(), expected);
-        let (filter, longest) = (
-            TopicFilter::new(DISCONNECTED_PATTERN),
-            "\u{10ffff}".repeat(16_383),
-        );
+        let filter = TopicFilter::new(DISCONNECTED_PATTERN);
+        let longest = "\u{10ffff}".repeat(16_383);
         assert!(filter.unwrap().matches(&topic(&longest)));
     }
 

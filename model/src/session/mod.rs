@@ -190,7 +190,8 @@ pub(crate) struct PersistentSubscription {
 impl SessionCheckpoint {
     /// Whether the two are equal apart from the offsets that a reactor's cursor can stand in for.
     pub fn differs_only_in_offsets(&self, other: &Self) -> bool {
-        let (ours, theirs) = (self.cursors.iter(), other.cursors.iter());
+        let ours = self.cursors.iter();
+        let theirs = other.cursors.iter();
         (ours.map(Cursor::qos2_offsets)).eq(theirs.map(Cursor::qos2_offsets))
             && (&self.awaiting_rel, self.dedup_since, &self.replay)
                 == (&other.awaiting_rel, other.dedup_since, &other.replay)

@@ -39,9 +39,10 @@ impl OwnersSnapshot {
         };
         let page = self.owners.range(from..).filter(is_selected).take(limit);
         let page = page.map(|(client, owner)| (client.clone(), owner.node));
-        let total = match *selector == ClientSelector::default() {
-            true => self.count,
-            false => self.owners.iter().filter(is_selected).count(),
+        let total = if *selector == ClientSelector::default() {
+            self.count
+        } else {
+            self.owners.iter().filter(is_selected).count()
         };
         ClientReports {
             clients: page.collect(),

@@ -187,7 +187,8 @@ mod tests {
     /// Sample commands whose variable-length fields scale with `text`. Only their size matters, so
     /// all other values are arbitrary.
     fn sample_commands(text: &str) -> Vec<Command> {
-        let (len, epoch) = (text.len(), epoch(1));
+        let len = text.len();
+        let epoch = epoch(1);
         let addresses = vec![text.into(), String::new(), text.into()];
         let candidate = Candidate {
             addresses: addresses.clone(),

@@ -60,7 +60,8 @@ fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
             continue;
         }
         if !is_live(key.node, *incarnation) {
-            let (node, filter) = (key.node, &key.filter);
+            let node = key.node;
+            let filter = &key.filter;
             return Some(format!(
                 "route {filter} belongs to incarnation {incarnation} of node {node}, which is not up"
             ));

@@ -137,7 +137,8 @@ impl CoreRows {
 impl CoreTables {
     pub(super) fn from_rows(rows: CoreRows, view: &ViewTables) -> Self {
         let mut clients_by_owner = BTreeMap::<Origin, BTreeSet<ClientId>>::new();
-        let (mut clients, mut will_bytes) = (Usage::default(), Usage::default());
+        let mut clients = Usage::default();
+        let mut will_bytes = Usage::default();
         for (client, owner) in rows.owners.iter() {
             clients.add(owner.user(), 1);
             let owned = clients_by_owner.entry(owner.origin()).or_default();
@@ -200,7 +201,8 @@ impl CoreTables {
             "nodes wait for the handover of {client}, which is not connected"
         );
         // To save memory, share the allocation of the client ID with its session, if it has one.
-        let (client, origin) = (self.intern_client_id(client), owner.origin());
+        let client = self.intern_client_id(client);
+        let origin = owner.origin();
         self.clients.add(owner.user(), 1);
         if let Some(previous) = self.rows.owners.insert(client.clone(), owner) {
             self.remove_from_owner_index(&client, &previous);
@@ -341,7 +343,8 @@ impl CoreTables {
     /// Does one entry's share of the work that `end_incarnation` has left. The order depends only
     /// on the rows, so a core that has restored a snapshot releases the same orphans.
     pub(super) fn sweep(&mut self, view: &ViewTables, time: Timestamp) {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         while count < MAX_SWEPT_PER_ENTRY
             && bytes < MAX_SWEPT_BYTES_PER_ENTRY
             && let Some(client) = self.first_orphan()
@@ -410,7 +413,8 @@ impl CoreTables {
         if !self.rows.sessions.contains(client) {
             return 0;
         }
-        let (mut subscriptions, mut bytes) = (self.subscriptions_of(client), 0);
+        let mut subscriptions = self.subscriptions_of(client);
+        let mut bytes = 0;
         while bytes <= limit
             && let Some(subscription) = subscriptions.next()
         {

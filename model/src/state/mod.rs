@@ -247,7 +247,8 @@ impl ClusterState {
         if let Some(last) = last
             && last.sequence > request.sequence
         {
-            let (found, last) = (request.sequence, last.sequence);
+            let found = request.sequence;
+            let last = last.sequence;
             return Err(RequestRejection::StaleSequence { found, last });
         }
         let mut tx = Transaction {
@@ -439,14 +440,16 @@ impl ClusterState {
 
     /// Takes a point-in-time copy of the state in constant time.
     pub fn snapshot(&self) -> StateSnapshot {
-        let (view, core) = (&self.view.tables, &self.core.rows);
+        let view = &self.view.tables;
+        let core = &self.core.rows;
         StateSnapshot::new(self.progress, view, core, self.digest())
     }
 
     /// Takes a point-in-time copy of the view alone, to initialise a replicant. It omits the
     /// core-only tables, which include the CA key.
     pub fn view_snapshot(&self) -> StateSnapshot {
-        let (view, core) = (&self.view.tables, &CoreRows::default());
+        let view = &self.view.tables;
+        let core = &CoreRows::default();
         StateSnapshot::new(self.progress, view, core, view.digest())
     }
 

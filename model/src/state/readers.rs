@@ -95,7 +95,8 @@ impl<K: Ord + Clone + Send + Sync> Readers<K> {
                 continue;
             };
             let mut levels = remaining.splitn(2, '/');
-            let (level, rest) = (levels.next().unwrap_or_default(), levels.next());
+            let level = levels.next().unwrap_or_default();
+            let rest = levels.next();
             for level in iter::once(level).chain(has_wildcards.then_some("+")) {
                 let mut extended = [&prefix, level].concat();
                 if rest.is_none() {

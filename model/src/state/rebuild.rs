@@ -105,7 +105,8 @@ impl ClusterState {
         tx.emit(Change::LogLayoutSet(layout));
         admin::audit(&mut tx, &plan.audit);
 
-        let (view, core) = (&mut self.view.tables, &mut self.core.rows);
+        let view = &mut self.view.tables;
+        let core = &mut self.core.rows;
         match plan.kind {
             RebuildKind::Restore => {
                 view.cluster = None;
@@ -127,7 +128,8 @@ impl ClusterState {
 fn end_members(tx: &mut Transaction<'_>, plan: &Rebuild) {
     let members: Vec<Member> = tx.view.members().cloned().collect();
     for member in members {
-        let (node, is_core) = (member.id, member.roles.is_core());
+        let node = member.id;
+        let is_core = member.roles.is_core();
         // This cannot fail: the node is a member, in this incarnation.
         let _ = membership::member_down(tx, node, member.incarnation);
         match &plan.kind {
@@ -159,7 +161,8 @@ fn reset_sessions(tx: &mut Transaction<'_>) {
     let clients: Vec<ClientId> = sessions.map(|(client, _)| client.clone()).collect();
     for client in clients {
         tx.core.update_session(&client, |session| {
-            (session.epoch, session.dedup_since) = (epoch, epoch);
+            session.epoch = epoch;
+            session.dedup_since = epoch;
             session.awaiting_rel = Box::default();
         });
     }

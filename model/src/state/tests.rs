@@ -125,7 +125,8 @@ fn rejected_member_up_preserves_deduplication_state() {
 fn claim_and_release_require_current_epoch() {
     let mut cluster = TestCluster::formed();
     let lost = |current| Reply::Rejected(Rejection::ClaimLost { current });
-    let (stale, first) = (epoch(2), epoch(3));
+    let stale = epoch(2);
+    let first = epoch(3);
     assert_eq!(cluster.run(claim("c", Some(stale))), lost(None));
     assert_eq!(
         cluster.run(claim("c", None)),

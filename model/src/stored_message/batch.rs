@@ -75,7 +75,8 @@ impl MessageBatch {
     pub fn get(&self, index: usize, position: usize) -> Option<FetchedMessage<'_>> {
         let message = read_messages(self.messages.get(position..)?).next()?.ok()?;
         let &(offset, view_revision, time) = self.metadata.get(index)?;
-        let (topic, body) = (message.topic, message.body);
+        let topic = message.topic;
+        let body = message.body;
         Some(FetchedMessage {
             offset,
             view_revision,

@@ -46,7 +46,8 @@ impl MessageWriter {
     /// # Panics
     /// If the length of the topic exceeds `u16::MAX` or that of the body exceeds `u32::MAX`.
     pub fn add(&mut self, message: &StoredMessage<'_>) {
-        let (topic_len, body_len) = (message.topic.len(), message.body.len());
+        let topic_len = message.topic.len();
+        let body_len = message.body.len();
         let (Ok(topic_len), Ok(body_len)) = (u16::try_from(topic_len), u32::try_from(body_len))
         else {
             panic!("message is too large to encode (topic: {topic_len} bytes)");

@@ -92,7 +92,8 @@ impl TopicFilter {
         if excludes(pattern, other) || excludes(other, pattern) {
             return false;
         }
-        let (mut ours, mut theirs) = (pattern.split('/'), other.split('/'));
+        let mut ours = pattern.split('/');
+        let mut theirs = other.split('/');
         loop {
             match (ours.next(), theirs.next()) {
                 (Some("#"), _) | (_, Some("#")) | (None, None) => return true,

@@ -61,7 +61,8 @@ fn assert_golden(name: &str, bytes: &[u8]) -> Vec<u8> {
 /// Commands for join tokens and certificate authorities (CAs, identified by serial number). Some
 /// are deliberately invalid, so that the golden files also cover rejections.
 fn security_commands() -> Vec<Command> {
-    let (id, other_id) = (TokenId::new(0xfedc_ba98_7654_3210), TokenId::new(2));
+    let id = TokenId::new(0xfedc_ba98_7654_3210);
+    let other_id = TokenId::new(2);
     let create = |id, role| Command::CreateToken {
         id,
         role,

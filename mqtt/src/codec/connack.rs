@@ -127,7 +127,8 @@ pub(super) fn encode(version: Version, connack: &ConnAck<'_>, out: &mut Vec<u8>)
 
 /// Writes the properties that differ from the standard's defaults.
 fn write_capabilities(server: &ServerCapabilities<'_>, out: &mut Vec<u8>) {
-    let (qos, alias_maximum) = (server.maximum_qos, server.topic_alias_maximum);
+    let qos = server.maximum_qos;
+    let alias_maximum = server.topic_alias_maximum;
     let properties = [
         server.session_expiry_s.map(Property::SessionExpiry),
         server.receive_maximum.map(Property::ReceiveMaximum),

@@ -106,7 +106,8 @@ impl ConnectFlags {
     /// Clean Start, reserved.
     fn read(byte: u8, version: Version) -> Result<Self, DecodeError> {
         let is_set = |bit: u8| byte & (1 << bit) != 0;
-        let (user_name, password) = (is_set(7), is_set(6));
+        let user_name = is_set(7);
+        let password = is_set(6);
         let has_will = is_set(2);
         let retain = is_set(5);
         let qos_bits = if has_will { (byte >> 3) & 3 } else { 0 };

@@ -67,7 +67,8 @@ pub fn decode<'a>(version: Version, frame: Frame<'a>) -> Result<Packet<'a>, Deco
 /// Checks the fixed header flags, which are constant for every packet type but PUBLISH. MQTT 3.1
 /// also allows DUP on a retransmitted PUBREL (6), SUBSCRIBE (8) or UNSUBSCRIBE (10).
 fn check_flags(version: Version, first_byte: u8) -> Result<(), Malformed> {
-    let (packet_type, flags) = (first_byte >> 4, first_byte & 0x0f);
+    let packet_type = first_byte >> 4;
+    let flags = first_byte & 0x0f;
     let expected = match packet_type {
         6 | 8 | 10 => 0b0010,
         _ => 0,
@@ -76,16 +77,18 @@ fn check_flags(version: Version, first_byte: u8) -> Result<(), Malformed> {
         (Version::V3_1, 6 | 8 | 10) => 0b1000,
         _ => 0,
     };
-    match flags & !allowed_dup_flag == expected {
-        true => Ok(()),
-        false => Err(Malformed::Flags),
+    if flags & !allowed_dup_flag == expected {
+        Ok(())
+    } else {
+        Err(Malformed::Flags)
     }
 }
 
 fn expect_empty_body<'a>(body: &[u8], packet: Packet<'a>) -> Result<Packet<'a>, Malformed> {
-    match body.is_empty() {
-        true => Ok(packet),
-        false => Err(Malformed::TrailingBytes),
+    if body.is_empty() {
+        Ok(packet)
+    } else {
+        Err(Malformed::TrailingBytes)
     }
 }
 

@@ -132,9 +132,10 @@ pub(super) fn check_topic_name(topic: &str) -> Result<(), DecodeError> {
     if topic.is_empty() {
         return Err(DecodeError::TopicName("it is empty"));
     }
-    match any_byte(topic.as_bytes(), |byte| byte == b'+' || byte == b'#') {
-        true => Err(DecodeError::TopicName("it has a wildcard")),
-        false => Ok(()),
+    if any_byte(topic.as_bytes(), |byte| byte == b'+' || byte == b'#') {
+        Err(DecodeError::TopicName("it has a wildcard"))
+    } else {
+        Ok(())
     }
 }
 
@@ -251,9 +252,10 @@ impl PublishHead<'_> {
 
     fn remaining_length(&self, property_bytes: usize) -> usize {
         let packet_id_bytes = self.packet_id.map_or(0, |_| 2);
-        let block_bytes = match self.version.is_v5() {
-            true => variable_integer_bytes(property_bytes) + property_bytes,
-            false => 0,
+        let block_bytes = if self.version.is_v5() {
+            variable_integer_bytes(property_bytes) + property_bytes
+        } else {
+            0
         };
         // The topic has a two-byte length prefix.
         2 + self.topic.len() + packet_id_bytes + block_bytes + self.payload_bytes

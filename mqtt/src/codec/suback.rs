@@ -45,9 +45,10 @@ const SUBACK_V3_CODES: &[ReasonCode] = &[
 pub(super) fn decode(version: Version, body: &[u8]) -> Result<SubAck<'_>, DecodeError> {
     let mut reader = Reader::new(body);
     let mut suback = read_header(version, &mut reader)?;
-    suback.reasons = match version.is_v5() {
-        true => read_reasons(&mut reader, SUBACK_V5_CODES)?,
-        false => read_reasons(&mut reader, SUBACK_V3_CODES)?,
+    suback.reasons = if version.is_v5() {
+        read_reasons(&mut reader, SUBACK_V5_CODES)?
+    } else {
+        read_reasons(&mut reader, SUBACK_V3_CODES)?
     };
     Ok(suback)
 }
@@ -65,9 +66,10 @@ pub(super) fn decode_unsuback(version: Version, body: &[u8]) -> Result<UnsubAck<
 /// Reads everything that precedes the reason codes.
 fn read_header<'a>(version: Version, reader: &mut Reader<'a>) -> Result<SubAck<'a>, DecodeError> {
     let packet_id = reader.packet_id()?;
-    let diagnostics = match version.is_v5() {
-        true => read_diagnostics(reader, DIAGNOSTICS_ONLY, |_| {})?,
-        false => Diagnostics::default(),
+    let diagnostics = if version.is_v5() {
+        read_diagnostics(reader, DIAGNOSTICS_ONLY, |_| {})?
+    } else {
+        Diagnostics::default()
     };
     Ok(SubAck {
         packet_id,
@@ -106,9 +108,12 @@ pub(super) fn encode(version: Version, suback: &SubAck<'_>, out: &mut Vec<u8>) {
         write_length_prefixed(out, |out| write_diagnostics(&suback.diagnostics, out));
     }
     // MQTT 3 has a single code for all failures.
-    out.extend(suback.reasons.iter().map(|code| match code.is_error() {
-        true if !version.is_v5() => ReasonCode::UnspecifiedError.byte(),
-        _ => code.byte(),
+    out.extend(suback.reasons.iter().map(|code| {
+        if code.is_error() && !version.is_v5() {
+            ReasonCode::UnspecifiedError.byte()
+        } else {
+            code.byte()
+        }
     }));
 }
 

@@ -47,17 +47,19 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Subscribe<'
 fn check_options(version: Version, options: &[u8]) -> Result<(), DecodeError> {
     let byte = *options.first().ok_or(Malformed::Truncated)?;
     // The low two bits are the requested QoS. MQTT 3 reserves all other bits.
-    let reserved = match version.is_v5() {
-        true => byte & RESERVED_OPTION_BITS,
-        false => byte & !3,
+    let reserved = if version.is_v5() {
+        byte & RESERVED_OPTION_BITS
+    } else {
+        byte & !3
     };
     if reserved != 0 {
         return Err(Malformed::ReservedBits.into());
     }
     if qos_from_bits(byte & 3).is_none() {
-        return Err(match version.is_v5() {
-            true => DecodeError::RequestedQoS,
-            false => Malformed::QoS.into(),
+        return Err(if version.is_v5() {
+            DecodeError::RequestedQoS
+        } else {
+            Malformed::QoS.into()
         });
     }
     // Retain Handling is the only field that can still be invalid.

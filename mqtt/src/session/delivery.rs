@@ -47,9 +47,10 @@ pub struct Delivery<'a> {
 impl Delivery<'_> {
     /// The time after which the message must not be sent.
     pub(super) fn expires(&self) -> MonotonicTime {
-        match qos2_may_be_in_progress(self.qos, self.is_redelivery) {
-            true => MonotonicTime::NEVER,
-            false => self.message.meta.expires,
+        if qos2_may_be_in_progress(self.qos, self.is_redelivery) {
+            MonotonicTime::NEVER
+        } else {
+            self.message.meta.expires
         }
     }
 }

@@ -70,13 +70,12 @@ impl Session {
                 self.flush(context, outbox)
             }
             Packet::PubRec(ack) => {
-                match self.on_pubrec(&ack, outbox) {
+                if self.on_pubrec(&ack, outbox) {
                     // Deferred log messages resume when the checkpoint has committed.
-                    true => {
-                        self.send_pending(context, outbox);
-                        Output::CheckpointNeeded
-                    }
-                    false => self.flush(context, outbox),
+                    self.send_pending(context, outbox);
+                    Output::CheckpointNeeded
+                } else {
+                    self.flush(context, outbox)
                 }
             }
             Packet::PubComp(ack) => {
@@ -444,11 +443,12 @@ impl Session {
         // code as the result of the publish.
         let inbound = self.inbound.as_mut();
         let was_refused = inbound.is_some_and(|inbound| inbound.refused.remove(&id));
-        match self.is_persistent && !was_refused {
+        if self.is_persistent && !was_refused {
             // The message log must release the packet ID before the PUBCOMP lets the client reuse
             // it. This applies even to an unknown ID: the PUBLISH may have gone to another node.
-            true => Output::Release(token, reason),
-            false => self.send_pubcomp(token, reason, outbox),
+            Output::Release(token, reason)
+        } else {
+            self.send_pubcomp(token, reason, outbox)
         }
     }
 
@@ -567,9 +567,10 @@ impl Session {
 /// connection, is kept.
 fn to_failure_code(reason: ReasonCode) -> ReasonCode {
     let is_allowed = reason == ReasonCode::ServerBusy || PUBACK_PUBREC_CODES.contains(&reason);
-    match reason.is_error() && is_allowed {
-        true => reason,
-        false => ReasonCode::ImplementationSpecificError,
+    if reason.is_error() && is_allowed {
+        reason
+    } else {
+        ReasonCode::ImplementationSpecificError
     }
 }
 

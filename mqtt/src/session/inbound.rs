@@ -130,10 +130,11 @@ impl Inbound {
     pub(super) fn record_result(&mut self, id: PacketId, is_accepted: bool) -> Option<AckSlot> {
         let entry = self.unreleased.get_mut(&id)?;
         let slot = entry.slot.take();
-        match is_accepted {
-            true => entry.state = Qos2State::Accepted,
+        if is_accepted {
+            entry.state = Qos2State::Accepted;
+        } else {
             // After a rejection, the client may immediately reuse the ID for a new message.
-            false => self.remove(id),
+            self.remove(id)
         }
         slot
     }

@@ -160,9 +160,10 @@ impl Session {
             !params.clean_start,
             "cannot resume a session with Clean Start set"
         );
-        let due_will = match self.timers.is_due(Timer::WillDelay, now) {
-            true => self.take_will(now),
-            false => None,
+        let due_will = if self.timers.is_due(Timer::WillDelay, now) {
+            self.take_will(now)
+        } else {
+            None
         };
         self.phase = Phase::Attached;
         self.connection_seq = self.connection_seq.wrapping_add(1);
@@ -357,7 +358,8 @@ impl Session {
     /// The memory that the client can make its session hold: queued and unacknowledged messages,
     /// topic aliases and unreleased packet IDs.
     pub fn held_bytes(&self) -> usize {
-        let (inbound, outbound) = (self.inbound.as_ref(), self.outbound.as_ref());
+        let inbound = self.inbound.as_ref();
+        let outbound = self.outbound.as_ref();
         inbound.map_or(0, |inbound| inbound.memory_size())
             + outbound.map_or(0, |outbound| outbound.memory_size())
     }
@@ -490,9 +492,10 @@ impl Session {
     /// deferred log messages.
     fn flush(&mut self, context: Context<'_>, outbox: &mut impl Outbox) -> Output<'static> {
         let outbound = self.send_pending(context, outbox);
-        match outbound.is_some_and(|outbound| outbound.should_resume_delivery(context.limits)) {
-            true => Output::ResumeDelivery,
-            false => Output::Nothing,
+        if outbound.is_some_and(|outbound| outbound.should_resume_delivery(context.limits)) {
+            Output::ResumeDelivery
+        } else {
+            Output::Nothing
         }
     }
 
@@ -547,9 +550,10 @@ impl Session {
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
         if self.phase == Phase::Detached {
-            return match disconnect.ends_session {
-                true => self.end(now),
-                false => Output::Nothing,
+            return if disconnect.ends_session {
+                self.end(now)
+            } else {
+                Output::Nothing
             };
         }
         if disconnect.ends_session {

@@ -56,9 +56,10 @@ impl Queue {
         now: MonotonicTime,
         limits: &Limits,
     ) -> Vec<OutboundMessage> {
-        match !self.has_room(size, limits) && self.earliest_expiry <= now {
-            true => self.take_expired(now),
-            false => Vec::new(),
+        if !self.has_room(size, limits) && self.earliest_expiry <= now {
+            self.take_expired(now)
+        } else {
+            Vec::new()
         }
     }
 
@@ -74,9 +75,10 @@ impl Queue {
             dropped += 1;
         }
         self.earliest_expiry = self.earliest_expiry.min(message.expires());
-        match message.is_reliable() {
-            false => self.unreliable.push(message),
-            true => self.reliable.push(message),
+        if message.is_reliable() {
+            self.reliable.push(message)
+        } else {
+            self.unreliable.push(message)
         }
         PushOutcome::Queued { dropped }
     }

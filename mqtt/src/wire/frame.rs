@@ -105,9 +105,10 @@ pub(crate) fn decode_variable_integer(bytes: &[u8]) -> Result<Option<(usize, usi
         value |= usize::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
             let padded = index > 0 && *byte == 0;
-            return match padded {
-                true => Err(Malformed::VariableInteger),
-                false => Ok(Some((value, index + 1))),
+            return if padded {
+                Err(Malformed::VariableInteger)
+            } else {
+                Ok(Some((value, index + 1)))
             };
         }
     }

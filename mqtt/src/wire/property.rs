@@ -174,9 +174,10 @@ fn read_value<'a>(reader: &mut Reader<'a>, id: u8) -> Result<Property<'a>, Decod
             Property::TopicAlias(reader.non_zero_u16()?.ok_or(DecodeError::TopicAliasZero)?)
         }
         // Only 0 and 1 are valid. A server that supports QoS 2 omits the property.
-        id::MAXIMUM_QOS => Property::MaximumQoS(match read_bool(reader, id)? {
-            false => QoS::AtMostOnce,
-            true => QoS::AtLeastOnce,
+        id::MAXIMUM_QOS => Property::MaximumQoS(if read_bool(reader, id)? {
+            QoS::AtLeastOnce
+        } else {
+            QoS::AtMostOnce
         }),
         id::RETAIN_AVAILABLE => Property::RetainAvailable(read_bool(reader, id)?),
         id::USER_PROPERTY => Property::User(reader.string()?, reader.string()?),

@@ -74,9 +74,10 @@ impl<'a> Reader<'a> {
     pub(crate) fn string(&mut self) -> Result<&'a str, Malformed> {
         let bytes = self.binary()?;
         let string = str::from_utf8(bytes).map_err(|_| Malformed::Utf8)?;
-        match any_byte(bytes, |byte| byte == 0) {
-            true => Err(Malformed::Nul),
-            false => Ok(string),
+        if any_byte(bytes, |byte| byte == 0) {
+            Err(Malformed::Nul)
+        } else {
+            Ok(string)
         }
     }
 
@@ -91,9 +92,10 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) const fn expect_end(&self) -> Result<(), Malformed> {
-        match self.is_empty() {
-            true => Ok(()),
-            false => Err(Malformed::TrailingBytes),
+        if self.is_empty() {
+            Ok(())
+        } else {
+            Err(Malformed::TrailingBytes)
         }
     }
 }

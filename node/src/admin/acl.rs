@@ -77,9 +77,10 @@ fn rule_page(
         rules,
         total: total as u64,
         next,
-        no_match: match policy.settings().denies_by_default {
-            true => Permission::Deny,
-            false => Permission::Allow,
+        no_match: if policy.settings().denies_by_default {
+            Permission::Deny
+        } else {
+            Permission::Allow
         },
     })
 }
@@ -208,9 +209,10 @@ async fn import_rules(
     let (draft, policy) = Draft::begin(&node, ManagedBy::Api).await?;
     let first_rule = !policy.settings().denies_by_default;
     let (edits, removed) = blocking(move || {
-        let mut edits = match options.replace {
-            true => policy.edits_to_remove_api_rules(),
-            false => Vec::new(),
+        let mut edits = if options.replace {
+            policy.edits_to_remove_api_rules()
+        } else {
+            Vec::new()
         };
         let removed = edits.len() as u64;
         // A file without rules denies everything in the broker that it comes from.
@@ -269,7 +271,8 @@ fn check(policy: &Policy, request: &AclCheck) -> Result<AclCheckResult, Problem>
         id: request.client.as_deref().unwrap_or(UNNAMED_CLIENT),
         address: address.to_canonical(),
     };
-    let (permissions, qos) = (policy.permissions(client), parse_qos(request.qos)?);
+    let permissions = policy.permissions(client);
+    let qos = parse_qos(request.qos)?;
     let decision = match request.action {
         CheckedAction::Publish => {
             let topic = TopicName::new(request.topic.as_str()).map_err(Problem::usage)?;

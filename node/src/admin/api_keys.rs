@@ -71,7 +71,8 @@ async fn create_api_key(
     responses((status = OK, body = Vec<ApiKeyInfo>), Problem)
 )]
 async fn list_api_keys(State(node): HandlerState) -> Result<Json<Vec<ApiKeyInfo>>, Problem> {
-    let (mut found, now) = (None, SystemClock.now());
+    let mut found = None;
+    let now = SystemClock.now();
     node.cluster.view(|view| {
         let keys = view.api_keys();
         let keys = keys.filter(|(_, key)| key.operator.is_none() && !key.has_expired(now));

@@ -54,7 +54,8 @@ async fn status(State(node): HandlerState) -> Json<ClusterStatus> {
         }
         ClusterHandle::Replicant(replicant) => {
             let reports = replicant.reports().await;
-            let (mut members, mut cluster) = (Vec::new(), None);
+            let mut members = Vec::new();
+            let mut cluster = None;
             replicant.view(|view| {
                 members = view.members().cloned().collect();
                 cluster = view.cluster().cloned();
@@ -176,7 +177,8 @@ fn from_replicant_reports(
     let alive = voters
         .clone()
         .filter(|member| reports.contains_key(&member.id));
-    let (voters, alive) = (voters.count() as u32, alive.count() as u32);
+    let voters = voters.count() as u32;
+    let alive = alive.count() as u32;
     let needed = voters / 2 + 1;
     ClusterStatus {
         cluster_name: cluster.name.to_string(),

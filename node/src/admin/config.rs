@@ -156,7 +156,8 @@ async fn change(
         .iter()
         .map(|(key, _)| key)
         .filter(|key| !before.contains_key(*key));
-    let (mut unused, mut warnings) = (BTreeSet::from_iter(new_keys), BTreeSet::new());
+    let mut unused = BTreeSet::from_iter(new_keys);
+    let mut warnings = BTreeSet::new();
     for (member, check) in checks.received {
         let check = check.map_err(|problem| Problem {
             error: format!("on {}: {}", member.name, problem.error),

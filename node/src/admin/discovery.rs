@@ -61,9 +61,10 @@ async fn set_discovery(
         let restarted = core.restart_bootstrap().await;
         restarted.map_err(|error| from_node_error(&error.into()))?;
     }
-    let action = match request.enabled {
-        true => "discovery.enable",
-        false => "discovery.disable",
+    let action = if request.enabled {
+        "discovery.enable"
+    } else {
+        "discovery.disable"
     };
     let target = node.config.node.name.to_string();
     node.audit(&caller, action, target).await;

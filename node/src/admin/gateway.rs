@@ -85,12 +85,14 @@ impl Gateway {
             return Ok(identity);
         }
         let quorum = &self.node.quorum;
-        let contact = match head.method == Method::GET {
-            true => quorum.check().await,
-            false if quorum.is_current().await => Contact::Current,
+        let contact = if head.method == Method::GET {
+            quorum.check().await
+        } else if quorum.is_current().await {
+            Contact::Current
+        } else {
             // No change is accepted without a quorum, whatever the reason. That includes a
             // recovery, with which a revoked key could take over a minority partition.
-            false => Contact::Isolated,
+            Contact::Isolated
         };
         let mut found = None;
         self.node.cluster.view(|view| {

@@ -157,7 +157,8 @@ impl Drop for Draft<'_> {
         if self.is_committed {
             return;
         }
-        let (cluster, id) = (self.node.cluster.clone(), self.id);
+        let cluster = self.node.cluster.clone();
+        let id = self.id;
         // Best effort: the next import replaces a draft that has been idle for long enough.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime
@@ -181,7 +182,8 @@ async fn propose(
 }
 
 fn next_batch(edits: &mut impl Iterator<Item = Edit>) -> Vec<Edit> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     while batch.len() < MAX_STAGED_EDITS
         && bytes < MAX_BATCH_BYTES
         && let Some(edit) = edits.next()
@@ -199,7 +201,8 @@ pub(crate) async fn apply_access_file(
     cluster: ClusterId,
     file: AccessFile,
 ) -> Result<bool, Problem> {
-    let (users, rules) = (hash_users(file.users, Some(cluster)).await?, file.rules);
+    let users = hash_users(file.users, Some(cluster)).await?;
+    let rules = file.rules;
     let target = format!("users: {}, rules: {}", users.len(), rules.len());
     let (digest, users, rules) = blocking(move || {
         let users = BTreeMap::from_iter(users);

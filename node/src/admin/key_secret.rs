@@ -17,7 +17,8 @@ pub(super) struct Fingerprint {
 }
 
 pub(super) fn generate() -> Result<(Secret, Fingerprint), Problem> {
-    let (mut id, mut secret) = ([0; 8], [0; 32]);
+    let mut id = [0; 8];
+    let mut secret = [0; 32];
     let random = SystemRandom::new();
     let filled = random.fill(&mut id).and(random.fill(&mut secret));
     filled.map_err(|_| Problem::new(Code::Internal, "cannot generate random numbers"))?;

@@ -282,7 +282,8 @@ impl LocalNode {
         if let (ClusterHandle::Replicant(_), Some(core)) =
             (&self.cluster, self.cluster.cores().first())
         {
-            let (actor, address) = (caller.identity.actor.clone(), caller.address);
+            let actor = caller.identity.actor.clone();
+            let address = caller.address;
             let query = Query::Audit {
                 action,
                 actor,

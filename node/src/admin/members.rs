@@ -189,7 +189,8 @@ impl Members {
                 (member, response)
             });
         let mut results = stream::iter(calls).buffered(MAX_CONCURRENT_QUERIES);
-        let (mut received, mut unreachable) = (Vec::new(), Vec::new());
+        let mut received = Vec::new();
+        let mut unreachable = Vec::new();
         while let Some((member, response)) = results.next().await {
             match response {
                 Some(response) => received.push((member, response)),
@@ -243,7 +244,8 @@ impl Members {
         let direct = self.call(node, query, QUERY_TIMEOUT);
         let relayed = async {
             sleep(RELAY_DELAY).await;
-            let (node, query) = (node.get(), Box::new(query.clone()));
+            let node = node.get();
+            let query = Box::new(query.clone());
             self.call_any_core(&Query::Relay { node, query }).await
         };
         let is_replicant = matches!(self.cluster, ClusterHandle::Replicant(_));

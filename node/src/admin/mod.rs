@@ -67,7 +67,8 @@ use self::tunnel::{QueryHandler, TunnelServer};
 
 /// Builds the node's admin API, and starts to serve the other members.
 pub(crate) fn service(local_node: Arc<LocalNode>) -> AdminService {
-    let (cluster, node) = (local_node.cluster.clone(), Arc::clone(&local_node));
+    let cluster = local_node.cluster.clone();
+    let node = Arc::clone(&local_node);
     let answer: Arc<QueryHandler> = Arc::new(move |from, query| {
         let node = Arc::clone(&node);
         Box::pin(async move { queries::answer(&node, from, &query).await })

@@ -82,7 +82,8 @@ async fn set_operator_password(
     JsonBody(request): JsonBody<OperatorPassword>,
 ) -> Result<StatusCode, Problem> {
     let name = parse_name(name)?;
-    let (target, password) = (name.to_string(), hash(request.password).await?);
+    let target = name.to_string();
+    let password = hash(request.password).await?;
     let command = AdminCommand::SetPassword { name, password };
     node.change_credentials(&caller, "operator.passwd", target, command)
         .await?;

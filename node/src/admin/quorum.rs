@@ -144,9 +144,10 @@ impl QuorumContact {
                 });
         let reports: Vec<(bool, bool)> = join_all(probes).await.into_iter().flatten().collect();
         let has_core = reports.iter().any(|(is_core, _)| *is_core);
-        match has_core && !reports.iter().any(|(_, has_quorum)| *has_quorum) {
-            true => Contact::Outage,
-            false => Contact::Isolated,
+        if has_core && !reports.iter().any(|(_, has_quorum)| *has_quorum) {
+            Contact::Outage
+        } else {
+            Contact::Isolated
         }
     }
 
@@ -163,7 +164,8 @@ impl QuorumContact {
     }
 
     pub(super) fn outage_login(&self, key_hash: &KeyHash) -> Option<Identity> {
-        let (revision, logins) = (self.revision(), self.outage_logins.lock());
+        let revision = self.revision();
+        let logins = self.outage_logins.lock();
         let login = logins.iter().find(|login| login.key_hash == *key_hash)?;
         (Instant::now() < login.expires && login.revision == revision)
             .then(|| login.identity.clone())

@@ -127,7 +127,8 @@ mod tests {
 
     #[test]
     fn one_network_is_throttled_without_locking_the_account() {
-        let (mut throttle, start) = (Throttle::new(), Instant::now());
+        let mut throttle = Throttle::new();
+        let start = Instant::now();
         let mut guesses = 0;
         for second in 0..=600 {
             let now = start + Duration::from_secs(second);
@@ -142,7 +143,8 @@ mod tests {
 
     #[test]
     fn distributed_guessing_spares_known_networks() {
-        let (mut throttle, now) = (Throttle::new(), Instant::now());
+        let mut throttle = Throttle::new();
+        let now = Instant::now();
         throttle.record_success(&attempt("alice", 0), now);
         for host in 1..=ACCOUNT_BURST {
             assert_eq!(throttle.charge(&attempt("alice", host), now), Ok(()));
@@ -155,7 +157,8 @@ mod tests {
 
     #[test]
     fn full_table_keeps_throttled_entries() {
-        let (mut throttle, now) = (Throttle::new(), Instant::now());
+        let mut throttle = Throttle::new();
+        let now = Instant::now();
         while throttle.charge(&attempt("alice", 0), now).is_ok() {}
         for host in 1..MAX_TRACKED as u32 + 10 {
             let other = attempt(&host.to_string(), host);

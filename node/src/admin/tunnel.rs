@@ -178,10 +178,8 @@ impl TunnelClient {
                     HttpError::too_many_requests("too many concurrent logins", LOGIN_QUEUE_TIMEOUT)
                 })?);
             }
-            let (link, message) = (
-                self.connect().await?,
-                encode(&Message::Request(head), &body),
-            );
+            let link = self.connect().await?;
+            let message = encode(&Message::Request(head), &body);
             let limit = match parts.uri.path() {
                 RECOVERY_PATH => RECOVERY_TIMEOUT,
                 _ => REQUEST_TIMEOUT,
@@ -366,7 +364,8 @@ impl TunnelServer {
         let (body, _guard) = match head.upload {
             None => (Body::from(body), None),
             Some(upload) => {
-                let (key, (sender, receiver)) = ((from.origin(), upload), mpsc::channel(1));
+                let key = (from.origin(), upload);
+                let (sender, receiver) = mpsc::channel(1);
                 self.uploads.lock().insert(key, sender);
                 (chunked(receiver), Some(UploadGuard(&self.uploads, key)))
             }

@@ -48,7 +48,8 @@ async fn finalize_upgrade(
             ));
         }
         UpgradeState::ReadyToFinalize => {
-            let (target, command) = (version.to_string(), Command::FinalizeUpgrade { version });
+            let target = version.to_string();
+            let command = Command::FinalizeUpgrade { version };
             node.commit(&caller, "cluster.finalize", target, command)
                 .await?;
         }

@@ -52,10 +52,8 @@ async fn list_users(
     blocking(move || {
         let (users, total) = policy.search_users(&search, from.as_ref(), page.limit as usize + 1);
         let mut users: Vec<UserInfo> = users.into_iter().map(to_info).collect();
-        let (next, total) = (
-            page.truncate(&mut users, |user| user.id.clone()),
-            total as u64,
-        );
+        let next = page.truncate(&mut users, |user| user.id.clone());
+        let total = total as u64;
         Ok(Json(UserPage { users, total, next }))
     })
     .await
@@ -81,9 +79,10 @@ async fn add_user(
         replace: false,
     };
     let first_user = !current_policy(&node).await?.settings().has_had_users;
-    let target = match request.superuser {
-        true => format!("{} (superuser)", request.name),
-        false => request.name.clone(),
+    let target = if request.superuser {
+        format!("{} (superuser)", request.name)
+    } else {
+        request.name.clone()
     };
     let (_, unconfirmed) = apply(&node, &caller, "user.add", target, edit).await?;
     let created = UserCreated {
@@ -172,7 +171,8 @@ async fn import_users(
     text: String,
 ) -> Result<Json<UsersImported>, Problem> {
     node.core()?;
-    let (format, hashing) = (options.format, emqx_hashing(&options)?);
+    let format = options.format;
+    let hashing = emqx_hashing(&options)?;
     let users = blocking(move || match format {
         ImportFormat::Mosquitto => mosquitto_users(&text).map_err(invalid_file),
         ImportFormat::Emqx => emqx_users(&text, hashing).map_err(invalid_file),
@@ -207,7 +207,8 @@ fn edits_to_add(users: Vec<(UserName, User)>, policy: &Policy) -> (Vec<Edit>, u6
 }
 
 fn emqx_hashing(options: &UserImport) -> Result<Option<EmqxHashing>, Problem> {
-    let (position, mac) = (options.salt_position.as_deref(), options.mac.as_deref());
+    let position = options.salt_position.as_deref();
+    let mac = options.mac.as_deref();
     match (options.format, &options.algorithm) {
         (ImportFormat::Emqx, Some(algorithm)) => {
             let hashing = EmqxHashing::new(algorithm, position, mac, options.iterations);

@@ -180,7 +180,8 @@ pub(super) async fn run(
             replace,
             yes,
         } => {
-            let (format, text) = (source.format(), source.read()?);
+            let format = source.format();
+            let text = source.read()?;
             if replace {
                 confirm(
                     "Replace all rules, other than those of the access file?",
@@ -231,9 +232,10 @@ async fn add(admin: &AdminClient, args: AddArgs, output: &Output) -> Result<(), 
     };
     let created = with_spinner(APPLYING, admin.add_rule(&rule), output).await?;
     let id = created.id;
-    match args.json {
-        true => output.json(&created)?,
-        false => output.line(&format!("added rule {id}"))?,
+    if args.json {
+        output.json(&created)?
+    } else {
+        output.line(&format!("added rule {id}"))?
     }
     note_first_rule(created.first_rule, output);
     if has_percent_placeholder {

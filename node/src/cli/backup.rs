@@ -199,7 +199,8 @@ async fn download(
     let check = tokio::task::spawn_blocking(|| {
         quorate_core::check_backup_integrity(&mut BufReader::new(reader))
     });
-    let (mut meter, mut bytes) = (Meter::new(output), 0);
+    let mut meter = Meter::new(output);
+    let mut bytes = 0;
     let mut sink = |part: &[u8]| {
         // This fails only if the check has, which is reported below.
         let _ = writer.write_all(part);
@@ -221,9 +222,10 @@ async fn download(
 }
 
 fn open(path: &Path) -> Result<File, Problem> {
-    let file = match path == Path::new("-") {
-        true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
-        false => File::open(path),
+    let file = if path == Path::new("-") {
+        io::stdin().as_fd().try_clone_to_owned().map(File::from)
+    } else {
+        File::open(path)
     };
     file.map_err(|error| Problem::usage(format!("cannot read {}: {error}", path.display())))
 }

@@ -49,12 +49,11 @@ pub(super) async fn run(
         DiscoveryCommand::Disable => false,
     };
     client.set_discovery(enabled).await?;
-    output.line(match enabled {
-        true => "discovery enabled: this node searches for cores when it needs them",
-        false => {
-            "discovery disabled: this node no longer searches for cores or advertises itself, \
+    output.line(if enabled {
+        "discovery enabled: this node searches for cores when it needs them"
+    } else {
+        "discovery disabled: this node no longer searches for cores or advertises itself, \
              even after a restart"
-        }
     })
 }
 

@@ -65,7 +65,8 @@ pub(super) async fn drain(
     args: DrainArgs,
     output: &Output,
 ) -> Result<(), Failure> {
-    let (node, common) = (args.node.as_deref(), args.common);
+    let node = args.node.as_deref();
+    let common = args.common;
     let request = DrainRequest {
         rate: common.rate,
         delay_ms: args
@@ -179,7 +180,8 @@ fn describe_rebalance(status: &RebalanceStatus) -> String {
         RebalanceState::Stalled => "stalled",
     };
     let counts = status.nodes.iter().map(|node| node.clients);
-    let (min, max) = (counts.clone().min().unwrap_or(0), counts.max().unwrap_or(0));
+    let min = counts.clone().min().unwrap_or(0);
+    let max = counts.max().unwrap_or(0);
     format!(
         "{state}: {} clients moved, {min} to {max} per node",
         status.moved

@@ -87,9 +87,10 @@ fn degraded_links(node: &TopologyNode) -> Cell {
         LinkState::Broken => format!("{} (broken)", link.to),
     });
     let links: Vec<_> = links.collect();
-    match links.is_empty() {
-        true => Cell::from(""),
-        false => Cell::new(&links.join(", "), Tone::Warning),
+    if links.is_empty() {
+        Cell::from("")
+    } else {
+        Cell::new(&links.join(", "), Tone::Warning)
     }
 }
 
@@ -169,7 +170,8 @@ fn sample_lines(sample: &Sample) -> Vec<(&'static str, String)> {
         Some(Latency { p50_ms, p99_ms }) => format!("p50 {p50_ms:.2}ms, p99 {p99_ms:.2}ms"),
         None => "-".to_owned(),
     };
-    let (messages, bytes) = (sample.backlog, sample.backlog_bytes);
+    let messages = sample.backlog;
+    let bytes = sample.backlog_bytes;
     let sessions = sample.persistent_sessions;
     vec![
         ("time", Timestamp::new(sample.time_ms).rfc3339()),

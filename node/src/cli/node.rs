@@ -108,9 +108,10 @@ async fn leave(client: AdminClient, output: &Output) -> Result<(), Failure> {
 
 async fn health(client: AdminClient, liveness_only: bool, output: &Output) -> Result<(), Failure> {
     if liveness_only {
-        return match client.is_alive().await? {
-            true => output.line("the node is alive"),
-            false => Err(Problem::new(Code::Unavailable, "liveness check failed").into()),
+        return if client.is_alive().await? {
+            output.line("the node is alive")
+        } else {
+            Err(Problem::new(Code::Unavailable, "liveness check failed").into())
         };
     }
     let (is_ready, report) = client.readiness().await?;
@@ -119,9 +120,10 @@ async fn health(client: AdminClient, liveness_only: bool, output: &Output) -> Re
     report
         .lines()
         .try_for_each(|line| output.line(&one_line(line)))?;
-    match is_ready {
-        true => Ok(()),
-        false => Err(Problem::new(Code::Unavailable, "the node is not ready").into()),
+    if is_ready {
+        Ok(())
+    } else {
+        Err(Problem::new(Code::Unavailable, "the node is not ready").into())
     }
 }
 

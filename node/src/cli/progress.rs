@@ -115,7 +115,8 @@ pub(super) async fn follow<S>(
     output: &Output,
 ) -> Result<S, Failure> {
     let poll = async {
-        let (mut meter, mut last_response) = (Meter::new(output), Instant::now());
+        let mut meter = Meter::new(output);
+        let mut last_response = Instant::now();
         loop {
             match fetch().await {
                 Ok(status) if is_finished(&status, &mut meter) => return Ok(status),
@@ -171,7 +172,8 @@ async fn poll(
         let problem = Problem::new(Code::TryAgain, error);
         Failure::from(problem.with_hint("run `quorate cluster status` to see the node's state"))
     };
-    let (mut meter, mut last_step) = (Meter::new(output), String::new());
+    let mut meter = Meter::new(output);
+    let mut last_step = String::new();
     let mut last_response = Instant::now();
     loop {
         match client.operation().await {

@@ -48,9 +48,10 @@ pub(super) async fn run(
     if !plan.is_needed {
         let text = "the cluster has a quorum; there is nothing to recover";
         let hint = "remove a lost core with `quorate cluster force-leave`";
-        return match args.dry_run {
-            true => output.line(text),
-            false => Err(Problem::new(Code::NotAllowed, text).with_hint(hint).into()),
+        return if args.dry_run {
+            output.line(text)
+        } else {
+            Err(Problem::new(Code::NotAllowed, text).with_hint(hint).into())
         };
     }
     show_plan(&plan, output)?;

@@ -88,7 +88,8 @@ pub(super) async fn run(
             let list = client.list_subscribers(&query).await?;
             let table = subscriber_table(&list.subscribers);
             output.list(json, &list, &table, "no subscribers")?;
-            let (shown, total) = (list.subscribers.len() as u64, list.total);
+            let shown = list.subscribers.len() as u64;
+            let total = list.total;
             if !json && shown < total {
                 output.note(&format!("showing {shown} of {total} subscriptions"));
             }
@@ -124,9 +125,12 @@ fn subscriber_table(subscribers: &[SubscriberInfo]) -> Table<'_, SubscriberInfo>
     Table::new(subscribers)
         .left("CLIENT", |entry| &entry.client)
         .left("NODE", |entry| Cell::optional(entry.node.as_deref()))
-        .left("STATE", |entry| match entry.connected {
-            true => Cell::new("connected", Tone::Good),
-            false => Cell::new("offline", Tone::Faint),
+        .left("STATE", |entry| {
+            if entry.connected {
+                Cell::new("connected", Tone::Good)
+            } else {
+                Cell::new("offline", Tone::Faint)
+            }
         })
         .left("FILTER", |entry| &entry.subscription.filter)
         .left("OPTIONS", |entry| subscription_options(&entry.subscription))

@@ -51,9 +51,10 @@ pub(super) async fn run(
             page: args,
         } => {
             let request = args.request();
-            let page = match by_backlog {
-                true => client.list_sessions_by_backlog(args.limit).await?,
-                false => client.find_sessions(search.as_deref(), &request).await?,
+            let page = if by_backlog {
+                client.list_sessions_by_backlog(args.limit).await?
+            } else {
+                client.find_sessions(search.as_deref(), &request).await?
             };
             output.list(args.json, &page, &table(&page.sessions), "no sessions")?;
             args.hint_next(page.total, page.next.as_deref(), output);
@@ -133,9 +134,10 @@ fn details(session: &PersistentSessionInfo) -> Vec<(&'static str, String)> {
         let plus = if backlog.complete { "" } else { "+" };
         format!(", {}{plus} bytes", backlog.bytes)
     });
-    let (id_label, node_placeholder) = match is_group(session) {
-        true => ("group", "-"),
-        false => ("client", "- (offline)"),
+    let (id_label, node_placeholder) = if is_group(session) {
+        ("group", "-")
+    } else {
+        ("client", "- (offline)")
     };
     let mut lines = vec![
         (id_label, session.client.clone()),

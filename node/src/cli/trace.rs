@@ -88,9 +88,10 @@ async fn follow(
             output.warning("the trace was interrupted; events may be missing");
         }
         for event in &batch.events {
-            match args.json {
-                true => output.json_line(event)?,
-                false => output.line(&render(event, output.palette))?,
+            if args.json {
+                output.json_line(event)?
+            } else {
+                output.line(&render(event, output.palette))?
             }
             printed += 1;
             if args.count == Some(printed) {

@@ -55,7 +55,8 @@ pub(super) async fn run(
 }
 
 fn summary(status: &UpgradeStatus) -> String {
-    let (current, target) = (status.cluster_version, status.target_version);
+    let current = status.cluster_version;
+    let target = status.target_version;
     let blocking = status.nodes.iter().filter(|node| node.is_blocking).count();
     let state = match status.state {
         UpgradeState::Current => String::from("up to date"),

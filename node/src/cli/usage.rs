@@ -92,7 +92,8 @@ fn nearest_command(error: &clap::Error, args: &[String]) -> Option<String> {
     let typed = format!("quorate {first} {second}");
     // A command is only as similar as its least similar word.
     let similarity = |path: &str| {
-        let (path, typed_words) = (path.split(' '), typed.split(' '));
+        let path = path.split(' ');
+        let typed_words = typed.split(' ');
         let similarities = path
             .zip(typed_words)
             .map(|(word, typed_word)| strsim::jaro_winkler(word, typed_word));

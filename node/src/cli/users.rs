@@ -95,9 +95,10 @@ pub(super) async fn run(
                 superuser,
             };
             let created = with_spinner(APPLYING, client.add_user(&user), output).await?;
-            match json {
-                true => output.json(&created)?,
-                false => output.line(&format!("added user {}", one_line(&created.id)))?,
+            if json {
+                output.json(&created)?
+            } else {
+                output.line(&format!("added user {}", one_line(&created.id)))?
             }
             note_first_user(created.first_user, output);
             note_unconfirmed(&created.unconfirmed, output);
@@ -116,9 +117,10 @@ pub(super) async fn run(
             update(&client, &request, &done, output).await
         }
         UserCommand::Set { name, superuser } => {
-            let done = match superuser {
-                true => format!("{name} is a superuser"),
-                false => format!("{name} is not a superuser"),
+            let done = if superuser {
+                format!("{name} is a superuser")
+            } else {
+                format!("{name} is not a superuser")
             };
             let request = UserUpdate {
                 name,

@@ -98,7 +98,8 @@ async fn wait_for<T>(
         };
         if Instant::now() > deadline {
             show_last_lines(node, output);
-            let (name, seconds) = (node.plan.node_name(), STARTUP_TIMEOUT.as_secs());
+            let name = node.plan.node_name();
+            let seconds = STARTUP_TIMEOUT.as_secs();
             let error = format!("{name} {symptom} after {seconds}s{detail}");
             return Err(Problem::new(Code::TryAgain, error).into());
         }

@@ -35,7 +35,8 @@ pub(super) fn start(broker: &Broker, limit: MemoryLimit) -> io::Result<MonitorGu
         None if limit == MemoryLimit::Off => {}
         None => tracing::warn!("cannot determine the available memory; set node.max_memory"),
     }
-    let (monitor, metrics) = (broker.monitor(), Arc::clone(broker.metrics()));
+    let monitor = broker.monitor();
+    let metrics = Arc::clone(broker.metrics());
     let (stop, stopped) = mpsc::sync_channel(0);
     std::thread::Builder::new()
         .name("monitor".to_owned())
@@ -45,7 +46,9 @@ pub(super) fn start(broker: &Broker, limit: MemoryLimit) -> io::Result<MonitorGu
 
 fn run(mut monitor: Monitor, metrics: &Metrics, meter: Option<&MemoryMeter>, stop: &Receiver<()>) {
     let health = &metrics.health;
-    let (mut ticked_at, mut released_at, mut shed_clients) = (Instant::now(), Instant::now(), 0);
+    let mut ticked_at = Instant::now();
+    let mut released_at = Instant::now();
+    let mut shed_clients = 0;
     loop {
         // Memory that has been freed must not count, or more clients would be shed for it.
         let shed_now = health.shed_clients.load(Ordering::Relaxed);
@@ -53,9 +56,11 @@ fn run(mut monitor: Monitor, metrics: &Metrics, meter: Option<&MemoryMeter>, sto
             health.pressure() > Pressure::Normal && released_at.elapsed() >= RELEASE_INTERVAL;
         if shed_now != shed_clients || is_release_due {
             process::release_free_memory();
-            (released_at, shed_clients) = (Instant::now(), shed_now);
+            released_at = Instant::now();
+            shed_clients = shed_now;
         }
-        let (usage, now) = (meter.and_then(MemoryMeter::sample), Instant::now());
+        let usage = meter.and_then(MemoryMeter::sample);
+        let now = Instant::now();
         monitor.tick(now.duration_since(ticked_at).min(MAX_TICK_GAP), usage);
         ticked_at = now;
         let is_tight = usage.is_some_and(|usage| usage.used + FAST_BELOW_FREE_BYTES > usage.limit);

@@ -41,18 +41,20 @@ pub(super) async fn publish(
     if interval.is_zero() {
         return std::future::pending().await;
     }
-    let (metrics, started_at, interval) =
-        (broker.metrics(), Instant::now(), interval.max(MIN_INTERVAL));
-    let (mut loads, mut maximum) = ([Load::default(); 8], 0);
+    let metrics = broker.metrics();
+    let started_at = Instant::now();
+    let interval = interval.max(MIN_INTERVAL);
+    let mut loads = [Load::default(); 8];
+    let mut maximum = 0;
     loop {
-        let (connected, sessions) = (
-            metrics.clients.load(Relaxed) as u64,
-            metrics.sessions.load(Relaxed) as u64,
-        );
+        let connected = metrics.clients.load(Relaxed) as u64;
+        let sessions = metrics.sessions.load(Relaxed) as u64;
         maximum = connected.max(maximum);
-        let (mut retained, mut retained_bytes) = (0, 0);
+        let mut retained = 0;
+        let mut retained_bytes = 0;
         cluster.view(|view| {
-            (retained, retained_bytes) = (view.retained_count() as u64, view.retained_bytes());
+            retained = view.retained_count() as u64;
+            retained_bytes = view.retained_bytes();
         });
         // Each total has a topic, and a name under `load/`.
         let totals = [

@@ -314,7 +314,8 @@ impl Connection {
         let Split::Complete { frame, len } = first else {
             return Ok(None);
         };
-        let (first_byte, body_bytes) = (frame.first_byte, frame.body.len());
+        let first_byte = frame.first_byte;
+        let body_bytes = frame.body.len();
         self.input.advance(len - body_bytes);
         Ok(Some((first_byte, self.input.split_to(body_bytes).freeze())))
     }

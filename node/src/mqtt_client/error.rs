@@ -49,9 +49,10 @@ pub(super) fn refused(what: &str, reason: ReasonCode, diagnostics: Diagnostics<'
 
 pub(super) fn lost(reason: impl Display, was_accepted: bool) -> Problem {
     let problem = Problem::new(Code::Unavailable, format!("connection lost: {reason}"));
-    match was_accepted {
-        true => problem,
-        false => problem.with_hint(WRONG_PORT_HINT),
+    if was_accepted {
+        problem
+    } else {
+        problem.with_hint(WRONG_PORT_HINT)
     }
 }
 

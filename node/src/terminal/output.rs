@@ -49,9 +49,10 @@ impl Output {
     /// Writes `bytes` unchanged to a pipe or file, and with control characters escaped to a
     /// terminal.
     pub(crate) fn untrusted(&self, bytes: &[u8]) -> Result<(), Failure> {
-        match self.stdout_is_terminal {
-            true => self.text(&escape_controls(bytes)),
-            false => write_stdout(bytes),
+        if self.stdout_is_terminal {
+            self.text(&escape_controls(bytes))
+        } else {
+            write_stdout(bytes)
         }
     }
 

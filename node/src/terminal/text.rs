@@ -26,9 +26,10 @@ pub(crate) fn escape_controls(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for ch in chunk.valid().chars() {
-            match is_control(ch) && !matches!(ch, '\n' | '\t') {
-                true => text.extend(ch.escape_default()),
-                false => text.push(ch),
+            if is_control(ch) && !matches!(ch, '\n' | '\t') {
+                text.extend(ch.escape_default())
+            } else {
+                text.push(ch)
             }
         }
         text.extend(chunk.invalid().escape_ascii().map(char::from));

@@ -152,9 +152,10 @@ fn grow_and_shrink(cluster: &mut Cluster, writer: &Writer, base_dir: &Path) {
     }
     let mut departed = Vec::new();
     for is_leader in [true, false] {
-        let index = match is_leader {
-            true => cluster.leader_index(),
-            false => cluster.follower_index(),
+        let index = if is_leader {
+            cluster.leader_index()
+        } else {
+            cluster.follower_index()
         };
         // `remove` only makes the fixture stop tracking the node; `node leave` ends its membership.
         let mut node = cluster.remove(index);

@@ -177,10 +177,8 @@ fn core_restored_from_a_copy_rebuilds_itself() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 3);
     let index = cluster.follower_index();
-    let (dir, copy) = (
-        cluster.cores[index].dir.clone(),
-        base_dir.path().join("copy"),
-    );
+    let dir = cluster.cores[index].dir.clone();
+    let copy = base_dir.path().join("copy");
     cluster.cores[index].terminate();
     let copied = Command::new("cp").arg("-a").args([&dir, &copy]).status();
     assert!(copied.unwrap().success());
@@ -237,7 +235,9 @@ fn corrupt_core_waits_for_a_quorum_and_rebuilds_without_loss() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(base_dir.path(), 3, 1);
     // The last core misses the writes, so only the other two hold them.
-    let (intact, corrupt, lagging) = (0, 1, 2);
+    let intact = 0;
+    let corrupt = 1;
+    let lagging = 2;
     cluster.cores[lagging].terminate();
     cluster.cores[intact].wait_until_member();
     cluster.replicants[0].wait_ready();

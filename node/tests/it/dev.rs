@@ -36,7 +36,8 @@ fn lock_default_ports() -> File {
 /// nodes and their ports. The file assigns free ports to `cores` cores and one replicant.
 fn dir_with_port_plan(cores: usize) -> TempDir {
     let node = |name: &str| {
-        let (transport_port, admin_port) = (free_port(), free_port());
+        let transport_port = free_port();
+        let admin_port = free_port();
         json!({"name": name, "transport_port": transport_port, "admin_port": admin_port})
     };
     let cores: Vec<_> = (1..=cores)

@@ -244,7 +244,8 @@ fn join_requires_mutually_trusted_certificates() {
     let ca = TestCa::new_root(base_dir.path().join("pki"));
     let other_ca = TestCa::new_root(base_dir.path().join("other"));
     let target = ca.start_node(base_dir.path(), "core1");
-    let (core, token) = (target.core_address(), target.create_core_token());
+    let core = target.core_address();
+    let token = target.create_core_token();
     let builtin_ca_node = Node::start_standalone(base_dir.path(), "core3");
     let hint = "files from that cluster's external CA";
     let output = builtin_ca_node.join(&core, &token);
@@ -336,7 +337,8 @@ fn joiner_reports_that_the_leader_does_not_trust_it() {
     other_ca.trust_also(&ca);
     let node = other_ca.start_node(base_dir.path(), "core3");
     let target = &cluster.cores[1];
-    let (core, token) = (target.core_address(), target.create_core_token());
+    let core = target.core_address();
+    let token = target.create_core_token();
     let join_thread = node.spawn_cli(&format!("node join --core {core} --token {token}"));
     node.wait_for_detail(&["core1@127.0.0.1: ", "does not trust"]);
     assert!(!join_thread.is_finished());

@@ -21,7 +21,8 @@ fn a_flood_for_one_session_evicts_nothing_of_another() {
     let address = node.mqtt_address();
     offline_session(address, "flooded");
     offline_session(address, "quiet");
-    let (mut publisher, payload) = (connect_v5(address, "publisher"), incompressible_payload());
+    let mut publisher = connect_v5(address, "publisher");
+    let payload = incompressible_payload();
     for number in 0..100 {
         publisher.publish(&message(
             "quiet",
@@ -47,8 +48,10 @@ fn a_flood_for_one_session_evicts_nothing_of_another() {
 fn a_log_that_is_full_of_needed_messages_refuses_publishers() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::start_serving(directory.path(), "one", SMALL_LOG.map(String::from).into());
-    let (address, sessions) = (node.mqtt_address(), ["a", "b", "c"]);
-    let (mut publisher, payload) = (connect_v5(address, "publisher"), incompressible_payload());
+    let address = node.mqtt_address();
+    let sessions = ["a", "b", "c"];
+    let mut publisher = connect_v5(address, "publisher");
+    let payload = incompressible_payload();
     // Each backlog is below half of the shard.
     let messages_per_session = 20_000_000 / LARGE_PAYLOAD_BYTES;
     for id in sessions {
@@ -97,7 +100,8 @@ fn an_unloaded_session_resumes_with_its_messages() {
 fn backlogs_follow_their_shards_as_cores_join_and_leave() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(directory.path(), 3, 1);
-    let (address, sessions) = (cluster.address(0), ["a", "b", "c", "d", "e", "f", "g", "h"]);
+    let address = cluster.address(0);
+    let sessions = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let mut publishers = sessions.map(|id| {
         offline_session(address, id);
         (id, connect_v5(address, &format!("publisher-{id}")))

@@ -243,7 +243,8 @@ fn receive_events(watcher: &mut Client, events: &mut Events, total: usize) {
 
 fn clients_of_dead_nodes_are_reported(cluster: &mut Cluster) {
     let device = |index: usize, address| connect_v5(address, &format!("device{index}"));
-    let (survivor, mut events) = (cluster.address(2), Events::new());
+    let survivor = cluster.address(2);
+    let mut events = Events::new();
     let mut watcher = connect_with(survivor, &persistent("watcher"));
     subscribe_to_system_topic(&mut watcher, "$SYS/brokers/+/clients/+/+");
     let _devices = [0, 1].map(|index| device(index, cluster.address(index)));
@@ -268,7 +269,8 @@ fn clients_of_dead_nodes_are_reported(cluster: &mut Cluster) {
             let client = format!("device{index}");
             (client, epoch, reason.to_owned(), name(node))
         };
-        let (old, new) = (events[0].1, events[2].1);
+        let old = events[0].1;
+        let new = events[2].1;
         let expected = [
             event(old, "connected", index),
             event(old, "node_down", index),

@@ -114,7 +114,8 @@ fn refusals_are_reported_with_their_reason() {
 
 #[test]
 fn tls_verifies_the_server() {
-    let (ca, port) = (TestCa::generate(), free_port());
+    let ca = TestCa::generate();
+    let port = free_port();
     let mut settings = ca.listener_settings("tls.default").to_vec();
     settings.push(format!("listeners.tls.default.bind=127.0.0.1:{port}"));
     let (_base_dir, _node) = start_node(settings);

@@ -88,7 +88,8 @@ fn commands_fail_when_no_node_is_running() {
     let temp_dir = tempfile::tempdir().unwrap();
     let dir = temp_dir.path().join("absent");
     let assert_not_running = |command| {
-        let (output, hint) = (run_to_exit(command, ""), "quorate node start");
+        let output = run_to_exit(command, "");
+        let hint = "quorate node start";
         assert_error(&output, EXIT_UNAVAILABLE, "absent/admin.sock", hint);
     };
     for command_line in [

@@ -131,7 +131,8 @@ impl ControlPlane for ClusterControlPlane {
     }
 
     fn read_log(&self, read: LogRead, callback: ReadCallback) {
-        let (backoff, shard) = (self.read_backoff.clone(), read.shard);
+        let backoff = self.read_backoff.clone();
+        let shard = read.shard;
         let cluster = self.cluster.clone();
         // Detached: the core's long-poll timeout bounds the task.
         self.spawn(async move {
@@ -142,7 +143,8 @@ impl ControlPlane for ClusterControlPlane {
     }
 
     fn fetch_for_group(&self, fetch: GroupFetch, callback: AssignmentCallback) {
-        let (backoff, shard) = (self.fetch_backoff.clone(), fetch.shard);
+        let backoff = self.fetch_backoff.clone();
+        let shard = fetch.shard;
         let cluster = self.cluster.clone();
         // Detached: the core's long-poll timeout bounds the task.
         self.spawn(async move {

@@ -183,7 +183,8 @@ pub async fn run_fencing(cluster: ClusterHandle, peers: Peers, serve_when_isolat
 /// `grace`, so that they reconnect elsewhere. Clients stay if the other nodes are fenced too, which
 /// points to a failure of the cores; the broker is then told that it may go on accepting publishes.
 pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, grace: Duration) {
-    let (mut isolated_since, mut was_outage) = (None, false);
+    let mut isolated_since = None;
+    let mut was_outage = false;
     let mut next_check = Instant::now();
     loop {
         tokio::time::sleep_until(next_check).await;
@@ -191,10 +192,13 @@ pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, g
         next_check = now + PROBE_TIMEOUT;
         // Probing starts before the lease expires, so that an outage does not interrupt QoS 0.
         let is_fenced = peers.is_fenced();
-        let diagnosis = match is_fenced || cluster.is_lease_overdue() {
-            true if peers.is_hung() => Some(Diagnosis::Isolated),
-            true => Some(cluster.diagnose().await),
-            false => None,
+        let needs_diagnosis = is_fenced || cluster.is_lease_overdue();
+        let diagnosis = if !needs_diagnosis {
+            None
+        } else if peers.is_hung() {
+            Some(Diagnosis::Isolated)
+        } else {
+            Some(cluster.diagnose().await)
         };
         let is_outage = diagnosis == Some(Diagnosis::Outage);
         // Two probes in a row, so that a node that has just resumed gets the chance to rejoin.
@@ -281,7 +285,8 @@ mod tests {
     fn replayed_revisions_are_ignored() {
         let mut last_observed = LastObserved::default();
         let mut observe = |cluster, revision| {
-            let (cluster, revision) = (ClusterId::new(cluster), Revision::new(revision));
+            let cluster = ClusterId::new(cluster);
+            let revision = Revision::new(revision);
             last_observed.observe(cluster, revision)
         };
         assert!(observe(1, 5) && observe(1, 9));

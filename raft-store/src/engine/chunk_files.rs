@@ -47,9 +47,10 @@ impl ChunkFiles {
             file.sync_data()
         };
         write().map_err(|error| io_error("write", &path, &error))?;
-        match is_new {
-            true => disk::sync_file(&self.directory),
-            false => Ok(()),
+        if is_new {
+            disk::sync_file(&self.directory)
+        } else {
+            Ok(())
         }
     }
 

@@ -187,7 +187,8 @@ pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
 
 pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, FrameError> {
     let record: VoteRecord = frame::decode(VOTE, bytes)?;
-    let (term, voted_for) = (record.term, record.voted_for);
+    let term = record.term;
+    let voted_for = record.voted_for;
     Ok(Vote {
         leader_id: LeaderId { term, voted_for },
         committed: record.committed,

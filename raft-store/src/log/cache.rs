@@ -49,7 +49,8 @@ impl LogCache {
     /// Appends `entry`, which must directly follow the last one. `bytes` is its size on disk.
     pub(crate) fn push(&mut self, entry: Entry, bytes: usize) {
         if let Some(last) = self.last() {
-            let (last, next) = (last.log_id.index, entry.log_id.index);
+            let last = last.log_id.index;
+            let next = entry.log_id.index;
             assert!(
                 next == last + 1,
                 "entry {next} does not follow entry {last}"

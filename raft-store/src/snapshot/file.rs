@@ -92,7 +92,8 @@ impl SnapshotFile {
     }
 
     fn read(&self, index: u32) -> Result<Vec<u8>, StoreError> {
-        let (engine, sequence) = (self.location.engine.as_ref(), self.location.sequence);
+        let engine = self.location.engine.as_ref();
+        let sequence = self.location.sequence;
         let encoded = match engine.chunk_files() {
             Some(files) => files.read(sequence, index)?,
             None => parts::get(engine, Tree::Snapshot, &keys::chunk(sequence, index))?,
@@ -105,7 +106,8 @@ impl SnapshotFile {
     }
 
     fn chunk_name(&self, index: u32) -> String {
-        let (sequence, count) = (self.location.sequence, self.chunk_count);
+        let sequence = self.location.sequence;
+        let count = self.chunk_count;
         format!("snapshot {sequence}, chunk {index} of {count}")
     }
 }

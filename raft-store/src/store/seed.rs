@@ -58,7 +58,9 @@ impl<'a> Seeder<'a> {
         voter: u64,
         snapshot: impl Iterator<Item = Vec<u8>>,
     ) -> Result<(), StoreError> {
-        let (mut hasher, mut count, mut bytes) = (ChunkHasher::default(), 0, 0);
+        let mut hasher = ChunkHasher::default();
+        let mut count = 0;
+        let mut bytes = 0;
         for chunk in snapshot {
             let framed = frame::encode_raw(record::CHUNK, &chunk);
             match self.engine.chunk_files() {

@@ -105,7 +105,9 @@ impl<C: StoreTypes> StateMachineStore<C> {
         let stored = self.snapshots.import(file).await?;
         // Restore the machine before committing: the next startup must not depend on a snapshot
         // that the machine cannot decode.
-        let (machine, owned_meta, file) = (Arc::clone(&self.machine), meta.clone(), file.clone());
+        let machine = Arc::clone(&self.machine);
+        let owned_meta = meta.clone();
+        let file = file.clone();
         let restore = move || restore_machine(&*machine, &owned_meta, &file);
         let restored = self.offload.run(restore).await?;
         restored.map_err(|error| StoreError::SnapshotRejected {

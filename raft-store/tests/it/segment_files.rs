@@ -67,9 +67,12 @@ enum Step {
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let tree = prop::sample::select(Tree::ALL.to_vec());
     let write = (tree, 0..40_u64, 0..3_000_usize, prop::bool::weighted(0.4));
-    let write = write.prop_map(|(tree, key, length, is_removal)| match is_removal {
-        true => remove(tree, key),
-        false => put(tree, key, length),
+    let write = write.prop_map(|(tree, key, length, is_removal)| {
+        if is_removal {
+            remove(tree, key)
+        } else {
+            put(tree, key, length)
+        }
     });
     let step = prop_oneof![
         6 => prop::collection::vec(write, 1..5).prop_map(Step::Write),

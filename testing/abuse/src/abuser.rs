@@ -237,9 +237,10 @@ impl Abuser {
     async fn handle_event(&self, client: &mut Client) -> io::Result<bool> {
         match client.next_event().await? {
             Event::Response { is_refused, .. } => {
-                let counter = match is_refused {
-                    true => &self.counters.refused,
-                    false => &self.counters.accepted,
+                let counter = if is_refused {
+                    &self.counters.refused
+                } else {
+                    &self.counters.accepted
                 };
                 counter.fetch_add(1, Relaxed);
                 Ok(is_refused)
@@ -342,7 +343,8 @@ impl Abuser {
             }
             let end = first + GROUPS_PER_MEMBER;
             for number in first..end {
-                let (topic, payload) = (self.topic(number % GROUPS), (number as u64).to_le_bytes());
+                let topic = self.topic(number % GROUPS);
+                let payload = (number as u64).to_le_bytes();
                 client.publish(&topic, &payload, QoS::AtLeastOnce, false);
             }
             match self.settle(client).await? {

@@ -47,7 +47,8 @@ impl Attack {
         let name = format!("{}-{number}", std::process::id());
         let counters = Arc::<Counters>::default();
         let abuser = Abuser::new(endpoints, name, Arc::clone(&counters));
-        let (actors, (stop, stopped)) = (abuse.actors(), oneshot::channel());
+        let actors = abuse.actors();
+        let (stop, stopped) = oneshot::channel();
         let thread = thread::Builder::new().spawn(move || {
             let mut builder = tokio::runtime::Builder::new_current_thread();
             match builder.enable_all().build() {
@@ -109,7 +110,8 @@ mod tests {
 
     /// Accepts a CONNECT and clears retained messages. Closes the connection on any other packet.
     fn serve(mut stream: TcpStream, store: &Store) -> Option<()> {
-        let (mut input, mut version) = (Vec::new(), None::<Version>);
+        let mut input = Vec::new();
+        let mut version = None::<Version>;
         loop {
             let Split::Complete { frame, len } = frame::split(&input, usize::MAX).unwrap() else {
                 let mut buffer = [0; 4096];

@@ -67,9 +67,10 @@ impl Client {
         client_id: &str,
         session: Session,
     ) -> io::Result<Self> {
-        let socket = match endpoint.address.is_ipv4() {
-            true => TcpSocket::new_v4()?,
-            false => TcpSocket::new_v6()?,
+        let socket = if endpoint.address.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
         };
         if let Some(source) = endpoint.source {
             socket.bind(SocketAddr::new(source, 0))?;

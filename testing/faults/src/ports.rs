@@ -132,7 +132,8 @@ mod tests {
 
     #[test]
     fn bound_ports_are_detected() {
-        let (tcp, udp) = (free_port(), free_port());
+        let tcp = free_port();
+        let udp = free_port();
         let _listener = TcpListener::bind(("127.0.0.1", tcp)).unwrap();
         let _socket = UdpSocket::bind(("127.0.0.1", udp)).unwrap();
         let used = used_ports().unwrap();

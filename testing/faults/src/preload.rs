@@ -7,10 +7,8 @@ use std::process::Command;
 
 /// Compiles the C code `source` to `<directory>/<name>.so` and returns that path.
 pub(crate) fn compile(directory: &Path, name: &str, source: &str) -> io::Result<PathBuf> {
-    let (source_path, library) = (
-        directory.join(format!("{name}.c")),
-        directory.join(format!("{name}.so")),
-    );
+    let source_path = directory.join(format!("{name}.c"));
+    let library = directory.join(format!("{name}.so"));
     std::fs::write(&source_path, source)?;
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "-O2", "-Wall", "-Werror", "-o"]);

@@ -181,7 +181,8 @@ impl<'a> Driver<'a> {
 
     /// Completes one pending publish with a fuzzer-chosen result.
     fn complete_publish(&mut self) {
-        let (selector, reason) = (usize::from(self.next_byte()), self.next_byte());
+        let selector = usize::from(self.next_byte());
+        let reason = self.next_byte();
         if self.pending_acks.is_empty() {
             return;
         }

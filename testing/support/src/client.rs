@@ -266,7 +266,8 @@ impl Client {
         }
         UnsubscribeFilters::write(filters.iter().copied(), &mut body);
         // The fixed header of an UNSUBSCRIBE.
-        let (mut bytes, mut length) = (vec![0xa2], body.len());
+        let mut bytes = vec![0xa2];
+        let mut length = body.len();
         while length >= 0x80 {
             bytes.push(length as u8 | 0x80);
             length >>= 7;
@@ -595,9 +596,10 @@ impl Client {
     /// Expects a malformed CONNECT to be refused. MQTT 3 has no return code for this, so there the
     /// broker must close without a CONNACK.
     pub fn expect_refused_as_malformed(&mut self) {
-        match self.version.is_v5() {
-            true => drop(self.expect_any_refusal()),
-            false => self.expect_closed(),
+        if self.version.is_v5() {
+            drop(self.expect_any_refusal())
+        } else {
+            self.expect_closed()
         }
     }
 

@@ -116,7 +116,8 @@ impl<'a> NodeBuilder<'a> {
         let address = socket.local_addr().unwrap().to_string();
         // The real runtime and clock. The node ID seeds the retry jitter.
         let environment = Environment::system(self.id);
-        let (id, cluster) = (NodeId::new(self.id), ClusterId::new(self.cluster));
+        let id = NodeId::new(self.id);
+        let cluster = ClusterId::new(self.cluster);
         let key = self.key.map_or_else(
             || NodeKey::generate().unwrap(),
             |key| NodeKey::restore(&key).unwrap(),

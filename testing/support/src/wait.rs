@@ -38,9 +38,10 @@ pub fn poll_until<T>(
 
 /// Turns a condition into the result of a poll. `observed` is shown if the wait times out.
 pub fn ensure(condition: bool, observed: impl Debug) -> Result<(), String> {
-    match condition {
-        true => Ok(()),
-        false => Err(format!("{observed:?}")),
+    if condition {
+        Ok(())
+    } else {
+        Err(format!("{observed:?}"))
     }
 }
 
@@ -62,9 +63,10 @@ pub fn wait_for_value<T: PartialEq + Debug>(
 pub fn wait_for_text(parts: &[&str], mut read: impl FnMut() -> Result<String, String>) -> String {
     wait_until(&format!("the text contains {parts:?}"), || {
         let text = read()?;
-        match parts.iter().all(|part| text.contains(part)) {
-            true => Ok(text),
-            false => Err(text),
+        if parts.iter().all(|part| text.contains(part)) {
+            Ok(text)
+        } else {
+            Err(text)
         }
     })
 }

@@ -131,7 +131,8 @@ impl Writer {
         let ledger = Ledger::default();
         let should_stop = Arc::new(AtomicBool::new(false));
         let thread = std::thread::spawn({
-            let (ledger, should_stop) = (ledger.clone(), Arc::clone(&should_stop));
+            let ledger = ledger.clone();
+            let should_stop = Arc::clone(&should_stop);
             move || {
                 let mut attempt = 0;
                 while !should_stop.load(Ordering::Relaxed) {

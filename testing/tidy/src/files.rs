@@ -18,7 +18,8 @@ fn every_rust_file_is_compiled() {
         }
         let module = path.trim_end_matches(".rs").trim_end_matches("/mod");
         let (folder, name) = module.rsplit_once('/').unwrap_or(("", module));
-        let (declaration, attribute) = (format!("mod {name};"), format!("{name}.rs\"]"));
+        let declaration = format!("mod {name};");
+        let attribute = format!("{name}.rs\"]");
         let is_declared = files_ending_with(".rs").any(|(other, text)| {
             let parent = other.rsplit_once('/').map_or("", |(parent, _)| parent);
             let is_parent = parent == folder || other.strip_suffix(".rs") == Some(folder);

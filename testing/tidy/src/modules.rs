@@ -40,7 +40,9 @@ fn production_code(source: &str) -> String {
 
 /// The first segment of the path that starts `text`, or of each path in a `{a::b, c}` group.
 fn first_segments(text: &str) -> Vec<&str> {
-    let (mut segments, mut depth, mut is_first) = (Vec::new(), 0, true);
+    let mut segments = Vec::new();
+    let mut depth = 0;
+    let mut is_first = true;
     for token in TOKEN.find_iter(text).map(|token| token.as_str()) {
         match token {
             "{" => depth += 1,

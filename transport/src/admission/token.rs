@@ -48,7 +48,8 @@ pub enum TokenError {
 impl JoinToken {
     pub fn generate(role: TokenRole, ca_fingerprint: CaFingerprint) -> Result<Self, TokenError> {
         let random = SystemRandom::new();
-        let (mut id, mut seed) = ([0; 8], [0; SEED_BYTES]);
+        let mut id = [0; 8];
+        let mut seed = [0; SEED_BYTES];
         random.fill(&mut id).map_err(|_| TokenError::Random)?;
         random.fill(&mut seed).map_err(|_| TokenError::Random)?;
         Ok(Self {
@@ -120,7 +121,9 @@ impl FromStr for JoinToken {
         if checksum(body) != checksum_bytes {
             return Err(TokenError::Malformed);
         }
-        let (mut id, mut ca_fingerprint, mut seed) = ([0; 8], [0; 32], [0; SEED_BYTES]);
+        let mut id = [0; 8];
+        let mut ca_fingerprint = [0; 32];
+        let mut seed = [0; SEED_BYTES];
         id.copy_from_slice(&body[..8]);
         ca_fingerprint.copy_from_slice(&body[9..41]);
         seed.copy_from_slice(&body[41..]);
@@ -176,7 +179,8 @@ mod tests {
 
     #[test]
     fn proof_is_bound_to_token_and_session() {
-        let (token, other) = (token(), token());
+        let other = token();
+        let token = token();
         let session = SessionBinding([1; 32]);
         let proof = token.prove(&session).unwrap();
         let key = token.public_key().unwrap();

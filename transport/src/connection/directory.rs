@@ -126,7 +126,8 @@ impl PeerDirectory {
             return Err(Refusal::Removed { node });
         }
         if hello.protocols.max < state.cluster_version {
-            let (ours, theirs) = (PROTOCOLS.at_least(state.cluster_version), hello.protocols);
+            let ours = PROTOCOLS.at_least(state.cluster_version);
+            let theirs = hello.protocols;
             return Err(NoCommonProtocol { ours, theirs }.into());
         }
         let entry = state.peers.get(&node);
@@ -189,7 +190,8 @@ mod tests {
 
     #[test]
     fn node_that_lacks_the_cluster_version_is_refused() {
-        let (directory, hello) = (PeerDirectory::default(), hello(1, "a:1"));
+        let directory = PeerDirectory::default();
+        let hello = hello(1, "a:1");
         directory.set_cluster_version(PROTOCOLS.max);
         assert_eq!(directory.register_hello(&hello), Ok(()));
         directory.set_cluster_version(PROTOCOLS.max + 1);

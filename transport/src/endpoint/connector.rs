@@ -80,8 +80,9 @@ pub struct TransportParts {
 impl Connector {
     /// Also returns the endpoint, from which the caller accepts connections.
     pub(crate) fn new(parts: TransportParts) -> Result<(Self, Endpoint), TransportError> {
-        let (config, environment, credentials) =
-            (parts.config, parts.environment, parts.credentials);
+        let config = parts.config;
+        let environment = parts.environment;
+        let credentials = parts.credentials;
         let server = server_config(&config, &environment, &credentials)?;
         let client_tls_config = credentials.peer_client_config(Arc::clone(&environment.time))?;
         let endpoint = Endpoint::new_with_abstract_socket(
@@ -186,11 +187,12 @@ impl Connector {
     /// Fails if this node's incarnation has changed since it sent `sent_hello`. The peer would
     /// otherwise keep using the old incarnation.
     fn check_incarnation_unchanged(&self, sent_hello: &Hello) -> Result<(), HandshakeError> {
-        match sent_hello.incarnation == self.hello().incarnation {
-            true => Ok(()),
-            false => Err(HandshakeError::connection(
+        if sent_hello.incarnation == self.hello().incarnation {
+            Ok(())
+        } else {
+            Err(HandshakeError::connection(
                 "this node's incarnation changed during the handshake",
-            )),
+            ))
         }
     }
 
@@ -208,7 +210,8 @@ impl Connector {
             if peer.node == node {
                 return Ok(peer);
             }
-            let (expected, found) = (node, peer.node);
+            let expected = node;
+            let found = peer.node;
             let refusal = Refusal::UnexpectedNode { expected, found };
             Err(HandshakeError::Refused(refusal))
         });
@@ -252,7 +255,8 @@ impl Connector {
     /// and the connection is dropped.
     pub(crate) fn start_serving_join(&self, quic: quinn::Connection, slot: AdmissionSlot) {
         if let Some(handler) = self.handler.upgrade() {
-            let (refusals, tasks) = (Arc::clone(&self.refusals), self.tasks.clone());
+            let refusals = Arc::clone(&self.refusals);
+            let tasks = self.tasks.clone();
             self.tasks
                 .spawn(serve(quic, slot, handler, refusals, tasks));
         }

@@ -215,7 +215,8 @@ impl Link for ServiceLink {
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
-        let (transport, service) = (self.transport.clone(), self.service);
+        let transport = self.transport.clone();
+        let service = self.service;
         Box::pin(async move { transport.call(to, service, request, timeout).await })
     }
 }

@@ -261,7 +261,8 @@ impl PeerLink {
         state.is_dialing = true;
         state.last_failure = None;
         state.refused_since = None;
-        let (link, dialer) = (Arc::clone(self), Arc::clone(connector));
+        let link = Arc::clone(self);
+        let dialer = Arc::clone(connector);
         connector
             .tasks
             .spawn(async move { link.dial_loop(&dialer, force).await });

@@ -254,7 +254,8 @@ mod tests {
 
     #[test]
     fn proof_is_bound_to_key_and_session() {
-        let (key, other) = (NodeKey::generate().unwrap(), NodeKey::generate().unwrap());
+        let key = NodeKey::generate().unwrap();
+        let other = NodeKey::generate().unwrap();
         let session = SessionBinding([1; 32]);
         let proof = key.prove(&session).unwrap();
         assert!(key.public().verify(&session, &proof));

@@ -211,11 +211,13 @@ mod tests {
 
     #[test]
     fn certificate_verifies_only_under_its_ca_and_within_its_validity() {
-        let (cluster, node) = (ClusterId::new(1), NodeId::new(2));
+        let cluster = ClusterId::new(1);
+        let node = NodeId::new(2);
         let issued_at = Timestamp::new(1_700_000_000_000);
         // Both CAs have the serial number 1, but different keys.
         let generate_ca = || CertificateAuthority::generate(cluster, 1, issued_at).unwrap();
-        let (ca, other_ca) = (generate_ca(), generate_ca());
+        let ca = generate_ca();
+        let other_ca = generate_ca();
         let identity = PeerIdentity::for_node(cluster, node, Roles::Core);
         let key = NodeKey::generate().unwrap();
         let certificate = ca.issue(&identity, &key.public(), issued_at).unwrap();

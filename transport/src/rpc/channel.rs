@@ -76,7 +76,8 @@ impl RpcChannel {
     ) -> Self {
         let (queue, frames) = mpsc::channel(WRITE_QUEUE_CAPACITY);
         let in_flight = Arc::<InFlightCalls>::default();
-        let (writer_calls, reader_calls) = (Arc::clone(&in_flight), Arc::clone(&in_flight));
+        let writer_calls = Arc::clone(&in_flight);
+        let reader_calls = Arc::clone(&in_flight);
         let (reset_on_drop, dropped) = oneshot::channel();
         tasks.spawn(async move {
             let preface = Bytes::copy_from_slice(&encode_preface(service));

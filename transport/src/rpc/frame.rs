@@ -247,7 +247,8 @@ fn parse_header(
 ) -> Result<(usize, FrameKind, u64), FrameError> {
     let mut header = &header[..];
     let length = header.get_u32_le() as usize;
-    let (expected, found) = (kind as u8, header.get_u8());
+    let expected = kind as u8;
+    let found = header.get_u8();
     let kind = match kind {
         _ if found == expected => kind,
         FrameKind::Request if found == FrameKind::Cancel as u8 => FrameKind::Cancel,
@@ -347,7 +348,8 @@ mod tests {
         };
         let mut reader = FrameReader::new(FrameKind::Request, 64);
         reader.push(encode(&[frame]));
-        let (expected, found) = (1, 2);
+        let expected = 1;
+        let found = 2;
         assert_eq!(
             reader.next_frame(),
             Err(FrameError::UnexpectedKind { expected, found })

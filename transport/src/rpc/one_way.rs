@@ -77,7 +77,8 @@ impl OneWaySender {
     /// If the write fails or the future is dropped, the stream becomes unusable and it is unknown
     /// how many frames arrived.
     pub async fn send(&mut self, bodies: &[Bytes]) -> Result<(), LinkError> {
-        let (to, limit) = (self.to, self.max_frame_bytes);
+        let to = self.to;
+        let limit = self.max_frame_bytes;
         if let Some(body) = bodies.iter().find(|body| body.len() > limit) {
             let bytes = body.len();
             return Err(LinkError::TooLarge { to, bytes, limit });
@@ -181,11 +182,12 @@ impl OneWayReceiver {
         let result = self.stream.read_chunks(&mut chunks).await;
         let chunk_count = result.map_err(|error| OneWayError::Interrupted(error.to_string()))?;
         let Some(chunk_count) = chunk_count else {
-            return match self.reader.is_empty() {
-                true => Ok(false),
-                false => Err(OneWayError::Interrupted(String::from(
+            return if self.reader.is_empty() {
+                Ok(false)
+            } else {
+                Err(OneWayError::Interrupted(String::from(
                     "it ended in the middle of a frame",
-                ))),
+                )))
             };
         };
         for chunk in chunks.into_iter().take(chunk_count) {
@@ -201,7 +203,8 @@ impl OneWayReceiver {
             Err(error) => return Err(self.close_on_violation(&error)),
         };
         if frame.id != self.next_sequence {
-            let (expected, found) = (self.next_sequence, frame.id);
+            let expected = self.next_sequence;
+            let found = frame.id;
             return Err(self.close_on_violation(&FrameError::OutOfOrder { expected, found }));
         }
         self.next_sequence += 1;

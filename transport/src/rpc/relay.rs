@@ -52,7 +52,8 @@ pub(crate) async fn copy_frames(
 }
 
 fn encode_origin(from: &KnownPeer) -> Bytes {
-    let (node, incarnation) = (from.node.get(), from.incarnation.get());
+    let node = from.node.get();
+    let incarnation = from.incarnation.get();
     let bytes = [node.to_le_bytes(), incarnation.to_le_bytes()];
     Bytes::copy_from_slice(bytes.as_flattened())
 }

@@ -49,8 +49,10 @@ impl StreamServer {
         let Some(service) = self.read_authorized_service(&mut receive).await else {
             return;
         };
-        let (caller, handler) = (self.caller.clone(), Arc::clone(&self.handler));
-        let (stream, limit) = ((send, receive), self.max_message_bytes);
+        let caller = self.caller.clone();
+        let handler = Arc::clone(&self.handler);
+        let stream = (send, receive);
+        let limit = self.max_message_bytes;
         let serving = serve_stream(caller, service, stream, handler, limit);
         tokio::select! {
             biased;

@@ -57,7 +57,8 @@ async fn restarted_node_is_reachable_at_its_old_or_a_new_address() {
     let node2 = start_with(2, &ca, |node| node.socket = Some(socket));
     node1.add_peer(&node2);
     node1.call(&node2, Service::Raft, 1).await.unwrap();
-    let (address, key) = (node2.address.clone(), node2.key.clone());
+    let address = node2.address.clone();
+    let key = node2.key.clone();
     node2.transport.shutdown(SECOND).await;
     drop(node2);
     let deadline = Instant::now() + HANG_TIMEOUT;
@@ -166,7 +167,8 @@ fn start_udp_proxy(to: &str) -> (String, Arc<AtomicBool>) {
     let is_stopped = Arc::new(AtomicBool::new(false));
     let should_stop = Arc::clone(&is_stopped);
     std::thread::spawn(move || {
-        let (mut caller, mut datagram) = (None, [0; 4_096]);
+        let mut caller = None;
+        let mut datagram = [0; 4_096];
         while !should_stop.load(Ordering::Relaxed) {
             let (bytes, from) = socket.recv_from(&mut datagram).unwrap();
             if from != to {

@@ -35,7 +35,8 @@ pub(crate) fn start_pair() -> (Node, Node) {
 /// Like `start_pair`, and customises node 2.
 pub(crate) fn start_pair_with(customise: impl FnOnce(&mut NodeBuilder<'_>)) -> (Node, Node) {
     let ca = new_ca(1);
-    let (node1, node2) = (start(1, &ca), start_with(2, &ca, customise));
+    let node1 = start(1, &ca);
+    let node2 = start_with(2, &ca, customise);
     node1.add_peer(&node2);
     (node1, node2)
 }

@@ -35,7 +35,8 @@ async fn wrong_protocol_cluster_or_identity_is_refused_in_both_directions() {
     ];
     for (modify_hello, expected) in cases {
         let ca = new_ca(1);
-        let (node1, node3) = (start(1, &ca), start(3, &ca));
+        let node1 = start(1, &ca);
+        let node3 = start(3, &ca);
         let modified = start_with(2, &ca, |node| node.modify_hello = modify_hello);
         modified.add_peer(&node1);
         assert_contains(&modified.call_error(&node1).await, expected);
@@ -47,7 +48,8 @@ async fn wrong_protocol_cluster_or_identity_is_refused_in_both_directions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_from_another_ca_is_refused() {
     // Two unrelated CAs for the same cluster ID.
-    let (our_ca, other_ca) = (new_ca(1), new_ca(1));
+    let our_ca = new_ca(1);
+    let other_ca = new_ca(1);
     let node1 = start(1, &our_ca);
     let node2 = start(2, &other_ca);
     node2.add_peer(&node1);

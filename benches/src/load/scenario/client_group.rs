@@ -154,7 +154,9 @@ impl ClientGroup {
         let count = self.clients.len();
         let mut progress = Progress::new(Goal::Count(count as u64));
         let mut next_client = 0;
-        (self.connected, self.disconnected, self.resumed) = (0, 0, 0);
+        self.connected = 0;
+        self.disconnected = 0;
+        self.resumed = 0;
         let mut watchdog = Watchdog::start();
         let mut schedule = self
             .connect_rate
@@ -271,9 +273,10 @@ impl ClientGroup {
 
     /// Number of clients that `connect_all` no longer waits for.
     fn completed(&self) -> usize {
-        match self.options.disconnect_immediately {
-            true => self.disconnected,
-            false => self.connected,
+        if self.options.disconnect_immediately {
+            self.disconnected
+        } else {
+            self.connected
         }
     }
 
@@ -358,9 +361,10 @@ impl ClientHandler for ClientGroup {
     fn on_close(&mut self, client: usize, cause: CloseCause) {
         let was_disconnecting = self.clients[client].state == ClientState::Disconnecting;
         self.clients[client].state = ClientState::Disconnected;
-        match was_disconnecting {
-            true => self.disconnected += 1,
-            false => self.counters.on_close(client, &cause),
+        if was_disconnecting {
+            self.disconnected += 1;
+        } else {
+            self.counters.on_close(client, &cause)
         }
     }
 }

@@ -393,7 +393,9 @@ mod tests {
     #[test]
     fn shares_add_up_and_do_not_overlap() {
         let fleet = Arguments::parse_from(["fleet", "--sessions=50003", "--connected=50002"]).fleet;
-        let (mut next_id, mut connected, mut rate) = (0, 0, 0);
+        let mut next_id = 0;
+        let mut connected = 0;
+        let mut rate = 0;
         for worker in 0..fleet.worker_count() {
             let share = fleet.share(worker);
             assert_eq!(share.device_ids.start, next_id);

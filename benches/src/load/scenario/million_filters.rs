@@ -87,7 +87,8 @@ impl MillionFilters {
         report.add_count("filters", "filters", filters);
         let key = "matches_per_message";
         report.add_number(key, "matching filters per message", matches_per_message, 2);
-        let (key, bytes) = ("broker_bytes_per_filter", setup.broker_bytes_per(filters));
+        let key = "broker_bytes_per_filter";
+        let bytes = setup.broker_bytes_per(filters);
         report.add_optional(key, "broker memory per filter, bytes", bytes, 1);
         let cpu_us = setup.broker_cpu_us_per(filters);
         let key = "broker_cpu_us_per_subscribe";

@@ -56,7 +56,8 @@ impl OfflineSessions {
 
         // Resume on `--publish-port`, which may belong to another node of the cluster.
         let mut pool = ConnectionPool::new(target.publish_address()?, version)?;
-        let (mut seconds, mut resumed) = (0.0, 0);
+        let mut seconds = 0.0;
+        let mut resumed = 0;
         for group in &mut groups {
             let start = Instant::now();
             group.connect_all(&mut pool, target.concurrent)?;

@@ -125,7 +125,8 @@ impl<'a> TrafficPlan<'a> {
     }
 
     pub(super) fn add_cycling_publisher(&mut self, messages: Vec<Message>) {
-        let (publisher_id, flow) = (self.publishers.len() as u32, self.flows.len() - 1);
+        let publisher_id = self.publishers.len() as u32;
+        let flow = self.flows.len() - 1;
         let client_id = client_id(&self.prefix, "publisher", self.publishers.len());
         let publisher = Publisher::new(client_id, publisher_id, flow, messages, self.inflight);
         self.publishers.push(publisher);
@@ -143,8 +144,11 @@ impl<'a> TrafficPlan<'a> {
     }
 
     pub(super) fn run(self) -> Result<Report> {
-        let (target, options) = (self.target, self.options);
-        let (qos, fixed_rate, busy_poll) = (self.qos, self.fixed_rate, self.busy_poll);
+        let target = self.target;
+        let options = self.options;
+        let qos = self.qos;
+        let fixed_rate = self.fixed_rate;
+        let busy_poll = self.busy_poll;
         let mut report = Report::for_target(self.name, target);
         report.add_count("qos", "QoS", qos as u64);
         report.add_count("payload_bytes", "payload, bytes", options.payload as u64);

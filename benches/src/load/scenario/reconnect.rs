@@ -41,7 +41,8 @@ impl Reconnect {
         group.connect_all(&mut pool, self.at_once)?;
         let usage = meter.stop()?;
 
-        let (reconnects, lost) = (group.connected as u64, self.clients - group.resumed);
+        let reconnects = group.connected as u64;
+        let lost = self.clients - group.resumed;
         let mut report = Report::for_target("reconnect", target);
         report.add_count("reconnects", "reconnects", reconnects);
         report.add_number("seconds", "time to reconnect all, s", usage.seconds, 2);

@@ -6,7 +6,8 @@ pub(super) fn slope_per_s(samples: &[(f64, f64)]) -> Option<f64> {
     let count = samples.len() as f64;
     let mean =
         |coordinate: fn(&(f64, f64)) -> f64| samples.iter().map(coordinate).sum::<f64>() / count;
-    let (mean_x, mean_y) = (mean(|sample| sample.0), mean(|sample| sample.1));
+    let mean_x = mean(|sample| sample.0);
+    let mean_y = mean(|sample| sample.1);
     let squared_deviations = samples.iter().map(|(x, _)| (x - mean_x).powi(2));
     let sum_of_squares: f64 = squared_deviations.sum();
     let cross_products = samples.iter().map(|(x, y)| (x - mean_x) * (y - mean_y));

@@ -76,7 +76,8 @@ impl Soak {
         let mut plan = TrafficPlan::new("soak", target, &publish_options, DEFAULT_INFLIGHT)?;
         let filter = format!("{}/#", plan.prefix);
         plan.qos = QoS::ExactlyOnce;
-        let (delivery, filters) = (DeliveryMode::AllSubscribers, |_| vec![filter.clone()]);
+        let delivery = DeliveryMode::AllSubscribers;
+        let filters = |_| vec![filter.clone()];
         plan.add_flow(delivery, self.subscribers, self.publishers, filters);
         for index in 0..self.publishers {
             plan.qos = QOS_LEVELS[index % QOS_LEVELS.len()];
@@ -112,7 +113,9 @@ impl Soak {
         let mut progress = Progress::new(Goal::Time(duration));
         let mut samples = Vec::new();
         let start = Instant::now();
-        let (mut last_sample, mut last_slow_read, mut last_flap) = (start, start, start);
+        let mut last_sample = start;
+        let mut last_slow_read = start;
+        let mut last_flap = start;
         while start.elapsed().as_secs_f64() < self.seconds && !clients.has_failed() {
             clients.traffic.publish_pending(pool, u64::MAX);
             pool.turn(clients, Some(Duration::from_millis(1)))?;

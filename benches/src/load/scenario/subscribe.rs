@@ -57,7 +57,8 @@ impl Subscribe {
         let rate = granted as f64 / usage.seconds;
         report.add_number("subscribes_per_s", "filters per second", rate, 0);
         group.counters.report_failures(&mut report);
-        let (key, bytes) = ("broker_bytes_per_filter", usage.broker_bytes_per(granted));
+        let key = "broker_bytes_per_filter";
+        let bytes = usage.broker_bytes_per(granted);
         report.add_optional(key, "broker memory per filter, bytes", bytes, 1);
         report.add_broker_cpu(&usage);
         let cpu_us = usage.broker_cpu_us_per(granted);

@@ -118,9 +118,10 @@ impl ClientHandler for TakeoverClients<'_> {
             cause,
             CloseCause::EndOfStream | CloseCause::Disconnected(ReasonCode::SessionTakenOver)
         );
-        match client < self.clients && is_taken_over {
-            true => self.taken_over += 1,
-            false => self.counters.on_close(client, &cause),
+        if client < self.clients && is_taken_over {
+            self.taken_over += 1;
+        } else {
+            self.counters.on_close(client, &cause)
         }
     }
 }

@@ -62,7 +62,8 @@ impl FanIn {
         ensure!(self.subscribers > 0, "--subscribers must be at least 1");
         let mut plan = TrafficPlan::new("fan-in", target, &self.publish_options, DEFAULT_INFLIGHT)?;
         let filter = format!("{}/#", plan.prefix);
-        let (delivery, filters) = (DeliveryMode::AllSubscribers, |_| vec![filter.clone()]);
+        let delivery = DeliveryMode::AllSubscribers;
+        let filters = |_| vec![filter.clone()];
         plan.add_flow(delivery, self.subscribers, self.publishers, filters);
         (0..self.publishers).for_each(|index| plan.add_publisher(&format!("device/{index}")));
         plan.run()

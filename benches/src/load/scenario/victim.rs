@@ -125,9 +125,10 @@ impl Victim {
     }
 
     fn topic(&self, message: usize) -> String {
-        match message.is_multiple_of(RETAIN_EVERY) {
-            true => format!("victim/{}/retained/{message}", self.name),
-            false => format!("victim/{}/live", self.name),
+        if message.is_multiple_of(RETAIN_EVERY) {
+            format!("victim/{}/retained/{message}", self.name)
+        } else {
+            format!("victim/{}/live", self.name)
         }
     }
 
@@ -228,7 +229,8 @@ impl Victim {
             is_accepted: None,
             is_received: [false; 2],
         });
-        let (topic, payload) = (self.topic(number), (number as u64).to_le_bytes());
+        let topic = self.topic(number);
+        let payload = (number as u64).to_le_bytes();
         let retain = number.is_multiple_of(RETAIN_EVERY);
         let packet_id = client.publish(&topic, &payload, QoS::AtLeastOnce, retain);
         Some((packet_id, number))
@@ -277,7 +279,8 @@ impl Victim {
     async fn visit(&self, number: usize) {
         let is_waiting_for_message = Cell::new(false);
         let visit = async {
-            let (role, start) = (format!("visitor{number}"), Instant::now());
+            let role = format!("visitor{number}");
+            let start = Instant::now();
             let session = SESSIONS[number / 2 % 2];
             let mut client = self.connect(&role, number % 2, session).await.ok()?;
             self.outcome.borrow_mut().connect.record(nanos_since(start));
@@ -297,9 +300,10 @@ impl Victim {
         };
         if !matches!(timeout(PATIENCE, visit).await, Ok(Some(()))) {
             let mut outcome = self.outcome.borrow_mut();
-            match is_waiting_for_message.get() {
-                true => outcome.lost += 1,
-                false => outcome.refused += 1,
+            if is_waiting_for_message.get() {
+                outcome.lost += 1;
+            } else {
+                outcome.refused += 1;
             }
         }
     }

@@ -96,7 +96,8 @@ impl Visibility {
         report.add_number("filters_per_s", "filters per second", rate, 0);
         report.add_percentiles("suback", "SUBACK", &clients.suback_latency, &[P50, P99]);
         report.add_percentiles("message", "message", &clients.message_latency, &[P50, P99]);
-        let (key, cpu_us) = ("broker_cpu_us_per_filter", usage.broker_cpu_us_per(filters));
+        let key = "broker_cpu_us_per_filter";
+        let cpu_us = usage.broker_cpu_us_per(filters);
         report.add_optional(key, "broker CPU time per filter, µs", cpu_us, 1);
         Ok(report)
     }
@@ -185,9 +186,10 @@ impl ClientHandler for PairedClients<'_> {
                 let subscriber = &mut self.subscribers[client];
                 self.message_latency
                     .record(now_ns - subscriber.subscribe_sent_ns);
-                match subscriber.subscriptions.is_done() {
-                    true => subscriber.topics.clear(),
-                    false => self.subscribe_next(client, now_ns, out),
+                if subscriber.subscriptions.is_done() {
+                    subscriber.topics.clear()
+                } else {
+                    self.subscribe_next(client, now_ns, out)
                 }
             }
             other => return Err(CloseCause::UnexpectedPacket(other.name())),

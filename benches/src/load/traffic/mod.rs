@@ -112,18 +112,20 @@ impl Traffic {
     }
 
     pub fn client_count(&self) -> usize {
-        match self.shares_connections {
-            true => self.subscribers.len(),
-            false => self.subscribers.len() + self.publishers.len(),
+        if self.shares_connections {
+            self.subscribers.len()
+        } else {
+            self.subscribers.len() + self.publishers.len()
         }
     }
 
     /// Returns the pool index of the connection that publisher `index` uses.
     pub fn publisher_client(&self, index: usize) -> usize {
         let count = self.subscribers.len();
-        match self.shares_connections {
-            true => (index + count / 2) % count,
-            false => count + index,
+        if self.shares_connections {
+            (index + count / 2) % count
+        } else {
+            count + index
         }
     }
 

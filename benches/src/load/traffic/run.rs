@@ -39,7 +39,8 @@ pub fn measure(
     run.publish(u64::MAX, |_| warm_up_start.elapsed() >= warm_up)?;
     run.traffic.latency.clear();
     let before = run.traffic.counters.clone();
-    let (meter, start) = (run.traffic.target.start_meter()?, Instant::now());
+    let meter = run.traffic.target.start_meter()?;
+    let start = Instant::now();
     let max_messages = options.messages.unwrap_or(u64::MAX);
     run.publish(max_messages, |counters| match options.messages {
         Some(messages) => counters.published - before.published >= messages,

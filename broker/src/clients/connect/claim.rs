@@ -137,7 +137,8 @@ impl ClaimHandler<'_> {
 
     /// Checks for a ban, and that the credentials have not been revoked since they were verified.
     fn check_identity(&self, pending: &PendingConnect) -> Result<(), ReasonCode> {
-        let (shared, identity) = (self.shared, &pending.identity);
+        let shared = self.shared;
+        let identity = &pending.identity;
         if authorization::is_banned(
             shared,
             &pending.params.client_id,
@@ -159,8 +160,10 @@ impl ClaimHandler<'_> {
         let Some(will) = &pending.params.will else {
             return Ok(());
         };
-        let (id, will) = (&pending.params.client_id, will.message());
-        let (topic, meta) = (will.topic(), will.meta());
+        let id = &pending.params.client_id;
+        let will = will.message();
+        let topic = will.topic();
+        let meta = will.meta();
         let client = pending.identity.client(id);
         let permissions = self.shared.policy.get().permissions(client);
         let decision = permissions.publish(client, topic, meta.qos, meta.retain);
@@ -265,18 +268,18 @@ impl ClaimHandler<'_> {
         }
         let params = &pending.params;
         let client = params.client_id.clone();
-        let command = match self.needs_session_claim(&pending) {
-            true => self.claim_session_command(&pending, expected_epoch),
-            false => {
-                let (user, will) = (pending.identity.user().cloned(), pending.stored_will());
-                claim_command(
-                    client.clone(),
-                    user,
-                    self.adopts_anonymous(),
-                    will,
-                    expected_epoch,
-                )
-            }
+        let command = if self.needs_session_claim(&pending) {
+            self.claim_session_command(&pending, expected_epoch)
+        } else {
+            let user = pending.identity.user().cloned();
+            let will = pending.stored_will();
+            claim_command(
+                client.clone(),
+                user,
+                self.adopts_anonymous(),
+                will,
+                expected_epoch,
+            )
         };
         self.connections.set_phase(key, Phase::Claiming(pending));
         self.ownership.begin_claim(&client);
@@ -541,11 +544,11 @@ impl ClaimHandler<'_> {
 
     /// Publishes or discards the will that a claim has taken.
     fn settle_will(&mut self, client: &ClientId, previous: &PreviousWill, is_due: bool) {
-        match is_due {
-            true => publish_previous_will(client, previous, self.turn),
-            false => self
-                .turn
-                .remove_will(WillId::of_client(client.clone(), previous.epoch)),
+        if is_due {
+            publish_previous_will(client, previous, self.turn)
+        } else {
+            self.turn
+                .remove_will(WillId::of_client(client.clone(), previous.epoch))
         }
     }
 
@@ -594,7 +597,8 @@ impl ClaimHandler<'_> {
         if let Some(session_grant) = &grant.session_grant {
             subscribe::drop_unused_routes(session_grant, self.shared, self.turn);
         }
-        let (id, mut is_will_due) = (client.clone(), true);
+        let id = client.clone();
+        let mut is_will_due = true;
         match self.sessions.find(&client) {
             Some(session) if self.sessions[session].epoch < epoch => {
                 // The claim has replaced this session's stored will with that of the failed
@@ -631,11 +635,11 @@ impl ClaimHandler<'_> {
         // The claim has passed the stored will to the new connection.
         self.sessions[session].has_stored_will = false;
         let reason = ReasonCode::SessionTakenOver;
-        match params.clean_start {
-            true => self.lifecycle_handler().end_session(session, reason),
-            false => self
-                .lifecycle_handler()
-                .disconnect(session, DisconnectReason::new(reason)),
+        if params.clean_start {
+            self.lifecycle_handler().end_session(session, reason)
+        } else {
+            self.lifecycle_handler()
+                .disconnect(session, DisconnectReason::new(reason))
         }
         // Disconnecting alone ends a session that does not outlive its connection.
         self.sessions.find(&params.client_id)
@@ -669,7 +673,8 @@ impl ClaimHandler<'_> {
             ..
         } = *pending;
         let clean_start = params.clean_start;
-        let (client, has_will) = (params.client_id.clone(), params.will.is_some());
+        let client = params.client_id.clone();
+        let has_will = params.will.is_some();
         let account = identity.user().map(|user| self.shared.quotas.account(user));
         let expires = identity.expires(&self.shared.clock);
         // A delayed will is cancelled if the client resumes its session in time.
@@ -715,7 +720,8 @@ impl ClaimHandler<'_> {
         if let Some(session_grant) = session_grant {
             self.restore_session(session, session_grant);
         }
-        let (addr, entry) = (self.turn.addr(session), &mut self.sessions[session]);
+        let addr = self.turn.addr(session);
+        let entry = &mut self.sessions[session];
         delivery::set_connection(self.shared, addr, entry, Some(key));
         self.sessions.arm_timer(session, self.turn);
         authorization::refresh(
@@ -742,7 +748,8 @@ impl ClaimHandler<'_> {
         }
         let checkpoint = grant.checkpoint;
         // Unfinished QoS 2 exchanges, in both directions.
-        let (cursors, shards) = (&checkpoint.cursors, shard_count as u8);
+        let cursors = &checkpoint.cursors;
+        let shards = shard_count as u8;
         let received = qos2_positions(cursors, |cursor| &cursor.received, shards);
         let unconfirmed = qos2_positions(cursors, |cursor| &cursor.unconfirmed, shards);
         let awaiting_rel: Vec<PacketId> = awaiting_pubrel(&checkpoint).collect();
@@ -845,14 +852,16 @@ mod tests {
 
     #[test]
     fn unused_grant_is_released() {
-        let (client, epoch) = (ClientId::new("a").unwrap(), epoch(2));
+        let client = ClientId::new("a").unwrap();
+        let epoch = epoch(2);
         let proposed = grant_too_late(Fixture::new(), &client);
         assert_eq!(proposed, [Command::Release { client, epoch }]);
     }
 
     #[test]
     fn unused_grant_passes_to_the_local_session_that_it_replaced() {
-        let (mut fixture, client) = (Fixture::new(), ClientId::new("a").unwrap());
+        let mut fixture = Fixture::new();
+        let client = ClientId::new("a").unwrap();
         fixture.session("a");
         let proposed = grant_too_late(fixture, &client);
         assert_eq!(

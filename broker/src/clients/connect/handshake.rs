@@ -104,7 +104,8 @@ impl HandshakeHandler<'_> {
             self.connections.close(key, self.turn);
             return;
         }
-        let (shared, reactor) = (self.shared, self.turn.reactor());
+        let shared = self.shared;
+        let reactor = self.turn.reactor();
         // A generated ID must hash to this reactor, which will hold the session.
         let generate_client_id = || loop {
             let id = format!("auto-{:016x}", u64::from_le_bytes(random_bytes()));
@@ -170,7 +171,8 @@ impl HandshakeHandler<'_> {
         let Phase::AwaitingConnect { deadline } = connection.phase else {
             panic!("CONNECT handled in an unexpected phase: {connection:?}");
         };
-        let (shared, identity) = (self.shared, connection.anonymous_identity());
+        let shared = self.shared;
+        let identity = connection.anonymous_identity();
         let listener = usize::from(identity.listener);
         self.handshakes.connect_count += 1;
         let connect_seq = self.handshakes.connect_count;
@@ -206,7 +208,8 @@ impl HandshakeHandler<'_> {
             password: connect.password.map(<[u8]>::to_vec),
             certificate: names.map(|names| certificate(names, kind)),
         };
-        let (mailboxes, reactor) = (Arc::clone(&shared.mailboxes), self.turn.reactor());
+        let mailboxes = Arc::clone(&shared.mailboxes);
+        let reactor = self.turn.reactor();
         let reply = move |verdict: Verdict| {
             let connection = key;
             mailboxes[reactor.index()].push(ReactorEvent::LoginChecked {
@@ -267,7 +270,8 @@ impl HandshakeHandler<'_> {
                 self.start_claim(key, pending);
             }
             Err(refusal) => {
-                let (client, address) = (&pending.params.client_id, pending.identity.address);
+                let client = &pending.params.client_id;
+                let address = pending.identity.address;
                 tracing::debug!(?client, %address, %refusal, "connect refused: login failed");
                 trace_refusal(self.shared, client, &refusal);
                 let reason = report_refusal(self.shared, refusal);
@@ -313,7 +317,8 @@ impl HandshakeHandler<'_> {
     fn on_auth_step(&mut self, key: ConnectionKey, mut pending: Box<PendingConnect>, step: Step) {
         match step {
             Step::Challenge { data, next } => {
-                let (params, reason) = (&pending.params, ReasonCode::ContinueAuthentication);
+                let params = &pending.params;
+                let reason = ReasonCode::ContinueAuthentication;
                 let challenge = auth_packet(reason, params.auth_method.as_deref(), &data);
                 if self.try_send(key, params.negotiated, &challenge) {
                     return self.set_authenticating(key, pending, AuthStage::Exchange(next));

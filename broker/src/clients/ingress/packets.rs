@@ -150,7 +150,8 @@ impl PacketHandler<'_> {
         if frame.is_publish() && self.shared.metrics.health.pressure() == Pressure::Critical {
             return Some(Hold::MemoryLow);
         }
-        let (usage, now) = (&connection.usage, self.turn.now());
+        let usage = &connection.usage;
+        let now = self.turn.now();
         let check = |resource: Resource, cost: usize| {
             let must_wait = usage.due_at(resource, cost, now) > now
                 && is_congested(self.shared, resource, self.turn.reactor());
@@ -272,9 +273,10 @@ impl PacketHandler<'_> {
             return false;
         };
         let is_overdue = deadline <= now;
-        let next_check = match is_overdue {
-            true => self.change_deadline(),
-            false => deadline,
+        let next_check = if is_overdue {
+            self.change_deadline()
+        } else {
+            deadline
         };
         self.turn.set_timer(next_check, Timer::QueuedChanges(key));
         let must_refuse = is_overdue && self.turn.is_fenced();
@@ -305,9 +307,10 @@ impl PacketHandler<'_> {
                     .unwrap_or_else(|| panic!("broker produced invalid reason codes: {codes:?}")),
                 diagnostics: Diagnostics::default(),
             };
-            let packet = match is_unsubscribe {
-                true => Packet::UnsubAck(ack),
-                false => Packet::SubAck(ack),
+            let packet = if is_unsubscribe {
+                Packet::UnsubAck(ack)
+            } else {
+                Packet::SubAck(ack)
             };
             self.connections.send(key, negotiated, &packet);
         }
@@ -347,7 +350,8 @@ impl PacketHandler<'_> {
             // A flushed PUBLISH would overtake the unanswered SUBSCRIBE, whose session outlives the
             // connection. The client retransmits a QoS 1 or 2 message when it resumes the session.
             let state = &self.sessions[session].session;
-            let (version, expiry_s) = (state.negotiated().version, state.session_expiry_s());
+            let version = state.negotiated().version;
+            let expiry_s = state.session_expiry_s();
             let would_overtake = connection.sequencer.pending_changes() > 0 && expiry_s > 0;
             if self.pause_if_full(key) {
                 return None;

@@ -111,7 +111,8 @@ impl LifecycleHandler<'_> {
 
     fn detach(&mut self, session: SessionKey) {
         self.shared.metrics.clients.fetch_sub(1, Ordering::Relaxed);
-        let (handle, entry) = (self.sessions.handle(session), &mut self.sessions[session]);
+        let handle = self.sessions.handle(session);
+        let entry = &mut self.sessions[session];
         delivery::set_connection(self.shared, self.turn.addr(session), entry, None);
         entry.reauthentication = None;
         presence::on_disconnected(entry, self.shared, self.turn);
@@ -124,7 +125,8 @@ impl LifecycleHandler<'_> {
 
     /// Runs the session's due timeouts and schedules its next timer.
     pub(crate) fn tick(&mut self, session: SessionKey) {
-        let (handle, entry) = (self.sessions.handle(session), &self.sessions[session]);
+        let handle = self.sessions.handle(session);
+        let entry = &self.sessions[session];
         if entry.connection.is_none() && self.turn.is_draining() {
             // The cluster handles the session's will and expiry once this node is down.
             return;

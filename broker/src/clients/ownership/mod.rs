@@ -150,7 +150,8 @@ impl OwnershipHandler<'_> {
     }
 
     fn hand_over(&mut self, session: SessionKey) {
-        let (entry, reason) = (&self.sessions[session], ReasonCode::SessionTakenOver);
+        let entry = &self.sessions[session];
+        let reason = ReasonCode::SessionTakenOver;
         if entry.persistent.is_none() {
             self.lifecycle_handler().end_session(session, reason);
         } else if entry.connection.is_some() {
@@ -204,11 +205,12 @@ impl OwnershipHandler<'_> {
     /// client has no owner. `guard` is `None` unless the reclaim is part of a resync.
     pub(crate) fn reclaim(
         &mut self,
-        session: SessionKey,
+        key: SessionKey,
         expected_epoch: Option<Epoch>,
         guard: Option<ResyncGuard>,
     ) {
-        let (session, entry) = (self.sessions.handle(session), &mut self.sessions[session]);
+        let session = self.sessions.handle(key);
+        let entry = &mut self.sessions[key];
         let state = &entry.session;
         let client = state.client_id().clone();
         let will = state.will();
@@ -254,7 +256,8 @@ impl OwnershipHandler<'_> {
         let Some(reply) = reply else {
             return self.retry_later(Retry::Client(reclaim.session, reclaim.guard));
         };
-        let (session, number) = (reclaim.session.key, reclaim.session.number);
+        let session = reclaim.session.key;
+        let number = reclaim.session.number;
         let granted_epoch = granted_epoch(&reply);
         let Some(entry) = self.sessions.resolve_mut(reclaim.session) else {
             // The session ended during the reclaim.
@@ -346,7 +349,8 @@ impl OwnershipHandler<'_> {
     fn propose_deferred_commands(&mut self, session: SessionKey) {
         let entry = &mut self.sessions[session];
         assert!(!entry.is_reclaiming, "the epoch is about to change");
-        let (current_epoch, is_connected) = (entry.epoch, entry.connection.is_some());
+        let current_epoch = entry.epoch;
+        let is_connected = entry.connection.is_some();
         for (mut command, continuation) in entry.take_deferred_commands() {
             match &mut command {
                 // The client has reconnected in the meantime, so do not mark the session offline.
@@ -398,7 +402,8 @@ impl OwnershipHandler<'_> {
     pub(crate) fn on_offline(&mut self, session: SessionHandle) {
         let entry = &self.sessions[session.key];
         if entry.persistent.is_some() {
-            let (offline, limit) = (&mut self.ownership.offline, offline::limit(self.shared));
+            let offline = &mut self.ownership.offline;
+            let limit = offline::limit(self.shared);
             offline.push((session, entry.connect_seq), limit, self.turn);
         }
     }
@@ -412,7 +417,8 @@ impl OwnershipHandler<'_> {
             let Some(entry) = entry.filter(|entry| entry.connect_seq == connect_seq) else {
                 continue;
             };
-            let (client, epoch) = (entry.session.client_id().clone(), entry.epoch);
+            let client = entry.session.client_id().clone();
+            let epoch = entry.epoch;
             let is_ready = offline::is_fully_stored(entry)
                 && !self.ownership.claims.contains_key(&client)
                 && !self.turn.is_fenced()
@@ -598,7 +604,8 @@ mod tests {
 
     #[test]
     fn only_a_newer_remote_claim_ends_the_session() {
-        let (mut fixture, mut ownership) = (Fixture::new(), Ownership::default());
+        let mut fixture = Fixture::new();
+        let mut ownership = Ownership::default();
         let session = fixture.session("a");
         let client = fixture.sessions[session].session.client_id().clone();
         for (remote, is_newer) in [(epoch(1), false), (epoch(2), true)] {
@@ -613,8 +620,10 @@ mod tests {
 
     #[test]
     fn handover_request_waits_for_the_reply_that_it_overtook() {
-        let (mut fixture, mut ownership) = (Fixture::new(), Ownership::default());
-        let (client, epoch) = (ClientId::new("a").unwrap(), epoch(2));
+        let mut fixture = Fixture::new();
+        let mut ownership = Ownership::default();
+        let client = ClientId::new("a").unwrap();
+        let epoch = epoch(2);
         ownership.begin_claim(&client);
         run(&mut fixture, &mut ownership, |handler| {
             handler.on_handover_requested(client.clone(), epoch);
@@ -636,7 +645,8 @@ mod tests {
 
     #[test]
     fn early_completion_answers_only_earlier_claims() {
-        let (mut ownership, client) = (Ownership::default(), ClientId::new("a").unwrap());
+        let mut ownership = Ownership::default();
+        let client = ClientId::new("a").unwrap();
         ownership.begin_claim(&client);
         assert!(!ownership.is_handed_over(&client, Revision::new(4)));
         ownership.record_handover(&client, Revision::new(5));

@@ -165,12 +165,14 @@ mod tests {
 
     #[test]
     fn release_during_a_reclaim_takes_the_will_first_and_under_the_new_epoch() {
-        let (mut fixture, mut releases) = (Fixture::new(), Releases::default());
+        let mut fixture = Fixture::new();
+        let mut releases = Releases::default();
         let session = fixture.session("a");
         fixture.sessions[session].is_reclaiming = true;
         let entry = &fixture.sessions[session];
         let will = message(QoS::AtMostOnce, b"").to_shared();
-        let (client, epoch) = (entry.session.client_id().clone(), epoch(7));
+        let client = entry.session.client_id().clone();
+        let epoch = epoch(7);
         releases.release(entry, Some(will), Some(0), &mut fixture.turn);
         assert!(fixture.proposed().is_empty());
         releases.finish(entry.session.number(), Some(epoch), &mut fixture.turn);

@@ -166,7 +166,8 @@ mod tests {
     #[test]
     fn thousands_of_sessions_share_a_few_sequential_reads() {
         let mut queue = queue((0..8_000).rev());
-        let (mut reads, mut advanced) = (0, 0);
+        let mut reads = 0;
+        let mut advanced = 0;
         while queue.start_read(0).is_some() {
             assert_eq!(queue.start_read(0), None);
             reads += 1;

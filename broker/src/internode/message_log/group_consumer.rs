@@ -161,12 +161,14 @@ impl GroupState {
         });
         self.is_stalled = stuck > 0 && !self.has_acked && !is_ready;
         // More messages are of use only if a member is waiting for them.
-        self.stuck_bytes = match is_ready {
-            true => stuck,
-            false => stuck.min(self.stuck_bytes),
+        self.stuck_bytes = if is_ready {
+            stuck
+        } else {
+            stuck.min(self.stuck_bytes)
         };
         self.stuck_up_to = self.held.keys().next_back().copied();
-        (self.stuck_at, self.has_acked) = (now.plus_millis(stuck_after_ms), false);
+        self.stuck_at = now.plus_millis(stuck_after_ms);
+        self.has_acked = false;
     }
 
     fn report(&mut self, group: TopicFilter, session: u64, limit: u64) -> GroupReport {
@@ -185,7 +187,9 @@ impl GroupState {
             let held = self.held.iter().map(|(offset, cost)| (*offset, *cost));
             report.held = Some(held.collect());
         }
-        (self.reported_limit, self.freed_bytes, self.is_changed) = (limit, 0, false);
+        self.reported_limit = limit;
+        self.freed_bytes = 0;
+        self.is_changed = false;
         report
     }
 }
@@ -231,7 +235,9 @@ impl GroupConsumer {
         let state = self.groups.entry(group.clone()).or_default();
         state.window = self.config.max_window;
         state.connected_members = connected_members;
-        (state.is_retired, state.is_stalled, state.paused_until) = (false, false, None);
+        state.is_retired = false;
+        state.is_stalled = false;
+        state.paused_until = None;
         state.mark_changed(group, &mut self.changed);
         self.is_report_due = true;
     }
@@ -266,9 +272,10 @@ impl GroupConsumer {
             && state.paused_until.is_none()
             && (!is_node_full || state.held_bytes <= state.stuck_bytes);
         if is_acked || !has_room {
-            match is_acked {
-                true => state.new_acks.push(offset),
-                false => state.returned.push(offset),
+            if is_acked {
+                state.new_acks.push(offset)
+            } else {
+                state.returned.push(offset)
             }
             state.mark_changed(group, &mut self.changed);
             self.is_report_due = true;
@@ -300,7 +307,8 @@ impl GroupConsumer {
             if is_acked {
                 state.acked.insert(offset);
                 state.new_acks.push(offset);
-                (state.has_acked, state.backoff_ms) = (true, 0);
+                state.has_acked = true;
+                state.backoff_ms = 0;
                 state.window = (state.window + cost / 2).min(self.config.max_window);
                 state.freed_bytes += cost;
                 // Acks are batched until they would free a useful part of the limit.
@@ -371,7 +379,9 @@ impl GroupConsumer {
         if self.is_reporting || !self.is_report_due && self.register_from.is_none() {
             return None;
         }
-        let (mut reports, mut bytes, is_node_full) = (Vec::new(), 0, self.is_node_full());
+        let mut reports = Vec::new();
+        let mut bytes = 0;
+        let is_node_full = self.is_node_full();
         while reports.len() < GROUPS_PER_CALL
             && bytes < MAX_REPORT_BYTES
             && let Some(group) = self.next_to_register().or_else(|| self.changed.pop_front())
@@ -416,14 +426,17 @@ impl GroupConsumer {
         } else if is_poll {
             self.is_polling = false;
         } else {
-            (self.is_open, self.is_reporting) = (true, false);
+            self.is_open = true;
+            self.is_reporting = false;
             self.reports_accepted = self.reports_sent;
         }
     }
 
     fn start_new_session(&mut self) {
         self.session += 1;
-        (self.is_open, self.is_polling, self.is_reporting) = (false, false, false);
+        self.is_open = false;
+        self.is_polling = false;
+        self.is_reporting = false;
         self.register_from = Some(Bound::Unbounded);
     }
 

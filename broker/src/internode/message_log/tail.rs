@@ -160,9 +160,10 @@ impl Tail {
         if request.seq != state.seq {
             // The response is discarded, but it frees a slot for joiners that `join` could not
             // serve because `MAX_IN_FLIGHT` was reached.
-            return match state.is_long_polling() && state.join_from.is_some() {
-                true => FetchOutcome::Refetch(state.next_fetch()),
-                false => FetchOutcome::Superseded,
+            return if state.is_long_polling() && state.join_from.is_some() {
+                FetchOutcome::Refetch(state.next_fetch())
+            } else {
+                FetchOutcome::Superseded
             };
         }
         state.is_urgent = false;

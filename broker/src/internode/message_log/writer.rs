@@ -176,7 +176,8 @@ impl LogWriter {
         } else {
             0
         };
-        (queue.is_in_flight, queue.linger_until) = (true, now.plus_millis(linger_ms));
+        queue.is_in_flight = true;
+        queue.linger_until = now.plus_millis(linger_ms);
         self.remove_from_load(&mut batch);
         Some(batch)
     }
@@ -390,7 +391,8 @@ mod tests {
 
     #[test]
     fn failed_write_discards_the_later_messages_but_not_the_releases() {
-        let (writer, reactor) = (LogWriter::default(), ReactorNumber::new(0));
+        let writer = LogWriter::default();
+        let reactor = ReactorNumber::new(0);
         let body = vec![0; MAX_BATCH_BYTES];
         let message = StoredMessage {
             id: None,

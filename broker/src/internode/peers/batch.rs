@@ -301,7 +301,8 @@ impl Frame {
                 incarnation: Incarnation::new(reader.read_u64()?),
             }),
             KIND_BATCH => {
-                let (lane, seq) = (reader.read_u8()?, reader.read_u64()?);
+                let lane = reader.read_u8()?;
+                let seq = reader.read_u64()?;
                 let messages = bytes.slice(HEADER_BYTES..);
                 Ok(Self::Batch {
                     lane,
@@ -450,7 +451,8 @@ impl<'a> Reader<'a> {
         let (transmission, flags) = match self.read_u8()? {
             TAG_RELEASE => return self.read_publish_id().map(BatchEntry::Release),
             TAG_TRACKED => {
-                let (id, earliest_epoch) = (self.read_publish_id()?, self.read_epoch()?);
+                let id = self.read_publish_id()?;
+                let earliest_epoch = self.read_epoch()?;
                 (Some(Transmission { id, earliest_epoch }), self.read_u8()?)
             }
             flags => (None, flags),
@@ -465,10 +467,12 @@ impl<'a> Reader<'a> {
         if topic.is_empty() {
             return Err(BatchError::EmptyTopic);
         }
-        let (properties, payload) = (self.read_bytes()?, self.read_bytes()?);
-        let expires = match flags & FLAG_EXPIRES != 0 {
-            true => now.plus_millis(self.read_u64()?),
-            false => MonotonicTime::NEVER,
+        let properties = self.read_bytes()?;
+        let payload = self.read_bytes()?;
+        let expires = if flags & FLAG_EXPIRES != 0 {
+            now.plus_millis(self.read_u64()?)
+        } else {
+            MonotonicTime::NEVER
         };
         let mut groups = Vec::new();
         let mut publisher = None;
@@ -596,7 +600,9 @@ mod tests {
             let Ok(Frame::Batch { messages, .. }) = Frame::decode(&encode_batch(&inputs)) else {
                 panic!("expected a batch");
             };
-            let (mut whole, mut parts, mut rest) = (0, 0, &messages[..]);
+            let mut whole = 0;
+            let mut parts = 0;
+            let mut rest = &messages[..];
             read_entries(rest, NOW, |_| whole += 1).unwrap();
             while !rest.is_empty() {
                 rest = &rest[read_entries_while(rest, NOW, |_| false).unwrap()..];

@@ -61,7 +61,8 @@ impl HintRecord {
             // silently miss the hints that are discarded later.
             (link.has_waiters && !self.allows_hints()).then_some(HintStatus::Held)?
         } else if self.has_overflowed {
-            (self.has_overflowed, self.is_reporting_overflow) = (false, true);
+            self.has_overflowed = false;
+            self.is_reporting_overflow = true;
             HintStatus::Overflowed
         } else {
             (!link.has_hints && !self.is_absent()).then_some(HintStatus::Delivered)?

@@ -203,10 +203,12 @@ impl PeerSender {
         if state.is_closed {
             return Err(UnackedBatch::new(batch, waiters));
         }
-        let (is_bypassed, was_empty) = (state.is_bypassed(), state.bytes == 0);
+        let is_bypassed = state.is_bypassed();
+        let was_empty = state.bytes == 0;
         if is_bypassed && state.bytes >= MAX_HINT_BYTES {
             state.hint_record.on_overflow();
-            let (load, confirmed) = (state.load(), waiters);
+            let load = state.load();
+            let confirmed = waiters;
             return Ok(Queued { load, confirmed });
         }
         let lane = state.lanes.entry(reactor).or_default();
@@ -226,7 +228,8 @@ impl PeerSender {
         });
         state.bytes += size;
         state.is_urgent |= !may_linger;
-        let (load, is_due) = (state.load(), state.are_batches_due());
+        let load = state.load();
+        let is_due = state.are_batches_due();
         drop(state);
         if is_due {
             self.changed.notify_one();
@@ -462,9 +465,10 @@ impl PeerSender {
 
     pub(crate) fn fault(&self) -> Option<LinkFault> {
         let state = self.state.lock();
-        match state.is_stalled {
-            true => Some(LinkFault::Stalled),
-            false => state.is_relayed.then_some(LinkFault::Relayed),
+        if state.is_stalled {
+            Some(LinkFault::Stalled)
+        } else {
+            state.is_relayed.then_some(LinkFault::Relayed)
         }
     }
 
@@ -512,7 +516,8 @@ impl State {
 
     /// Makes a change that can affect the load, or start a bypass, which confirms all batches.
     fn update(&mut self, change: impl FnOnce(&mut Self)) -> PeerEvents {
-        let (previous_load, was_bypassed) = (self.load(), self.is_bypassed());
+        let previous_load = self.load();
+        let was_bypassed = self.is_bypassed();
         change(self);
         let mut events = PeerEvents {
             load_changed: self.load() != previous_load,
@@ -601,14 +606,16 @@ mod tests {
     fn batch(payload_len: usize) -> BatchWriter {
         let payload = vec![0; payload_len];
         let message = message(QoS::AtLeastOnce, &payload);
-        let (mut batch, groups) = (BatchWriter::default(), std::iter::empty::<&str>());
+        let mut batch = BatchWriter::default();
+        let groups = std::iter::empty::<&str>();
         batch.add(&message, groups, 0, MonotonicTime::NEVER);
         batch
     }
 
     #[test]
     fn only_the_latest_member_count_is_sent() {
-        let (sender, group) = (new_sender(), TopicFilter::new("$share/g/t").unwrap());
+        let sender = new_sender();
+        let group = TopicFilter::new("$share/g/t").unwrap();
         for count in [2, 3] {
             sender.queue_member_count(&group, count);
         }

@@ -279,7 +279,8 @@ impl Queue {
 
     /// Removes as many of the oldest commands as fit into one proposal.
     fn take_batch(&mut self, load: &QueueLoad) -> (Vec<Command>, Vec<Waiter>) {
-        let (mut commands, mut waiters) = (Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut waiters = Vec::new();
         let mut cost = 0;
         while let Some(next) = self.commands.front()
             && commands.len() < MAX_COMMANDS

@@ -82,7 +82,8 @@ impl LocalDelivery {
         groups: GroupSelection<'_>,
         sessions: &mut Sessions,
     ) -> bool {
-        let (cache, recipients) = (&mut self.router_cache, &mut self.recipients);
+        let cache = &mut self.router_cache;
+        let recipients = &mut self.recipients;
         router.route(message, groups, self.reactor, cache, sessions, recipients);
         recipients.is_matched()
     }
@@ -164,7 +165,8 @@ impl DeliveryHandler<'_> {
 
     /// Delivers to the targets on this reactor and dispatches the message to the other reactors.
     fn deliver_all(&mut self, message: &MessageRef<'_>, recipients: &mut Recipients) {
-        let (dispatches, mailboxes) = (&mut self.delivery.dispatches, &self.shared.mailboxes);
+        let dispatches = &mut self.delivery.dispatches;
+        let mailboxes = &self.shared.mailboxes;
         for reactor in mem::take(&mut recipients.other_reactors) {
             dispatches.add(reactor, message, Recipient::Subscribers, mailboxes);
         }
@@ -232,11 +234,12 @@ impl DeliveryHandler<'_> {
             && let Some(replays) = &mut entry.retained_cursors
         {
             // A queued message may still be dropped, so it does not count as sent.
-            match outcome == DeliveryOutcome::Sent {
-                true => replays
+            if outcome == DeliveryOutcome::Sent {
+                replays
                     .delivered_live
-                    .record(message.topic, message.payload),
-                false => replays.delivered_live.record_dropped(message.topic),
+                    .record(message.topic, message.payload)
+            } else {
+                replays.delivered_live.record_dropped(message.topic)
             }
         }
     }
@@ -419,12 +422,13 @@ impl DeliveryHandler<'_> {
             // The DUP flag must not be set on QoS 0 messages.
             is_redelivery: may_be_duplicate && qos != QoS::AtMostOnce,
         };
-        let (input, now) = (Input::Delivery(delivery), self.turn.now());
-        let output = match target.attempts >= MAX_MEMBER_ATTEMPTS && target.lease.is_none() {
-            true => self
-                .sessions
-                .drive_with_reserve(session, input, self.connections, now),
-            false => self.sessions.drive(session, input, self.connections, now),
+        let input = Input::Delivery(delivery);
+        let now = self.turn.now();
+        let output = if target.attempts >= MAX_MEMBER_ATTEMPTS && target.lease.is_none() {
+            self.sessions
+                .drive_with_reserve(session, input, self.connections, now)
+        } else {
+            self.sessions.drive(session, input, self.connections, now)
         };
         let Output::Delivered {
             outcome,
@@ -448,10 +452,8 @@ impl DeliveryHandler<'_> {
         );
         // Mark a group member that has fallen behind, so that other members are preferred.
         if is_busy && target.group.is_some() && self.sessions[target.session].busy_since.is_none() {
-            let (addr, entry) = (
-                self.turn.addr(target.session),
-                &mut self.sessions[target.session],
-            );
+            let addr = self.turn.addr(target.session);
+            let entry = &mut self.sessions[target.session];
             members::set_busy(self.shared, addr, entry, Some(now));
         }
         outcome
@@ -530,10 +532,8 @@ mod tests {
                 options,
                 logged_since: Subscriber::LIVE,
             };
-            let (number, filter) = (
-                sessions.handle(key).number,
-                TopicFilter::new(filter).unwrap(),
-            );
+            let number = sessions.handle(key).number;
+            let filter = TopicFilter::new(filter).unwrap();
             shared.router.write().subscribe(subscriber, number, &filter);
         }
         let delivery = &mut LocalDelivery::new(turn.reactor(), 1);

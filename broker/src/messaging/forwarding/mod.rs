@@ -153,7 +153,8 @@ impl Forwarder {
     }
 
     fn batch_mut(&mut self, node: NodeId) -> &mut PeerBatch {
-        let (batches, required_revision) = (&mut self.batches, self.required_revision);
+        let batches = &mut self.batches;
+        let required_revision = self.required_revision;
         let index = batches
             .iter()
             .position(|peer_batch| peer_batch.node == node);
@@ -244,7 +245,8 @@ impl ForwardHandler<'_> {
         hops: u8,
     ) {
         let now = self.turn.now();
-        let (mut groups, mut hops) = (groups, hops);
+        let mut groups = groups;
+        let mut hops = hops;
         loop {
             if self.forwarder.batch_mut(node).writer.len() >= BATCH_FLUSH_BYTES {
                 self.send_batches();
@@ -261,7 +263,8 @@ impl ForwardHandler<'_> {
             }
             // The peer gives a copy with a non-zero hop count only to the named groups, so its
             // ordinary subscribers do not get the message twice.
-            (groups, hops) = (remaining, hops.max(1));
+            groups = remaining;
+            hops = hops.max(1);
         }
     }
 
@@ -286,8 +289,9 @@ impl ForwardHandler<'_> {
     /// Passes all collected batches to the peers' senders.
     pub(crate) fn send_batches(&mut self) {
         while let Some(peer_batch) = self.forwarder.batches.pop() {
-            let (node, mut writer, ack_ids) =
-                (peer_batch.node, peer_batch.writer, peer_batch.ack_ids);
+            let node = peer_batch.node;
+            let mut writer = peer_batch.writer;
+            let ack_ids = peer_batch.ack_ids;
             writer.may_linger = self.turn.may_linger();
             let sent = match self.shared.peers.sender(node) {
                 Some(sender) => sender.send(self.turn.reactor(), writer, ack_ids),
@@ -315,7 +319,8 @@ impl ForwardHandler<'_> {
     /// Handles a batch that a peer had not acknowledged when the cluster marked it down. Group
     /// messages go to other members; the rest are dropped, because that peer's clients are gone.
     pub(crate) fn redispatch_unacked(&mut self, batch: UnackedBatch) {
-        let (messages, ack_ids) = (batch.messages, batch.waiters);
+        let messages = batch.messages;
+        let ack_ids = batch.waiters;
         let mut fallback_peers = BTreeSet::new();
         let result = read_entries(&messages, self.turn.now(), |entry| {
             let BatchEntry::Message(received) = entry else {
@@ -361,7 +366,8 @@ impl ForwardHandler<'_> {
     }
 
     fn forward_late_retained(&mut self, topic: &TopicName, forwarded_to: &ForwardedTo) {
-        let (shared, mut retained) = (self.shared, None);
+        let shared = self.shared;
+        let mut retained = None;
         shared
             .control
             .view(&mut |view| retained = view.retained(topic).cloned());
@@ -599,7 +605,8 @@ impl ForwardHandler<'_> {
         hops: u8,
         can_queue_locally: bool,
     ) -> Option<NodeId> {
-        let (mut local_node, mut peers) = (None, Vec::new());
+        let mut local_node = None;
+        let mut peers = Vec::new();
         self.shared.control.view(&mut |view| {
             local_node = view.local_node();
             peers = peers_with_route(view, filter);

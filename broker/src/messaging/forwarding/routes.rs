@@ -170,7 +170,9 @@ impl Routes {
             selection_count,
             ..
         } = self;
-        let (topic, qos, publisher) = (message.topic, message.meta.qos, message.meta.publisher);
+        let topic = message.topic;
+        let qos = message.meta.qos;
+        let publisher = message.meta.publisher;
         let selector = GroupNodeSelector {
             strategy: shared.config.mqtt.shared_subscription_strategy,
             topic,
@@ -224,11 +226,14 @@ impl Routes {
                     local_group.is_some_and(|group| router.has_connected_member(group));
                 let local_node = view.local_node().filter(|_| has_connected_member);
                 let peer_counts = shared.peers.member_counts();
-                let members = |node: NodeId| match Some(node) == local_node {
-                    true => router.connected_count(filter).unwrap_or(0).max(1),
-                    false => peer_counts
-                        .get(&node)
-                        .map_or(1, |counts| counts.get(filter)),
+                let members = |node: NodeId| {
+                    if Some(node) == local_node {
+                        router.connected_count(filter).unwrap_or(0).max(1)
+                    } else {
+                        peer_counts
+                            .get(&node)
+                            .map_or(1, |counts| counts.get(filter))
+                    }
                 };
                 let turn = (rotation, *selection_count);
                 if let Some(node) = selector.select(filter, nodes, local_node, members, turn) {

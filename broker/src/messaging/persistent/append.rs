@@ -249,22 +249,22 @@ impl AppendHandler<'_> {
             .session
             .and_then(|session| self.sessions.get(session));
         if let Some(key) = entry.and_then(|entry| entry.connection) {
-            let (resource, now) = (Resource::Log(source.shard), self.turn.now());
+            let resource = Resource::Log(source.shard);
+            let now = self.turn.now();
             self.connections
                 .charge(key, resource, message.memory_size(), now);
         }
         let queue = self.appender.queue(source.shard);
-        let is_full = match queue.entries.is_empty() {
-            true => self.write_message(message, source, view_revision, ack_id),
-            false => {
-                let entry = LogEntry::Message {
-                    message: message.to_shared(),
-                    source,
-                    ack_id,
-                };
-                queue.push(entry, true);
-                queue.is_full()
-            }
+        let is_full = if queue.entries.is_empty() {
+            self.write_message(message, source, view_revision, ack_id)
+        } else {
+            let entry = LogEntry::Message {
+                message: message.to_shared(),
+                source,
+                ack_id,
+            };
+            queue.push(entry, true);
+            queue.is_full()
         };
         if let Some(session) = source.session.filter(|_| is_full) {
             self.sessions
@@ -455,9 +455,10 @@ impl AppendHandler<'_> {
         if !self.sessions.contains(session) {
             return;
         }
-        let input = match is_written {
-            true => Input::ReleaseCommitted(ack_token),
-            false => Input::Disconnect(DisconnectReason::new(ReasonCode::ServerBusy)),
+        let input = if is_written {
+            Input::ReleaseCommitted(ack_token)
+        } else {
+            Input::Disconnect(DisconnectReason::new(ReasonCode::ServerBusy))
         };
         self.sessions
             .notify(session.key, input, self.connections, self.turn);
@@ -487,7 +488,8 @@ mod tests {
 
     #[test]
     fn failed_write_discards_the_queued_publishes_but_not_a_will() {
-        let (mut fixture, mut appender) = (Fixture::new(), Appender::default());
+        let mut fixture = Fixture::new();
+        let mut appender = Appender::default();
         let ack_id = PendingAckId {
             index: 0,
             generation: 0,
@@ -499,7 +501,8 @@ mod tests {
             };
             appender.queue_retained(&message(QoS::AtLeastOnce, b"x"), source, Some(ack_id))
         });
-        let (queue, mut waiters) = (appender.queue(0), Vec::new());
+        let queue = appender.queue(0);
+        let mut waiters = Vec::new();
         queue.discard_messages(&mut waiters);
         for slot in slots {
             queue.mark_ready(slot.sequence);

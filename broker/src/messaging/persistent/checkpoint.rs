@@ -132,7 +132,8 @@ impl CheckpointHandler<'_> {
         };
         // Forces a proposal, because only its result sends the PUBCOMPs.
         persistent.last_checkpoint.cursors.clear();
-        let (sessions, turn) = (&mut *self.sessions, &mut *self.turn);
+        let sessions = &mut *self.sessions;
+        let turn = &mut *self.turn;
         propose(
             session.key,
             Unreleased::AlreadyListed,
@@ -259,7 +260,8 @@ impl CheckpointHandler<'_> {
         ack_token: AckToken,
         reason: ReasonCode,
     ) -> bool {
-        let (entry, packet_id) = (&mut self.sessions[session], ack_token.packet_id());
+        let entry = &mut self.sessions[session];
+        let packet_id = ack_token.packet_id();
         let Some(persistent) = &mut entry.persistent else {
             return false;
         };
@@ -269,7 +271,8 @@ impl CheckpointHandler<'_> {
             return true;
         }
         persistent.forwarded.on_id_freed(packet_id, entry.epoch);
-        let (forwarded, last) = (&persistent.forwarded, &persistent.last_checkpoint);
+        let forwarded = &persistent.forwarded;
+        let last = &persistent.last_checkpoint;
         let is_outdated = last.awaiting_rel.binary_search(&packet_id.get()).is_ok()
             || last.dedup_since != forwarded.dedup_since();
         if !is_outdated && !forwarded.needs_checkpoint() {
@@ -331,14 +334,16 @@ enum Unreleased {
 }
 
 fn propose(
-    session: SessionKey,
+    key: SessionKey,
     unreleased: Unreleased,
     sessions: &mut Sessions,
     dispatched: &[Offset],
     turn: &mut Turn,
 ) -> bool {
-    let (session, entry) = (sessions.handle(session), &mut sessions[session]);
-    let (client, epoch) = (entry.session.client_id().clone(), entry.epoch);
+    let session = sessions.handle(key);
+    let entry = &mut sessions[key];
+    let client = entry.session.client_id().clone();
+    let epoch = entry.epoch;
     let replay = entry.replay_checkpoint();
     let Some(persistent) = &mut entry.persistent else {
         return false;
@@ -429,7 +434,8 @@ mod tests {
 
     #[test]
     fn unchanged_checkpoint_is_proposed_again_only_after_a_failure() {
-        let (mut fixture, mut checkpoints) = (Fixture::new(), Checkpoints::default());
+        let mut fixture = Fixture::new();
+        let mut checkpoints = Checkpoints::default();
         let key = fixture.persistent_session("a");
         let session = fixture.sessions.handle(key);
         for (has_failed, proposals) in [(false, 1), (false, 0), (true, 1)] {
@@ -451,13 +457,15 @@ mod tests {
 
     #[test]
     fn a_session_that_keeps_up_needs_only_the_reactors_cursor() {
-        let (mut fixture, mut checkpoints) = (Fixture::new(), Checkpoints::default());
+        let mut fixture = Fixture::new();
+        let mut checkpoints = Checkpoints::default();
         let key = fixture.persistent_session("a");
         // Returns the `follows` of the session's checkpoint, if any, and the reactor's cursor.
         let mut period = |read_state, dispatched, is_committed| {
             let persistent = fixture.sessions[key].persistent.as_mut().unwrap();
             persistent.read_states[0] = read_state;
-            let (seq, session) = (persistent.last_checkpoint_seq, fixture.sessions.handle(key));
+            let seq = persistent.last_checkpoint_seq;
+            let session = fixture.sessions.handle(key);
             checkpoints.schedule(key, &mut fixture.sessions, &mut fixture.turn);
             let mut handler = CheckpointHandler {
                 turn: &mut fixture.turn,

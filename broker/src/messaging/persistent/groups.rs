@@ -84,7 +84,8 @@ impl GroupHandler<'_> {
     /// that a new shard leader need not wait for this node.
     fn update_group(&mut self, group: &TopicFilter, logged_at: Option<Revision>) {
         let connected = self.shared.router.read().connected_count(group);
-        let (has_members, connected) = (connected.is_some(), connected.unwrap_or(0));
+        let has_members = connected.is_some();
+        let connected = connected.unwrap_or(0);
         // Even a logged group gets its QoS 0 messages by forwarding.
         self.shared.peers.announce_members(group, connected);
         if let Some(revision) = logged_at
@@ -98,9 +99,10 @@ impl GroupHandler<'_> {
             }
             return;
         }
-        match has_members {
-            true => self.groups.direct.insert(group.clone()),
-            false => self.groups.direct.remove(group),
+        if has_members {
+            self.groups.direct.insert(group.clone())
+        } else {
+            self.groups.direct.remove(group)
         };
         for consumer in &mut self.groups.consumers {
             consumer.retire(group);
@@ -109,7 +111,8 @@ impl GroupHandler<'_> {
 
     /// Creates the consumers if necessary, and returns whether there are any.
     fn open_consumers(&mut self) -> bool {
-        let (shared, reactor) = (self.shared, self.turn.reactor());
+        let shared = self.shared;
+        let reactor = self.turn.reactor();
         let shard_count = shared.log.open().map_or(0, <[_]>::len);
         for shard in self.groups.consumers.len()..shard_count {
             // The windows of all shards together fit into the queue of a single member.
@@ -151,7 +154,8 @@ impl GroupHandler<'_> {
     pub(crate) fn on_timer(&mut self) {
         self.groups.is_timer_armed = false;
         self.find_newly_logged_groups();
-        let (shared, now) = (self.shared, self.turn.now());
+        let shared = self.shared;
+        let now = self.turn.now();
         for consumer in &mut self.groups.consumers {
             consumer.review(now, |group| member_status(shared, group));
         }
@@ -160,7 +164,8 @@ impl GroupHandler<'_> {
     }
 
     fn find_newly_logged_groups(&mut self) {
-        let (mut logged, groups) = (Vec::new(), &mut *self.groups);
+        let mut logged = Vec::new();
+        let groups = &mut *self.groups;
         self.shared.control.view(&mut |view| {
             if !view.is_log_used() {
                 return;
@@ -205,7 +210,8 @@ impl GroupHandler<'_> {
         if self.turn.is_fenced() {
             return;
         }
-        let (shared, reactor) = (self.shared, self.turn.reactor());
+        let shared = self.shared;
+        let reactor = self.turn.reactor();
         let consumer = &mut self.groups.consumers[usize::from(shard)];
         let session = consumer.session();
         let send = |report| {
@@ -259,7 +265,8 @@ impl GroupHandler<'_> {
         deliveries: &[GroupDelivery],
         fetched: Option<FetchedMessage<'_>>,
     ) {
-        let (shared, now) = (self.shared, self.turn.now());
+        let shared = self.shared;
+        let now = self.turn.now();
         let cost = fetched.as_ref().map_or(0, delivery_cost);
         let logged = fetched.and_then(|fetched| record::decode(shared, shard, &fetched, now));
         for entry in deliveries {
@@ -329,10 +336,8 @@ mod tests {
             options: SubscriptionOptions::from_qos(QoS::AtLeastOnce),
             logged_since: Subscriber::LIVE,
         };
-        let (router, number) = (
-            &fixture.shared.router,
-            fixture.sessions.handle(session).number,
-        );
+        let router = &fixture.shared.router;
+        let number = fixture.sessions.handle(session).number;
         router.write().subscribe(subscriber, number, &group);
         let mut handler = GroupHandler {
             shared: &fixture.shared,

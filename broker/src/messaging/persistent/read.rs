@@ -114,7 +114,8 @@ impl LogReader {
         sessions: &mut Sessions,
         turn: &mut Turn,
     ) {
-        let (shard_count, handle) = (self.dispatched.len(), sessions.handle(session));
+        let shard_count = self.dispatched.len();
+        let handle = sessions.handle(session);
         let Some(persistent) = &mut sessions[session].persistent else {
             return;
         };
@@ -215,7 +216,8 @@ impl LogReader {
         sessions: &mut Sessions,
         shared: &Shared,
     ) {
-        let (handle, entry) = (sessions.handle(session), &mut sessions[session]);
+        let handle = sessions.handle(session);
+        let entry = &mut sessions[session];
         let claim_revision = entry.epoch.revision();
         if self.delivering_shard == Some(shard) {
             // The session may have skipped a message of the current batch, so it must not join
@@ -371,7 +373,8 @@ impl ReadHandler<'_> {
         logged: &LoggedMessage<'_>,
         recipients: &mut Recipients,
     ) {
-        let (shard, offset) = (usize::from(batch.shard), logged.stamp.position.offset);
+        let shard = usize::from(batch.shard);
+        let offset = logged.stamp.position.offset;
         self.turn.add_work(recipients.targets.len());
         for target in recipients.targets.drain(..) {
             let entry = &mut self.sessions[target.session];
@@ -408,7 +411,8 @@ impl ReadHandler<'_> {
         let dispatched = batch.tail_offset.max(self.log_reader.dispatched[shard]);
         self.log_reader.dispatched[shard] = dispatched;
         let tail = &self.shared.log.shards()[shard].tail;
-        let (mut completed_merges, mut lagging) = (Vec::new(), Vec::new());
+        let mut completed_merges = Vec::new();
+        let mut lagging = Vec::new();
         for session in mem::take(&mut self.log_reader.joining[shard]) {
             let entry = self.sessions.resolve_mut(session);
             let Some(entry) = entry else { continue };
@@ -424,9 +428,10 @@ impl ReadHandler<'_> {
             // messages are delivered.
             if let Some(merge) = &mut persistent.resume_merge {
                 let next = merge.end_or(shard, next);
-                match batch.covers(next, claim_revision) {
-                    true => merge.set_end(shard, next.max(end)),
-                    false => _ = tail.join(next, claim_revision),
+                if batch.covers(next, claim_revision) {
+                    merge.set_end(shard, next.max(end))
+                } else {
+                    _ = tail.join(next, claim_revision);
                 }
                 if merge.is_complete() {
                     completed_merges.push(session);
@@ -499,7 +504,8 @@ impl ReadHandler<'_> {
         stamp: LogStamp,
         mut target: Target,
     ) -> bool {
-        let (session, position) = (target.session, stamp.position);
+        let session = target.session;
+        let position = stamp.position;
         let mut delivery = handler!(self => DeliveryHandler {
             shared, turn, connections, sessions, delivery
         });
@@ -538,7 +544,8 @@ impl ReadHandler<'_> {
                 persistent.read_states[index] == ReadState::CatchingUp { next, is_queued }
             })
         });
-        let (mut end, mut deliveries) = (response.next, 0);
+        let mut end = response.next;
+        let mut deliveries = 0;
         let mut recipients = mem::take(&mut self.log_reader.recipients);
         for fetched in response.messages() {
             if readers.is_empty() || deliveries >= MAX_CATCH_UP_DELIVERIES {
@@ -590,10 +597,11 @@ impl ReadHandler<'_> {
         {
             return;
         }
-        match self.turn.is_fenced() {
+        if self.turn.is_fenced() {
             // The session may have moved to another node, so deliver nothing yet.
-            true => self.turn.set_timer_in(MERGE_TIMEOUT_MS, timer),
-            false => self.flush_merge(session),
+            self.turn.set_timer_in(MERGE_TIMEOUT_MS, timer)
+        } else {
+            self.flush_merge(session)
         }
     }
 
@@ -618,7 +626,8 @@ impl ReadHandler<'_> {
             }
             break;
         }
-        let (handle, entry) = (self.sessions.handle(session), &mut self.sessions[session]);
+        let handle = self.sessions.handle(session);
+        let entry = &mut self.sessions[session];
         let claim_revision = entry.epoch.revision();
         let Some(persistent) = &mut entry.persistent else {
             return;
@@ -658,7 +667,8 @@ mod tests {
 
     #[test]
     fn disconnect_rewinds_to_the_first_unsent_message_before_going_offline() {
-        let (mut fixture, mut reader) = (Fixture::new(), LogReader::default());
+        let mut fixture = Fixture::new();
+        let mut reader = LogReader::default();
         let session = fixture.persistent_session("a");
         reader.init_shards(1);
         reader.dispatched[0] = Offset::new(9);

@@ -27,14 +27,17 @@ impl PublishHandler<'_> {
     /// Publishes a will, unless the client that registered it is no longer authorised to publish
     /// it.
     pub(crate) fn publish_will(&mut self, due: &DueWill) {
-        let (shared, will, client) = (self.shared, &due.will, &due.will.client);
+        let shared = self.shared;
+        let will = &due.will;
+        let client = &due.will.client;
         let mut has_view = false;
         shared.control.view(&mut |_| has_view = true);
         if !has_view {
             return self.turn.emit(Effect::WillFailed(due.id()));
         }
         let message = MessageRef::from_shared(&will.message);
-        let (topic, policy) = (message.topic, shared.policy.get());
+        let topic = message.topic;
+        let policy = shared.policy.get();
         let request = (topic, message.meta.qos, message.meta.retain);
         if let Some(author) = &will.author
             && (!policy.allows_will(author, client.as_str(), request)

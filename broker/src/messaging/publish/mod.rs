@@ -165,11 +165,9 @@ impl PublishHandler<'_> {
             return self.reject(session, inbound, ReasonCode::NotAuthorized);
         }
         // `inbound.topic()` has any topic alias resolved.
-        let (entry, publish, topic) = (
-            &mut self.sessions[session],
-            &inbound.publish,
-            inbound.topic(),
-        );
+        let entry = &mut self.sessions[session];
+        let publish = &inbound.publish;
+        let topic = inbound.topic();
         authorization::trace(self.shared, entry, ("publish", topic), |rules, client| {
             rules.publish(client, topic, publish.qos, publish.retain)
         });
@@ -179,7 +177,8 @@ impl PublishHandler<'_> {
         let is_authorized = entry
             .access
             .may_publish(client, topic, publish.qos, publish.retain);
-        let (entry, limits) = (&self.sessions[session], self.sessions.limits());
+        let entry = &self.sessions[session];
+        let limits = self.sessions.limits();
         let client = entry.session.client_id();
         if let Err(reason) = admit(self.shared, limits, client, topic, is_authorized, self.turn) {
             return self.reject(session, inbound, reason);
@@ -264,7 +263,8 @@ impl PublishHandler<'_> {
         origin: &PublishOrigin,
         will: Option<&ClientWill>,
     ) {
-        let (shared, now) = (self.shared, self.turn.now());
+        let shared = self.shared;
+        let now = self.turn.now();
         let is_event = origin.session.is_none() && will.is_none() && !origin.is_request;
         self.turn.counters().published += u64::from(!origin.is_delivered && !is_event);
         let retain = message.meta.retain.then(|| {
@@ -353,9 +353,10 @@ impl PublishHandler<'_> {
         }
         // Without peers or a message log, only local subscribers can need the message.
         let has_peers_or_log = shared.peers.has_peers() || shared.log.is_used();
-        let destinations = match has_peers_or_log {
-            true => self.forwarder.find_destinations(shared, router, message),
-            false => self.forwarder.clear_destinations(),
+        let destinations = if has_peers_or_log {
+            self.forwarder.find_destinations(shared, router, message)
+        } else {
+            self.forwarder.clear_destinations()
         };
         let source = || {
             has_peers_or_log.then(|| shared.log.open()).flatten()?;
@@ -477,10 +478,11 @@ impl PublishHandler<'_> {
         is_matched: bool,
     ) -> Publisher {
         publisher.is_matched = is_matched;
-        let (remote_acks, is_fenced) = (plan.remote_acks(), self.turn.is_fenced());
+        let remote_acks = plan.remote_acks();
+        let is_fenced = self.turn.is_fenced();
         if remote_acks > 0 || is_fenced && plan.is_live {
-            let (pending_acks, waiter) =
-                (&mut self.publishes.pending_acks, Waiter::Publish(publisher));
+            let pending_acks = &mut self.publishes.pending_acks;
+            let waiter = Waiter::Publish(publisher);
             publisher.pending_ack = Some(pending_acks.add(waiter, remote_acks, is_fenced));
         }
         publisher
@@ -655,9 +657,10 @@ impl PublishHandler<'_> {
         let is_delivered = self.publishes.pending_acks.is_last(ack_id);
         match self.publishes.pending_acks.remove(ack_id) {
             Some(Waiter::Publish(publisher)) => {
-                let input = match is_delivered {
-                    true => Input::DeliveredNotStored(publisher.ack_token, reason),
-                    false => Input::PublishResult(publisher.ack_token, Err(reason)),
+                let input = if is_delivered {
+                    Input::DeliveredNotStored(publisher.ack_token, reason)
+                } else {
+                    Input::PublishResult(publisher.ack_token, Err(reason))
                 };
                 self.answer(&publisher, input);
             }

@@ -22,10 +22,12 @@ impl PublishHandler<'_> {
         };
         if let Some(release) = &mut forwarded.release {
             // The client has repeated its PUBREL, usually on a new connection.
-            (release.ack_token, release.reason) = (ack_token, reason);
+            release.ack_token = ack_token;
+            release.reason = reason;
             return;
         }
-        let (id, peers) = (forwarded.transmission.id, &forwarded.peers);
+        let id = forwarded.transmission.id;
+        let peers = &forwarded.peers;
         let ack_id = self.publishes.pending_acks.add(waiter, peers.len(), false);
         forwarded.release = Some(PendingRelease {
             ack_id,
@@ -60,7 +62,8 @@ impl PublishHandler<'_> {
         if let Some(persistent) = &mut entry.persistent {
             persistent.forwarded.on_id_freed(packet_id, entry.epoch);
             if let Some(forwarded) = persistent.forwarded.remove(packet_id) {
-                let (id, peers) = (forwarded.transmission.id, forwarded.peers);
+                let id = forwarded.transmission.id;
+                let peers = forwarded.peers;
                 self.forwarder.release(self.shared, id, &peers, None);
             }
         }

@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn empty_payload_clears_the_topic_and_oversized_one_is_not_proposed() {
-        let (shared, now) = (shared(), MonotonicTime::from_millis(1));
+        let shared = shared();
+        let now = MonotonicTime::from_millis(1);
         let command = |payload: &[u8]| {
             retain_command(
                 &shared,

@@ -223,7 +223,8 @@ impl ReplayHandler<'_> {
     fn is_anything_retained(&self) -> bool {
         // Check the pending messages before the view. In the other order, a message that moved into
         // the view between the two checks would be missed.
-        let (control, now) = (&*self.shared.control, self.turn.now());
+        let control = &*self.shared.control;
+        let now = self.turn.now();
         let has_pending = self
             .shared
             .pending_retained
@@ -236,7 +237,8 @@ impl ReplayHandler<'_> {
 
     /// Continues the replays that ran out of budget or waited for a pending message.
     pub(crate) fn advance_scheduled(&mut self) {
-        let (shared, now) = (self.shared, self.turn.now());
+        let shared = self.shared;
+        let now = self.turn.now();
         let awaits_hints = self.replays.hint_deadline.is_some() && self.awaits_hints();
         self.replays.unblock(|sequence| match sequence {
             HINTS_SEQUENCE => awaits_hints,
@@ -276,7 +278,8 @@ impl ReplayHandler<'_> {
     pub(crate) fn advance(&mut self, session: SessionKey) {
         self.send_window(session);
         self.advance_scans(session);
-        let (handle, entry) = (self.sessions.handle(session), &mut self.sessions[session]);
+        let handle = self.sessions.handle(session);
+        let entry = &mut self.sessions[session];
         let Some(persistent) = &mut entry.persistent else {
             return;
         };
@@ -294,12 +297,14 @@ impl ReplayHandler<'_> {
     /// Passes the stored messages of a persistent session's window to the session, and removes the
     /// acknowledged ones.
     fn send_window(&mut self, session: SessionKey) {
-        let (shared, control) = (self.shared, &*self.shared.control);
+        let shared = self.shared;
+        let control = &*self.shared.control;
         while self.can_send_now(session)
             && let Some(window) = self.sessions[session].replay_window()
             && let Some((position, message)) = window.next_message()
         {
-            let (topic, mut current) = (&message.topic, None);
+            let topic = &message.topic;
+            let mut current = None;
             control.view(&mut |view| current = Some(view.retained(topic).cloned()));
             let Some(current) = current else {
                 // This node briefly has no view.
@@ -307,7 +312,8 @@ impl ReplayHandler<'_> {
             };
             // A message that has been replaced, or is about to be, must not follow its successor,
             // which the session gets as it is published.
-            let (pending, now) = (&shared.pending_retained, self.turn.now());
+            let pending = &shared.pending_retained;
+            let now = self.turn.now();
             let retained = current.filter(|retained| {
                 retained.revision == message.revision
                     && !shared.proposals.is_retain_pending(topic)
@@ -317,7 +323,8 @@ impl ReplayHandler<'_> {
             if let Some(retained) = retained {
                 let subscription_id = NonZeroU32::new(message.subscription_id);
                 let target = Target::new(session, message.qos, true, subscription_id);
-                let (stamp, wall_now) = (LogStamp { position, time }, shared.clock.wall_now());
+                let stamp = LogStamp { position, time };
+                let wall_now = shared.clock.wall_now();
                 let outcome = self.deliver(target, topic, &retained, wall_now, Some(stamp));
                 if outcome == DeliveryOutcome::Deferred {
                     break;
@@ -352,10 +359,12 @@ impl ReplayHandler<'_> {
         {
             let shared = self.shared;
             let control = &*shared.control;
-            let (pending, now) = (&shared.pending_retained, self.turn.now());
-            let blocking_sequence = match self.awaits_hints() {
-                true => Some(HINTS_SEQUENCE),
-                false => pending.find_blocking(filter, cursor.wait_for_seq, control, now),
+            let pending = &shared.pending_retained;
+            let now = self.turn.now();
+            let blocking_sequence = if self.awaits_hints() {
+                Some(HINTS_SEQUENCE)
+            } else {
+                pending.find_blocking(filter, cursor.wait_for_seq, control, now)
             };
             if self.replays.scan_budget == 0 || blocking_sequence.is_some() {
                 if !cursors.is_scheduled {

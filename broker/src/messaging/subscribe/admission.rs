@@ -39,7 +39,8 @@ pub(super) fn admit(
     if filter.is_wildcard() && !limits.wildcard_subscriptions {
         return Err(ReasonCode::WildcardSubscriptionsNotSupported);
     }
-    let (client, filters) = (entry.session.client_id(), &entry.filters);
+    let client = entry.session.client_id();
+    let filters = &entry.filters;
     let refuse = |(reason, limit): ClientLimit| {
         shared.quotas.report_filter(client, limit, now);
         reason
@@ -55,9 +56,10 @@ pub(super) fn admit(
             return Err(ReasonCode::QuotaExceeded);
         }
     }
-    match entry.access.may_subscribe(client, filter, qos) {
-        true => Ok(()),
-        false => Err(ReasonCode::NotAuthorized),
+    if entry.access.may_subscribe(client, filter, qos) {
+        Ok(())
+    } else {
+        Err(ReasonCode::NotAuthorized)
     }
 }
 
@@ -80,7 +82,8 @@ fn check_client_limits(
     filter: &TopicFilter,
     shared: &Shared,
 ) -> Result<(), ClientLimit> {
-    let (limits, bytes) = (shared.limits.get(), filter.as_str().len());
+    let limits = shared.limits.get();
+    let bytes = filter.as_str().len();
     let max_shapes = shared.limits.key(|mqtt| mqtt.max_filter_shapes) as usize;
     let limit = if filters.len() >= limits.max_subscriptions {
         "mqtt.max_subscriptions"
@@ -113,14 +116,16 @@ fn check_complex_shapes(
     let Some(shape) = shape.filter(|shape| !filters.shapes().contains(shape)) else {
         return Ok(());
     };
-    let (quotas, resource) = (shared.cluster_quotas(), Resource::ComplexShapes);
+    let quotas = shared.cluster_quotas();
+    let resource = Resource::ComplexShapes;
     let own = filters.shapes().complex_count();
     quotas.check(resource, Scope::Client, own as u64 + 1)?;
     let router = shared.router.read();
     let on_node = router.deep_shapes();
-    match on_node.contains(&shape) {
-        true => Ok(()),
-        false => quotas.check_new_shape(on_node.complex_count(), || own == 0),
+    if on_node.contains(&shape) {
+        Ok(())
+    } else {
+        quotas.check_new_shape(on_node.complex_count(), || own == 0)
     }
 }
 
@@ -156,9 +161,11 @@ mod tests {
     fn full_session_may_only_replace_subscriptions() {
         let mut fixture = Fixture::new();
         let session = fixture.session("a");
-        let (entry, shared) = (&mut fixture.sessions[session], &fixture.shared);
+        let entry = &mut fixture.sessions[session];
+        let shared = &fixture.shared;
         let [first, second, third] = ["1", "2", "3"].map(|name| TopicFilter::new(name).unwrap());
-        let (qos, now) = (QoS::AtMostOnce, fixture.turn.now());
+        let qos = QoS::AtMostOnce;
+        let now = fixture.turn.now();
         let refused = Err(ReasonCode::QuotaExceeded);
         assert_eq!(admit(entry, (&first, qos), true, shared, now), refused);
         entry.filters.insert(first.clone());

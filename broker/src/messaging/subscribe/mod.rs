@@ -167,17 +167,20 @@ impl SubscribeHandler<'_> {
         // Bounds the work of the SUBACK, which refuses the further filters without a look at them.
         let rest = requests.take(self.sessions.limits().max_subscriptions);
         let rest = rest.map(|request| (request.filter, Some(request.options)));
-        match self.defer_filters(connection, Change::Subscribe(slot), rest) {
+        if self.defer_filters(connection, Change::Subscribe(slot), rest) {
             // Starts the timeout.
-            true => self.advance(slot),
-            false => self.on_last_slice(slot),
+            self.advance(slot)
+        } else {
+            self.on_last_slice(slot)
         }
     }
 
     fn add_filter(&mut self, session: SessionKey, subscribe: u32, request: &FilterRequest<'_>) {
         let pending = self.subscriptions.subscribes.get_mut(subscribe);
-        let (subscription_id, filter) = (pending.subscription_id, pending.filters.len());
-        let (connection, slot) = (pending.connection, FilterSlot { subscribe, filter });
+        let subscription_id = pending.subscription_id;
+        let filter = pending.filters.len();
+        let connection = pending.connection;
+        let slot = FilterSlot { subscribe, filter };
         let mut filter = self.add_subscription(session, request, subscription_id, slot);
         if filter.is_granted() {
             filter.is_open = true;
@@ -243,7 +246,8 @@ impl SubscribeHandler<'_> {
             options.qos = options.qos.min(QoS::AtLeastOnce);
         }
         let is_overloaded = self.is_overloaded(session, slot);
-        let (shared, entry) = (self.shared, &mut self.sessions[session]);
+        let shared = self.shared;
+        let entry = &mut self.sessions[session];
         let now = self.turn.now();
         authorization::trace(
             shared,
@@ -277,11 +281,12 @@ impl SubscribeHandler<'_> {
             addr: self.turn.addr(session),
             subscription_id,
             options,
-            logged_since: match is_logged {
+            logged_since: if is_logged {
                 // The earliest revision at which the subscription can commit. Messages published
                 // before that are excluded.
-                true => self.view_revision().next(),
-                false => Subscriber::LIVE,
+                self.view_revision().next()
+            } else {
+                Subscriber::LIVE
             },
         };
         let handle = self.sessions.handle(session);
@@ -324,9 +329,10 @@ impl SubscribeHandler<'_> {
         let is_route_unconfirmed =
             outcome.is_first || self.shared.proposals.is_route_pending(&filter);
         // If the node is fenced, the cluster may have dropped its routes.
-        let existing_route = match is_route_unconfirmed || self.turn.is_fenced() {
-            true => None,
-            false => routes::existing_route(&filter, options.qos, self.shared),
+        let existing_route = if is_route_unconfirmed || self.turn.is_fenced() {
+            None
+        } else {
+            routes::existing_route(&filter, options.qos, self.shared)
         };
         let needs_route_command = existing_route.is_none();
         if needs_route_command {
@@ -541,7 +547,8 @@ impl SubscribeHandler<'_> {
     /// another node if this one fails. The barrier commits after the checkpoint.
     fn store_replays(&mut self, slot: u32) {
         let pending = self.subscriptions.subscribes.get_mut(slot);
-        let (session, replays) = (pending.session, pending.replays(0));
+        let session = pending.session;
+        let replays = pending.replays(0);
         if self.sessions.contains(session)
             && self.replay_handler().reserve(session.key, slot, &replays)
         {
@@ -566,7 +573,8 @@ impl SubscribeHandler<'_> {
                 .is_none_or(|awaited| revision < awaited)
         {
             state.awaited_revision = Some(revision);
-            let (mailboxes, reactor) = (Arc::clone(&self.shared.mailboxes), self.turn.reactor());
+            let mailboxes = Arc::clone(&self.shared.mailboxes);
+            let reactor = self.turn.reactor();
             let event = ReactorEvent::VisibilityWaitEnded(revision);
             let wake = move || mailboxes[reactor.index()].push(event);
             self.shared.control.when_visible(revision, Box::new(wake));
@@ -580,9 +588,11 @@ impl SubscribeHandler<'_> {
     /// Refuses and undoes the subscriptions that are not confirmed, sends the SUBACK if the
     /// connection is still open, and starts replaying retained messages.
     fn send_suback(&mut self, slot: u32) {
-        let (shared, watermark) = (self.shared, self.shared.watermark());
+        let shared = self.shared;
+        let watermark = self.shared.watermark();
         let pending = self.subscriptions.subscribes.get_mut(slot);
-        let (session, connection) = (pending.session, pending.connection);
+        let session = pending.session;
+        let connection = pending.connection;
         if mem::replace(&mut pending.stage, Stage::Answered) != Stage::Overtaken {
             self.connections.end_subscription_change(connection);
         }
@@ -597,7 +607,8 @@ impl SubscribeHandler<'_> {
             pending.required_revision() <= watermark,
             "a QoS 1 or 2 subscription is granted before it is visible"
         );
-        let (mut codes, mut undone) = (Vec::new(), Vec::new());
+        let mut codes = Vec::new();
+        let mut undone = Vec::new();
         for filter in &pending.filters {
             codes.push(filter.reason_code);
             let request = (session, filter.filter.clone());
@@ -607,9 +618,10 @@ impl SubscribeHandler<'_> {
             }
         }
         // The remaining filters were left unhandled because of a limit or the timeout.
-        let unhandled = match self.turn.now() < pending.deadline {
-            true => ReasonCode::QuotaExceeded,
-            false => ReasonCode::UnspecifiedError,
+        let unhandled = if self.turn.now() < pending.deadline {
+            ReasonCode::QuotaExceeded
+        } else {
+            ReasonCode::UnspecifiedError
         };
         codes.resize(pending.filter_count, unhandled.byte());
         let suback = SubAck {
@@ -739,11 +751,11 @@ impl SubscribeHandler<'_> {
         is_granted: bool,
     ) {
         let retries = &mut self.subscriptions.retries;
-        match is_granted {
-            true => self.on_unsubscribe_done(unsubscription.unsubscribe_slot),
-            false => self
-                .turn
-                .retry_later(retries, unsubscription, Timer::UnsubscribeRetry),
+        if is_granted {
+            self.on_unsubscribe_done(unsubscription.unsubscribe_slot)
+        } else {
+            self.turn
+                .retry_later(retries, unsubscription, Timer::UnsubscribeRetry)
         }
     }
 
@@ -803,7 +815,8 @@ mod tests {
     fn unfinished_qos_2_delivery_is_checkpointed_before_the_unsubscribe() {
         let mut fixture = Fixture::new();
         let session = fixture.persistent_session("a");
-        let (filter, offset) = (TopicFilter::new("t").unwrap(), Offset::default());
+        let filter = TopicFilter::new("t").unwrap();
+        let offset = Offset::default();
         let entry = &mut fixture.sessions[session];
         entry.filters.insert(filter.clone());
         entry.session.restore_unconfirmed(LogPosition {

@@ -231,7 +231,8 @@ impl PendingSubscribe {
     pub(super) fn replays(&self, wait_for_seq: u64) -> Vec<(TopicFilter, RetainedCursor)> {
         let filters = self.filters.iter().filter(|filter| filter.wants_retained());
         let replays = filters.map(|filter| {
-            let (qos, id) = (filter.options.qos, self.subscription_id);
+            let qos = filter.options.qos;
+            let id = self.subscription_id;
             let cursor = RetainedCursor {
                 wait_for_seq,
                 ..RetainedCursor::new(qos, id, filter.logged_since)

@@ -83,9 +83,10 @@ fn add_route(router: &Router, filter: TopicFilter, guard: Option<ResyncGuard>, t
 
 /// The command that adds this node's route for the local subscribers of `filter`.
 pub(super) fn route_command(router: &Router, filter: TopicFilter) -> Command {
-    match router.has_reliable_member(&filter) {
-        true => Command::AddGroupRoute { filter },
-        false => Command::AddRoute { filter },
+    if router.has_reliable_member(&filter) {
+        Command::AddGroupRoute { filter }
+    } else {
+        Command::AddRoute { filter }
     }
 }
 

@@ -107,7 +107,8 @@ impl SubscribeHandler<'_> {
         {
             self.turn.take_proposed_cost();
             self.handle_slice(session, &mut remainder);
-            let (cost, now) = (self.turn.take_proposed_cost(), self.turn.now());
+            let cost = self.turn.take_proposed_cost();
+            let now = self.turn.now();
             self.connections
                 .charge(connection, Resource::Proposals, cost, now);
         }
@@ -148,9 +149,10 @@ impl SubscribeHandler<'_> {
         let is_persistent = self.sessions[session].persistent.is_some();
         let pending = &mut self.subscriptions.unsubscribes[slot];
         pending.pending_commands += usize::from(existed && is_persistent);
-        pending.reason_codes.push(match existed {
-            true => ReasonCode::Success.byte(),
-            false => ReasonCode::NoSubscriptionExisted.byte(),
+        pending.reason_codes.push(if existed {
+            ReasonCode::Success.byte()
+        } else {
+            ReasonCode::NoSubscriptionExisted.byte()
         });
     }
 }

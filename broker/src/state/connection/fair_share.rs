@@ -139,7 +139,8 @@ mod tests {
             slot,
             generation: 0,
         };
-        let (mut waiters, resource) = (Waiters::default(), Resource::Proposals);
+        let mut waiters = Waiters::default();
+        let resource = Resource::Proposals;
         for (slot, wait_s) in [(1, 5), (2, 5), (3, 1)] {
             waiters.add(resource, NOW.plus_seconds(wait_s), key(slot));
         }

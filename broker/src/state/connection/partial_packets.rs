@@ -87,7 +87,8 @@ mod tests {
     fn largest_buffer_is_evicted_above_limit() {
         let total_bytes = Arc::new(AtomicUsize::new(0));
         let new_budget = || PartialPacketBudget::new(100, Arc::clone(&total_bytes));
-        let (mut reactor_a, mut reactor_b) = (new_budget(), new_budget());
+        let mut reactor_a = new_budget();
+        let mut reactor_b = new_budget();
         reactor_a.set(1, 60);
         reactor_a.set(2, 40);
         assert_eq!(reactor_a.largest_above_limit(), None);

@@ -107,7 +107,8 @@ impl PendingConnect {
     }
 
     pub(crate) fn stored_will(&self) -> Option<Will> {
-        let (id, expiry_s) = (&self.params.client_id, self.params.session_expiry_s);
+        let id = &self.params.client_id;
+        let expiry_s = self.params.session_expiry_s;
         let will = self.params.will.as_ref()?;
         Some(self.identity.stored_will(id, will, expiry_s))
     }

@@ -133,9 +133,10 @@ impl Sequencer {
     fn is_blocked(&self, frame: Frame<'_>, barriers: Barriers) -> bool {
         if frame.is_publish() {
             // A message that is not stored can reach this session only through the local router.
-            let ignored = match barriers.is_fenced && is_unstored_publish(frame) {
-                true => self.pending_removals,
-                false => 0,
+            let ignored = if barriers.is_fenced && is_unstored_publish(frame) {
+                self.pending_removals
+            } else {
+                0
             };
             (self.pending_changes > ignored && !self.is_flushing) || barriers.refuses(frame)
         } else {
@@ -354,7 +355,8 @@ mod tests {
 
     #[test]
     fn only_acks_and_pings_overtake_a_waiting_publish() {
-        let (mut sequencer, mut budget) = (Sequencer::default(), PacketQueueBudget::default());
+        let mut sequencer = Sequencer::default();
+        let mut budget = PacketQueueBudget::default();
         let no_barriers = Barriers::default();
         sequencer.begin_change();
         assert!(!sequencer.must_wait(SUBSCRIBE, no_barriers));
@@ -380,7 +382,8 @@ mod tests {
 
     #[test]
     fn queued_changes_share_one_timer_and_the_deadline_of_the_first() {
-        let (mut sequencer, mut budget) = (Sequencer::default(), PacketQueueBudget::default());
+        let mut sequencer = Sequencer::default();
+        let mut budget = PacketQueueBudget::default();
         let at = MonotonicTime::from_millis;
         assert!(sequencer.push(SUBSCRIBE, &mut budget) && sequencer.start_timeout(at(10)));
         assert!(sequencer.pop(Barriers::default(), &mut budget).is_some());
@@ -395,7 +398,8 @@ mod tests {
 
     #[test]
     fn queue_is_bounded_per_connection_and_per_reactor() {
-        let (mut sequencer, mut budget) = (Sequencer::default(), PacketQueueBudget::default());
+        let mut sequencer = Sequencer::default();
+        let mut budget = PacketQueueBudget::default();
         for _ in 0..MAX_CONNECTION_BYTES / PACKET_OVERHEAD {
             assert!(sequencer.push(PUBLISH, &mut budget));
         }

@@ -341,9 +341,10 @@ impl Connections {
     /// Closes the socket once the remaining output has been sent. Returns the connection's session,
     /// which the caller must detach at once.
     pub(crate) fn close(&mut self, key: ConnectionKey, turn: &mut Turn) -> Option<SessionKey> {
-        let linger_ms = match turn.is_draining() {
-            true => self.drain_timeout_ms,
-            false => LINGER_MS,
+        let linger_ms = if turn.is_draining() {
+            self.drain_timeout_ms
+        } else {
+            LINGER_MS
         };
         let deadline = turn.now().plus_millis(linger_ms);
         let connection = lookup(&mut self.slots, key)?;
@@ -455,9 +456,10 @@ impl Connections {
                 .common;
             let has_rate_limit =
                 config.max_bytes_rate.is_some() || config.max_messages_rate.is_some();
-            let timeout_ms = match has_rate_limit {
-                true => FAILED_SOCKET_GRACE_MS,
-                false => CLOSE_TIMEOUT_MS,
+            let timeout_ms = if has_rate_limit {
+                FAILED_SOCKET_GRACE_MS
+            } else {
+                CLOSE_TIMEOUT_MS
             };
             turn.set_timer_in(timeout_ms, Timer::FailedSocket(key));
         }
@@ -552,7 +554,8 @@ impl Connections {
     ) -> Option<Received<'a>> {
         let ReadBuffers { raw, plaintext } = buffers;
         let connection = lookup(&mut self.slots, key)?;
-        let (is_closing, remainder_len) = (connection.is_closing(), connection.input.len());
+        let is_closing = connection.is_closing();
+        let remainder_len = connection.input.len();
         let (start, end) = match &mut connection.layers {
             None if remainder_len <= SMALL_REMAINDER_BYTES => (remainder_len, raw.len()),
             // A closing connection's input is discarded, so the rate limit does not apply.
@@ -714,7 +717,8 @@ impl Connections {
         let Some(connection) = connection.filter(|connection| !connection.is_closing()) else {
             return false;
         };
-        let (peer, is_blocked) = (connection.peer, connection.is_input_blocked());
+        let peer = connection.peer;
+        let is_blocked = connection.is_input_blocked();
         let Some(layers) = &mut connection.layers else {
             return false;
         };

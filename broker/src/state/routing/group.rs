@@ -193,9 +193,10 @@ impl Group {
         };
         let is_connected = member.is_connected();
         if member.is_counted.swap(is_connected, Ordering::Relaxed) != is_connected {
-            match is_connected {
-                true => self.connected_count.fetch_add(1, Ordering::Relaxed),
-                false => self.connected_count.fetch_sub(1, Ordering::Relaxed),
+            if is_connected {
+                self.connected_count.fetch_add(1, Ordering::Relaxed)
+            } else {
+                self.connected_count.fetch_sub(1, Ordering::Relaxed)
             };
         }
     }
@@ -248,12 +249,13 @@ impl Group {
             .clone()
             .filter(|index| self.members[*index].is_connected());
         let candidates = connected.clone().take(MAX_CANDIDATES);
-        let index = match context.strategy.has_affinity() || context.was_refused() {
-            true => connected.next(),
-            false => candidates
+        let index = if context.strategy.has_affinity() || context.was_refused() {
+            connected.next()
+        } else {
+            candidates
                 .clone()
                 .find(|index| load(index) == 0)
-                .or_else(|| candidates.min_by_key(load)),
+                .or_else(|| candidates.min_by_key(load))
         };
         // Fall back to a disconnected member, and lastly to the one that failed.
         let index = index.or_else(|| eligible.clone().next()).unwrap_or(start);

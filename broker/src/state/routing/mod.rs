@@ -210,10 +210,12 @@ impl Router {
         };
         let state = Arc::clone(self.members.entry(subscriber.addr).or_default());
         let member = Member::new(subscriber, session_number, state);
-        let (last_group_number, groups) = (&mut self.last_group_number, &mut self.groups);
+        let last_group_number = &mut self.last_group_number;
+        let groups = &mut self.groups;
         let (existed, is_first) = pattern.join(group, member, || {
             *last_group_number = last_group_number.saturating_add(1);
-            let (number, filter) = (GroupNumber(*last_group_number), filter.clone());
+            let number = GroupNumber(*last_group_number);
+            let filter = filter.clone();
             groups.insert(number, (key, filter.clone()));
             Arc::new(GroupIdentity { number, filter })
         });

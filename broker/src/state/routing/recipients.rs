@@ -116,13 +116,14 @@ impl Recipients {
     ) {
         let target = member.subscriber.target(Some(Arc::clone(group)));
         let reactor = member.subscriber.addr.reactor;
-        match reactor == this_reactor {
-            true => self.targets.push(target),
-            false => self.remote_members.push(RemoteMember {
+        if reactor == this_reactor {
+            self.targets.push(target)
+        } else {
+            self.remote_members.push(RemoteMember {
                 reactor,
                 target,
                 session_number: member.session_number,
-            }),
+            })
         }
     }
 }

@@ -63,7 +63,8 @@ impl Subscriber {
 
     #[inline]
     pub(super) fn target(&self, group: Option<Arc<GroupIdentity>>) -> Target {
-        let (qos, retain_as_published) = (self.options.qos, self.options.retain_as_published);
+        let qos = self.options.qos;
+        let retain_as_published = self.options.retain_as_published;
         let mut target = Target::new(
             self.addr.session,
             qos,
@@ -208,9 +209,10 @@ fn runs<'a>(
         }
         let reactor = rest.first()?.addr.reactor;
         let is_only_reactor = rest.last()?.addr.reactor == reactor;
-        let count = match is_only_reactor {
-            true => rest.len(),
-            false => rest.partition_point(|subscriber| subscriber.addr.reactor == reactor),
+        let count = if is_only_reactor {
+            rest.len()
+        } else {
+            rest.partition_point(|subscriber| subscriber.addr.reactor == reactor)
         };
         let (run, remaining) = rest.split_at(count);
         rest = remaining;
@@ -267,7 +269,8 @@ mod tests {
                 }
             })
         };
-        let (mut subscribers, mut expected) = (Subscribers::default(), BTreeSet::new());
+        let mut subscribers = Subscribers::default();
+        let mut expected = BTreeSet::new();
         for addr in shuffled(1_237).chain(shuffled(1)) {
             subscribers.insert(Subscriber {
                 addr,

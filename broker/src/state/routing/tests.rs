@@ -131,7 +131,8 @@ impl Fixture {
     /// Routes a message published by the client `client{publisher}`.
     fn route(&mut self, topic: &str, publisher: u64) -> Recipients {
         let mut recipients = Recipients::default();
-        let (cache, sessions) = (&mut self.cache, &mut self.sessions);
+        let cache = &mut self.cache;
+        let sessions = &mut self.sessions;
         let message = message(topic, Some(publisher));
         self.router.route(
             &message,
@@ -189,7 +190,8 @@ fn with_qos(qos: QoS) -> SubscriptionOptions {
 #[test]
 fn overlapping_subscriptions_yield_one_target() {
     let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
-    let (session_a, session_b) = (fixture.add_session(1), fixture.add_session(2));
+    let session_a = fixture.add_session(1);
+    let session_b = fixture.add_session(2);
     let ids = [11, 12, 13].map(NonZeroU32::new);
     for (filter_str, qos, id) in [
         ("a/b", QoS::AtMostOnce, ids[0]),
@@ -214,7 +216,8 @@ fn overlapping_subscriptions_yield_one_target() {
 #[test]
 fn no_local_excludes_only_own_messages() {
     let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
-    let (session_a, session_b) = (fixture.add_session(1), fixture.add_session(2));
+    let session_a = fixture.add_session(1);
+    let session_b = fixture.add_session(2);
     let mut options = with_qos(QoS::AtMostOnce);
     options.no_local = true;
     fixture.subscribe(session_a, "a", options);
@@ -229,7 +232,8 @@ fn no_local_excludes_only_own_messages() {
 #[test]
 fn first_and_last_subscriber_are_reported() {
     let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
-    let (session_a, session_b) = (fixture.add_session(1), fixture.add_session(2));
+    let session_a = fixture.add_session(1);
+    let session_b = fixture.add_session(2);
     for filter_str in ["a", "a/#", "$share/g/a"] {
         let filter = filter(filter_str);
         let mut subscribe = |session| {
@@ -279,10 +283,8 @@ fn groups_choose_by_their_strategy() {
                 .filter(|member| chosen.contains(member))
                 .count()
         };
-        let (by_topic, by_client) = (
-            distinct_members(&same_topic),
-            distinct_members(&same_client),
-        );
+        let by_topic = distinct_members(&same_topic);
+        let by_client = distinct_members(&same_client);
         // The number of members chosen for (one topic from many clients, many topics from one
         // client).
         let expected = match strategy {
@@ -399,7 +401,8 @@ fn refused_message_is_offered_to_every_member() {
             fixture.set_busy(member, index < busy_count);
         }
         let first = &fixture.targets("t", 9)[0];
-        let (group, mut last) = (first.group_number().unwrap(), first.session);
+        let group = first.group_number().unwrap();
+        let mut last = first.session;
         let mut attempted = vec![last];
         for attempts in 1..4 {
             let reason = RedispatchReason::QueueFull { attempts };
@@ -445,7 +448,8 @@ fn fallback_is_never_the_failed_member() {
 #[test]
 fn other_reactor_gets_message_once_and_finds_its_subscribers() {
     let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
-    let (session_a, session_b) = (fixture.add_session(1), fixture.add_session(2));
+    let session_a = fixture.add_session(1);
+    let session_b = fixture.add_session(2);
     for filter_str in ["a", "a/#", "+"] {
         fixture.subscribe_on_other_reactor(session_a, filter_str);
         fixture.subscribe_on_other_reactor(session_b, filter_str);
@@ -466,7 +470,8 @@ fn other_reactor_gets_message_once_and_finds_its_subscribers() {
 
     // The other reactor then routes the message again, to its own sessions only.
     let mut on_other_reactor = Recipients::default();
-    let (cache, sessions) = (&mut fixture.cache, &mut fixture.sessions);
+    let cache = &mut fixture.cache;
+    let sessions = &mut fixture.sessions;
     let message = message("a", Some(9));
     fixture.router.route_dispatched(
         &message,

@@ -55,7 +55,8 @@ impl SessionAccess {
 
     /// Adopts the identity of a new connection. Call `update` before the next check.
     pub(crate) fn set_identity(&mut self, identity: Identity) {
-        (self.identity, self.policy_version) = (identity, 0);
+        self.identity = identity;
+        self.policy_version = 0;
         if let Some(restrictions) = &mut self.restrictions {
             restrictions.is_outdated = true;
         }
@@ -129,18 +130,21 @@ impl SessionAccess {
         if (last.0.as_str(), last.1, last.2) == (topic, qos, retain) {
             return true;
         }
-        let (permissions, client) = (&restrictions.permissions, self.identity.client(id));
+        let permissions = &restrictions.permissions;
+        let client = self.identity.client(id);
         let is_allowed = permissions.publish(client, topic, qos, retain).is_allowed();
         if is_allowed && topic.len() <= MAX_CACHED_TOPIC_BYTES {
             topic.clone_into(&mut last.0);
-            (last.1, last.2) = (qos, retain);
+            last.1 = qos;
+            last.2 = retain;
         }
         is_allowed
     }
 
     pub(crate) fn may_subscribe(&self, id: &ClientId, filter: &TopicFilter, qos: QoS) -> bool {
         self.restrictions.as_ref().is_none_or(|restrictions| {
-            let (permissions, client) = (&restrictions.permissions, self.identity.client(id));
+            let permissions = &restrictions.permissions;
+            let client = self.identity.client(id);
             permissions.subscribe(client, filter, qos).is_allowed()
         })
     }

@@ -111,9 +111,10 @@ impl FilterSet {
 
     /// Returns the sum of `group_cost` over all filters.
     pub(crate) fn group_cost(&self) -> usize {
-        match self.len() <= MAX_SCANNED_FILTERS {
-            true => self.shared().map(group_cost).sum(),
-            false => self.summary().group_cost,
+        if self.len() <= MAX_SCANNED_FILTERS {
+            self.shared().map(group_cost).sum()
+        } else {
+            self.summary().group_cost
         }
     }
 
@@ -171,7 +172,8 @@ impl FilterSet {
     /// Removes and returns all filters.
     pub(crate) fn take(&mut self) -> Vec<TopicFilter> {
         self.set_route_bytes(0);
-        (self.bytes, self.summary) = (0, OnceCell::new());
+        self.bytes = 0;
+        self.summary = OnceCell::new();
         match mem::replace(&mut self.filters, Filters::Sorted(Vec::new())) {
             Filters::Sorted(filters) => filters,
             Filters::Tree(filters) => filters.into_iter().collect(),

@@ -74,10 +74,12 @@ impl ForwardedQos2 {
     pub(crate) fn transmission(&self, id: PublishId, has_dup_flag: bool) -> Transmission {
         let is_freed = PacketId::new(id.unreleased.packet_id)
             .is_some_and(|packet_id| self.freed.contains(&packet_id));
-        let earliest_epoch = match has_dup_flag {
-            false => id.epoch,
-            true if self.dedup_since == id.epoch && !is_freed => self.previous_dedup_since,
-            true => self.dedup_since,
+        let earliest_epoch = if !has_dup_flag {
+            id.epoch
+        } else if self.dedup_since == id.epoch && !is_freed {
+            self.previous_dedup_since
+        } else {
+            self.dedup_since
         };
         Transmission { id, earliest_epoch }
     }
@@ -125,7 +127,8 @@ mod tests {
 
     fn transmission(state: &ForwardedQos2, packet_id: u16, now: u64, dup: bool) -> Transmission {
         let session = SessionId::new(1);
-        let (unreleased, epoch) = (UnreleasedId { session, packet_id }, epoch(now));
+        let unreleased = UnreleasedId { session, packet_id };
+        let epoch = epoch(now);
         state.transmission(PublishId { unreleased, epoch }, dup)
     }
 
@@ -143,7 +146,8 @@ mod tests {
     /// A client that has lost its own state reuses a packet ID without the DUP flag.
     #[test]
     fn first_release_in_a_resumed_session_needs_a_checkpoint() {
-        let (mut state, id) = (ForwardedQos2::new(epoch(10)), PacketId::new(1).unwrap());
+        let mut state = ForwardedQos2::new(epoch(10));
+        let id = PacketId::new(1).unwrap();
         for (now, needs_checkpoint) in [(10, false), (20, true), (20, false)] {
             state.insert(id, transmission(&state, 1, now, false), Vec::new());
             state.on_id_freed(id, epoch(now));

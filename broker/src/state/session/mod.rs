@@ -183,7 +183,8 @@ impl SessionEntry {
 
     /// The progress of a persistent session's replays, for a checkpoint.
     pub(crate) fn replay_checkpoint(&mut self) -> Option<Box<ReplayCheckpoint>> {
-        let (session, cursors) = (&mut self.session, self.retained_cursors.as_deref());
+        let session = &mut self.session;
+        let cursors = self.retained_cursors.as_deref();
         match &mut self.persistent.as_mut()?.replay {
             Some(window) => window.checkpoint(session, cursors),
             None => ReplayWindow::default().checkpoint(session, Some(cursors?)),
@@ -304,7 +305,8 @@ impl Sessions {
             target_index: 0,
         });
         let key = SessionKey(key);
-        let (entries, hasher) = (&self.entries, &self.hasher);
+        let entries = &self.entries;
+        let hasher = &self.hasher;
         self.by_client.insert_unique(hash, key, |key| {
             hasher.hash_one(entries[key.0].session.client_id())
         });
@@ -319,9 +321,10 @@ impl Sessions {
 
     pub(crate) fn remove(&mut self, key: SessionKey) -> SessionEntry {
         let entry = self.entries.remove(key.0);
-        let loss = match entry.session.is_attached() {
-            true => self.drops.close_reason,
-            false => Loss::SessionExpired,
+        let loss = if entry.session.is_attached() {
+            self.drops.close_reason
+        } else {
+            Loss::SessionExpired
         };
         self.drops
             .record(&entry.session, loss, entry.session.volatile_messages());
@@ -405,7 +408,8 @@ impl Sessions {
     }
 
     pub(crate) fn set_limits(&mut self, limits: &Limits) {
-        (self.limits, self.reserve_limits) = (limits.clone(), with_reserve(limits));
+        self.limits = limits.clone();
+        self.reserve_limits = with_reserve(limits);
     }
 
     /// Whether a client has disconnected and the cluster has not been told yet.

@@ -70,7 +70,8 @@ pub(crate) fn trace_packet(
             for request in subscribe.requests.iter().take(MAX_TRACED_FILTERS) {
                 let (group, pattern) = split_group(request.filter);
                 tracer.record(kind, Subject::topic(client, pattern), || {
-                    let (qos, id) = (request.options.qos as u8, subscribe.packet_id.get());
+                    let qos = request.options.qos as u8;
+                    let id = subscribe.packet_id.get();
                     format!("SUBSCRIBE qos={qos} id={id}{}", describe_group(group))
                 });
             }

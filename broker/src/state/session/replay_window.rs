@@ -80,7 +80,8 @@ impl ReplayWindow {
     /// Whether a message may be added. The window is refilled only once it is half empty, so that
     /// many messages share a checkpoint.
     pub(crate) fn has_room(&self) -> bool {
-        let (count, bytes) = (self.messages.len(), self.bytes);
+        let count = self.messages.len();
+        let bytes = self.bytes;
         match self.durability {
             Durability::Committed => {
                 self.unsent_index() == count

@@ -76,7 +76,8 @@ impl ResumeMerge {
     }
 
     pub(crate) fn add(&mut self, message: &MessageRef<'_>, stamp: LogStamp, target: Target) {
-        let (LogStamp { position, time }, message) = (stamp, message.to_shared());
+        let LogStamp { position, time } = stamp;
+        let message = message.to_shared();
         let shard = &mut self.shards[usize::from(position.shard)];
         shard.end = Some(position.offset.next());
         // Keep timestamps monotonic within a shard, so that sorting cannot reorder it.

@@ -122,9 +122,10 @@ fn client_disconnect_requires_client_reason_code() {
     for code in 0..=255 {
         let mut client = broker.client(Version::V5, "client");
         client.send_bytes(&[0xe0, 1, code]);
-        match client_codes.contains(&code) {
-            true => client.expect_closed(),
-            false => client.expect_disconnect(ReasonCode::ProtocolError),
+        if client_codes.contains(&code) {
+            client.expect_closed()
+        } else {
+            client.expect_disconnect(ReasonCode::ProtocolError)
         }
     }
 }

@@ -96,10 +96,12 @@ fn tests_by_statement() -> TestsByStatement {
 fn generate_page() -> String {
     let mut page = INTRODUCTION.to_owned();
     let tests = tests_by_statement();
-    let (mut version, mut section) = ("", "");
+    let mut version = "";
+    let mut section = "";
     for statement in statements() {
         if statement.version != version {
-            (version, section) = (statement.version, "");
+            version = statement.version;
+            section = "";
             write!(page, "\n## MQTT {version}\n").unwrap();
         }
         if statement.section != section {

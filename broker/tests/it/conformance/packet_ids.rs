@@ -39,9 +39,10 @@ fn qos0_publish_has_no_packet_id() {
         // At QoS 0 the bytes after the topic are payload, not a packet ID.
         client.send_bytes(&publish(version, 0, "t", None, &[], &[0, 5]));
         // The length-prefixed topic, a property length of 0 in MQTT 5, then the payload.
-        let expected: &[u8] = match version.is_v5() {
-            true => &[0, 1, b't', 0, 0, 5],
-            false => &[0, 1, b't', 0, 5],
+        let expected: &[u8] = if version.is_v5() {
+            &[0, 1, b't', 0, 0, 5]
+        } else {
+            &[0, 1, b't', 0, 5]
         };
         client.expect_packet(0x30, expected);
         // A message downgraded to QoS 0 by the subscription has no packet ID either.

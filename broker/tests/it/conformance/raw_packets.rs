@@ -37,9 +37,10 @@ pub(crate) fn packet(first_byte: u8, body: &[u8]) -> Vec<u8> {
 
 /// Prefixes the properties with their length. Returns no bytes for MQTT 3, which has no properties.
 pub(crate) fn properties(version: Version, property_bytes: &[u8]) -> Vec<u8> {
-    match version.is_v5() {
-        true => join(&[&variable_integer(property_bytes.len()), property_bytes]),
-        false => Vec::new(),
+    if version.is_v5() {
+        join(&[&variable_integer(property_bytes.len()), property_bytes])
+    } else {
+        Vec::new()
     }
 }
 

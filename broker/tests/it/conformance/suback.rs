@@ -72,7 +72,8 @@ fn unsuback_codes_follow_filter_order() {
     let filters = ["x", "a", "b", "b/#", "a", "c", "$share/g/c", "$share/h/c"];
     let filters = filters.map(str::as_bytes);
     client.send_bytes(&unsubscribe(Version::V5, 7, &filters));
-    let (not_found, success) = (0x11, 0);
+    let not_found = 0x11;
+    let success = 0;
     // Packet ID 7 and an empty property list, then one code per filter.
     let expected = [
         0, 7, 0, not_found, success, not_found, success, not_found, not_found, success, not_found,

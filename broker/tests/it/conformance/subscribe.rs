@@ -167,7 +167,9 @@ fn expect_no_loss_while_resubscribing(version: Version, qos: QoS) {
         publisher.expect_nothing_pending();
     });
     let resubscribe = subscribe(version, 1, &[], &[(b"t", qos as u8)]);
-    let (mut subscribes_sent, mut subacks_received, mut messages_received) = (0, 0, 0_u16);
+    let mut subscribes_sent = 0;
+    let mut subacks_received = 0;
+    let mut messages_received = 0_u16;
     while messages_received < MESSAGE_COUNT || subacks_received < SUBSCRIBE_COUNT {
         if subscribes_sent < SUBSCRIBE_COUNT {
             client.send_bytes(&resubscribe);
@@ -313,13 +315,17 @@ fn unsupported_filters_are_refused() {
         });
         for version in [Version::V3_1_1, Version::V5] {
             let mut client = broker.client(version, "client");
-            let failure_code = |code| match version.is_v5() {
-                true => code,
-                false => ReasonCode::UnspecifiedError,
+            let failure_code = |code| {
+                if version.is_v5() {
+                    code
+                } else {
+                    ReasonCode::UnspecifiedError
+                }
             };
-            let wildcard = match allow_wildcards {
-                true => granted,
-                false => failure_code(ReasonCode::WildcardSubscriptionsNotSupported),
+            let wildcard = if allow_wildcards {
+                granted
+            } else {
+                failure_code(ReasonCode::WildcardSubscriptionsNotSupported)
             };
             let shared_failure = failure_code(ReasonCode::SharedSubscriptionsNotSupported);
             let (shared, shared_wildcard) = if allow_shared {

@@ -151,10 +151,11 @@ fn overflowed_topic_length_closes_connection() {
         // Zero the topic length, which follows the first byte and a three-byte remaining length.
         bytes[4..6].copy_from_slice(&[0, 0]);
         hostile.send_bytes(&bytes);
-        hostile.expect_disconnect(match version.is_v5() {
+        hostile.expect_disconnect(if version.is_v5() {
             // The bytes after the empty topic are parsed as invalid properties.
-            true => ReasonCode::MalformedPacket,
-            false => ReasonCode::ProtocolError,
+            ReasonCode::MalformedPacket
+        } else {
+            ReasonCode::ProtocolError
         });
         watcher.expect_nothing_pending();
     }

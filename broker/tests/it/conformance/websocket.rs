@@ -142,9 +142,10 @@ fn text_frame_closes_connection() {
                     send_frame(&mut stream, FINAL | BINARY, &connect_bytes(version));
                     assert_eq!(receive_bytes(&mut stream, 4)[0], CONNACK);
                 }
-                let packet = match is_connected {
-                    true => PINGREQ.to_vec(),
-                    false => connect_bytes(version),
+                let packet = if is_connected {
+                    PINGREQ.to_vec()
+                } else {
+                    connect_bytes(version)
                 };
                 send_frame(&mut stream, text_frame_first_byte, &packet);
                 // The packet gets no response: only a close frame or an MQTT 5 DISCONNECT may

@@ -144,7 +144,8 @@ fn reconnect_racing_disconnect_discards_will() {
         // Once `other` is connected, the broker has also accepted the socket of `new_connection`.
         let mut other = broker.client(version, "other");
         // Holding the lock blocks the broker when it proposes the subscription below.
-        let (proposals, stall_guard) = (control_plane.proposal_count(), control_plane.lock_state());
+        let proposals = control_plane.proposal_count();
+        let stall_guard = control_plane.lock_state();
         other.send_subscribe(1, &[("t", SubscriptionOptions::from_qos(QoS::AtMostOnce))]);
         // The broker's only thread now blocks on the stalled control plane and reads no sockets.
         control_plane.wait_for_proposals(proposals + 1);

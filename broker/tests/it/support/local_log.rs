@@ -105,7 +105,8 @@ impl LocalLog {
         };
         for entry in &report.groups {
             let group = state.groups.entry(entry.group.clone()).or_default();
-            (group.reactor, group.limit) = (request.reactor, entry.limit);
+            group.reactor = request.reactor;
+            group.limit = entry.limit;
             group.acked.extend(&entry.acked);
             for offset in entry.acked.iter().chain(&entry.returned) {
                 group.held.remove(offset);
@@ -190,12 +191,11 @@ impl State {
     }
 
     fn assign(&mut self, reactor: u8) -> Assignment {
-        let (mut batch, mut deliveries) = (MessageBatchWriter::default(), Vec::new());
+        let mut batch = MessageBatchWriter::default();
+        let mut deliveries = Vec::new();
         for stored in &self.messages {
-            let (offset, topic) = (
-                stored.offset,
-                TopicName::new(stored.topic.as_str()).unwrap(),
-            );
+            let offset = stored.offset;
+            let topic = TopicName::new(stored.topic.as_str()).unwrap();
             let count = deliveries.len();
             for (index, (filter, group)) in (0..).zip(&mut self.groups) {
                 let is_unassigned =

@@ -39,8 +39,10 @@ pub(crate) fn broker_with_users(allow_anonymous: bool) -> (TestBroker, Users) {
 
 /// A hash in mosquitto's format. The time to check it is proportional to `iterations`.
 pub(crate) fn mosquitto_hash(password: &str, iterations: u32) -> PasswordHash {
-    let (salt, mut key) = (b"twelve bytes", [0; 64]);
-    let (algorithm, count) = (pbkdf2::PBKDF2_HMAC_SHA512, NonZeroU32::new(iterations));
+    let salt = b"twelve bytes";
+    let mut key = [0; 64];
+    let algorithm = pbkdf2::PBKDF2_HMAC_SHA512;
+    let count = NonZeroU32::new(iterations);
     pbkdf2::derive(
         algorithm,
         count.unwrap(),
@@ -48,7 +50,8 @@ pub(crate) fn mosquitto_hash(password: &str, iterations: u32) -> PasswordHash {
         password.as_bytes(),
         &mut key,
     );
-    let (salt, key) = (BASE64.encode(salt), BASE64.encode(&key));
+    let salt = BASE64.encode(salt);
+    let key = BASE64.encode(&key);
     PasswordHash::new(format!("$7${iterations}${salt}${key}"))
 }
 

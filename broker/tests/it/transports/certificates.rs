@@ -164,7 +164,8 @@ fn certificate_cannot_resume_the_session_of_another_name() {
         let mut control = client.client_on_new_stream(Version::V5);
         control.try_connect(&persistent)
     };
-    let (alice, mallory) = (certified(&ca, "alice"), certified(&ca, "mallory"));
+    let alice = certified(&ca, "alice");
+    let mallory = certified(&ca, "mallory");
     let mut client = alice.connect(tls, &persistent);
     client.subscribe_to("a", QoS::AtLeastOnce);
     client.disconnect();

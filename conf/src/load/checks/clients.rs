@@ -25,7 +25,8 @@ pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
 }
 
 pub(super) fn check_mqtt(mqtt: &MqttConfig, findings: &mut Findings<'_>) {
-    let (v3, max) = (mqtt.session_expiry_v3, mqtt.session_expiry_max);
+    let v3 = mqtt.session_expiry_v3;
+    let max = mqtt.session_expiry_max;
     if v3 > max {
         findings.reject(
             "mqtt.session_expiry_v3",
@@ -103,7 +104,8 @@ fn check_authenticators(config: &Config, listener: &Listener, findings: &mut Fin
 }
 
 fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
-    let (jwt, http) = (&config.auth_jwt, &config.auth_http);
+    let jwt = &config.auth_jwt;
+    let http = &config.auth_http;
     for (key, file) in [
         ("auth.file", &config.auth.file),
         ("auth.jwt.public_key", &jwt.public_key),
@@ -126,9 +128,10 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
         let problem = Problem::new("there is no backend to ask").for_key("auth.http");
         findings.errors.push(problem.with_hint(HTTP_URL_HINT));
     }
-    let min_length = match jwt.secret_base64 {
-        true => (MIN_JWT_SECRET_BYTES * 4).div_ceil(3),
-        false => MIN_JWT_SECRET_BYTES,
+    let min_length = if jwt.secret_base64 {
+        (MIN_JWT_SECRET_BYTES * 4).div_ceil(3)
+    } else {
+        MIN_JWT_SECRET_BYTES
     };
     if (jwt.secret.as_ref()).is_some_and(|secret| secret.reveal().len() < min_length) {
         findings.warn(
@@ -166,7 +169,8 @@ fn check_authentication(config: &Config, findings: &mut Findings<'_>) {
 fn check_implicit_plaintext(listeners: &[Listener], findings: &mut Findings<'_>) {
     let has_tls = listeners.iter().any(|listener| listener.tls.is_some());
     for listener in listeners {
-        let (section, bind) = (listener.id.section(), listener.common.bind);
+        let section = listener.id.section();
+        let bind = listener.common.bind;
         if has_tls && !findings.origins.contains(&section) {
             let message = format!(
                 "{section} is enabled by default and accepts connections without TLS on {bind}"

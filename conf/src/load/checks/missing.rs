@@ -38,7 +38,8 @@ pub(in crate::load) fn missing_keys(layers: &Layers) -> Vec<Problem> {
                 findings.reject(&section, &format!("`{name}` is missing"), &hint);
             }
         }
-        let (key, ca) = (format!("{section}.verify"), format!("{section}.client_ca"));
+        let key = format!("{section}.verify");
+        let ca = format!("{section}.client_ca");
         if let Some(verify @ ("optional" | "required")) = layers.text(&key).as_deref()
             && !is_set(&ca)
         {

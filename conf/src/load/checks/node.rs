@@ -50,7 +50,8 @@ fn check_admin(admin: &AdminConfig, findings: &mut Findings<'_>) {
 
 /// Checks that the discovery strategy suits the node's roles and has the settings it needs.
 fn check_discovery(config: &Config, findings: &mut Findings<'_>) {
-    let (roles, strategy) = (config.node.roles, config.cluster.discovery_strategy);
+    let roles = config.node.roles;
+    let strategy = config.cluster.discovery_strategy;
     let is_manual = strategy == DiscoveryStrategy::Manual;
     if is_manual && roles == Roles::Replicant {
         findings.reject(
@@ -84,9 +85,10 @@ fn check_discovery(config: &Config, findings: &mut Findings<'_>) {
         _ => roles.is_core(),
     };
     if needs_cookie && config.node.cookie.is_none() {
-        let key = match roles.is_core() {
-            true => "node.cookie on all cores",
-            false => "node.replicant_secret on all nodes",
+        let key = if roles.is_core() {
+            "node.cookie on all cores"
+        } else {
+            "node.replicant_secret on all nodes"
         };
         let name = strategy.as_str();
         findings.reject(
@@ -189,7 +191,8 @@ fn check_shared_secrets(config: &Config, findings: &mut Findings<'_>) {
 fn check_transport(transport: &TransportConfig, findings: &mut Findings<'_>) {
     // A problem with a derived address is reported for the key that it came from.
     let is_derived = *findings.origins.get("transport.advertise") == ValueOrigin::NAME_AND_BIND;
-    let (advertise, host) = (&transport.advertise, transport.advertise.host());
+    let advertise = &transport.advertise;
+    let host = transport.advertise.host();
     if advertise.is_wildcard() && is_derived {
         findings.reject(
             "node.name",

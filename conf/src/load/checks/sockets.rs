@@ -59,7 +59,8 @@ impl BoundSocket {
 /// Whether two bind addresses overlap. `[::]` is dual-stack by default, so it overlaps with
 /// everything; `0.0.0.0` overlaps only with IPv4 addresses and `[::]`.
 fn addresses_overlap(first: IpAddr, second: IpAddr) -> bool {
-    let (first, second) = (first.to_canonical(), second.to_canonical());
+    let first = first.to_canonical();
+    let second = second.to_canonical();
     let covers = |wildcard: IpAddr, address: IpAddr| {
         wildcard.is_unspecified() && (wildcard.is_ipv6() || address.is_ipv4())
     };

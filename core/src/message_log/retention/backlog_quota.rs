@@ -61,10 +61,8 @@ impl Quota {
     /// One shard's equal part of the quota. A backlog that exceeds the whole quota exceeds this
     /// part in at least one shard.
     fn divided_by(self, shards: u8) -> Self {
-        let (messages, bytes) = (
-            self.messages / u64::from(shards),
-            self.bytes / u64::from(shards),
-        );
+        let messages = self.messages / u64::from(shards);
+        let bytes = self.bytes / u64::from(shards);
         Self {
             messages,
             bytes,
@@ -82,10 +80,8 @@ impl Quota {
     /// sum for each shard. Never drops a message that the quota has room for.
     fn excess(self, backlog: &[&[BacklogSpan]]) -> Vec<BacklogSpan> {
         let mut remaining = BacklogSpan::total(backlog.iter().copied().flatten());
-        let (mut heads, mut dropped) = (
-            backlog.to_vec(),
-            vec![BacklogSpan::default(); backlog.len()],
-        );
+        let mut heads = backlog.to_vec();
+        let mut dropped = vec![BacklogSpan::default(); backlog.len()];
         while self.is_exceeded_by(remaining) {
             let firsts = heads.iter().enumerate();
             let firsts = firsts.filter_map(|(shard, spans)| Some((shard, *spans.first()?)));
@@ -164,7 +160,8 @@ impl Enforcer<'_> {
         let mut bounds = bounds.into_iter();
         let deadline = Instant::now() + ROUND_TIME_LIMIT;
         while bounds.len() > 0 {
-            let (mut readers, mut bytes) = (Vec::new(), 0);
+            let mut readers = Vec::new();
+            let mut bytes = 0;
             while readers.len() < SESSIONS_PER_SCAN
                 && bytes < MAX_NAME_BYTES
                 && let Some((reader, bound)) = bounds.next()
@@ -192,7 +189,8 @@ impl Enforcer<'_> {
         &self,
         filters: &[(&TopicFilter, BacklogSpan)],
     ) -> BTreeMap<ReaderId, BacklogSpan> {
-        let (mut bounds, mut visited) = (BTreeMap::<_, BacklogSpan>::new(), 0);
+        let mut bounds = BTreeMap::<_, BacklogSpan>::new();
+        let mut visited = 0;
         for (filter, backlog) in filters {
             for (reader, position) in self.sessions.readers(filter, self.shard.number) {
                 if position.next < backlog.end {
@@ -306,7 +304,9 @@ mod tests {
         let mut end = 0;
         let span = |&(time, messages): &(u64, u64)| {
             end += messages;
-            let (end, time, bytes) = (Offset::new(end), Timestamp::new(time), 10 * messages);
+            let end = Offset::new(end);
+            let time = Timestamp::new(time);
+            let bytes = 10 * messages;
             BacklogSpan {
                 end,
                 time,
@@ -328,7 +328,8 @@ mod tests {
 
     #[test]
     fn the_oldest_messages_of_all_shards_are_dropped() {
-        let (first, second) = (spans(&[(1, 1), (4, 1), (5, 1)]), spans(&[(2, 1), (3, 1)]));
+        let first = spans(&[(1, 1), (4, 1), (5, 1)]);
+        let second = spans(&[(2, 1), (3, 1)]);
         let backlog = [&first[..], &second];
         let messages = |messages| Quota {
             messages,

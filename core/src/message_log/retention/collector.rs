@@ -129,10 +129,12 @@ struct Step<'a> {
 
 impl Collector {
     async fn step(&mut self, log: &LogServer, shard: &Shard) -> Result<(), RetentionError> {
-        let (state, total_bytes) = (shard.state(), shard.total_bytes());
+        let state = shard.state();
+        let total_bytes = shard.total_bytes();
         let (horizon, horizon_bytes) =
             std::mem::replace(&mut self.horizon, (state.next_offset(), total_bytes));
-        let (core, alarm) = (log.peers.core(), LogAlarm::FullShard(shard.number));
+        let core = log.peers.core();
+        let alarm = LogAlarm::FullShard(shard.number);
         let is_idle = |cluster: &ClusterState| {
             state.trim_offset() == state.next_offset()
                 && state.publishers().next().is_none()
@@ -149,7 +151,8 @@ impl Collector {
         // Read linearizably, and only after copying `state`, so that the result includes every
         // subscription that may need one of its messages.
         let read = core.read_with_timeout(READ_TIMEOUT, |cluster| {
-            let (view, layout) = (cluster.view(), cluster.view().log_layout()?);
+            let view = cluster.view();
+            let layout = cluster.view().log_layout()?;
             if !core.config().has_current_limits(view) {
                 return None;
             }
@@ -325,9 +328,10 @@ impl Step<'_> {
 
     /// The size of the needed messages from which the shard counts as full, with hysteresis.
     const fn alarm_threshold(&self) -> u64 {
-        match self.is_alarm_raised {
-            true => self.capacity / 4 * 3,
-            false => self.capacity / 8 * 7,
+        if self.is_alarm_raised {
+            self.capacity / 4 * 3
+        } else {
+            self.capacity / 8 * 7
         }
     }
 
@@ -361,8 +365,8 @@ impl Step<'_> {
     ) -> Result<Dropped, RetentionError> {
         // A session's owner deletes it by its own clock, which may be slightly earlier.
         let expired = previous.expired(&self.sessions, self.now.plus_millis(2 * millis(INTERVAL)));
-        let (mut dropped, deadline) =
-            (Dropped::default(), Instant::now() + EXPIRY_COUNT_TIME_LIMIT);
+        let mut dropped = Dropped::default();
+        let deadline = Instant::now() + EXPIRY_COUNT_TIME_LIMIT;
         for readers in expired.chunks(16 * SESSIONS_PER_SCAN) {
             let time_left = Some(deadline.saturating_duration_since(Instant::now()));
             let scan =
@@ -379,10 +383,8 @@ impl Step<'_> {
 
     /// Trims the shard up to its oldest needed message. Returns the needed ones that had expired.
     async fn trim(&self, liveness: &mut Liveness<'_>) -> Result<Dropped, RetentionError> {
-        let (stored, mut dropped) = (
-            self.state.trim_offset()..self.state.next_offset(),
-            Dropped::default(),
-        );
+        let stored = self.state.trim_offset()..self.state.next_offset();
+        let mut dropped = Dropped::default();
         let visit = |_, message: FetchedMessage<'_>| match liveness.is_needed(&message) {
             Poll::Pending => Flow::Retry,
             Poll::Ready(true) if !self.has_expired(&message) => Flow::Stop,
@@ -481,7 +483,9 @@ impl Step<'_> {
             && entry <= self.state.last_applied()
             && from < self.horizon
         {
-            let (mut kept, mut replaced_bytes, mut expired) = (MessageBatchWriter::default(), 0, 0);
+            let mut kept = MessageBatchWriter::default();
+            let mut replaced_bytes = 0;
+            let mut expired = 0;
             let visit = |provenance: Provenance, message: FetchedMessage<'_>| {
                 if kept.len() >= RUN_BYTES
                     || kept.count() >= MAX_BLOCK_MESSAGES as usize
@@ -518,7 +522,8 @@ impl Step<'_> {
     }
 
     async fn set_alarm(&self, is_full: bool) -> Result<(), RetentionError> {
-        let (shard, alarm) = (self.shard.number, LogAlarm::FullShard(self.shard.number));
+        let shard = self.shard.number;
+        let alarm = LogAlarm::FullShard(self.shard.number);
         let command = match (self.is_alarm_raised, is_full) {
             (false, true) => {
                 tracing::warn!(

@@ -59,9 +59,10 @@ pub(crate) async fn monitor(
         if core.read_local(|state| state.view().has_alarm(full_disk)) == is_low {
             continue;
         }
-        let command = match is_low {
-            true => Command::RaiseAlarm(full_disk),
-            false => Command::ClearAlarm(full_disk),
+        let command = if is_low {
+            Command::RaiseAlarm(full_disk)
+        } else {
+            Command::ClearAlarm(full_disk)
         };
         if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
             tracing::warn!(%error, free_bytes, "failed to update the full-disk flag; will retry");

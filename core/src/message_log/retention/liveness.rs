@@ -90,7 +90,8 @@ impl<'a> Liveness<'a> {
             self.by_topic.clear();
             self.cached_topic_bytes = 0;
         }
-        let (sessions, filters) = (self.sessions, &mut self.filters);
+        let sessions = self.sessions;
+        let filters = &mut self.filters;
         let matching = sessions.matching_filters(topic).into_iter().map(|filter| {
             *self.by_filter.entry(filter).or_insert_with(|| {
                 let mut subscribers = FilterSubscribers {

@@ -61,7 +61,8 @@ impl Consumer {
 
     pub(super) fn open(&mut self, session: u64) {
         self.close();
-        (self.session, self.is_open) = (session, true);
+        self.session = session;
+        self.is_open = true;
     }
 
     pub(super) fn close(&mut self) {

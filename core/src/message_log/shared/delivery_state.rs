@@ -298,7 +298,8 @@ impl GroupDeliveryState {
         {
             if is_sent {
                 // Any node may take it: the preferred one has already failed to deliver it.
-                (pending.is_redelivery, pending.preference) = (true, Preference::Any);
+                pending.is_redelivery = true;
+                pending.preference = Preference::Any;
             }
             self.queue.insert(offset, pending);
         }
@@ -361,7 +362,8 @@ impl GroupDeliveryState {
                 may_pass && !self.has_too_many_acks() && self.assign(offset, pending, consumers);
             if !is_assigned {
                 if !self.can_queue(MAX_QUEUED, has_space) {
-                    (self.next, self.is_paused) = (offset, true);
+                    self.next = offset;
+                    self.is_paused = true;
                     return false;
                 }
                 self.queue.insert(offset, pending);
@@ -396,7 +398,8 @@ impl GroupDeliveryState {
 
     /// Assigns queued messages, oldest first, while any consumer has room.
     pub(super) fn dispatch(&mut self, consumers: &mut Consumers) {
-        let (id, mut from) = (self.id, Offset::default());
+        let id = self.id;
+        let mut from = Offset::default();
         while !self.is_recovering
             && let Some((&offset, &pending)) = self.queue.range(from..).next()
         {
@@ -429,7 +432,8 @@ impl GroupDeliveryState {
         if self.is_recovering {
             return None;
         }
-        let (id, count) = (self.id, self.registrations.len());
+        let id = self.id;
+        let count = self.registrations.len();
         let preferred = match preference {
             Preference::Any => None,
             Preference::Node(node) => Some(node),
@@ -475,7 +479,8 @@ impl GroupDeliveryState {
 
     /// Takes back the oldest messages if they have held the cursor back for too long.
     pub(super) fn recall_overdue(&mut self) {
-        let (cursor, oldest) = (self.ack_cursor(), &self.oldest);
+        let cursor = self.ack_cursor();
+        let oldest = &self.oldest;
         let restarted = OldestUnacked::new(cursor, self.next, self.ack_count);
         if cursor != oldest.offset {
             self.oldest = restarted;
@@ -486,7 +491,8 @@ impl GroupDeliveryState {
         if acks >= FORCED_RECALL_ACKS
             || is_old && (acks >= OVERDUE_ACKS || self.has_too_many_acks())
         {
-            let (initial_count, recall_before) = (oldest.initial_count, oldest.recall_before);
+            let initial_count = oldest.initial_count;
+            let recall_before = oldest.recall_before;
             self.requeue_if(|offset, _| offset < recall_before);
             self.oldest = OldestUnacked {
                 initial_count,

@@ -199,14 +199,16 @@ impl Dispatcher {
         let cursor = source.cursor(filter)?;
         self.last_id += 1;
         let id = self.last_id;
-        let next = match cursor.next == Offset::default() {
-            true => source.first_routed_since(cursor.since),
-            false => cursor.next,
+        let next = if cursor.next == Offset::default() {
+            source.first_routed_since(cursor.since)
+        } else {
+            cursor.next
         };
         let is_inherited = cursor.since <= self.start_revision;
-        let inherited_end = match is_inherited {
-            true => self.start_offset,
-            false => Offset::default(),
+        let inherited_end = if is_inherited {
+            self.start_offset
+        } else {
+            Offset::default()
         };
         let mut group = GroupDeliveryState::new(id, filter, &cursor, next, inherited_end);
         group.is_recovering = next < inherited_end && self.recovery_deadline.is_some();
@@ -283,7 +285,8 @@ impl Dispatcher {
         let taken = self.take_outbox(source, consumer, session)?;
         let (batch, read_end) = read(source, &taken).map_err(FeedRefusal::unavailable)?;
         assignment.batch = batch;
-        let (mut indices, mut unread) = (BTreeMap::new(), Vec::new());
+        let mut indices = BTreeMap::new();
+        let mut unread = Vec::new();
         for (offset, id) in taken {
             let Some(group) = self.groups.get_mut(&id) else {
                 continue;
@@ -329,10 +332,13 @@ impl Dispatcher {
         session: u64,
     ) -> Result<Vec<(Offset, GroupId)>, FeedRefusal> {
         let mut outbox = mem::take(&mut self.session(consumer, session)?.outbox);
-        let (mut taken, mut offsets, mut validated) =
-            (Vec::new(), BTreeSet::new(), BTreeSet::new());
-        let (mut skipped, mut skipped_groups) = (VecDeque::new(), BTreeSet::new());
-        let (mut bytes, mut name_bytes) = (0_u64, 0_u64);
+        let mut taken = Vec::new();
+        let mut offsets = BTreeSet::new();
+        let mut validated = BTreeSet::new();
+        let mut skipped = VecDeque::new();
+        let mut skipped_groups = BTreeSet::new();
+        let mut bytes = 0_u64;
+        let mut name_bytes = 0_u64;
         while taken.len() < MAX_POLL_DELIVERIES
             && name_bytes < MAX_POLL_BYTES
             && let Some((id, offset)) = outbox.pop_front()
@@ -492,7 +498,8 @@ impl Dispatcher {
             return;
         };
         self.commit(id, stored);
-        let (position, may_recover) = (self.position(id), self.recovery_deadline.is_some());
+        let position = self.position(id);
+        let may_recover = self.recovery_deadline.is_some();
         let mut lag = 0;
         self.update(id, |group| {
             group.advance(position);
@@ -517,7 +524,8 @@ impl Dispatcher {
         let later = self.to_checkpoint.range(self.next_checkpoint..);
         let in_turn = later.chain(self.to_checkpoint.range(..self.next_checkpoint));
         let ids: Vec<GroupId> = in_turn.take(GROUPS_PER_CALL).copied().collect();
-        let (mut checkpoints, mut bytes) = (Vec::new(), 0);
+        let mut checkpoints = Vec::new();
+        let mut bytes = 0;
         for id in ids {
             if bytes >= MAX_CHECKPOINT_BYTES {
                 break;
@@ -585,7 +593,9 @@ fn read(
     source: &impl Source,
     mut wanted: &[(Offset, GroupId)],
 ) -> Result<(MessageBatch, Offset), StoreError> {
-    let (mut batch, mut end, mut bytes) = (MessageBatchWriter::default(), Offset::default(), 0);
+    let mut batch = MessageBatchWriter::default();
+    let mut end = Offset::default();
+    let mut bytes = 0;
     while bytes < MAX_POLL_READ_BYTES
         && let Some(&(first, _)) = wanted.first()
     {
@@ -602,7 +612,8 @@ fn read(
         if reached <= first {
             break;
         }
-        (end, bytes) = (reached, bytes + read_bytes);
+        end = reached;
+        bytes = bytes + read_bytes;
         wanted = &wanted[wanted.partition_point(|(offset, _)| *offset < reached)..];
     }
     Ok((batch.finish(end), end))

@@ -137,7 +137,8 @@ async fn serve_as_leader(
     request: &GroupFetchRequest,
 ) -> Result<Assignment, FeedRefusal> {
     let deadline = Instant::now() + LONG_POLL_TIMEOUT;
-    let (source, session) = (ShardSource { core, shard }, request.fetch.session);
+    let source = ShardSource { core, shard };
+    let session = request.fetch.session;
     let consumer = ConsumerId {
         origin: request.origin,
         reactor: request.fetch.reactor,
@@ -216,8 +217,8 @@ pub(crate) async fn run(core: Core, shard: Shard) {
 }
 
 async fn scan(core: &Core, shard: &Shard) {
-    let (mut shard_applied, mut state_applied) =
-        (shard.replica.watch_applied(), core.watch_applied());
+    let mut shard_applied = shard.replica.watch_applied();
+    let mut state_applied = core.watch_applied();
     loop {
         shard_applied.borrow_and_update();
         state_applied.borrow_and_update();

@@ -43,7 +43,8 @@ impl Source for Log {
         range: Range<Offset>,
         visit: Visitor<'_>,
     ) -> Result<(Offset, usize), StoreError> {
-        let (mut offset, end) = (range.start, range.end.min(self.end()));
+        let mut offset = range.start;
+        let end = range.end.min(self.end());
         while offset < end && offset.get() < range.start.get() + 1_000 {
             let (topic, view_revision) = &self.messages[offset.get() as usize];
             self.visited.set(self.visited.get() + 1);
@@ -307,7 +308,8 @@ fn large_message_counts_once_for_all_of_its_groups() {
 #[test]
 fn stuck_group_delays_no_other_and_catches_up_later() {
     const STUCK: &str = "$share/stuck/#";
-    let (mut fixture, count) = (Fixture::new(), 3 * MAX_QUEUED);
+    let mut fixture = Fixture::new();
+    let count = 3 * MAX_QUEUED;
     fixture.register(1, UNLIMITED);
     fixture.report(2, vec![registration(STUCK, 0, &[], &[])]);
     fixture.append("t", count);

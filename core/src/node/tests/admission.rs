@@ -48,7 +48,8 @@ async fn send_request(
     credentials: PresentedCredentials<'_>,
     make_request: fn(JoinApplication) -> AdmissionRequest,
 ) -> AdmissionResponse {
-    let (environment, config) = (Environment::system(1), TransportConfig::default());
+    let environment = Environment::system(1);
+    let config = TransportConfig::default();
     let socket = socket(free_address()).unwrap();
     let trust = Trust::PinnedCa(credentials.token.ca_fingerprint);
     let addresses = [seed.address()];
@@ -77,7 +78,8 @@ async fn node_id_is_bound_to_its_key() {
     let member = start_single_node(&seed).await;
     let first_token = create_core_token(&member).await;
     let second_token = create_core_token(&member).await;
-    let (own_key, other_key) = (NodeKey::generate().unwrap(), NodeKey::generate().unwrap());
+    let own_key = NodeKey::generate().unwrap();
+    let other_key = NodeKey::generate().unwrap();
     let admit = |token, key, signer| {
         let credentials = PresentedCredentials { token, key, signer };
         send_request(&seed, credentials, AdmissionRequest::Admit)
@@ -104,14 +106,16 @@ async fn node_id_is_bound_to_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn listing_cores_requires_a_valid_token() {
-    let (seed, other) = (TestMachine::new("seed"), TestMachine::new("other"));
+    let seed = TestMachine::new("seed");
+    let other = TestMachine::new("other");
     let member = start_single_node(&seed).await;
     let node = start_and_join(&other, &seed, &member).await;
     let token = create_core_token(&member).await;
     let forged_token = JoinToken::generate(TokenRole::Core, token.ca_fingerprint).unwrap();
     let key = NodeKey::generate().unwrap();
     let list_cores = |token| {
-        let (key, signer) = (&key, &key);
+        let signer = &key;
+        let key = &key;
         let credentials = PresentedCredentials { token, key, signer };
         send_request(&seed, credentials, AdmissionRequest::ListCores)
     };
@@ -177,7 +181,8 @@ async fn start_fake_node(
     );
     let member = fake_candidate(node, roles, &key);
     let address = member.addresses[0].clone();
-    let (credentials, handler) = (credentials.unwrap(), Arc::new(service));
+    let credentials = credentials.unwrap();
+    let handler = Arc::new(service);
     let transport = start_fake_transport(CLUSTER, member, credentials, Arc::default(), handler);
     let token = JoinToken::generate(
         TokenRole::Core,

@@ -44,9 +44,10 @@ impl BootstrapDiscovery for FakeDiscovery {
                 .send_if_modified(|winner| winner.is_none() && winner.replace(cluster).is_none());
             *claim_store.borrow() == Some(cluster)
         });
-        let result = match self.loses_response.swap(false, Relaxed) {
-            true => Err("no response"),
-            false => is_winner.then_some(()).ok_or("another cluster was formed"),
+        let result = if self.loses_response.swap(false, Relaxed) {
+            Err("no response")
+        } else {
+            is_winner.then_some(()).ok_or("another cluster was formed")
         };
         std::future::ready(result.map_err(String::from)).boxed()
     }

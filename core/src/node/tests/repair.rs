@@ -32,10 +32,8 @@ async fn joining_node_with_lost_store_rejoins_under_a_new_id() {
 async fn node_restored_from_backup_is_rebuilt() {
     let (machines, [node1, node2, node3]) = start_three_nodes().await;
     node3.shutdown().await;
-    let (backup, old_id) = (
-        machines[2].stored_identity(),
-        machines[2].stored_membership().node,
-    );
+    let backup = machines[2].stored_identity();
+    let old_id = machines[2].stored_membership().node;
     // Each start raises the incarnation. After two, the cluster knows a higher one than the
     // restored node will have at its first start.
     for _ in 0..2 {

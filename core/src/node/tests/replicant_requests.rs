@@ -63,7 +63,8 @@ impl Fixture {
         for core in grant.peers {
             core.add_to(&directory);
         }
-        let (credentials, handler) = (grant.credentials.load().unwrap(), Arc::new(EmptyResponder));
+        let credentials = grant.credentials.load().unwrap();
+        let handler = Arc::new(EmptyResponder);
         let replicant =
             start_fake_transport(grant.cluster, candidate, credentials, directory, handler);
         Self {
@@ -155,7 +156,8 @@ async fn replicant_cannot_remove_members_or_renew_their_leases() {
     let fixture = Fixture::start().await;
     let node = fixture.core_id;
     let name = NodeName::new("seed@127.0.0.1").unwrap();
-    let (incarnations, applied) = (Vec::new(), vec![(node, Revision::new(9))]);
+    let incarnations = Vec::new();
+    let applied = vec![(node, Revision::new(9))];
     for request in [
         ControlRequest::Leave { node },
         ControlRequest::Leave { node: REPLICANT },

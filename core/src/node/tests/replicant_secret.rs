@@ -34,7 +34,8 @@ async fn replicant_secret_admits_only_replicants() {
     seed.use_shared_cookie();
     let secret = seed.use_replicant_secret();
     let member = start_single_node(&seed).await;
-    let (node, key) = (NodeId::new(9), NodeKey::generate().unwrap());
+    let node = NodeId::new(9);
+    let key = NodeKey::generate().unwrap();
     let replicant = fake_candidate(node, Roles::Replicant, &key);
 
     let other_secret = CookieKey::derive_for_replicants("another secret", "seed");
@@ -79,7 +80,8 @@ async fn replicant_secret_does_not_authenticate_probes() {
     seed.use_shared_cookie();
     let secret = seed.use_replicant_secret();
     let member = start_single_node(&seed).await;
-    let (environment, config) = (Environment::system(1), TransportConfig::default());
+    let environment = Environment::system(1);
+    let config = TransportConfig::default();
     let cluster_name = ClusterName::new("seed").unwrap();
     let prober = Prober {
         environment: &environment,
@@ -90,7 +92,8 @@ async fn replicant_secret_does_not_authenticate_probes() {
         expected_cores: Some(3),
         now: SystemClock.now(),
     };
-    let (address, socket) = (seed.address(), socket(free_address()).unwrap());
+    let address = seed.address();
+    let socket = socket(free_address()).unwrap();
     let result = prober.probe(&address, socket, None).await;
     assert_eq!(result, Err(ProbeError::Refused(ProbeRefusal::WrongCookie)));
     member.shutdown().await;

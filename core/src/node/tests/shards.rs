@@ -118,7 +118,8 @@ fn sees_full_disk(node: &Node) -> bool {
 /// Reads the topics in this replica from offset `from` on, skipping the topic `unwanted`. Limits of
 /// one byte make each step return a single message.
 fn read_topics(shard: &Shard, from: u64) -> Vec<String> {
-    let (mut topics, mut next) = (Vec::new(), Offset::new(from));
+    let mut topics = Vec::new();
+    let mut next = Offset::new(from);
     while let Some(chunk) = shard.read(next, 1).unwrap() {
         let batch = chunk.select(Revision::new(5), 1, |topic| topic != "unwanted");
         let batch = batch.unwrap();

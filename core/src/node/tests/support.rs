@@ -334,7 +334,8 @@ impl TestMachine {
             }),
         };
         let platform = Arc::new(TestPlatform(Arc::clone(self)));
-        let (clock, observer) = (self.clock.clone(), self.broker.clone());
+        let clock = self.clock.clone();
+        let observer = self.broker.clone();
         CoreNode::start(settings, platform, clock, observer).await
     }
 }
@@ -546,7 +547,8 @@ pub(super) fn member_names(node: &Node) -> Vec<NodeName> {
 
 /// Starts a single-node cluster on `seed`. Returns that machine, an unused one, and the node.
 pub(super) async fn start_seed() -> (Arc<TestMachine>, Arc<TestMachine>, Node) {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
+    let seed = TestMachine::new("seed");
+    let joiner = TestMachine::new("joiner");
     let member = start_single_node(&seed).await;
     (seed, joiner, member)
 }
@@ -657,7 +659,8 @@ pub(super) async fn request_admission(
         Presented::AsFormerCore(credentials) => Some(credentials),
         _ => None,
     };
-    let (environment, config) = (Environment::system(1), TransportConfig::default());
+    let environment = Environment::system(1);
+    let config = TransportConfig::default();
     let key = SecretKey::new(key.bytes().to_vec());
     let applicant = Applicant {
         environment: &environment,

@@ -46,7 +46,8 @@ impl EntryTime {
     pub(crate) fn now(&self) -> Timestamp {
         let state_time = (self.state_time)();
         let mut behind_since = self.behind_since.lock();
-        let (wall_time, now) = (self.clock.now(), Instant::now());
+        let wall_time = self.clock.now();
+        let now = Instant::now();
         next_timestamp(state_time, wall_time, now, &mut behind_since)
     }
 }
@@ -82,7 +83,9 @@ mod tests {
     /// Simulates one entry per second, each applied immediately.
     #[test]
     fn advances_at_half_speed_until_clock_catches_up() {
-        let (start, mut behind_since, mut state_time) = (Instant::now(), None, Timestamp::new(0));
+        let start = Instant::now();
+        let mut behind_since = None;
+        let mut state_time = Timestamp::new(0);
         let mut times = Vec::new();
         for (second, wall_time) in [0, 10_000, 2_000, 3_000, 4_000, 14_000, 15_000]
             .into_iter()
@@ -98,7 +101,8 @@ mod tests {
 
     #[test]
     fn continues_from_time_set_by_another_leader() {
-        let (start, mut behind_since) = (Instant::now(), None);
+        let start = Instant::now();
+        let mut behind_since = None;
         let wall_time = Timestamp::new(5);
         let mut timestamp_at = |state_time, seconds| {
             let now = start + Duration::from_secs(seconds);
@@ -112,8 +116,9 @@ mod tests {
 
     #[test]
     fn sub_millisecond_steps_still_advance_time() {
-        let (start, mut behind_since, mut state_time) =
-            (Instant::now(), None, Timestamp::new(10_000));
+        let start = Instant::now();
+        let mut behind_since = None;
+        let mut state_time = Timestamp::new(10_000);
         for step in 0..=10_000 {
             let now = start + Duration::from_micros(step * 100);
             state_time = next_timestamp(state_time, Timestamp::new(5), now, &mut behind_since);

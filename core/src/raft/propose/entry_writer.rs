@@ -123,7 +123,8 @@ impl<C: RaftCommand> EntryWriter<C> {
         // `ff` is openraft's "fire and forget": the result arrives later, on `receiver`.
         let (responder, receiver) = ProgressResponder::complete_only();
         let raft = &self.group.raft;
-        let (counters, started) = (Arc::clone(&self.counters), Instant::now());
+        let counters = Arc::clone(&self.counters);
+        let started = Instant::now();
         let submitted = raft.client_write_ff(Payload(encoded), Some(responder));
         if submitted.await.is_err() {
             let result = Err(Refusal::Stopped);

@@ -204,7 +204,8 @@ impl<C: RaftCommand> LeaderQueue<C> {
 
 /// How many of the waiting requests go into the next entry. The first always does.
 fn entry_len<C>(waiting: &VecDeque<(Request<C>, usize)>) -> usize {
-    let (mut commands, mut bytes) = (0, 0);
+    let mut commands = 0;
+    let mut bytes = 0;
     let fitting = waiting
         .iter()
         .take(MAX_REQUESTS)

@@ -181,7 +181,8 @@ impl ProposalQueue {
 
     fn try_next_batch(&self) -> Vec<Proposal> {
         let mut state = self.state.lock();
-        let (mut commands, mut bytes) = (0, 0);
+        let mut commands = 0;
+        let mut bytes = 0;
         let mut batch = Vec::new();
         while let Some(next) = state.waiting.front() {
             let fits = commands + next.commands.len() <= self.limits.request_commands

@@ -35,7 +35,8 @@ fn open_store() -> Arc<SnapshotStore<TypeConfig>> {
         offload: Offload::Inline,
         ..StoreConfig::default()
     };
-    let (engine, machine) = (MemoryEngine::new(), Arc::new(RwLock::new(machine)));
+    let engine = MemoryEngine::new();
+    let machine = Arc::new(RwLock::new(machine));
     let opened = quorate_raft_store::open::<TypeConfig, _>(Arc::new(engine), machine, config);
     let (_, state_store, worker) = opened.unwrap();
     tokio::spawn(worker.run_paced(tokio::task::yield_now));
@@ -89,7 +90,8 @@ fn chunk(chunks: &[Vec<u8>], index: usize) -> SnapshotChunk {
 
 #[tokio::test]
 async fn transfer_survives_duplicate_chunk_and_resumes() {
-    let (mut receiver, chunks) = (new_receiver(), snapshot_chunks(9));
+    let mut receiver = new_receiver();
+    let chunks = snapshot_chunks(9);
     assert_eq!(receiver.begin(LEADER, begin_message(&chunks, 3)), Ok(0));
     for _ in 0..2 {
         assert_eq!(
@@ -108,7 +110,8 @@ async fn transfer_survives_duplicate_chunk_and_resumes() {
 
 #[tokio::test]
 async fn reordered_chunks_are_stored_in_order() {
-    let (mut receiver, chunks) = (new_receiver(), snapshot_chunks(9));
+    let mut receiver = new_receiver();
+    let chunks = snapshot_chunks(9);
     assert_eq!(receiver.begin(LEADER, begin_message(&chunks, 3)), Ok(0));
     assert_eq!(
         receiver.receive_chunk(LEADER, chunk(&chunks, 1)).await,
@@ -135,7 +138,8 @@ async fn installed_transfer_is_remembered_for_retries() {
 
 #[tokio::test]
 async fn rejects_unannounced_or_stale_transfers() {
-    let (mut receiver, chunks) = (new_receiver(), snapshot_chunks(9));
+    let mut receiver = new_receiver();
+    let chunks = snapshot_chunks(9);
     assert!(
         receiver
             .begin(OTHER_NODE, begin_message(&chunks, 3))

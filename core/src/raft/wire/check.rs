@@ -85,7 +85,8 @@ pub(crate) fn check_snapshot(from: NodeId, begin: &SnapshotBegin) -> Result<(), 
     if begin.chunk_count > MAX_SHORT_CHUNKS + begin.total_bytes / MIN_CHUNK_BYTES {
         return malformed("too many chunks for the snapshot's size");
     }
-    let (last_log_id, membership) = (begin.meta.last_log_id, begin.meta.membership_log_id);
+    let last_log_id = begin.meta.last_log_id;
+    let membership = begin.meta.membership_log_id;
     for id in last_log_id.into_iter().chain(membership) {
         check_term_and_index(id.term, id.index)?;
         if id.term > begin.vote.term {

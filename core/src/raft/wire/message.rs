@@ -192,7 +192,8 @@ impl PeerResponse {
 impl Refusal {
     /// Fails with `TooLarge` if `bytes` exceeds `limit`.
     pub(crate) fn check_size(bytes: usize, limit: usize) -> Result<(), Self> {
-        let (bytes, limit) = (bytes as u64, limit as u64);
+        let bytes = bytes as u64;
+        let limit = limit as u64;
         if bytes > limit {
             return Err(Self::TooLarge { bytes, limit });
         }

@@ -30,8 +30,10 @@ impl Namespaces {
         run("mount", &["-t", "tmpfs", "tmpfs", "/run"])?;
         run("ip", &["link", "set", "lo", "up"])?;
         for node in 0..layout.node_count() {
-            let (name, node_ip) = (layout.name(node), layout.ip(node));
-            let (veth, gateway) = (format!("veth{}", node + 1), layout.gateway_ip(node));
+            let name = layout.name(node);
+            let node_ip = layout.ip(node);
+            let veth = format!("veth{}", node + 1);
+            let gateway = layout.gateway_ip(node);
             let ip = |args: &str| run("ip", &args.split(' ').collect::<Vec<_>>());
             ip(&format!("netns add {name}"))?;
             ip(&format!(
@@ -64,10 +66,12 @@ impl Namespaces {
              flush chain inet jepsen faults\n",
         );
         for ((from, to), faults) in links {
-            let (from, to) = (self.node_ips[*from], self.node_ips[*to]);
-            let loss_condition = match faults.is_blocked {
-                true => String::new(),
-                false => format!("numgen random mod 1000 < {} ", faults.loss_permille),
+            let from = self.node_ips[*from];
+            let to = self.node_ips[*to];
+            let loss_condition = if faults.is_blocked {
+                String::new()
+            } else {
+                format!("numgen random mod 1000 < {} ", faults.loss_permille)
             };
             rules += &format!(
                 "add rule inet jepsen faults ip saddr {from} ip daddr {to} {loss_condition}counter name lost drop\n"

@@ -140,7 +140,8 @@ impl Relay {
         to: SocketAddr,
         outbound: Arc<UdpSocket>,
     ) -> impl Future<Output = ()> + use<> {
-        let (listener, links) = (Arc::clone(&self.listener), Arc::clone(&self.links));
+        let listener = Arc::clone(&self.listener);
+        let links = Arc::clone(&self.links);
         let reply_link = self.reply_link;
         async move {
             let mut datagram = vec![0; MAX_DATAGRAM_BYTES];
@@ -179,7 +180,8 @@ async fn forward(
             continue;
         }
         link.delayed.fetch_add(1, Relaxed);
-        let (socket, datagram) = (Arc::clone(socket), datagram.to_vec());
+        let socket = Arc::clone(socket);
+        let datagram = datagram.to_vec();
         tokio::spawn(async move {
             sleep(Duration::from_millis(delay_ms)).await;
             let _ = socket.send_to(&datagram, to).await;

@@ -74,7 +74,8 @@ pub fn check_join<'a>(
     if !candidate.is_within_limits() {
         return Err(JoinRefusal::AttributesTooLong);
     }
-    let (mut count, mut cores) = (0, 0);
+    let mut count = 0;
+    let mut cores = 0;
     let mut is_member = false;
     let mut replaced = None;
     for member in members {
@@ -100,9 +101,10 @@ pub fn check_join<'a>(
         return Ok(None);
     }
     // A replicant's credential admits any number of nodes, which must not keep a core out.
-    let reserved = match candidate.roles.is_core() {
-        true => 0,
-        false => MAX_CORES.saturating_sub(cores),
+    let reserved = if candidate.roles.is_core() {
+        0
+    } else {
+        MAX_CORES.saturating_sub(cores)
     };
     if count + reserved >= MAX_MEMBERS {
         let limit = (MAX_MEMBERS - reserved) as u64;
@@ -169,10 +171,13 @@ mod tests {
             "the name core2@h belongs to node 0000000000000002; choose another, or force the old \
              node to leave"
         );
-        let (mut other_key, mut long_version) = (core(2), core(3));
+        let mut other_key = core(2);
+        let mut long_version = core(3);
         other_key.key = [9; 32];
         long_version.version = "v".repeat(65);
-        let (node, name, roles) = (NodeId::new(2), core(2).name, Roles::Core);
+        let node = NodeId::new(2);
+        let name = core(2).name;
+        let roles = Roles::Core;
         for (candidate, refusal) in [
             (
                 named("other@h", core(2)),

@@ -138,7 +138,8 @@ mod tests {
 
     /// A Raft group in which every node has caught up.
     fn raft_group(leader: u64, voters: &[u64], learners: &[u64]) -> RaftMembership {
-        let (voters, learners) = (nodes(voters), nodes(learners));
+        let voters = nodes(voters);
+        let learners = nodes(learners);
         RaftMembership {
             leader: NodeId::new(leader),
             caught_up: voters.union(&learners).copied().collect(),

@@ -64,7 +64,8 @@ mod tests {
         let unused = token(TokenRole::Core, None);
         let used = token(TokenRole::Core, Some(5));
         let reusable = token(TokenRole::Replicant, None);
-        let (before, at) = (EXPIRES.minus_millis(1), EXPIRES);
+        let before = EXPIRES.minus_millis(1);
+        let at = EXPIRES;
         let wrong_role = |token: &Token, roles| {
             let role = token.role;
             Err(TokenRefusal::WrongRole { role, roles })

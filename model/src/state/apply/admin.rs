@@ -152,7 +152,8 @@ pub(in crate::state) fn audit(tx: &mut Transaction<'_>, record: &AuditRecord) {
         action: truncated(&record.action),
         target: truncated(&record.target),
     };
-    let (log, time) = (&mut tx.core.rows.audit_log, tx.time);
+    let log = &mut tx.core.rows.audit_log;
+    let time = tx.time;
     let id = log.last().map_or(1, |(last, _)| last + 1);
     log.insert(id, AuditEntry { time, record });
     if let Some(oldest) = id.checked_sub(MAX_AUDIT_ENTRIES as u64) {

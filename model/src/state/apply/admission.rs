@@ -32,7 +32,8 @@ pub(in crate::state) fn admit(
     let Some(member) = view.member(node) else {
         return Err(RequestRejection::UnknownNode { node });
     };
-    let (found, current) = (incarnation, member.incarnation);
+    let found = incarnation;
+    let current = member.incarnation;
     match found.cmp(&current) {
         Ordering::Less => Err(RequestRejection::OldIncarnation {
             node,
@@ -49,7 +50,8 @@ pub(in crate::state) fn admit(
 }
 
 pub(crate) fn check_command_count<C>(request: &Request<C>) -> Result<(), RequestRejection> {
-    let (commands, limit) = (request.commands.len() as u64, MAX_COMMANDS as u64);
+    let commands = request.commands.len() as u64;
+    let limit = MAX_COMMANDS as u64;
     if commands > limit {
         return Err(RequestRejection::TooManyCommands { commands, limit });
     }

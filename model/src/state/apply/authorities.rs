@@ -17,7 +17,8 @@ pub(super) fn add_authority(
     certificate: &[u8],
     key: &SecretKey,
 ) -> CommandResult {
-    let (size, limit) = (certificate.len(), MAX_AUTHORITY_CERTIFICATE_BYTES);
+    let size = certificate.len();
+    let limit = MAX_AUTHORITY_CERTIFICATE_BYTES;
     check_size(size, CommandLimit::AuthorityCertificate, limit)?;
     let size = key.as_bytes().len();
     check_size(size, CommandLimit::AuthorityKey, MAX_AUTHORITY_KEY_BYTES)?;

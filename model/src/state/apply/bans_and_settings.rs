@@ -21,7 +21,8 @@ pub(super) fn ban(tx: &mut Transaction<'_>, subject: &BanSubject, ban: &Ban) -> 
             return Err(too_large(CommandLimit::Bans, MAX_BANS));
         }
     }
-    let (subject, ban) = (subject.clone(), ban.clone());
+    let subject = subject.clone();
+    let ban = ban.clone();
     tx.emit(Change::BanSet { subject, ban });
     Ok(Reply::Done)
 }
@@ -51,7 +52,8 @@ pub(super) fn set_setting(tx: &mut Transaction<'_>, key: &str, value: &str) -> C
     if is_new && tx.view.setting_count() >= MAX_SETTINGS {
         return Err(too_large(CommandLimit::Settings, MAX_SETTINGS));
     }
-    let (key, value) = (key.to_owned(), value.to_owned());
+    let key = key.to_owned();
+    let value = value.to_owned();
     tx.emit(Change::SettingSet { key, value });
     Ok(Reply::Done)
 }
@@ -69,7 +71,8 @@ pub(super) fn configure(
         .map(|(key, value)| key.len() + value.len())
         .sum();
     check_size(size, CommandLimit::SettingValue, MAX_SETTING_VALUE_BYTES)?;
-    let (revision, values) = (tx.revision, values.to_vec());
+    let revision = tx.revision;
+    let values = values.to_vec();
     tx.emit(Change::ConfigSet(ConfigOverrides { revision, values }));
     Ok(Reply::Done)
 }

@@ -70,7 +70,8 @@ pub(super) fn request_handover(
     client: &ClientId,
     expected_epoch: Option<Epoch>,
 ) -> Option<Origin> {
-    let (owner, requester) = (tx.core.owner(client), tx.origin.node);
+    let owner = tx.core.owner(client);
+    let requester = tx.origin.node;
     if !rules::may_claim(owner, expected_epoch, tx.revision) {
         return None;
     }
@@ -78,7 +79,9 @@ pub(super) fn request_handover(
     let Some(mut owner) = connected.cloned() else {
         return await_will(tx, client);
     };
-    let (node, incarnation, epoch) = (owner.node, owner.incarnation, owner.epoch);
+    let node = owner.node;
+    let incarnation = owner.incarnation;
+    let epoch = owner.epoch;
     add_waiter(&mut owner.waiters, requester);
     tx.core.set_owner(client, owner);
     let client = client.clone();
@@ -91,16 +94,18 @@ pub(super) fn request_handover(
 /// could follow, and as a retained message replace, the messages of the new connection.
 fn await_will(tx: &mut Transaction<'_>, client: &ClientId) -> Option<Origin> {
     let (id, taken) = tx.core.will_taken_by_other(client, tx.origin)?;
-    let (id, mut taken) = (id.clone(), taken.clone());
+    let id = id.clone();
+    let mut taken = taken.clone();
     let is_abandoned = !is_up(tx, taken.publisher);
     // Beyond the budget, the will is left to the leader's next offer.
     if is_abandoned && tx.claimed_bytes < MAX_CLAIM_BYTES {
         tx.claimed_bytes += taken.size(client);
         tx.notices.push((tx.origin.node, offer(&id, &taken.will)));
     }
-    let holder = match is_abandoned {
-        true => tx.origin,
-        false => taken.publisher,
+    let holder = if is_abandoned {
+        tx.origin
+    } else {
+        taken.publisher
     };
     add_waiter(&mut taken.waiters, tx.origin.node);
     tx.core.set_taken_will(id, taken);
@@ -176,9 +181,10 @@ pub(super) fn check_claim(
     // The size of the previous connection's will.
     let will_bytes = tx.core.will(client).map_or(0, |stored| stored.will.bytes());
     let budget = MAX_CLAIM_BYTES.saturating_sub(tx.claimed_bytes);
-    let claim_bytes = match touches_subscriptions {
-        true => will_bytes + tx.core.subscription_bytes(client, budget),
-        false => will_bytes,
+    let claim_bytes = if touches_subscriptions {
+        will_bytes + tx.core.subscription_bytes(client, budget)
+    } else {
+        will_bytes
     };
     if claim_bytes > 0 && tx.claimed_bytes > 0 && tx.claimed_bytes + claim_bytes > MAX_CLAIM_BYTES {
         // Over budget: reject with the current epoch, so that the node retries in its next
@@ -322,20 +328,23 @@ pub(super) fn offer_wills(tx: &mut Transaction<'_>, to: NodeId) -> CommandResult
         return Err(Rejection::NotAMember { node: to });
     }
     let next_offer = tx.time.plus_millis(WILL_REOFFER_DELAY_MS);
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     while count < MAX_WILLS_PER_OFFER && bytes < MAX_CLAIM_BYTES {
         if let Some((client, mut stored)) = tx.core.oldest_due_will(tx.time) {
             bytes += stored.size(&client);
             // From now on, `due` is the time of the next offer, and a reconnect is too late.
-            (stored.due, stored.will.delay_s) = (Some(next_offer), 0);
+            stored.due = Some(next_offer);
+            stored.will.delay_s = 0;
             let id = WillId::of_client(client, stored.epoch);
             tx.notices.push((to, offer(&id, &stored.will)));
             tx.core.set_will(&id.client, stored);
         } else if let Some((id, mut taken)) = tx.core.oldest_overdue_will(tx.time) {
             bytes += taken.size(&id.client);
-            let recipient = match is_up(tx, taken.publisher) {
-                true => taken.publisher.node,
-                false => to,
+            let recipient = if is_up(tx, taken.publisher) {
+                taken.publisher.node
+            } else {
+                to
             };
             tx.notices.push((recipient, offer(&id, &taken.will)));
             taken.next_offer = next_offer;

@@ -184,9 +184,10 @@ pub(super) fn expire_lease(
     incarnation: Incarnation,
     decided_at: Revision,
 ) -> CommandResult {
-    match decided_at < tx.core.rows.term_start {
-        true => Err(Rejection::StaleLeaseExpiry),
-        false => member_down(tx, node, incarnation),
+    if decided_at < tx.core.rows.term_start {
+        Err(Rejection::StaleLeaseExpiry)
+    } else {
+        member_down(tx, node, incarnation)
     }
 }
 
@@ -249,7 +250,8 @@ pub(super) fn remove_member(tx: &mut Transaction<'_>, node: NodeId) -> CommandRe
 
 /// Removes a member unconditionally.
 pub(in crate::state) fn forget(tx: &mut Transaction<'_>, member: &Member) {
-    let (node, name) = (member.id, member.name.clone());
+    let node = member.id;
+    let name = member.name.clone();
     // Record the event first: if a node removes itself, its name must still be resolvable.
     tx.record_event(EventKind::Removed { node, name });
     end_incarnation(tx, node);

@@ -78,7 +78,8 @@ fn check_will(tx: &Transaction<'_>, client: &ClientId, will: &Will) -> Result<()
     if size <= freed {
         return Ok(());
     }
-    let (usage, growth) = (&tx.core.will_bytes, size - freed);
+    let usage = &tx.core.will_bytes;
+    let growth = size - freed;
     let own = will.user().map_or(size, |user| usage.of(user) + growth);
     (tx.view.quotas()).check_growth(Resource::WillBytes, usage.total() + growth, own)
 }
@@ -114,7 +115,8 @@ fn check_subscription(
 /// Whether the session has no complex shape. A large session is assumed to have one, which bounds
 /// the work.
 fn is_small_and_simple(tx: &Transaction<'_>, client: &ClientId) -> bool {
-    let (mut subscriptions, mut bytes) = (tx.core.subscriptions_of(client), 0);
+    let mut subscriptions = tx.core.subscriptions_of(client);
+    let mut bytes = 0;
     subscriptions.all(|Subscription { filter, .. }| {
         bytes += PersistentSubscription::size(client, &filter) as u64;
         bytes <= SMALL_USAGE_BYTES && Shape::if_complex(filter.pattern()).is_none()
@@ -127,7 +129,8 @@ fn check_session_growth(
     client: &ClientId,
     growth: usize,
 ) -> Result<(), Exceeded> {
-    let (usage, quotas) = (&tx.core.sessions.bytes, tx.view.quotas());
+    let usage = &tx.core.sessions.bytes;
+    let quotas = tx.view.quotas();
     let total = usage.total() + growth as u64;
     let mut own = user.map_or(0, |user| usage.of(user)) + growth as u64;
     // The limits per client bound an anonymous session, so it only matters whether the session is

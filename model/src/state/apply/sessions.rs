@@ -49,7 +49,8 @@ pub(super) fn claim_session(
     client: &ClientId,
     request: &SessionRequest,
 ) -> CommandResult {
-    let (user, will) = (request.user.as_ref(), request.will.as_ref());
+    let user = request.user.as_ref();
+    let will = request.will.as_ref();
     clients::check_user(tx, client, user, request.adopts_anonymous)?;
     if let Some(holder) = clients::request_handover(tx, client, request.expected) {
         return Ok(Reply::HandoverPending { holder });
@@ -71,9 +72,10 @@ pub(super) fn claim_session(
         && tx.core.reader_node(client) == Some(tx.origin.node);
     clients::check_claim(tx, client, request.expected, !resumes_in_place)?;
     // The subscriptions to return to the sender, which needs them unless it has a valid copy.
-    let subscriptions = match resumed.is_some() && !origin_has_session {
-        true => tx.core.subscriptions_of(client).collect(),
-        false => Vec::new(),
+    let subscriptions = if resumed.is_some() && !origin_has_session {
+        tx.core.subscriptions_of(client).collect()
+    } else {
+        Vec::new()
     };
     // Without a session to resume, a new one is needed only if it would outlive the connection. A
     // sender with local state is already serving the session, which is therefore created again.
@@ -98,7 +100,9 @@ pub(super) fn claim_session(
     let mut session = resumed.unwrap_or_else(|| new_session(tx, &request.cursors));
     tx.core.rows.reactor_cursors.detach(&mut session);
     session.user = user.cloned();
-    (session.epoch, session.expiry_s, session.expires) = (epoch, request.expiry_s, None);
+    session.epoch = epoch;
+    session.expiry_s = request.expiry_s;
+    session.expires = None;
     let grant = SessionGrant {
         epoch,
         session: session.id,
@@ -168,7 +172,8 @@ pub(super) fn add_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &T
 /// Removes a reference to a route, deleting the route if it was the last.
 pub(super) fn remove_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &TopicFilter) {
     if !tx.core.sessions.remove_extra_ref(holder, filter) && tx.view.has_route(holder, filter) {
-        let (node, filter) = (holder, filter.clone());
+        let node = holder;
+        let filter = filter.clone();
         tx.emit(Change::RouteRemoved { node, filter });
     }
 }
@@ -179,9 +184,10 @@ fn check_owner(tx: &Transaction<'_>, client: &ClientId, epoch: Epoch) -> Result<
     if rules::is_fenced(owner, tx.origin, epoch) {
         return Err(clients::claim_lost(owner));
     }
-    match tx.core.rows.sessions.contains(client) {
-        true => Ok(()),
-        false => Err(Rejection::NoSuchClient),
+    if tx.core.rows.sessions.contains(client) {
+        Ok(())
+    } else {
+        Err(Rejection::NoSuchClient)
     }
 }
 
@@ -253,7 +259,8 @@ pub(super) fn commit_cursors(
 ) -> CommandResult {
     check_owner(tx, client, epoch)?;
     tx.core.stop_following(client);
-    let (time, origin) = (tx.time, tx.origin);
+    let time = tx.time;
+    let origin = tx.origin;
     let follows = checkpoint
         .follows
         .map(|reactor| Box::new(ReactorId { origin, reactor }));
@@ -291,7 +298,8 @@ pub(super) fn leave_session(
     if rules::is_fenced(owner, tx.origin, epoch) {
         return Err(clients::claim_lost(owner));
     }
-    let (time, waiters) = (tx.time, clients::disconnect(tx, client));
+    let time = tx.time;
+    let waiters = clients::disconnect(tx, client);
     tx.core.stop_following(client);
     tx.core.update_session(client, |session| {
         if expiry_s.is_some() || session.expires.is_none() {
@@ -340,7 +348,8 @@ pub(super) fn advance_cursors(
 /// them. Expired groups get what remains of the budget.
 pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
     let cutoff = tx.time.minus_millis(EXPIRY_GRACE_MS);
-    let (mut rows, mut bytes) = (0, 0);
+    let mut rows = 0;
+    let mut bytes = 0;
     while rows < MAX_EXPIRED_ROWS
         && bytes < MAX_EXPIRED_BYTES
         && let Some(client) = tx.core.sessions.oldest_expired(cutoff).cloned()
@@ -348,7 +357,8 @@ pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
         bytes += client.as_str().len() + tx.core.subscription_bytes(&client, MAX_EXPIRED_BYTES);
         rows += 1 + delete_session(tx, &client);
         if let Some(owner) = tx.core.owner(&client).cloned() {
-            let (client, epoch) = (client.clone(), owner.epoch);
+            let client = client.clone();
+            let epoch = owner.epoch;
             tx.notices
                 .push((owner.node, Notice::Kicked { client, epoch }));
         }

@@ -25,9 +25,10 @@ pub(super) fn create_token(
         let is_same = existing.role == role
             && existing.key == *key
             && existing.expires == existing.created.plus_millis(lifetime_ms);
-        return match is_same {
-            true => Ok(Reply::Done),
-            false => Err(Rejection::TokenIdInUse { id }),
+        return if is_same {
+            Ok(Reply::Done)
+        } else {
+            Err(Rejection::TokenIdInUse { id })
         };
     }
     let expired: Vec<TokenId> = tokens

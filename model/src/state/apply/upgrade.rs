@@ -31,9 +31,11 @@ pub(super) fn finalize(tx: &mut Transaction<'_>, version: u16) -> CommandResult 
 
 /// Checks that the sender, which supports versions up to `max_version`, may take part.
 pub(super) fn check_sender(tx: &Transaction<'_>, max_version: u16) -> Result<(), Rejection> {
-    let (node, version) = (tx.origin.node, tx.view.cluster_version());
-    match max_version >= version {
-        true => Ok(()),
-        false => Err(Rejection::NodeTooOld { node, version }),
+    let node = tx.origin.node;
+    let version = tx.view.cluster_version();
+    if max_version >= version {
+        Ok(())
+    } else {
+        Err(Rejection::NodeTooOld { node, version })
     }
 }

@@ -76,7 +76,8 @@ impl RestoringView {
     pub fn finish(self) -> Result<RestoredView, RestoreError> {
         let restorer = self.restorer;
         restorer.order.finish()?;
-        let (recorded, computed) = (restorer.digest, restorer.view.digest());
+        let recorded = restorer.digest;
+        let computed = restorer.view.digest();
         if recorded != computed {
             return Err(RestoreError::DigestMismatch { recorded, computed });
         }
@@ -110,9 +111,10 @@ impl Restorer {
         bytes: &[u8],
         on_route: &mut dyn FnMut(&RouteKey),
     ) -> Result<(), RestoreError> {
-        match is_v1(bytes) {
-            true => self.insert::<HeaderV1>(frame::decode(CHUNK_FORMAT_V1, bytes), on_route),
-            false => self.insert::<Header>(frame::decode(CHUNK_FORMAT, bytes), on_route),
+        if is_v1(bytes) {
+            self.insert::<HeaderV1>(frame::decode(CHUNK_FORMAT_V1, bytes), on_route)
+        } else {
+            self.insert::<Header>(frame::decode(CHUNK_FORMAT, bytes), on_route)
         }
     }
 
@@ -280,7 +282,8 @@ mod tests {
     fn restored_view_indexes_the_routes_of_other_nodes() {
         let mut state = ClusterState::new(7);
         for node in [1, 2] {
-            let (origin, filter) = (origin(node, 1), filter("a/+"));
+            let origin = origin(node, 1);
+            let filter = filter("a/+");
             state
                 .view
                 .apply_change(&Change::RouteAdded { origin, filter });
@@ -323,7 +326,8 @@ mod tests {
             },
             // A route added by an incarnation (run) of the node other than its current one.
             |state| {
-                let (origin, filter) = (origin(1, 7), filter("a"));
+                let origin = origin(1, 7);
+                let filter = filter("a");
                 let change = Change::RouteAdded { origin, filter };
                 state.view.apply_change(&change);
             },

@@ -360,7 +360,8 @@ fn only_an_offline_anonymous_session_is_adopted() {
         adopts_anonymous: true,
         ..session_as(user, Some(epoch))
     };
-    let (mut cluster, mismatch) = (TestCluster::formed(), Rejection::UserMismatch);
+    let mut cluster = TestCluster::formed();
+    let mismatch = Rejection::UserMismatch;
     let first = cluster.grant(1, "a", session(None, 60));
     cluster.rejects(claim_session("a", adopt("ann", first.epoch)), &mismatch);
     cluster.accepts(leave_session("a", first.epoch, Some(60)));

@@ -80,7 +80,8 @@ fn login_keys_end_with_the_password_and_with_the_account() {
     assert_eq!(key_ids(&cluster), [1, 2]);
     cluster.snapshot_round_trip();
 
-    let (name, password) = (alice(), PasswordHash::new("second"));
+    let name = alice();
+    let password = PasswordHash::new("second");
     cluster.accepts(admin(AdminCommand::SetPassword { name, password }));
     assert_eq!(key_ids(&cluster), [1]);
     let stale = Rejection::Admin(AdminRejection::StaleLogin);

@@ -164,7 +164,8 @@ fn client_search_counts_matches_on_all_pages() {
 #[test]
 fn session_searches_find_sessions_that_no_node_holds() {
     let state = cluster_with_sessions().state;
-    let (sessions, owners) = (state.sessions_snapshot(), state.owners_snapshot());
+    let sessions = state.sessions_snapshot();
+    let owners = state.owners_snapshot();
     let search = |text, from| sessions.search(text, from, 1);
     assert_eq!(search("SENSOR", "a"), (vec![session_reader("sensor-2")], 3));
     assert_eq!(search("-3", "A"), (vec![session_reader("sensor-3")], 1));

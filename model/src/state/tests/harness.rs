@@ -145,7 +145,8 @@ impl TestCluster {
 
     /// The route targets that match the topic `name`, as sorted `Debug` strings.
     pub(super) fn targets(&self, name: &str) -> Vec<String> {
-        let (view, mut targets) = (self.state.view(), Vec::new());
+        let view = self.state.view();
+        let mut targets = Vec::new();
         view.for_each_target(&topic(name), |target| targets.push(format!("{target:?}")));
         targets.sort();
         targets

@@ -142,7 +142,8 @@ fn clients_of_a_dead_node_have_no_owner_at_once_and_are_released_in_bounded_step
         // A core that restores a snapshot must release the same clients.
         let mut restored = cluster.snapshot_round_trip();
         let revision = cluster.apply(Vec::new()).revision;
-        let (time, requests) = (Timestamp::new(cluster.time), Vec::new());
+        let time = Timestamp::new(cluster.time);
+        let requests = Vec::new();
         restored.apply(revision, &Batch { time, requests }, &[]);
         assert_eq!(restored.digest(), cluster.state.digest());
     }

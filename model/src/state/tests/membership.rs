@@ -288,7 +288,8 @@ fn core_replaces_only_the_incarnation_that_was_unreachable() {
         replaced: origin(2, incarnation),
     };
     let mut cluster = TestCluster::formed();
-    let (node, current) = (NodeId::new(2), Incarnation::new(1));
+    let node = NodeId::new(2);
+    let current = Incarnation::new(1);
     let successor = || named("core2@h", core(3));
     for stranger in [core(3), named("core2@h", replicant(3))] {
         cluster.rejects(replace(stranger, 1), &Rejection::NotAMember { node });

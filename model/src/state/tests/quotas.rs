@@ -11,7 +11,8 @@ use crate::session::will::Will;
 const MIB: u64 = 1 << 20;
 
 fn cluster_with(configure: impl FnOnce(&mut Quotas)) -> TestCluster {
-    let (mut cluster, mut quotas) = (TestCluster::formed(), Quotas::DEFAULT);
+    let mut cluster = TestCluster::formed();
+    let mut quotas = Quotas::DEFAULT;
     configure(&mut quotas);
     cluster.accepts(Command::SetQuotas(quotas));
     assert_eq!(*cluster.snapshot_round_trip().view().quotas(), quotas);
@@ -52,7 +53,8 @@ fn neither_a_client_nor_a_principal_can_fill_the_retained_store() {
     // Each message is charged 20,480 bytes, about 2 % of the ceiling.
     let large =
         |user, client, number| retain_as(user, client, &format!("{client}/{number}"), 20_000);
-    let (fleet, resource) = (Some("fleet"), Resource::RetainedBytes);
+    let fleet = Some("fleet");
+    let resource = Resource::RetainedBytes;
     let one_client = fill(&mut cluster, |number| large(fleet, 0, number));
     assert_eq!(one_client, (12, resource, Scope::Client));
     let its_principal = fill(&mut cluster, |number| large(fleet, 1 + number as u64, 0));
@@ -166,7 +168,8 @@ fn persistent_sessions_share_a_budget_of_complex_shapes() {
     let filled = fill(&mut cluster, |number| deep("x/", number));
     assert_eq!(filled, (230, Resource::ComplexShapes, Scope::Reserve));
     for number in 0..27 {
-        let (client, filter) = (number.to_string(), "x/".repeat(300 + number) + "+");
+        let client = number.to_string();
+        let filter = "x/".repeat(300 + number) + "+";
         let epoch = cluster.grant(1, &client, session(None, 60)).epoch;
         let reply = cluster.run(subscribe(&client, epoch, &filter, QoS::AtMostOnce));
         assert_eq!(reply.into_result().is_ok(), 230 + number < 256);
@@ -198,9 +201,12 @@ fn logged_groups_are_charged_for_their_delivery_state() {
         for number in 0..3 {
             cluster.execute(2, 1, add_group_route(number));
         }
-        let filled = fill(&mut cluster, |number| match is_persistent {
-            true => subscribe("a", epoch, &group(number), QoS::AtLeastOnce),
-            false => add_group_route(number),
+        let filled = fill(&mut cluster, |number| {
+            if is_persistent {
+                subscribe("a", epoch, &group(number), QoS::AtLeastOnce)
+            } else {
+                add_group_route(number)
+            }
         });
         assert_eq!(filled, (2, Resource::RouteBytes, Scope::Ceiling));
         cluster.snapshot_round_trip();

@@ -65,7 +65,8 @@ fn restore_keeps_the_data_but_no_member() {
 
 #[test]
 fn recovery_keeps_the_cluster_and_moves_all_shards_to_the_survivor() {
-    let (state, survivor) = (recover(2_000), NodeId::new(1));
+    let state = recover(2_000);
+    let survivor = NodeId::new(1);
     let view = state.view();
     assert_eq!(view.cluster(), failed_cluster().state.view().cluster());
     assert!(view.members().map(|member| member.id).eq([survivor]));
@@ -85,7 +86,8 @@ fn recovery_keeps_the_quotas_but_no_alarm_or_rebalance() {
 #[test]
 fn later_recovery_from_the_same_copy_reuses_no_revision() {
     const NOW_MS: u64 = 1_800_000_000_000;
-    let (first, second) = (recover(NOW_MS), recover(NOW_MS + 60_000));
+    let first = recover(NOW_MS);
+    let second = recover(NOW_MS + 60_000);
     assert!(first.revision().get() > failed_cluster().state.revision().get() + 1_000_000);
     assert!(second.revision().get() > first.revision().get() + 1_000_000);
 }

@@ -182,8 +182,8 @@ fn token_lifetime_and_count_are_limited() {
         key: [0; 32],
         lifetime_ms,
     };
-    let (min_lifetime, max_lifetime) =
-        (limits::MIN_TOKEN_LIFETIME_MS, limits::MAX_TOKEN_LIFETIME_MS);
+    let min_lifetime = limits::MIN_TOKEN_LIFETIME_MS;
+    let max_lifetime = limits::MAX_TOKEN_LIFETIME_MS;
     let bad_lifetime = Reply::Rejected(Rejection::InvalidTokenLifetime);
     for (lifetime_ms, expected) in [
         (min_lifetime - 1, bad_lifetime.clone()),

@@ -64,7 +64,8 @@ fn sessions_of_a_failed_node_keep_its_last_reactor_cursor() {
     let epoch = subscriber(&mut cluster, "a");
     cluster.run(checkpoint("a", epoch, 9, Some(0)));
     cluster.run(reactor_cursor(0, 20));
-    let (node, incarnation) = (NodeId::new(1), Incarnation::new(1));
+    let node = NodeId::new(1);
+    let incarnation = Incarnation::new(1);
     cluster.execute(2, 1, Command::MemberDown { node, incarnation });
     assert_eq!(position(&cluster, "a"), 20);
     assert_eq!(cluster.state.core.rows.reactor_cursors.len(), 0);

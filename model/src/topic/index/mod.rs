@@ -123,9 +123,10 @@ impl<V> FilterIndex<V> {
     /// Returns the value of `pattern` mutably. This invalidates the cached matches that may include
     /// it, so use [`get`](Self::get) for reading.
     pub fn get_mut(&mut self, pattern: &str) -> Option<&mut V> {
-        let value = match is_in_trie(pattern) {
-            true => self.wildcards.get_mut(pattern),
-            false => self.exact.get_mut(self.hash(pattern), pattern),
+        let value = if is_in_trie(pattern) {
+            self.wildcards.get_mut(pattern)
+        } else {
+            self.exact.get_mut(self.hash(pattern), pattern)
         };
         if value.is_some() && pattern_is_wildcard(pattern) {
             self.wildcard_generation += 1;
@@ -187,9 +188,10 @@ impl<V> FilterIndex<V> {
 
     /// Removes `pattern` and frees any trie nodes that no other pattern uses.
     pub fn remove(&mut self, pattern: &str) -> Option<V> {
-        let value = match is_in_trie(pattern) {
-            true => self.wildcards.remove(pattern),
-            false => self.exact.remove(self.hash(pattern), pattern),
+        let value = if is_in_trie(pattern) {
+            self.wildcards.remove(pattern)
+        } else {
+            self.exact.remove(self.hash(pattern), pattern)
         }?;
         self.wildcard_generation += u64::from(pattern_is_wildcard(pattern));
         if is_deep_wildcard(pattern) {

@@ -140,21 +140,27 @@ fn row_ops() -> impl Strategy<Value = Vec<bool>> {
 
 fn route_commands(filter: &TopicFilter, ops: &[bool]) -> Vec<Command> {
     let filter = || filter.clone();
-    let command = |is_set: &bool| match is_set {
-        true => Command::AddRoute { filter: filter() },
-        false => Command::RemoveRoute { filter: filter() },
+    let command = |is_set: &bool| {
+        if is_set {
+            Command::AddRoute { filter: filter() }
+        } else {
+            Command::RemoveRoute { filter: filter() }
+        }
     };
     ops.iter().map(command).collect()
 }
 
 fn setting_commands(key: &str, ops: &[bool]) -> Vec<Command> {
     let key = || key.to_owned();
-    let command = |(number, is_set): (usize, &bool)| match is_set {
-        true => Command::SetSetting {
-            key: key(),
-            value: number.to_string(),
-        },
-        false => Command::RemoveSetting { key: key() },
+    let command = |(number, is_set): (usize, &bool)| {
+        if is_set {
+            Command::SetSetting {
+                key: key(),
+                value: number.to_string(),
+            }
+        } else {
+            Command::RemoveSetting { key: key() }
+        }
     };
     ops.iter().enumerate().map(command).collect()
 }

@@ -195,9 +195,13 @@ fn generated_histories_cover_all_outcomes() {
     // The properties above would hold trivially if every generated command were rejected.
     use proptest::strategy::ValueTree;
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let (mut done, mut claimed, mut wills_returned, mut rejected, mut sessions_granted) =
-        (0, 0, 0, 0, 0);
-    let (mut rules_added, mut imports_committed) = (0, 0);
+    let mut done = 0;
+    let mut claimed = 0;
+    let mut wills_returned = 0;
+    let mut rejected = 0;
+    let mut sessions_granted = 0;
+    let mut rules_added = 0;
+    let mut imports_committed = 0;
     let mut seen_kinds = BTreeSet::new();
     for _ in 0..1_000 {
         let history: History = history().new_tree(&mut runner).unwrap().current();

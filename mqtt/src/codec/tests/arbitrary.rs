@@ -49,9 +49,10 @@ fn v5_only<T: Clone + Debug + Default + 'static>(
     version: Version,
     strategy: impl Strategy<Value = T> + 'static,
 ) -> BoxedStrategy<T> {
-    match version.is_v5() {
-        true => strategy.boxed(),
-        false => Just(T::default()).boxed(),
+    if version.is_v5() {
+        strategy.boxed()
+    } else {
+        Just(T::default()).boxed()
     }
 }
 
@@ -304,15 +305,16 @@ prop_compose! {
 pub(crate) fn any_packet(version: Version) -> BoxedStrategy<Packet<'static>> {
     let puback_or_pubrec = acknowledgement(version, &[0, 0x10, 0x80, 0x91, 0x97]).boxed();
     let pubrel_or_pubcomp = acknowledgement(version, &[0, 0x92]).boxed();
-    let (suback_codes, unsuback_codes) = match version.is_v5() {
-        true => (
+    let (suback_codes, unsuback_codes) = if version.is_v5() {
+        (
             reason_codes(&[0, 1, 2, 0x80, 0x87, 0x8f, 0xa2]),
             reason_codes(&[0, 0x11, 0x80, 0x91]),
-        ),
-        false => (
+        )
+    } else {
+        (
             reason_codes(&[0, 1, 2, 0x80]),
             Just(ReasonCodes::default()).boxed(),
-        ),
+        )
     };
     let common_packets = prop_oneof![
         3 => connect(version).boxed().prop_map(Packet::Connect),
@@ -330,10 +332,9 @@ pub(crate) fn any_packet(version: Version) -> BoxedStrategy<Packet<'static>> {
         1 => Just(Packet::PingResp),
         2 => disconnect(version).boxed().prop_map(Packet::Disconnect),
     ];
-    match version.is_v5() {
-        true => {
-            prop_oneof![15 => common_packets, 1 => auth().boxed().prop_map(Packet::Auth)].boxed()
-        }
-        false => common_packets.boxed(),
+    if version.is_v5() {
+        prop_oneof![15 => common_packets, 1 => auth().boxed().prop_map(Packet::Auth)].boxed()
+    } else {
+        common_packets.boxed()
     }
 }

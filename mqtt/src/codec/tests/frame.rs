@@ -36,7 +36,8 @@ fn partial_packet_reports_total_size_once_known() {
         ("30 ff ff ff 7f 00", Some(5 + MAX_VARIABLE_INTEGER)),
     ];
     for (notation, total) in cases {
-        let (bytes, partial) = (parse_hex(notation), Split::Partial { total });
+        let bytes = parse_hex(notation);
+        let partial = Split::Partial { total };
         assert_eq!(split(&bytes, NO_LIMIT), Ok(partial), "{notation}");
     }
 }
@@ -111,7 +112,8 @@ fn remaining_length_boundaries_match_the_standard() {
 /// Feeds `stream` to `split` in chunks, buffering partial packets as a connection would. Returns
 /// the first byte and body of each frame.
 fn split_in_chunks(stream: &[u8], chunk_sizes: &[usize]) -> Vec<(u8, Vec<u8>)> {
-    let (mut buffer, mut frames) = (Vec::new(), Vec::new());
+    let mut buffer = Vec::new();
+    let mut frames = Vec::new();
     let mut rest = stream;
     let mut chunk_sizes = chunk_sizes.iter().cycle();
     while !rest.is_empty() {

@@ -116,10 +116,8 @@ fn will_properties_are_v5_only_and_length_bounded() {
 
 #[test]
 fn empty_user_name_differs_from_absent() {
-    let (empty, missing) = (
-        "10 ([MQTT] 04 82 003c [c] [])",
-        "10 ([MQTT] 04 02 003c [c])",
-    );
+    let empty = "10 ([MQTT] 04 82 003c [c] [])";
+    let missing = "10 ([MQTT] 04 02 003c [c])";
     let login = |notation| match mqttbytes_decode_v3(notation) {
         Ok(v4::Packet::Connect(connect)) => connect.login,
         other => panic!("{other:?}"),

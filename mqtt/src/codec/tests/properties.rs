@@ -94,9 +94,10 @@ fn property_is_accepted_only_in_allowed_packets() {
     for (id, value, _) in PROPERTIES {
         for (name, template) in templates_for(id) {
             let notation = template.replace('$', &format!("{id:02x} {value}"));
-            match is_allowed(id, name) {
-                true => assert_accepted(V5, &notation),
-                false => assert_rejected(V5, &notation, DecodeError::MisplacedProperty { id }),
+            if is_allowed(id, name) {
+                assert_accepted(V5, &notation)
+            } else {
+                assert_rejected(V5, &notation, DecodeError::MisplacedProperty { id })
             }
         }
     }

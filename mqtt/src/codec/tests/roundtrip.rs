@@ -66,7 +66,8 @@ fn mutate(bytes: &mut Vec<u8>, mutation: &Mutation) {
         Mutation::Remove(position) => drop(bytes.remove(position.index(length))),
         Mutation::Truncate(position) => bytes.truncate(position.index(length)),
         Mutation::AppendCopy(first, second) => {
-            let (first, second) = (first.index(length), second.index(length));
+            let first = first.index(length);
+            let second = second.index(length);
             let copy = bytes[first.min(second)..first.max(second)].to_vec();
             bytes.extend(copy);
         }

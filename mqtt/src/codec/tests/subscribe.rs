@@ -199,7 +199,8 @@ fn only_v3_1_allows_dup_on_retransmissions() {
         ("a2 (0001 [a])", "aa (0001 [a])"),
         ("62 (0001)", "6a (0001)"),
     ] {
-        let (original, with_dup) = (parse_hex(original), parse_hex(with_dup));
+        let original = parse_hex(original);
+        let with_dup = parse_hex(with_dup);
         let original = decode_one(Version::V3_1, &original).unwrap();
         assert_eq!(decode_one(Version::V3_1, &with_dup), Ok(original));
         let error = Err(Malformed::Flags.into());

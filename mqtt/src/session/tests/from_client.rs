@@ -176,9 +176,10 @@ fn payload_declared_utf8_is_validated() {
             let trace = v5()
                 .open()
                 .publish_as_utf8(payload, qos, u16::from(qos > 0));
-            match is_valid_utf8 {
-                true => assert!(trace.starts_with("inbound"), "{trace}"),
-                false => assert_eq!(trace, expected),
+            if is_valid_utf8 {
+                assert!(trace.starts_with("inbound"), "{trace}")
+            } else {
+                assert_eq!(trace, expected)
             }
         }
     }
@@ -318,9 +319,10 @@ fn auth_must_use_the_method_from_connect() {
     ] {
         let mut client = open_with_connect(|connect| connect.auth_method = connect_method);
         let trace = client.send(Packet::Auth(auth(reason, auth_method)));
-        match is_valid {
-            true => assert_eq!(trace, "authenticates"),
-            false => assert_disconnected(trace, ProtocolError),
+        if is_valid {
+            assert_eq!(trace, "authenticates")
+        } else {
+            assert_disconnected(trace, ProtocolError)
         }
     }
 }

@@ -169,9 +169,10 @@ prop_compose! {
 
 impl ConnectOptions {
     fn connect_packet(&self) -> Connect<'static> {
-        let version = match self.is_v5 {
-            true => Version::V5,
-            false => Version::V3_1_1,
+        let version = if self.is_v5 {
+            Version::V5
+        } else {
+            Version::V3_1_1
         };
         let mut connect = Connect::new(version, "c");
         connect.clean_start = !self.is_v5 && self.session_expiry_s == 0;
@@ -314,9 +315,10 @@ impl Fixture {
 
     fn pubrec(&mut self, id: u16, is_error: bool) {
         self.oracle.on_pubrec(id, is_error);
-        let reason = match is_error {
-            true => ReasonCode::UnspecifiedError,
-            false => ReasonCode::Success,
+        let reason = if is_error {
+            ReasonCode::UnspecifiedError
+        } else {
+            ReasonCode::Success
         };
         self.send(Packet::PubRec(ack(id, reason)));
     }

@@ -73,7 +73,8 @@ impl Client {
 #[test]
 fn packet_id_is_derived_from_offset() {
     let mut client = persistent_client(v5());
-    let (first_id, second_id) = (packet_id_for(7), packet_id_for(8));
+    let first_id = packet_id_for(7);
+    let second_id = packet_id_for(8);
     for (offset, id) in [(7, first_id), (8, second_id)] {
         let sent = client.deliver_from_log(offset, 1);
         assert_eq!(sent, format!("PUBLISH t q1 #{id}"));
@@ -163,7 +164,8 @@ fn session_resumes_from_another_nodes_checkpoint() {
     // 3 awaits PUBREL.
     session.make_persistent(&[log_position(7), log_position(9)], &[id(3)]);
     session.validate();
-    let (first_id, second_id) = (packet_id_for(7), packet_id_for(9));
+    let first_id = packet_id_for(7);
+    let second_id = packet_id_for(9);
     assert_eq!(
         client.set_outbox_capacity(100),
         format!("PUBREL #{first_id}; PUBREL #{second_id}")
@@ -202,7 +204,8 @@ fn checkpoint_lists_queued_qos_2_messages_only_after_a_subscription_change() {
 #[test]
 fn abandoned_message_is_released_before_its_packet_id_is_reused() {
     let mut client = persistent_client(v5());
-    let (id, same_id_offset) = (packet_id_for(7), 7 + 8_128);
+    let id = packet_id_for(7);
+    let same_id_offset = 7 + 8_128;
     client.session_mut().restore_unconfirmed(log_position(7));
     // The message may yet be read from the log.
     let (seq, cursor) = client.checkpoint(7);

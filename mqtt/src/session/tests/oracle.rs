@@ -161,9 +161,10 @@ impl Oracle {
         if qos != QoS::ExactlyOnce {
             return;
         }
-        match is_accepted {
-            true => *self.inbound_qos2.get_mut(&id).unwrap() = true,
-            false => drop(self.inbound_qos2.remove(&id)),
+        if is_accepted {
+            *self.inbound_qos2.get_mut(&id).unwrap() = true;
+        } else {
+            drop(self.inbound_qos2.remove(&id))
         }
     }
 

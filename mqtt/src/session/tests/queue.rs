@@ -189,7 +189,8 @@ fn expired_messages_are_evicted_from_full_queue() {
 #[test]
 fn next_expiry_is_tracked_after_eviction() {
     let mut client = blocked_with_message_limit(2);
-    let (first_expiry, second_expiry) = (client.time_after_s(1), client.time_after_s(3));
+    let first_expiry = client.time_after_s(1);
+    let second_expiry = client.time_after_s(3);
     client.deliver_message(&test_message("a", 1).expires(first_expiry));
     client.deliver_message(&test_message("b", 1).expires(second_expiry));
     client.wait_s(1);

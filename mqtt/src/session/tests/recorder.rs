@@ -77,9 +77,10 @@ fn describe_inbound(inbound: &InboundPublish<'_>) -> String {
     let token = inbound.ack_token.as_ref();
     let token = token.map(|token| format!(" #{}", token.packet_id.get()));
     let qos = inbound.publish.qos as u8;
-    let delivered_suffix = match inbound.already_delivered {
-        true => " (already delivered)",
-        false => "",
+    let delivered_suffix = if inbound.already_delivered {
+        " (already delivered)"
+    } else {
+        ""
     };
     format!(
         "inbound{delivered_suffix} {} q{qos}{}",

@@ -125,7 +125,8 @@ impl RuleInfo {
 /// Formats the rule without its ID, such as `allow publish plant/# for user=alice`.
 impl fmt::Display for RuleInfo {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (permission, action) = (self.permission.as_str(), self.action.as_str());
+        let permission = self.permission.as_str();
+        let action = self.action.as_str();
         write!(formatter, "{permission} {action} {}", self.describe_topic())?;
         match self.describe_conditions().as_str() {
             "" => Ok(()),

@@ -67,7 +67,8 @@ impl AdminClient {
         options: &RuleImport,
         text: String,
     ) -> Result<RulesImported, ClientError> {
-        let (format, replace) = (options.format.as_str(), options.replace);
+        let format = options.format.as_str();
+        let replace = options.replace;
         let path = format!("/api/v1/acl/import?format={format}&replace={replace}");
         self.post_text(&path, text).await
     }
@@ -77,7 +78,8 @@ impl AdminClient {
             CheckedAction::Publish => "publish",
             CheckedAction::Subscribe => "subscribe",
         };
-        let (qos, retain) = (check.qos, check.retain);
+        let qos = check.qos;
+        let retain = check.retain;
         let path = with_parameters(
             format!("/api/v1/acl/check?action={action}&qos={qos}&retain={retain}"),
             &[

@@ -65,9 +65,12 @@ impl Connection {
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let (service, peer, trust) = (self.service, self.peer.clone(), self.trust.clone());
+        let service = self.service;
+        let peer = self.peer.clone();
+        let trust = self.trust.clone();
         let handler = service_fn(move |request: Request<Incoming>| {
-            let (service, peer) = (service.clone(), peer.clone());
+            let service = service.clone();
+            let peer = peer.clone();
             let mut request = request.map(Body::new);
             request.extensions_mut().insert(trust.clone());
             async move { Ok::<_, Infallible>(service.respond(peer, request).await) }
@@ -89,9 +92,10 @@ impl Connection {
                 connection.as_mut().graceful_shutdown();
                 let is_trusted = self.peer == Peer::Socket || self.trust.is_granted();
                 let is_draining = *self.draining.borrow();
-                let grace = match is_trusted && !is_draining {
-                    true => LAST_REQUEST_TIMEOUT,
-                    false => DRAIN_TIMEOUT,
+                let grace = if is_trusted && !is_draining {
+                    LAST_REQUEST_TIMEOUT
+                } else {
+                    DRAIN_TIMEOUT
                 };
                 timeout(grace, connection).await.unwrap_or(Ok(()))
             }

@@ -72,7 +72,8 @@ pub async fn serve_unix(
     service: AdminService,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let (listener, file) = (socket.listener, socket.path);
+    let listener = socket.listener;
+    let file = socket.path;
     let mut connections = Connections::new(service, None);
     connections.accept_until(&listener, shutdown).await;
     // Remove the file before draining, so that clients find a working socket or none.
@@ -139,7 +140,8 @@ impl Connections {
                 Some(result) = self.tasks.join_next() => log_task_failure(result),
                 (stream, peer) = listener.accept_with_retry(), if has_capacity => {
                     self.make_room();
-                    let (network, trust) = (peer.network(), Trust::default());
+                    let network = peer.network();
+                    let trust = Trust::default();
                     let connection = Connection {
                         service: self.service.clone(),
                         peer,
@@ -214,7 +216,9 @@ mod tests {
     #[test]
     fn flood_evicts_its_own_oldest_connection() {
         let slot = |is_trusted, host: u8| (is_trusted, Some(IpAddr::from([10, 0, 0, host])));
-        let (operator, probe, flood) = (slot(true, 1), slot(false, 2), slot(false, 3));
+        let operator = slot(true, 1);
+        let probe = slot(false, 2);
+        let flood = slot(false, 3);
         let slots = [operator, operator, operator, probe, flood, flood];
         assert_eq!(choose_victim(&slots), Some(4));
         assert_eq!(choose_victim(&slots[..3]), Some(0));
@@ -223,7 +227,9 @@ mod tests {
     #[test]
     fn flood_with_a_key_does_not_evict_a_probe() {
         let slot = |is_trusted, host: u8| (is_trusted, Some(IpAddr::from([10, 0, 0, host])));
-        let (operator, probe, flood) = (slot(true, 1), slot(false, 2), slot(true, 3));
+        let operator = slot(true, 1);
+        let probe = slot(false, 2);
+        let flood = slot(true, 3);
         assert_eq!(choose_victim(&[operator, probe, flood, flood]), Some(2));
     }
 }

@@ -51,7 +51,8 @@ fn describe_access_control(openapi: &mut Value) {
     });
     for (path, item) in openapi["paths"].as_object_mut().into_iter().flatten() {
         let is_probe = PROBE_PATHS.contains(&path.as_str());
-        let (is_login, is_import) = (path == LOGIN_PATH, path.ends_with("/import"));
+        let is_login = path == LOGIN_PATH;
+        let is_import = path.ends_with("/import");
         for method in ["get", "post", "put", "patch", "delete"] {
             let Some(operation) = item.get_mut(method) else {
                 continue;

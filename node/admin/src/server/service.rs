@@ -270,10 +270,12 @@ fn missing_key() -> Problem {
 }
 
 fn body_limit(head: &Parts) -> usize {
-    match is_import(head) {
-        true => MAX_ACCESS_TEXT_BYTES,
-        false if head.uri.path() == PUBLISH_PATH => MAX_PUBLISH_BYTES,
-        false => MAX_BODY_BYTES,
+    if is_import(head) {
+        MAX_ACCESS_TEXT_BYTES
+    } else if head.uri.path() == PUBLISH_PATH {
+        MAX_PUBLISH_BYTES
+    } else {
+        MAX_BODY_BYTES
     }
 }
 
@@ -285,9 +287,10 @@ fn check_body_headers(head: &Parts) -> Result<(), HttpError> {
     }
     // A browser sends JSON across origins only after a CORS preflight, so requiring it keeps a
     // hostile web page from attempting logins.
-    let expected = match is_import(head) {
-        true => "text/plain",
-        false => "application/json",
+    let expected = if is_import(head) {
+        "text/plain"
+    } else {
+        "application/json"
     };
     let media_type = head.headers.get(CONTENT_TYPE);
     let media_type = media_type.and_then(|value| value.to_str().ok()?.split(';').next());

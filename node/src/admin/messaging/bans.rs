@@ -29,7 +29,8 @@ pub(super) fn router() -> Router {
 )]
 async fn list_bans(State(node): HandlerState, page: PageRequest) -> Result<Json<BanPage>, Problem> {
     let from = page.from.as_deref().map(parse_subject).transpose()?;
-    let (mut bans, mut total) = (Vec::new(), 0);
+    let mut bans = Vec::new();
+    let mut total = 0;
     node.cluster.view(|view| {
         let now = SystemClock.now();
         let active_bans = |from| {
@@ -66,7 +67,8 @@ async fn ban(
         .map(|seconds| now.plus_millis(seconds.saturating_mul(1_000)));
     let reason = request.reason;
     let ban = Ban { reason, until };
-    let (target, command) = (subject.to_string(), Command::Ban { subject, ban });
+    let target = subject.to_string();
+    let command = Command::Ban { subject, ban };
     node.commit(&caller, "ban.add", target, command).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -94,7 +96,8 @@ async fn unban(
         let problem = Problem::new(Code::NotFound, format!("{text} is not banned"));
         return Err(problem.with_hint("run `quorate ban list` to see the active bans"));
     }
-    let (target, command) = (subject.to_string(), Command::Unban { subject });
+    let target = subject.to_string();
+    let command = Command::Unban { subject };
     node.commit(&caller, "ban.remove", target, command).await?;
     Ok(StatusCode::NO_CONTENT)
 }

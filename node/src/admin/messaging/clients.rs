@@ -182,7 +182,8 @@ async fn list_disconnects(
         .map(ClientId::new)
         .transpose()
         .map_err(Problem::usage)?;
-    let (members, query) = (&node.members, Query::Disconnects { client, limit });
+    let members = &node.members;
+    let query = Query::Disconnects { client, limit };
     let responses = members
         .ask_all::<Vec<DisconnectInfo>>(members.serving(), |_| query.clone())
         .await;

@@ -54,10 +54,8 @@ async fn list_retained(
     let filter = query.filter.as_deref().map(parse_filter).transpose()?;
     let list = node.view(ClusterView::retained_list)?;
     blocking(move || {
-        let (from, limit) = (
-            page.from.as_deref().unwrap_or_default(),
-            page.limit as usize + 1,
-        );
+        let from = page.from.as_deref().unwrap_or_default();
+        let limit = page.limit as usize + 1;
         let (mut topics, total) = list.page((filter.as_ref(), &search), from, limit);
         let next = page.truncate(&mut topics, ToString::to_string);
         let next = next.zip(topics.last());
@@ -142,7 +140,8 @@ async fn delete_retained(
     let list = node.view(ClusterView::retained_list)?;
     let scan = blocking(move || Ok(list.page((Some(&filter), ""), "", MAX_DELETED)));
     let (topics, total) = scan.await?;
-    let (mut deleted, deadline) = (0, Instant::now() + DELETE_TIME_LIMIT);
+    let mut deleted = 0;
+    let deadline = Instant::now() + DELETE_TIME_LIMIT;
     while deleted < topics.len() && Instant::now() < deadline {
         let mut bytes = 0;
         let batch = topics[deleted..]

@@ -144,7 +144,8 @@ async fn route_page(
     scan: impl FnOnce(&RouteList, Option<&TopicFilter>, usize) -> Found + Send + 'static,
 ) -> Result<RoutePage, Problem> {
     let from = page.from.clone().map(TopicFilter::new).transpose();
-    let (from, limit) = (from.map_err(Problem::usage)?, page.limit as usize + 1);
+    let from = from.map_err(Problem::usage)?;
+    let limit = page.limit as usize + 1;
     // A scan may visit millions of rows. It runs on the blocking pool, and on a copy of the route
     // table so that the view does not stay locked.
     let list = node.view(ClusterView::route_list)?;

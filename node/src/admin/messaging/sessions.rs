@@ -86,7 +86,9 @@ async fn show_session(
 ) -> Result<Json<PersistentSessionInfo>, Problem> {
     // Fetch the first session at or after `client`. With a limit of 1, the core includes its topic
     // filters.
-    let (search, from, limit) = (String::new(), client.clone(), 1);
+    let search = String::new();
+    let from = client.clone();
+    let limit = 1;
     let found = fetch(
         &node,
         ControlRequest::Sessions {

@@ -34,7 +34,8 @@ async fn list_subscribers(
     State(node): HandlerState,
     QueryParams(query): QueryParams<SubscriberQuery>,
 ) -> Result<Json<SubscriberList>, Problem> {
-    let ((_, limit), members) = (parse(&query)?, &node.members);
+    let (_, limit) = parse(&query)?;
+    let members = &node.members;
     let unowned = Query::UnownedSubscribers(query.clone());
     let (responses, unowned) = tokio::join!(
         members.ask_all::<SubscriberList>(members.serving(), |_| Query::Subscribers(query.clone())),

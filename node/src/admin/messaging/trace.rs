@@ -120,14 +120,16 @@ async fn poll_trace(
         let target: Vec<String> = conditions.into_iter().flatten().collect();
         node.audit(&caller, "trace.start", target.join(", ")).await;
     }
-    let (mut events, mut skipped) = (Vec::new(), 0_u64);
+    let mut events = Vec::new();
+    let mut skipped = 0_u64;
     for (member, response) in responses.received {
         cursor.positions.insert(member.id.get(), response.position);
         events.extend(response.events);
         skipped = skipped.saturating_add(response.skipped);
     }
     events.sort_by_key(|event| event.time_ms);
-    let (mut bytes, found) = (0, events.len());
+    let mut bytes = 0;
+    let found = events.len();
     events.truncate(MAX_EVENTS);
     events.retain(|event| {
         let strings = [
@@ -176,7 +178,8 @@ fn parse_filter(request: &TraceRequest) -> Result<TraceFilter, Problem> {
             "a trace needs a client ID or a topic filter",
         ));
     }
-    let (client, topic) = (request.client.as_deref(), request.topic.as_deref());
+    let client = request.client.as_deref();
+    let topic = request.topic.as_deref();
     Ok(TraceFilter {
         client: client
             .map(ClientId::new)

@@ -71,14 +71,12 @@ fn alarm(
 }
 
 fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> Vec<Alarm> {
-    let (
-        mut alarms,
-        Quorum {
-            alive,
-            voters,
-            needed,
-        },
-    ) = (Vec::new(), topology.quorum);
+    let mut alarms = Vec::new();
+    let Quorum {
+        alive,
+        voters,
+        needed,
+    } = topology.quorum;
     if alive < needed {
         alarms.push(alarm(
             "no_quorum",
@@ -147,27 +145,28 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
 
 /// `is_stale` suppresses the alarms that only follow from the lack of a leader.
 fn node_alarms(node: &TopologyNode, is_stale: bool) -> Vec<Alarm> {
-    let (mut alarms, name) = (Vec::new(), &node.name);
+    let mut alarms = Vec::new();
+    let name = &node.name;
     let Some(details) = node
         .details
         .as_ref()
         .filter(|_| node.state != NodeState::Down)
     else {
-        let (severity, summary) = match node.roles.iter().any(|role| role == "core") {
-            true => (
+        let (severity, summary) = if node.roles.iter().any(|role| role == "core") {
+            (
                 Critical,
                 "A core is down, so the cluster tolerates fewer failures",
-            ),
-            false => (
+            )
+        } else {
+            (
                 Warning,
                 "A replicant is down, and its clients must use other nodes",
-            ),
+            )
         };
-        let action = match is_stale {
-            true => String::from("Restart it. It cannot be removed without a quorum."),
-            false => format!(
-                "Restart it. If it is gone for good, run `quorate cluster force-leave {name}`."
-            ),
+        let action = if is_stale {
+            String::from("Restart it. It cannot be removed without a quorum.")
+        } else {
+            format!("Restart it. If it is gone for good, run `quorate cluster force-leave {name}`.")
         };
         return vec![alarm("node_down", severity, summary, action)];
     };

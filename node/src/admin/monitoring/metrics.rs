@@ -231,7 +231,8 @@ fn member_metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
 }
 
 fn quota_metrics(scrape: &mut Scrape<'_>, state: &ClusterState) {
-    let (view, usage) = (state.view(), quota_usage(state));
+    let view = state.view();
+    let usage = quota_usage(state);
     let series = |resource: Resource, value: u64| {
         let value = i64::try_from(value).unwrap_or(i64::MAX);
         ([("quota", resource.name())], ConstGauge::new(value))

@@ -70,11 +70,10 @@ pub(super) struct CoreReport {
 
 pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem> {
     let status = node.cluster.report().ok_or_else(not_in_cluster)?;
-    let (name, broker) = (node.node_names(), node.broker().ok());
-    let (usage, uptime) = (
-        ResourceUsage::read().unwrap_or_default(),
-        node.started_at.elapsed(),
-    );
+    let name = node.node_names();
+    let broker = node.broker().ok();
+    let usage = ResourceUsage::read().unwrap_or_default();
+    let uptime = node.started_at.elapsed();
     let memory = broker.and_then(|broker| broker.metrics().health.memory());
     let links = broker.map_or_else(Vec::new, BrokerAdmin::degraded_links);
     let link = |(to, fault)| DegradedLink {
@@ -180,7 +179,8 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
         };
         (metrics.shard, replica)
     });
-    let (shards, findings) = (shards.collect(), node.stats.findings.lock().clone());
+    let shards = shards.collect();
+    let findings = node.stats.findings.lock().clone();
     let report = core.core()?.read_stale(|state| {
         let percent = |(resource, used): (Resource, u64)| {
             let ceiling = state.view().quotas().ceiling(resource).max(1);
@@ -202,9 +202,10 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
 
 /// A leader that has lost its quorum leads nothing.
 fn effective_role(metrics: &CoreMetrics) -> Role {
-    match metrics.has_lost_quorum() {
-        true => Role::Candidate,
-        false => metrics.role,
+    if metrics.has_lost_quorum() {
+        Role::Candidate
+    } else {
+        metrics.role
     }
 }
 

@@ -57,12 +57,14 @@ pub(crate) async fn collect(node: Arc<LocalNode>) {
     if node.core().is_err() {
         return;
     }
-    let (mut sampler, mut has_history) = (Sampler::default(), false);
+    let mut sampler = Sampler::default();
+    let mut has_history = false;
     let mut ticks = interval(SAMPLE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let (members, time_ms) = (node.members.select(Member::is_up), SystemClock.now().get());
+        let members = node.members.select(Member::is_up);
+        let time_ms = SystemClock.now().get();
         if members.is_empty() {
             continue;
         }
@@ -124,7 +126,8 @@ impl Sampler {
             nodes: reports.len() as u32,
             ..Sample::default()
         };
-        let (previous, mut latencies) = (std::mem::take(&mut self.previous), Activity::default());
+        let previous = std::mem::take(&mut self.previous);
+        let mut latencies = Activity::default();
         let mut findings = Findings::default();
         // The largest replica of each shard stands for the shard.
         let mut shards = BTreeMap::<u8, (u64, u64)>::new();
@@ -134,7 +137,8 @@ impl Sampler {
                 let largest = shards.entry(*shard).or_default();
                 *largest = (replica.messages, replica.bytes).max(*largest);
             }
-            let (now, mut overflowed_at) = (report.activity, None);
+            let now = report.activity;
+            let mut overflowed_at = None;
             // A smaller uptime means that the node has restarted.
             if let Some((before, at)) = previous
                 .get(&name)

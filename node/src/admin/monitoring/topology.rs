@@ -161,7 +161,8 @@ fn assemble(
     let alive = voters
         .clone()
         .filter(|member| reports.contains_key(&member.id));
-    let (alive, voters) = (alive.count() as u32, voters.count() as u32);
+    let alive = alive.count() as u32;
+    let voters = voters.count() as u32;
     let needed = voters / 2 + 1;
     let leader = leaders
         .max_by_key(|node| term(node))

@@ -65,9 +65,10 @@ pub(in crate::cli) async fn run(args: SubArgs, output: &Output) -> Result<(), Fa
     }
     let result = tokio::select! {
         result = receive(&mut connection, &args, output) => result,
-        () = elapsed(args.timeout) => match args.count.is_some() || args.exit_when_subscribed {
-            true => Err(Problem::new(Code::TryAgain, "timed out (--timeout)").into()),
-            false => Ok(()),
+        () = elapsed(args.timeout) => if args.count.is_some() || args.exit_when_subscribed {
+            Err(Problem::new(Code::TryAgain, "timed out (--timeout)").into())
+        } else {
+            Ok(())
         },
         () = interrupted() => Ok(()),
     };

@@ -128,7 +128,8 @@ fn client_hello(config: &Arc<ClientConfig>) -> Vec<u8> {
 fn partial_client_hello_times_out() {
     let fixture = Fixture::start("4s");
     let hello = client_hello(&fixture.tls_config);
-    let (address, half) = (fixture.tls, &hello[..hello.len() / 2]);
+    let address = fixture.tls;
+    let half = &hello[..hello.len() / 2];
     fixture.check_stalled(address, half, BASE_GROWTH_MB + 16);
 }
 
@@ -144,7 +145,8 @@ fn handshake_stalled_after_client_hello_times_out() {
 #[test]
 fn partial_websocket_upgrade_times_out() {
     let fixture = Fixture::start("4s");
-    let (address, half) = (fixture.ws, &UPGRADE_REQUEST[..UPGRADE_REQUEST.len() / 2]);
+    let address = fixture.ws;
+    let half = &UPGRADE_REQUEST[..UPGRADE_REQUEST.len() / 2];
     fixture.check_stalled(address, half, BASE_GROWTH_MB);
 }
 

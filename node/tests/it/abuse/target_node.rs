@@ -112,7 +112,8 @@ impl TargetNode {
     #[track_caller]
     pub(crate) fn wait_connections_closed(&self) {
         wait_until("the attackers' connections are closed", || {
-            let (open_files, baseline) = (self.node.open_files(), self.baseline_open_files);
+            let open_files = self.node.open_files();
+            let baseline = self.baseline_open_files;
             // Allow for the files that the store opens and closes.
             ensure(open_files <= baseline + 16, (open_files, baseline))
         });

@@ -182,7 +182,8 @@ fn metrics_page_is_up_to_date() {
     let mut page = METRICS_INTRODUCTION.to_owned();
     for (name, metric) in metrics {
         let details = Vec::from_iter([metric.metric_type].into_iter().chain(metric.labels));
-        let (details, roles) = (details.join(", "), metric.roles.join(" and "));
+        let details = details.join(", ");
+        let roles = metric.roles.join(" and ");
         let description = format!("{} Exported by {roles}.", metric.help);
         writeln!(page, "| `{name}`<br>{details} | {description} |").unwrap();
     }
@@ -268,7 +269,8 @@ fn write_schema(page: &mut String, schema: &Value) {
     }
     page.push_str("\n| Field | Type | Description |\n| --- | --- | --- |\n");
     for (name, field) in object_entries(&schema["properties"]) {
-        let (type_name, description) = (type_name(field), description(field));
+        let type_name = type_name(field);
+        let description = description(field);
         writeln!(page, "| `{name}` | {type_name} | {description} |").unwrap();
     }
 }

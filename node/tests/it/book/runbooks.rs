@@ -51,7 +51,8 @@ impl Machines {
             }
             let file = base_dir.path().join(format!("{name}.toml"));
             fs::write(&file, "").unwrap();
-            (node.config_file, node.binary) = (Some(file), binary.map(Path::to_owned));
+            node.config_file = Some(file);
+            node.binary = binary.map(Path::to_owned);
             node.start();
         }
         nodes.values().for_each(wait_healthy);
@@ -122,12 +123,13 @@ impl Machines {
                     check_output(&run_to_exit(command, ""), &node.dir, expected)
                 };
                 // An operator repeats these until the cluster has settled.
-                match arguments
+                if arguments
                     .iter()
                     .any(|word| ["health", "status"].contains(word))
                 {
-                    true => wait_until(command, run),
-                    false => run().unwrap(),
+                    wait_until(command, run)
+                } else {
+                    run().unwrap()
                 }
             }
             _ => panic!("the test cannot run `{command}`"),

@@ -137,7 +137,8 @@ impl<'a> ConcurrentStart<'a> {
         let mut order: Vec<usize> = (0..nodes.len()).collect();
         // Shuffle: each `RandomState` yields a different hash.
         order.sort_by_cached_key(|_| RandomState::new().hash_one(round));
-        let (count, start) = (nodes.len(), Instant::now());
+        let count = nodes.len();
+        let start = Instant::now();
         for index in order {
             nodes[index].start();
         }

@@ -34,7 +34,8 @@ impl Lan {
         ));
         run_ip(&format!("-n {switch} link set lan up"));
         for number in 1..=host_count {
-            let (namespace, address) = (lan.host_namespace(number), format!("10.99.0.{number}"));
+            let namespace = lan.host_namespace(number);
+            let address = format!("10.99.0.{number}");
             run_ip(&format!("netns add {namespace}"));
             run_ip(&format!(
                 "-n {switch} link add to{number} type veth peer name eth0 netns {namespace}"

@@ -39,7 +39,8 @@ fn start_restored(base_dir: &Path, name: &str, file: &Path) -> Node {
 #[test]
 fn restored_cluster_has_all_data_and_accepts_new_members() {
     let directory = tempfile::tempdir().unwrap();
-    let (base_dir, file) = (directory.path(), directory.path().join("backup"));
+    let base_dir = directory.path();
+    let file = directory.path().join("backup");
     let old = Cluster::start(base_dir, 3, 1);
     offline_session(old.address(0), "device");
     publish_numbers(old.address(0), "device", 0..200);
@@ -97,7 +98,8 @@ fn restored_cluster_has_all_data_and_accepts_new_members() {
 #[test]
 fn damaged_backups_and_used_directories_are_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let (base_dir, file) = (directory.path(), directory.path().join("backup"));
+    let base_dir = directory.path();
+    let file = directory.path().join("backup");
     let mut node = Node::start_serving(base_dir, "one", Vec::new());
     offline_session(node.mqtt_address(), "device");
     publish_numbers(node.mqtt_address(), "device", 0..10);
@@ -105,7 +107,8 @@ fn damaged_backups_and_used_directories_are_refused() {
     let again = node.run_cli(&["backup", "create", file.to_str().unwrap()]);
     assert!(again.expect_failure(64).contains("already exists"));
 
-    let (intact, damaged) = (fs::read(&file).unwrap(), base_dir.join("damaged"));
+    let intact = fs::read(&file).unwrap();
+    let damaged = base_dir.join("damaged");
     let mut flipped = intact.clone();
     flipped[intact.len() / 2] ^= 1;
     let target = Node::new(base_dir, "target");
@@ -130,9 +133,11 @@ fn damaged_backups_and_used_directories_are_refused() {
 #[test]
 fn replicant_of_the_original_cluster_cannot_join_the_restored_one() {
     let directory = tempfile::tempdir().unwrap();
-    let (base_dir, file) = (directory.path(), directory.path().join("backup"));
+    let base_dir = directory.path();
+    let file = directory.path().join("backup");
     let mut cluster = Cluster::start(base_dir, 1, 1);
-    let (core, replicant) = (&mut cluster.cores[0], &mut cluster.replicants[0]);
+    let core = &mut cluster.cores[0];
+    let replicant = &mut cluster.replicants[0];
     back_up(core, &file);
     core.kill();
     fs::remove_dir_all(&core.dir).unwrap();
@@ -148,10 +153,12 @@ fn replicant_of_the_original_cluster_cannot_join_the_restored_one() {
 #[test]
 fn replicant_does_not_stay_ready_when_its_cores_are_rolled_back() {
     let directory = tempfile::tempdir().unwrap();
-    let (base_dir, copy) = (directory.path(), directory.path().join("copy"));
+    let base_dir = directory.path();
+    let copy = directory.path().join("copy");
     let mut cluster = Cluster::start(base_dir, 1, 1);
     let address = cluster.address(0);
-    let (core, replicant) = (&mut cluster.cores[0], &mut cluster.replicants[0]);
+    let core = &mut cluster.cores[0];
+    let replicant = &mut cluster.replicants[0];
     core.kill();
     assert!(
         Command::new("cp")

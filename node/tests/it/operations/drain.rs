@@ -25,7 +25,8 @@ fn connect_many(address: SocketAddr, count: usize) -> Vec<Client> {
 fn drain_turns_unready_first_and_then_moves_every_client() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(directory.path(), 1, 2);
-    let (node, address) = (&cluster.replicants[0], cluster.address(0));
+    let node = &cluster.replicants[0];
+    let address = cluster.address(0);
     let mut clients = connect_many(address, 20);
     let mut device = resume(address, "device");
     device.subscribe_to("device", QoS::AtLeastOnce);
@@ -79,9 +80,11 @@ fn drain_turns_unready_first_and_then_moves_every_client() {
 fn rebalance_outlives_the_leader() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(directory.path(), 3, 2);
-    let (leader, other) = (cluster.leader_index(), cluster.follower_index());
+    let leader = cluster.leader_index();
+    let other = cluster.follower_index();
     let mut staying = connect_many(cluster.address(0), 40);
-    let (mut moved, target) = (Vec::new(), cluster.address(1));
+    let mut moved = Vec::new();
+    let target = cluster.address(1);
     cluster.cores[other]
         .cli("cluster rebalance --rate 4 --no-wait")
         .expect_success();

@@ -112,7 +112,8 @@ fn sighup_reloads_the_file() {
     let file = directory.path().join("quorate.toml");
     fs::write(&file, "").unwrap();
     let mut node = Node::new(directory.path(), "one");
-    (node.config_file, node.settings) = (Some(file.clone()), Vec::new());
+    node.config_file = Some(file.clone());
+    node.settings = Vec::new();
     node.listen_mqtt();
     node.start();
     wait_serving(&node);

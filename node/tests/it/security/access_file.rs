@@ -44,7 +44,8 @@ fn swap_link(path: &Path, target: &Path) {
 /// Waits until a core reads the published file at `path`. To observe the read, it serves the same
 /// content once through a named pipe.
 fn wait_for_read(path: &Path) {
-    let (target, content) = (fs::read_link(path).unwrap(), fs::read(path).unwrap());
+    let target = fs::read_link(path).unwrap();
+    let content = fs::read(path).unwrap();
     let pipe = path.with_extension("pipe");
     mkfifoat(CWD, &pipe, Mode::RUSR | Mode::WUSR).unwrap();
     swap_link(path, &pipe);
@@ -73,7 +74,8 @@ fn log_count(nodes: &[Node], text: &str) -> usize {
 fn changes_to_the_file_are_applied() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("access.toml");
-    let (alice, bob) = (user("alice", "secret"), user("bob", "secret"));
+    let alice = user("alice", "secret");
+    let bob = user("bob", "secret");
     publish(&path, &[alice.clone(), bob, allow("a"), allow("b")]);
     let node = Node::start_serving(dir.path(), "core1", settings(&path));
     let address = node.mqtt_address();

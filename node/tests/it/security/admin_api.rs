@@ -81,7 +81,8 @@ fn audit_log(core: &Node) -> AuditPage {
 fn only_an_admin_key_creates_a_core_token_over_http() {
     let dir = tempfile::tempdir().unwrap();
     let core = Node::start_standalone(dir.path(), "core1");
-    let (viewer, admin) = (create_key(&core, "viewer"), create_key(&core, "admin"));
+    let viewer = create_key(&core, "viewer");
+    let admin = create_key(&core, "admin");
     let request = json!({"role": "core", "ttl_s": 60});
     let create = |key| call(&core, key, "POST /tokens", &request);
 
@@ -124,8 +125,10 @@ fn load_balancer_probes_need_neither_key_nor_host() {
 fn replicant_forwards_changes_only_with_a_key() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 2, 1);
-    let (core, replicant) = (&cluster.cores[0], &cluster.replicants[0]);
-    let (viewer, admin) = (create_key(core, "viewer"), create_key(core, "admin"));
+    let core = &cluster.cores[0];
+    let replicant = &cluster.replicants[0];
+    let viewer = create_key(core, "viewer");
+    let admin = create_key(core, "admin");
     for line in ["api-key create --role admin", "token create --role core"] {
         let run = |key| cli_with(replicant, key, line, "");
         assert_refused(
@@ -196,8 +199,10 @@ fn replicant_forwards_changes_only_with_a_key() {
 fn users_and_rules_change_through_a_replicant_only_with_an_admin_key() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 1);
-    let (core, replicant) = (&cluster.cores[0], &cluster.replicants[0]);
-    let (viewer, admin) = (create_key(core, "viewer"), create_key(core, "admin"));
+    let core = &cluster.cores[0];
+    let replicant = &cluster.replicants[0];
+    let viewer = create_key(core, "viewer");
+    let admin = create_key(core, "admin");
     let file = dir.path().join("acl");
     fs::write(&file, "user bob\ntopic read a/b\n").unwrap();
     let import = format!("acl import --format mosquitto {}", file.display());
@@ -241,7 +246,8 @@ fn replicant_without_a_lease_serves_only_diagnostics() {
 fn replicant_that_missed_a_revocation_refuses_the_key() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 1);
-    let (core, replicant) = (&cluster.cores[0], &cluster.replicants[0]);
+    let core = &cluster.cores[0];
+    let replicant = &cluster.replicants[0];
     let viewer = create_key(core, "viewer");
     let status = || status_of(replicant, viewer.key.expose(), "GET /retained");
     assert_eq!(status(), 200);
@@ -340,7 +346,8 @@ fn console_is_public_but_every_endpoint_needs_a_key() {
 fn login_ends_with_logout_new_password_or_removal() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 1);
-    let (core, replicant) = (&cluster.cores[0], &cluster.replicants[0]);
+    let core = &cluster.cores[0];
+    let replicant = &cluster.replicants[0];
     let no_password = core.cli("operator add alice --role viewer");
     assert_refused(&no_password, EXIT_USAGE, &["password"], "--password-stdin");
     add_alice(core);
@@ -377,7 +384,8 @@ fn login_ends_with_logout_new_password_or_removal() {
 fn core_throttles_failed_logins_from_any_node() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 1);
-    let (core, replicant) = (&cluster.cores[0], &cluster.replicants[0]);
+    let core = &cluster.cores[0];
+    let replicant = &cluster.replicants[0];
     add_alice(core);
     let wrong = login(replicant, "alice", "wrong");
     let unknown = login(replicant, "bob", "decoy");
@@ -394,7 +402,8 @@ fn core_throttles_failed_logins_from_any_node() {
 #[test]
 fn https_is_verified_and_its_certificate_reloaded() {
     let dir = tempfile::tempdir().unwrap();
-    let (first_ca, second_ca) = (TestCa::generate(), TestCa::generate());
+    let first_ca = TestCa::generate();
+    let second_ca = TestCa::generate();
     let [_, cert, key] = first_ca.files();
     let settings = [
         format!("admin.cert={}", cert.display()),
@@ -404,7 +413,8 @@ fn https_is_verified_and_its_certificate_reloaded() {
     let core = Node::new(dir.path(), "core1").with(settings).started();
     let api_key = create_key(&core, "viewer").key;
     let run = |ca: &TestCa| {
-        let (port, ca) = (core.admin_port, ca.file_path("ca.pem"));
+        let port = core.admin_port;
+        let ca = ca.file_path("ca.pem");
         let ca = ca.display();
         let line = format!("cluster status --admin https://127.0.0.1:{port} --admin-ca {ca}");
         cli_with(&core, api_key.expose(), &line, "")

@@ -283,7 +283,8 @@ impl Session {
             ..message(topic, QoS::AtLeastOnce, self.id.as_bytes())
         });
         if self.await_response() {
-            let (client, topic) = (self.id, topic.to_owned());
+            let client = self.id;
+            let topic = topic.to_owned();
             self.events.push(Event::PublishRefused { client, topic });
         }
     }
@@ -385,7 +386,9 @@ fn compare(scenario: &Scenario, rng: &mut Rng) -> BTreeSet<Event> {
 #[ignore = "needs the mosquitto broker"]
 fn imported_files_give_the_same_logins_and_deliveries() {
     let seed: u64 = env::var("CI_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let (mut unrestricted, mut live, mut retained) = (0, 0, 0);
+    let mut unrestricted = 0;
+    let mut live = 0;
+    let mut retained = 0;
     for round in 0..ROUNDS {
         println!("CI_SEED={seed}, round {round}");
         let mut rng = Rng::derive(seed, &[round]);

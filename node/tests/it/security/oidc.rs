@@ -148,7 +148,8 @@ impl Broker {
 fn wrong_audience_and_tampered_token_are_refused() {
     let provider = Provider::start();
     let broker = Broker::start(&provider, &[]);
-    let (alice, bob) = (provider.token("alice"), provider.token("bob"));
+    let alice = provider.token("alice");
+    let bob = provider.token("bob");
     broker.log_in("alice", &alice).disconnect();
 
     broker.assert_refused("alice", &provider.token_for("alice", "urn:another:service"));
@@ -169,7 +170,8 @@ fn acl_claim_is_enforced() {
 
     let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
     let filters = ["devices/alice/#", "news", "devices/bob/#"].map(|filter| (filter, options));
-    let (granted, denied) = (ReasonCode::GrantedQoS1, ReasonCode::NotAuthorized);
+    let granted = ReasonCode::GrantedQoS1;
+    let denied = ReasonCode::NotAuthorized;
     assert_eq!(alice.subscribe(&filters), [granted, granted, denied]);
     for topic in ["devices/alice/command", "news"] {
         let forged = message(topic, QoS::AtLeastOnce, b"forged");
@@ -218,7 +220,8 @@ fn rotated_key_replaces_the_withdrawn_one() {
 fn cached_keys_outlast_an_outage_until_the_next_refresh_succeeds() {
     let provider = Provider::start();
     let broker = Broker::start(&provider, &["auth.jwt.jwks_refresh=1s"]);
-    let (address, token) = (provider.address, provider.token("alice"));
+    let address = provider.address;
+    let token = provider.token("alice");
     broker.log_in("alice", &token).disconnect();
 
     drop(provider);

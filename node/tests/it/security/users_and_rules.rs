@@ -86,7 +86,8 @@ fn changes_hold_on_every_replicant_and_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 3, 2);
     let follower = cluster.follower_index();
-    let (core, addresses) = (&cluster.cores[follower], [0, 1].map(|n| cluster.address(n)));
+    let core = &cluster.cores[follower];
+    let addresses = [0, 1].map(|n| cluster.address(n));
 
     assert_contains(
         &add_user(core, "alice").stderr,
@@ -151,7 +152,8 @@ fn changes_hold_on_every_replicant_and_survive_a_restart() {
 fn revocation_waits_for_the_lease_of_a_paused_replicant() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 2);
-    let (core, paused) = (&cluster.cores[0], &cluster.replicants[0]);
+    let core = &cluster.cores[0];
+    let paused = &cluster.replicants[0];
     let address = paused.mqtt_address();
     add_user(core, "alice");
     for line in [
@@ -336,7 +338,8 @@ fn large_imports_run_concurrently() {
     let count: usize = quick_or_full(5_000, 100_000);
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 1);
-    let (mut users, mut rules) = (String::new(), String::new());
+    let mut users = String::new();
+    let mut rules = String::new();
     for n in 0..count {
         writeln!(users, "user{n}:{MOSQUITTO_HASH}").unwrap();
         writeln!(rules, "user user{n}\ntopic devices/{n}").unwrap();

@@ -26,7 +26,8 @@ pub(crate) fn assert_refused(output: &CommandOutput, code: i32, error_parts: &[&
         let lines: Vec<_> = lines.filter(|line| line.starts_with(prefix)).collect();
         lines.join("\n")
     };
-    let (errors, hints) = (lines_with_prefix("error: "), lines_with_prefix("hint: "));
+    let errors = lines_with_prefix("error: ");
+    let hints = lines_with_prefix("hint: ");
     assert!(!errors.is_empty(), "{output:?}");
     for part in error_parts {
         assert_contains(&errors, part);

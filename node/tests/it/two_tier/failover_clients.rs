@@ -130,7 +130,8 @@ pub(crate) fn publish_sequence(
     let mut reconnector = Reconnector::new(format!("failover-{name}-{}", qos as u8), nodes);
     let topic = format!("{name}/{}", qos as u8);
     let mut in_flight: VecDeque<InFlightMessage> = VecDeque::new();
-    let (mut next_number, mut last_packet_id) = (0, 0_u16);
+    let mut next_number = 0;
+    let mut last_packet_id = 0_u16;
     let mut next_send_at = Instant::now();
     // The numbers below `count` are ordinary messages, and `count` itself stands for the end
     // marker.
@@ -162,9 +163,10 @@ pub(crate) fn publish_sequence(
                 }
                 // Wait until the next message is due or, if none may be sent, for an
                 // acknowledgement.
-                let timeout = match next_number <= count && in_flight.len() < MAX_IN_FLIGHT {
-                    true => next_send_at.saturating_duration_since(Instant::now()),
-                    false => FAILOVER_TIMEOUT,
+                let timeout = if next_number <= count && in_flight.len() < MAX_IN_FLIGHT {
+                    next_send_at.saturating_duration_since(Instant::now())
+                } else {
+                    FAILOVER_TIMEOUT
                 };
                 if let Some(response) = connection.receive_within(timeout)? {
                     handle_ack(&response, &mut in_flight, &mut connection)?;

@@ -97,7 +97,8 @@ fn publish_until_stopped(
     qos: QoS,
     stop: &AtomicBool,
 ) -> (u32, Duration) {
-    let (mut sent, mut max_wait) = (0_u32, Duration::ZERO);
+    let mut sent = 0_u32;
+    let mut max_wait = Duration::ZERO;
     while !stop.load(Ordering::Relaxed) {
         let start = Instant::now();
         publisher.publish(&message(topic, qos, &sent.to_be_bytes()));
@@ -112,7 +113,8 @@ fn publish_until_stopped(
 /// Receives numbered messages up to the end marker, asserting their order. Returns their number and
 /// the longest gap between two of them.
 fn receive_until_end(mut subscriber: Client) -> (u32, Duration) {
-    let (mut received, mut max_gap) = (0_u32, Duration::ZERO);
+    let mut received = 0_u32;
+    let mut max_gap = Duration::ZERO;
     loop {
         let start = Instant::now();
         let packet = subscriber.receive();

@@ -34,7 +34,8 @@ fn core_relays_messages_between_partitioned_replicants() {
         .map(|replicant| UdpProxy::start(replicant.transport_port));
     // `transport.dial` overrides the address at which a node reaches the named node.
     for (from, to) in [(0, 1), (1, 0)] {
-        let (name, proxy_address) = (pair[to].name.clone(), proxies[to].address);
+        let name = pair[to].name.clone();
+        let proxy_address = proxies[to].address;
         let dial_setting = format!("transport.dial.\"{name}\"={proxy_address}");
         pair[from].settings.push(dial_setting);
     }

@@ -112,7 +112,8 @@ fn check_session_with_count(
         }
     }
     assert_eq!(first_deliveries, expected);
-    let (connections, max_resume_delay) = (report.connections, report.max_resume_delay);
+    let connections = report.connections;
+    let max_resume_delay = report.max_resume_delay;
     println!(
         "{name}: {connections} connections, at most {max_resume_delay:?} from CONNACK to message"
     );
@@ -160,7 +161,8 @@ fn is_complete(numbers: &[u32], count: u32) -> bool {
 /// One group member never acknowledges its messages. Another member on the same node receives the
 /// rest, and also gets the unacknowledged ones once the stalled member disconnects.
 pub(crate) fn stalled_member_does_not_block_group(cluster: &Cluster) {
-    let (name, node) = ("stalled", [cluster.address(0)]);
+    let name = "stalled";
+    let node = [cluster.address(0)];
     let mut stalled_member = connect_persistent(node[0], "stalled-member");
     stalled_member.subscribe_to(&format!("$share/group/{name}/+"), QoS::AtLeastOnce);
     let numbers = Arc::<Mutex<ReceivedNumbers>>::default();
@@ -250,7 +252,8 @@ pub(crate) fn replicant_pause(cluster: &mut Cluster) {
 
 pub(super) fn connect_persistent(node: SocketAddr, id: &str) -> Client {
     let mut connect = Connect::new(Version::V5, id);
-    (connect.clean_start, connect.session_expiry_s) = (false, Some(60));
+    connect.clean_start = false;
+    connect.session_expiry_s = Some(60);
     connect_with(node, &connect)
 }
 

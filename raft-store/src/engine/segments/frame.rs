@@ -157,7 +157,8 @@ impl Frame {
             Write::Put { tree, key, value } => (tree_tag(*tree), key, value.as_slice()),
             Write::Remove { tree, key } => (tree_tag(*tree) | REMOVE_FLAG, key, [].as_slice()),
         };
-        let (key_length, length) = (u8::try_from(key.len()), u32::try_from(value.len()));
+        let key_length = u8::try_from(key.len());
+        let length = u32::try_from(value.len());
         let (Ok(key_length), Ok(length)) = (key_length, length) else {
             panic!("{write:?} does not fit into a frame");
         };

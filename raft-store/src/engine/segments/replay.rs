@@ -34,7 +34,8 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
     // The segment number and first frame number that the next file must have.
     let mut expected: Option<(u64, u64)> = None;
     for segment in files {
-        let (number, first_frame) = (segment.header.number, segment.header.first_frame);
+        let number = segment.header.number;
+        let first_frame = segment.header.first_frame;
         if let Some((next_number, next_frame)) = expected
             && (number, first_frame) != (next_number, next_frame)
         {
@@ -75,14 +76,16 @@ fn open_segment(path: &Path) -> Result<Segment, StoreError> {
 /// Adds `segment` to `state` as its newest segment and applies its frames to the index. Returns the
 /// number of the next frame.
 fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError> {
-    let (header, file) = (segment.header, std::sync::Arc::clone(&segment.file));
+    let header = segment.header;
+    let file = std::sync::Arc::clone(&segment.file);
     // If the previous process was killed, some data may be readable but not durable. Sync it before
     // anything relies on it.
     file.sync()?;
     let bytes = file.read(0, file.size)?;
     state.push_segment(segment);
     // The first block holds the segment header, and each frame starts on a block boundary.
-    let (mut offset, mut next_frame) = (BLOCK_BYTES, header.first_frame);
+    let mut offset = BLOCK_BYTES;
+    let mut next_frame = header.first_frame;
     let corrupt = |detail: String| StoreError::corrupt(file.path.display(), detail);
     // Replay until the first invalid frame. A segment may reuse the file of an obsolete one, but
     // the old frames in it are invalid, because checksums depend on each segment's random `salt`.

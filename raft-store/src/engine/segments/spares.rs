@@ -63,7 +63,8 @@ impl SpareSegments {
         if self.recycled.is_some() || self.preallocation.is_some() {
             return Ok(());
         }
-        let (path, bytes) = (self.next_spare_path(), self.next_size);
+        let path = self.next_spare_path();
+        let bytes = self.next_size;
         let builder = thread::Builder::new().name(String::from("quorate-segment"));
         let handle = builder.spawn(move || create_zeroed(&path, bytes).map(|()| path));
         let handle =

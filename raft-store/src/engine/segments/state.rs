@@ -134,7 +134,8 @@ impl State {
 
     /// Called during replay, to make writing resume after the last intact frame.
     pub(crate) fn set_write_position(&mut self, write_offset: usize, next_frame: u64) {
-        (self.write_offset, self.next_frame) = (write_offset, next_frame);
+        self.write_offset = write_offset;
+        self.next_frame = next_frame;
     }
 
     /// Fails if replay found less than the watermark requires: the oldest segment is missing, or
@@ -155,9 +156,10 @@ impl State {
     /// Completes startup. Creates the first segment if there is none; otherwise starts
     /// preallocating the next file if the newest segment is more than half full.
     pub(crate) fn prepare_for_writes(&mut self) -> Result<(), StoreError> {
-        match self.segments.is_empty() {
-            true => self.add_segment(0),
-            false => self.preallocate_if_half_full(),
+        if self.segments.is_empty() {
+            self.add_segment(0)
+        } else {
+            self.preallocate_if_half_full()
         }
     }
 
@@ -268,9 +270,10 @@ impl State {
             self.flush()?;
             return self.ensure_capacity(length);
         }
-        match round_up_to_block(needed) > available {
-            true => self.add_segment(needed),
-            false => Ok(()),
+        if round_up_to_block(needed) > available {
+            self.add_segment(needed)
+        } else {
+            Ok(())
         }
     }
 
@@ -299,7 +302,8 @@ impl State {
             && oldest.header.number < newest
             && oldest.is_reclaimable()
         {
-            let (number, file) = (oldest.header.number, Arc::clone(&oldest.file));
+            let number = oldest.header.number;
+            let file = Arc::clone(&oldest.file);
             // Move the remaining live values to the newest segment.
             for tree in [Tree::Meta, Tree::Snapshot] {
                 for (key, location) in self.index.in_segment(tree, number) {

@@ -88,7 +88,9 @@ impl SledDigest {
         let progress = Arc::new(AtomicBool::new(false));
         // Nothing is sent on this channel. It disconnects when the scan thread exits.
         let (running, finished) = mpsc::sync_channel::<()>(0);
-        let (db, trees, scan_progress) = (db.clone(), trees.clone(), Arc::clone(&progress));
+        let db = db.clone();
+        let trees = trees.clone();
+        let scan_progress = Arc::clone(&progress);
         let scanner = thread::Builder::new()
             .name("quorate-raft-scan".to_owned())
             .spawn(move || {

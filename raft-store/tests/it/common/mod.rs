@@ -207,9 +207,10 @@ pub fn open_sled(path: &Path) -> Result<SledEngine, StoreError> {
 
 /// Opens the segment engine if the directory is named `segments`, and sled for any other name.
 pub fn open_disk_engine(path: &Path) -> Result<Arc<dyn Engine>, StoreError> {
-    match path.ends_with("segments") {
-        true => Ok(Arc::new(SegmentEngine::open(path)?)),
-        false => Ok(Arc::new(open_sled(path)?)),
+    if path.ends_with("segments") {
+        Ok(Arc::new(SegmentEngine::open(path)?))
+    } else {
+        Ok(Arc::new(open_sled(path)?))
     }
 }
 

@@ -335,7 +335,8 @@ impl IndexedHistory {
                 let request = &mut self.subscribe_requests[*request];
                 let qos = request.qos;
                 request.granted_at = Some(at);
-                let (connection, filter) = (request.connection, request.filter.clone());
+                let connection = request.connection;
+                let filter = request.filter.clone();
                 // If the client has sent an UNSUBSCRIBE since this SUBSCRIBE, the subscription was
                 // never certain to be active.
                 let unsubscribe_id = self.last_unsubscribe.get(&(connection, filter.clone()));
@@ -364,7 +365,9 @@ impl IndexedHistory {
                 },
                 _,
             ) => {
-                let (connection, filter, sent_at) = (*connection, filter.clone(), *sent_at);
+                let connection = *connection;
+                let filter = filter.clone();
+                let sent_at = *sent_at;
                 if let Some(session) = self.session_mut(connection) {
                     let filters = session.requested_filters.iter_mut();
                     // An UNSUBSCRIBE does not cancel a SUBSCRIBE that was sent after it.

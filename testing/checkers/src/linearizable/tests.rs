@@ -241,16 +241,16 @@ fn unique_value_checker_matches_brute_force() {
     let mut rng = Rng::new(3);
     let mut linearizable_count = 0;
     for _ in 0..random_histories() {
-        let (mut spans, mut steps) = (Vec::new(), Vec::new());
+        let mut spans = Vec::new();
+        let mut steps = Vec::new();
         for value in 0..rng.between(2, 6) {
             let invoked = rng.below(12);
             let completed = (!rng.percent(15)).then(|| invoked + rng.below(5));
-            let (access, step) = match rng.percent(50) {
-                true => (Access::Write(value), RegisterStep::Write(Some(value))),
-                false => {
-                    let value = rng.below(4);
-                    (Access::Read(value), RegisterStep::Read(Some(value)))
-                }
+            let (access, step) = if rng.percent(50) {
+                (Access::Write(value), RegisterStep::Write(Some(value)))
+            } else {
+                let value = rng.below(4);
+                (Access::Read(value), RegisterStep::Read(Some(value)))
             };
             spans.push(Span {
                 invoked,

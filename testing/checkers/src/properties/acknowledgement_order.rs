@@ -20,7 +20,8 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
         result.checked += 1;
         if sent.sequence < previous.sequence {
             let (client, node) = history.client_and_node(sent.connection);
-            let (id, later_id) = (&sent.message.id, &previous.message.id);
+            let id = &sent.message.id;
+            let later_id = &previous.message.id;
             let at = sent.acknowledged_at.unwrap_or(sent.sent_at);
             let description = format!(
                 "{node} acknowledged {id} at {}, after {later_id}, which {client} published later.",

@@ -82,12 +82,14 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
         let deadline = request.since + allowance.limit + tolerance.noise;
         if request.until > deadline {
             let Connection { client, node, .. } = request.connection;
-            let (operation, subject) = (request.operation, request.subject);
+            let operation = request.operation;
+            let subject = request.subject;
             let [since, delay, limit] =
                 [request.since, request.delay(), allowance.limit].map(format_seconds);
-            let outcome = match request.is_answered {
-                true => "succeeded only",
-                false => "had not succeeded",
+            let outcome = if request.is_answered {
+                "succeeded only"
+            } else {
+                "had not succeeded"
             };
             let faults = describe(tolerance, &allowance.outages);
             let description = format!(
@@ -129,9 +131,10 @@ fn describe(tolerance: &Tolerance, outages: &[usize]) -> String {
         .iter()
         .map(|index| tolerance.outages[*index].description.as_str())
         .collect();
-    match descriptions.is_empty() {
-        true => "no fault".to_owned(),
-        false => descriptions.join("; "),
+    if descriptions.is_empty() {
+        "no fault".to_owned()
+    } else {
+        descriptions.join("; ")
     }
 }
 
@@ -190,7 +193,8 @@ fn allowance_until(tolerance: &Tolerance, request: &Request<'_>, until: Micros) 
     let mut recovered_at: Option<Micros> = None;
     let mut outages = Vec::new();
     // Indexes of the outages that make the request wait for a lease, and for an election.
-    let (mut leases, mut elections) = (BTreeSet::new(), BTreeSet::new());
+    let mut leases = BTreeSet::new();
+    let mut elections = BTreeSet::new();
     for (index, outage) in tolerance.outages.iter().enumerate() {
         if !outage.overlaps(request.since, until) {
             continue;

@@ -46,7 +46,8 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
             if sent.sequence < newest.0.sequence {
                 let (later, later_received_at) = *newest;
                 let Session { client, node, .. } = session;
-                let (id, later_id) = (&sent.message.id, &later.message.id);
+                let id = &sent.message.id;
+                let later_id = &later.message.id;
                 let [at, later_at] = [*received_at, later_received_at].map(format_seconds);
                 let description = format!(
                     "{client} on {node} received {id} at {at}, after {later_id} at {later_at}, \

@@ -88,9 +88,10 @@ impl Owed<'_> {
             let connection = &history.connections[id];
             let since = self.required_at.max(connection.connected_at.unwrap_or(0));
             // Only a persistent session's messages pass through the cores.
-            let due_at = match self.session.is_persistent {
-                true => tolerance.done_by(since),
-                false => tolerance.done_between(self.nodes(history), since),
+            let due_at = if self.session.is_persistent {
+                tolerance.done_by(since)
+            } else {
+                tolerance.done_between(self.nodes(history), since)
             };
             due_at < connection.ended_at().min(self.until).min(history.end)
         })
@@ -104,7 +105,8 @@ impl Owed<'_> {
         tolerance: &Tolerance,
         arrivals: &Arrivals<'_>,
     ) -> bool {
-        let (sent, message) = (self.sent, &self.sent.message);
+        let sent = self.sent;
+        let message = &self.sent.message;
         let qos = message.qos.min(self.subscription.qos);
         let stream = (sent.connection, message.topic.as_str(), message.qos, qos);
         let Some(at) = arrivals.first_after(stream, sent.sequence) else {
@@ -165,7 +167,8 @@ fn allowed_period(
     sent: &SentMessage,
     session: &Session,
 ) -> Range<Micros> {
-    let (rights, topic) = (&history.rights, &sent.message.topic);
+    let rights = &history.rights;
+    let topic = &sent.message.topic;
     let receive = rights.held(session.user.as_deref(), Access::Subscribe, topic);
     let mut publish = rights.held(history.publisher_user(sent), Access::Publish, topic);
     if sent.acknowledged_at.is_some_and(|at| at < publish.end) {
@@ -186,7 +189,9 @@ fn published_during<'a, 'b>(
 }
 
 fn report_violation(result: &mut CheckResult, history: &IndexedHistory, owed: &Owed<'_>) {
-    let (session, subscription, sent) = (owed.session, owed.subscription, owed.sent);
+    let session = owed.session;
+    let subscription = owed.subscription;
+    let sent = owed.sent;
     let message = &sent.message;
     let (publisher_client, publisher_node) = history.client_and_node(sent.connection);
     let ack_clause = match sent.acknowledged_at {

@@ -35,7 +35,8 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
                     received_at: previous_at.max(*received_at),
                 };
                 // A backup lacks the latest progress of sessions, and their QoS 2 exchanges.
-                let (first_at, second_at) = (previous_at.min(*received_at), delivery.received_at);
+                let first_at = previous_at.min(*received_at);
+                let second_at = delivery.received_at;
                 let is_restored = tolerance
                     .is_rolled_back(first_at, second_at.min(first_at + tolerance.drain()))
                     || sent
@@ -78,7 +79,8 @@ fn may_be_duplicate(
     tolerance: &Tolerance,
     delivery: Delivery<'_>,
 ) -> bool {
-    let (session, sent) = (delivery.session, delivery.sent);
+    let session = delivery.session;
+    let sent = delivery.sent;
     let has_fault = tolerance.has_fault(sent.sent_at, delivery.received_at);
     if delivery.received.qos < EXACTLY_ONCE {
         return has_fault
@@ -125,9 +127,10 @@ mod tests {
                 .subscribe(1, "t", 2)
                 .publish(1, "m1", "t", qos)
                 .receive(1, "m1");
-            let script = match has_dup_flag {
-                true => script.receive_duplicate(1, "m1"),
-                false => script.receive(1, "m1"),
+            let script = if has_dup_flag {
+                script.receive_duplicate(1, "m1")
+            } else {
+                script.receive(1, "m1")
             };
             assert_eq!(
                 script.finish().violations(check),
@@ -142,9 +145,10 @@ mod tests {
             (false, FaultEffect::Crash, 2, 0),
             (true, FaultEffect::Crash, 2, 1),
         ] {
-            let script = match is_persistent {
-                true => Script::new().connect_persistent(1, "subscriber", "rep1"),
-                false => Script::new().connect(1, "subscriber", "rep1"),
+            let script = if is_persistent {
+                Script::new().connect_persistent(1, "subscriber", "rep1")
+            } else {
+                Script::new().connect(1, "subscriber", "rep1")
             };
             let script = script
                 .subscribe(1, "t", 2)

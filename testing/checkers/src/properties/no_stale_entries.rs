@@ -25,7 +25,8 @@ struct Expected<'a> {
 
 pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
-    let (routes, clients) = (expected_routes(history), expected_clients(history));
+    let routes = expected_routes(history);
+    let clients = expected_clients(history);
     for dump in &history.state_dumps {
         let listed = dump.routes.iter().flat_map(|(filter, nodes)| {
             let nodes = nodes.iter();

@@ -26,7 +26,8 @@ struct ServedMessage<'a> {
 pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
     let mut clients = BTreeMap::<&str, RegisterHistory<u32>>::new();
     for (id, connection) in &history.connections {
-        let (invoked, completed) = (connection.connect_sent_at, connection.connected_at);
+        let invoked = connection.connect_sent_at;
+        let completed = connection.connected_at;
         let node = &connection.node;
         let description = match completed {
             Some(at) => format!("it connected to {node} at {}", format_seconds(at)),
@@ -45,11 +46,14 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
             && let Some(client) = clients.get_mut(connection.client.as_str())
             && !is_excused(tolerance, connection, &served)
         {
-            let (node, id, span) = (&connection.node, served.message_id, &served.span);
+            let node = &connection.node;
+            let id = served.message_id;
+            let span = &served.span;
             let [start, end] = [span.start, span.end].map(format_seconds);
-            let description = match served.is_ack {
-                true => format!("at {end}, {node} acknowledged {id}, published at {start}"),
-                false => format!("at {end}, {node} delivered {id}, published at {start}"),
+            let description = if served.is_ack {
+                format!("at {end}, {node} acknowledged {id}, published at {start}")
+            } else {
+                format!("at {end}, {node} delivered {id}, published at {start}")
             };
             let read = Access::Read(served.connection);
             client.add(span.start, Some(span.end), read, description);

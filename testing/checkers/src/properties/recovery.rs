@@ -50,11 +50,9 @@ fn check_requests_after_recovery(
         }
         result.checked += 1;
         if connection.connected_at.is_none() {
-            let (client, node, at) = (
-                &connection.client,
-                &connection.node,
-                format_seconds(connection.connect_sent_at),
-            );
+            let client = &connection.client;
+            let node = &connection.node;
+            let at = format_seconds(connection.connect_sent_at);
             let description =
                 format!("After recovery, {node} did not accept a CONNECT from {client} at {at}.");
             result.add_violation(
@@ -68,7 +66,8 @@ fn check_requests_after_recovery(
     let final_messages = messages
         .filter(|sent| converged_at <= sent.sent_at && sent.message.qos > 0 && !sent.is_will);
     for sent in final_messages {
-        let (user, topic) = (history.publisher_user(sent), &sent.message.topic);
+        let user = history.publisher_user(sent);
+        let topic = &sent.message.topic;
         let held = history.rights.held(user, Access::Publish, topic);
         if sent.sent_at < held.start || held.end < history.end {
             continue;
@@ -76,7 +75,8 @@ fn check_requests_after_recovery(
         result.checked += 1;
         if sent.acknowledged_at.is_none() {
             let (client, node) = history.client_and_node(sent.connection);
-            let (id, at) = (&sent.message.id, format_seconds(sent.sent_at));
+            let id = &sent.message.id;
+            let at = format_seconds(sent.sent_at);
             let description = format!(
                 "After recovery, {node} never acknowledged {id}, which {client} published \
                  at {at}."

@@ -65,7 +65,8 @@ impl<'a> Request<'a> {
 
 pub(super) fn all<'a>(history: &'a IndexedHistory, tolerance: &Tolerance) -> Vec<Request<'a>> {
     let mut by_connection = BTreeMap::<u32, Vec<Request<'a>>>::new();
-    let (publishes, subscribes) = (publishes(history), subscribes(history, tolerance));
+    let publishes = publishes(history);
+    let subscribes = subscribes(history, tolerance);
     for (connection, request) in publishes.into_iter().chain(subscribes) {
         by_connection.entry(connection).or_default().push(request);
     }
@@ -101,7 +102,8 @@ fn connects<'a>(history: &'a IndexedHistory, tolerance: &Tolerance) -> Vec<Reque
     for connection in history.connections.values() {
         let client = connection.client.as_str();
         let first = first_attempts.remove(client).unwrap_or(connection);
-        let (since, answered_at) = (first.connect_sent_at, connection.connected_at);
+        let since = first.connect_sent_at;
+        let answered_at = connection.connected_at;
         let mut request = Request::new(
             history,
             connection,
@@ -150,7 +152,8 @@ fn subscribes<'a>(history: &'a IndexedHistory, tolerance: &Tolerance) -> Vec<(u3
 
 /// Covers the first and the last transmission of each QoS 1 and 2 message.
 fn publishes(history: &IndexedHistory) -> Vec<(u32, Request<'_>)> {
-    let (stored_topics, storing) = (stored_topics(history), storing_connections(history));
+    let stored_topics = stored_topics(history);
+    let storing = storing_connections(history);
     let mut requests = Vec::new();
     let messages = history.messages.values();
     for sent in messages.filter(|sent| sent.message.qos > 0 && !sent.is_will) {
@@ -161,11 +164,13 @@ fn publishes(history: &IndexedHistory) -> Vec<(u32, Request<'_>)> {
             let Some(connection) = history.connections.get(&id) else {
                 continue;
             };
-            let operation = match stored_topics.contains(topic) || storing.contains(&id) {
-                true => Operation::StoredPublish,
-                false => Operation::Publish,
+            let operation = if stored_topics.contains(topic) || storing.contains(&id) {
+                Operation::StoredPublish
+            } else {
+                Operation::Publish
             };
-            let (subject, answered_at) = (&sent.message.id, sent.acknowledged_at);
+            let subject = &sent.message.id;
+            let answered_at = sent.acknowledged_at;
             let request = Request::new(history, connection, operation, subject, since, answered_at);
             if !request.may_be_denied(history, Access::Publish, topic) {
                 requests.push((id, request));

@@ -51,7 +51,8 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
         let writes = writes_by_topic.get(topic).map_or(&[][..], Vec::as_slice);
         let retained_id = returned_id(reads[0]);
         if let Some(lost) = find_lost_write(writes, retained_id, first_read_at) {
-            let (id, at) = (&lost.message.id, format_seconds(lost.sent_at));
+            let id = &lost.message.id;
+            let at = format_seconds(lost.sent_at);
             let retained_id = retained_id.unwrap_or("nothing");
             let description = format!(
                 "All nodes retain {retained_id} on {topic}, although {id} was published later, at \

@@ -15,7 +15,8 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
         let topic = topics.entry(&read.topic).or_default();
         // Only a read that received a retained message is checked.
         if let Some((received_at, id)) = &read.response {
-            let (invoked, completed) = (read.sent_at, Some(*received_at));
+            let invoked = read.sent_at;
+            let completed = Some(*received_at);
             let (client, node) = history.client_and_node(read.connection);
             let interval = format_interval(invoked, completed);
             let description = format!("{client} on {node} read {id} from {interval}");
@@ -25,7 +26,9 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
     for sent in history.messages.values().filter(|sent| sent.message.retain) {
         // A topic that was never read cannot violate linearizability.
         if let Some(topic) = topics.get_mut(sent.message.topic.as_str()) {
-            let (id, invoked, completed) = (&sent.message.id, sent.sent_at, sent.acknowledged_at);
+            let id = &sent.message.id;
+            let invoked = sent.sent_at;
+            let completed = sent.acknowledged_at;
             let (client, node) = history.client_and_node(sent.connection);
             let interval = format_interval(invoked, completed);
             let description = format!("{client} on {node} wrote {id} from {interval}");

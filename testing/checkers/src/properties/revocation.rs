@@ -31,9 +31,10 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
                 if actor != user {
                     continue;
                 }
-                match revoked_at < delivery.sent.sent_at {
-                    true => report_violation(&mut result, history, right, revoked_at, delivery),
-                    false => was_in_use = true,
+                if revoked_at < delivery.sent.sent_at {
+                    report_violation(&mut result, history, right, revoked_at, delivery)
+                } else {
+                    was_in_use = true;
                 }
             }
             let is_test = |sent: &&SentMessage| {
@@ -76,7 +77,8 @@ fn report_violation(
     revoked_at: Micros,
     delivery: &Delivery<'_>,
 ) {
-    let (sent, message) = (delivery.sent, &delivery.sent.message);
+    let sent = delivery.sent;
+    let message = &delivery.sent.message;
     let (publisher, publisher_node) = history.client_and_node(sent.first_connection);
     let (subscriber, subscriber_node) = history.client_and_node(delivery.received.connection);
     let [revoked, published, received] =

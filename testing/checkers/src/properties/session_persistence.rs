@@ -31,7 +31,8 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
         let previous_at = previous.connected_at.unwrap_or(previous.connect_sent_at);
         result.checked += 1;
         if !connection.session_present {
-            let (client, node) = (&connection.client, &connection.node);
+            let client = &connection.client;
+            let node = &connection.node;
             let description = format!(
                 "{client} reconnected to {node} at {} and found no session, although it had one \
                  on {} since {}.",

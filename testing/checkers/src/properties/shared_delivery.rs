@@ -40,7 +40,8 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
 
 impl<'a> Group<'a> {
     fn check(&self, messages: &MessagesByTopic<'_>, result: &mut CheckResult) {
-        let (deliveries, stable_since) = (self.deliveries(), self.stable_since());
+        let deliveries = self.deliveries();
+        let stable_since = self.stable_since();
         // A delivery on one of these topics cannot be attributed to the group.
         let members = self.members.iter();
         let requested = members.flat_map(|member| &member.requested_filters);
@@ -108,9 +109,11 @@ impl<'a> Group<'a> {
         let mut receivers = BTreeSet::new();
         let last_at = deliveries.iter().map(|delivery| delivery.received_at).max();
         for delivery in deliveries {
-            let (sent, received) = (delivery.sent, delivery.received);
+            let sent = delivery.sent;
+            let received = delivery.received;
             let (client, node) = self.history.client_and_node(received.connection);
-            let (from, to) = (sent.sent_at, last_at.unwrap_or(delivery.received_at));
+            let from = sent.sent_at;
+            let to = last_at.unwrap_or(delivery.received_at);
             let has_fault = self.tolerance.has_fault(from, to);
             let is_retransmitted = sent.retransmitted_at.is_some();
             let may_repeat = match sent.message.qos.min(received.qos) {
@@ -131,7 +134,8 @@ impl<'a> Group<'a> {
 
     /// MQTT 3.1.1 also acknowledges a denied publish.
     fn was_allowed(&self, sent: &SentMessage, acknowledged_at: Micros) -> bool {
-        let (user, topic) = (self.history.publisher_user(sent), &sent.message.topic);
+        let user = self.history.publisher_user(sent);
+        let topic = &sent.message.topic;
         let held = self.history.rights.held(user, Access::Publish, topic);
         held.start <= sent.sent_at && acknowledged_at < held.end
     }
@@ -139,7 +143,8 @@ impl<'a> Group<'a> {
     /// Whether MQTT itself lets a member lose the message. A QoS 0 member does not acknowledge it.
     /// A QoS 2 message must not go to another member if its client ends the session (MQTT-4.8.2-5).
     fn may_be_lost_by_member(&self, sent: &SentMessage, acknowledged_at: Micros) -> bool {
-        let (from, to) = (sent.sent_at, self.tolerance.done_by(acknowledged_at));
+        let from = sent.sent_at;
+        let to = self.tolerance.done_by(acknowledged_at);
         self.members.iter().any(|member| {
             let has_qos = |qos: u8| {
                 member.requested_filters.iter().any(|requested| {
@@ -229,11 +234,12 @@ mod tests {
                 .subscribe(2, "$share/g/s", 1)
                 .publish(2, "m1", "s", 2)
                 .acknowledge("m1");
-            let script = match is_killed {
-                true => script
+            let script = if is_killed {
+                script
                     .inject_fault("killed", &["rep1"], FaultEffect::Crash)
-                    .lose_connection(1),
-                false => script.abort(1),
+                    .lose_connection(1)
+            } else {
+                script.abort(1)
             };
             let violations = script.finish().violations(check);
             assert_eq!(violations, expected, "{qos} {is_killed}");

@@ -188,9 +188,10 @@ impl Tolerance {
     fn done_despite(&self, at: Micros, delays: impl Fn(&Outage) -> bool) -> Micros {
         let outages = self.outages.iter();
         outages.fold(at + self.drain(), |done_at, outage| {
-            match outage.overlaps(at, done_at) && delays(outage) {
-                true => done_at.max(outage.span.end + self.drain()),
-                false => done_at,
+            if outage.overlaps(at, done_at) && delays(outage) {
+                done_at.max(outage.span.end + self.drain())
+            } else {
+                done_at
             }
         })
     }

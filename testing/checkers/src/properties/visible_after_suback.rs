@@ -32,9 +32,10 @@ fn qos_0_required_since(
     let subscriber = history.connection_at(session, sent_at)?;
     // Neither the SUBACK of a QoS 0 subscription nor the CONNACK of a resumed session waits until
     // every node has the route.
-    let routed_at = match subscription.qos == 0 || session.is_persistent {
-        true => tolerance.done_by(subscription.since.max(subscriber.connected_at?)),
-        false => subscription.since,
+    let routed_at = if subscription.qos == 0 || session.is_persistent {
+        tolerance.done_by(subscription.since.max(subscriber.connected_at?))
+    } else {
+        subscription.since
     };
     // The message may wait behind a packet that any fault can delay, and is lost with a connection.
     let done_at = tolerance.done_by(sent_at);

@@ -66,7 +66,8 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
             }
             let matching = by_topic.matching(&subscription.filter).into_iter();
             for will in matching.flat_map(|(_, wills)| wills) {
-                let (id, topic) = (will.message.id.as_str(), &will.message.topic);
+                let id = will.message.id.as_str();
+                let topic = &will.message.topic;
                 let user = session.user.as_deref();
                 let held = history.rights.held(user, Access::Subscribe, topic);
                 match expectations.get(id) {
@@ -121,9 +122,10 @@ fn expectation(
     let is_due = will.message.qos > 0
         && held.end == Micros::MAX
         && ended_at + tolerance.drain() <= history.end;
-    match is_due {
-        true => Expectation::Due(since),
-        false => Expectation::Optional(since),
+    if is_due {
+        Expectation::Due(since)
+    } else {
+        Expectation::Optional(since)
     }
 }
 

@@ -168,9 +168,12 @@ impl<S: Scenario> Process<S> {
     /// Binds to `port`, or to any free port if it is 0.
     fn bind(self: &Arc<Self>, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let process = Arc::clone(self);
-        SimSocket::bind(port, move || match process.is_dead() {
-            true => 0,
-            false => process.world.network_faults.draw_copies(&process.context),
+        SimSocket::bind(port, move || {
+            if process.is_dead() {
+                0
+            } else {
+                process.world.network_faults.draw_copies(&process.context)
+            }
         })
     }
 
@@ -180,9 +183,10 @@ impl<S: Scenario> Process<S> {
     }
 
     fn check_alive(&self, operation: &'static str) -> Result<(), DiskError> {
-        match self.is_dead() {
-            true => Err(identity_error(operation, DEAD.to_owned())),
-            false => Ok(()),
+        if self.is_dead() {
+            Err(identity_error(operation, DEAD.to_owned()))
+        } else {
+            Ok(())
         }
     }
 }

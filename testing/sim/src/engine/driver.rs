@@ -144,7 +144,8 @@ impl<S: Scenario> Driver<S> {
     {
         host.set_max_sync_ms(self.max_sync_ms);
         for address in host.addresses() {
-            let (host, boot) = (Arc::clone(host), boot.clone());
+            let host = Arc::clone(host);
+            let boot = boot.clone();
             self.sim
                 .host(address, move || boot(Arc::clone(&host), address));
         }
@@ -231,9 +232,10 @@ impl<S: Scenario> Driver<S> {
             to_ms: now_ms + down_ms,
             kind: FaultKind::Kill(vec![machine]),
         });
-        match loses_power {
-            true => self.cut_power(machine),
-            false => self.crash(machine),
+        if loses_power {
+            self.cut_power(machine)
+        } else {
+            self.crash(machine)
         }
     }
 

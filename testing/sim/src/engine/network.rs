@@ -273,7 +273,8 @@ mod tests {
         let mut sim = turmoil::Builder::new().rng_seed(1).build();
         let result = Arc::new(Mutex::new(None));
         let context = |node| NodeContext::new(Rng::new(node), Arc::default());
-        let (server_faults, server) = (faults.clone(), context(1));
+        let server_faults = faults.clone();
+        let server = context(1);
         sim.host(address(1), move || {
             let faults = server_faults.clone();
             server.scope(async move {

@@ -25,9 +25,12 @@ pub fn run_seeds<S: Scenario>(options: &Options, plan_for_seed: fn(u64) -> S) ->
         return run_plan(first, &plan_for_seed(first));
     }
     let started_at = Instant::now();
-    let (mut runs, mut failures) = (0_u32, 0_u32);
-    let (mut simulated, mut max_settle_time) = (Duration::ZERO, Duration::ZERO);
-    let (mut coverage, mut checks) = (Coverage::default(), Coverage::default());
+    let mut runs = 0_u32;
+    let mut failures = 0_u32;
+    let mut simulated = Duration::ZERO;
+    let mut max_settle_time = Duration::ZERO;
+    let mut coverage = Coverage::default();
+    let mut checks = Coverage::default();
     let report = |seed: u64, outcome: Outcome| {
         runs += 1;
         simulated += outcome.simulated;
@@ -65,7 +68,8 @@ pub fn run_seeds<S: Scenario>(options: &Options, plan_for_seed: fn(u64) -> S) ->
 }
 
 fn print_checks(indent: &str, checks: &Coverage) {
-    let (counts, untested) = (checks.to_string(), checks.zeros());
+    let counts = checks.to_string();
+    let untested = checks.zeros();
     if !counts.is_empty() {
         println!("{indent}checked: {counts}");
     }

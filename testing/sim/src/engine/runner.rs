@@ -62,8 +62,11 @@ pub fn run_seeds<S: Scenario>(
     let (sender, receiver) = mpsc::sync_channel(jobs * 4);
     thread::scope(|scope| {
         for _ in 0..jobs {
-            let (sender, last) = (sender.clone(), *seeds.end());
-            let (next_seed, stop, plan_for_seed) = (&next_seed, &stop, &plan_for_seed);
+            let sender = sender.clone();
+            let last = *seeds.end();
+            let next_seed = &next_seed;
+            let stop = &stop;
+            let plan_for_seed = &plan_for_seed;
             scope.spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     let seed = next_seed.fetch_add(1, Ordering::Relaxed);

@@ -239,7 +239,8 @@ mod tests {
 
     #[test]
     fn closed_gate_pauses_spawned_tasks_until_opened() {
-        let (gate, counter) = (Arc::<PauseGate>::default(), Arc::<AtomicU64>::default());
+        let gate = Arc::<PauseGate>::default();
+        let counter = Arc::<AtomicU64>::default();
         let context = NodeContext::new(Rng::new(1), gate.clone());
         let mut sim = turmoil::Builder::new().rng_seed(1).build();
         let host_counter = counter.clone();

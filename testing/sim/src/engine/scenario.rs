@@ -91,9 +91,10 @@ impl SnapshotPolicy {
             min_log_bytes: *rng.pick(&[4_000, 20_000, 200_000]),
             tail_entries: *rng.pick(&[0, 4, 50]),
         };
-        match seed % 5 < 2 {
-            true => variation,
-            false => Self::default(),
+        if seed % 5 < 2 {
+            variation
+        } else {
+            Self::default()
         }
     }
 }

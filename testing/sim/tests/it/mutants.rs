@@ -216,9 +216,10 @@ fn run_child(test: &str, mutant: &str, case: usize) -> Result<String, String> {
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    match output.status.success() && text.contains("1 passed") {
-        true => Ok(text),
-        false => Err(text),
+    if output.status.success() && text.contains("1 passed") {
+        Ok(text)
+    } else {
+        Err(text)
     }
 }
 
@@ -305,7 +306,8 @@ fn diverged_replicant_recovers_and_keeps_up() {
         result.unwrap_or_else(|output| panic!("{output}"));
         return;
     }
-    let (replicants, changes_per_second) = (8, 4_000);
+    let replicants = 8;
+    let changes_per_second = 4_000;
     let measured = feed_lag::measure(replicants, changes_per_second).unwrap();
     assert!(measured.divergences > 0);
     // Throughput shows recovery, as new changes are proposed only once all nodes have applied the

@@ -82,7 +82,8 @@ impl ApiServer {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (acceptor, server_state) = (tls_acceptor(&cert, &key), Arc::clone(&state));
+        let acceptor = tls_acceptor(&cert, &key);
+        let server_state = Arc::clone(&state);
         // Use a dedicated runtime, because the test may not have one. It runs until the process
         // exits.
         std::thread::spawn(move || {
@@ -144,7 +145,8 @@ async fn serve(
     let listener = TcpListener::from_std(listener).unwrap();
     loop {
         let (stream, _) = listener.accept().await.unwrap();
-        let (acceptor, state) = (acceptor.clone(), Arc::clone(&state));
+        let acceptor = acceptor.clone();
+        let state = Arc::clone(&state);
         tokio::spawn(async move {
             // Clients that do not trust the certificate abort the handshake.
             let Ok(stream) = acceptor.accept(stream).await else {
@@ -171,7 +173,8 @@ async fn handle_request(
         .headers
         .get(AUTHORIZATION)
         .map(|header| header.to_str().unwrap().to_owned());
-    let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
+    let path = head.uri.path();
+    let query = head.uri.query().unwrap_or_default();
     let (status, response_body) =
         state
             .lock()
@@ -303,9 +306,10 @@ impl ApiState {
             .take(self.page_size)
             .collect();
         let end = start + items.len();
-        let continue_token = match end < self.slices.len() {
-            true => format!("at +{end}"),
-            false => String::new(),
+        let continue_token = if end < self.slices.len() {
+            format!("at +{end}")
+        } else {
+            String::new()
         };
         let list = json!({
             "kind": "EndpointSliceList", "apiVersion": "discovery.k8s.io/v1",

@@ -103,9 +103,11 @@ impl BacklogPublishers {
         }
         let broker = self.target.broker_processes();
         let written_bytes = || broker.as_ref().map(ProcessSet::written_bytes).transpose();
-        let (before, start) = (written_bytes()?, Instant::now());
+        let before = written_bytes()?;
+        let start = Instant::now();
         self.publish(&mut pool)?;
-        let (after, seconds) = (written_bytes()?, start.elapsed().as_secs_f64());
+        let after = written_bytes()?;
+        let seconds = start.elapsed().as_secs_f64();
 
         let messages = f64::from(self.workload.messages);
         report.add_count("published", "published", self.workload.messages.into());
@@ -151,9 +153,10 @@ impl BacklogPublishers {
             publisher.sent_ns[usize::from(id.get()) - 1] = now_ns;
             let matching_before = self.workload.matching_in_first(self.published);
             self.published += 1;
-            let template = match self.workload.matching_in_first(self.published) > matching_before {
-                true => &self.matching_template,
-                false => &self.other_template,
+            let template = if self.workload.matching_in_first(self.published) > matching_before {
+                &self.matching_template
+            } else {
+                &self.other_template
             };
             // All clients act as one publisher, and only matching messages are numbered, so that a
             // subscriber expects a sequence without gaps.
@@ -175,7 +178,8 @@ impl BacklogPublishers {
         if puback.reason.is_error() {
             return Err(CloseCause::MessageRefused(puback.reason));
         }
-        let (publisher, id) = (&mut self.publishers[client], puback.packet_id);
+        let publisher = &mut self.publishers[client];
+        let id = puback.packet_id;
         publisher
             .packet_ids
             .advance(id, AckState::PubAck, AckState::Free)?;

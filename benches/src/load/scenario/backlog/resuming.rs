@@ -80,9 +80,11 @@ impl ResumingClients {
         }
         let label = "CONNECT to CONNACK";
         report.add_percentiles("connack", label, &self.connack_latency, &[P50]);
-        let (key, label) = ("first_message", "CONNECT to first message");
+        let key = "first_message";
+        let label = "CONNECT to first message";
         report.add_percentiles(key, label, &self.first_message_latency, &[P50, MAX]);
-        let (key, label) = ("all_messages", "CONNECT to last message");
+        let key = "all_messages";
+        let label = "CONNECT to last message";
         report.add_percentiles(key, label, &last_message_latency, &[P50, MAX]);
         let label = "backlog messages delivered per second";
         report.add_number("returned_per_s", label, rate, 0);

@@ -425,10 +425,12 @@ impl Clients {
 
 impl ClientHandler for Clients {
     fn on_open(&mut self, slot: usize, out: &mut Vec<u8>) {
-        let (id, is_publisher) = (self.device_id(slot), slot < self.publishers.len());
-        let client_id = match is_publisher {
-            true => format!("fleet-publisher-{}-{slot}", self.share.worker),
-            false => format!("fleet-{id:08}"),
+        let id = self.device_id(slot);
+        let is_publisher = slot < self.publishers.len();
+        let client_id = if is_publisher {
+            format!("fleet-publisher-{}-{slot}", self.share.worker)
+        } else {
+            format!("fleet-{id:08}")
         };
         let connect = Connect {
             clean_start: is_publisher,
@@ -449,8 +451,8 @@ impl ClientHandler for Clients {
         out: &mut Vec<u8>,
     ) -> Result<(), CloseCause> {
         let Slot { device, state, .. } = self.slots[slot];
-        let (is_publisher, is_visitor) =
-            (slot < self.publishers.len(), slot >= self.first_visitor());
+        let is_publisher = slot < self.publishers.len();
+        let is_visitor = slot >= self.first_visitor();
         match packet {
             _ if state == State::Disconnecting => {}
             Packet::ConnAck(connack) if is_publisher => {

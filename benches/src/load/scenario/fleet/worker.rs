@@ -98,12 +98,14 @@ impl Worker {
 
     /// Serves the connections until `remaining` is zero or stops falling, and returns its value.
     fn wait_for(&mut self, what: &str, remaining: fn(&Clients) -> usize) -> Result<usize> {
-        let (mut lowest, mut last_progress) = (usize::MAX, Instant::now());
+        let mut lowest = usize::MAX;
+        let mut last_progress = Instant::now();
         let mut last_log = Instant::now();
         loop {
             let left = remaining(&self.clients);
             if left < lowest {
-                (lowest, last_progress) = (left, Instant::now());
+                lowest = left;
+                last_progress = Instant::now();
             }
             if left == 0 || last_progress.elapsed() > self.stall_timeout {
                 return Ok(left);

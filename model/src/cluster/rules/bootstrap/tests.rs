@@ -59,7 +59,8 @@ fn round(responses: &[ProbeResponse], promise: Option<BootstrapPromise>) -> Prob
 /// the whole settle time.
 fn settled(id: u64, founder: Option<u64>, responses: &[ProbeResponse]) -> BootstrapAction {
     let promise = founder.map(promise);
-    let (mut state, round) = (new_state(id), round(responses, promise.clone()));
+    let mut state = new_state(id);
+    let round = round(responses, promise.clone());
     state.step(0, promise.as_ref(), &round);
     state.step(SETTLE_MS, promise.as_ref(), &round)
 }
@@ -67,7 +68,8 @@ fn settled(id: u64, founder: Option<u64>, responses: &[ProbeResponse]) -> Bootst
 #[test]
 fn lowest_core_proposes_after_settle_time() {
     let others = [response(2), response(3)];
-    let (mut state, three_cores) = (new_state(1), round(&others, None));
+    let mut state = new_state(1);
+    let three_cores = round(&others, None);
     let wait = Wait(WaitReason::Settling { present: 3 });
     assert_eq!(state.step(0, None, &three_cores), wait);
     assert_eq!(state.step(SETTLE_MS - 1, None, &three_cores), wait);
@@ -250,7 +252,8 @@ fn existing_cluster_is_joined() {
         assert_eq!(settled(1, founder, &responses), Join(CLUSTER));
     }
     let two_clusters = [member_of(3, 78), member_of(4, 77)];
-    let (first, second) = (CLUSTER, ClusterId::new(78));
+    let first = CLUSTER;
+    let second = ClusterId::new(78);
     let wait = Wait(WaitReason::TwoClusters { first, second });
     assert_eq!(settled(1, None, &two_clusters), wait);
     // A node without an expected number of cores only joins, and never founds a cluster.

@@ -5,7 +5,8 @@ use crate::clients::matrix::{Run, Version, assert_shared_out, payloads};
 
 /// Payloads arrive unchanged, at the lower of the publish QoS and the subscription QoS.
 pub(super) fn round_trip(run: &Run, qos: u8) {
-    let (topic, filter) = (run.topic("a"), run.topic("+"));
+    let topic = run.topic("a");
+    let filter = run.topic("+");
     let options = format!("-q {qos}");
     let subscriber = subscribe(run, "subscriber", &[&filter], &options);
     let qos0_subscriber = subscribe(run, "lower", &[&filter], "-q 0");
@@ -46,7 +47,8 @@ pub(super) fn burst(run: &Run) {
 
 /// A late subscriber gets the latest retained message; an empty payload deletes it.
 pub(super) fn retained(run: &Run) {
-    let (topic, filter) = (run.topic("a"), run.topic("+"));
+    let topic = run.topic("a");
+    let filter = run.topic("+");
     let mut watcher = subscribe(run, "watcher", &[&filter], "-q 1");
     for payload in [b"old".as_slice(), b"kept"] {
         publish_with(run, &topic, payload, "-q 1 -r");
@@ -86,7 +88,8 @@ pub(super) fn will(run: &Run) {
 pub(super) fn no_will_after_disconnect(run: &Run) {
     let filter = run.topic("#");
     let mut watcher = subscribe(run, "watcher", &[&filter], "-q 1");
-    let (will_topic, trigger_topic) = (run.topic("will"), run.topic("last"));
+    let will_topic = run.topic("will");
+    let trigger_topic = run.topic("last");
     // `-C 1` makes the client disconnect cleanly after its first message.
     let will = format!("--will-topic {will_topic} --will-payload gone --will-qos 1 -C 1");
     let will_owner = subscribe(run, "will-owner", &[&trigger_topic], &will);
@@ -141,7 +144,8 @@ pub(super) fn session_resume(run: &Run) {
 
 /// Each message goes to exactly one member of a shared subscription.
 pub(super) fn shared_subscription(run: &Run) {
-    let (topic, end_topic) = (run.topic("t"), run.topic("end"));
+    let topic = run.topic("t");
+    let end_topic = run.topic("end");
     let shared_filter = format!("$share/{}/{topic}", run.prefix);
     let filters = [shared_filter.as_str(), &end_topic];
     let [mut first, mut second] = ["1", "2"].map(|name| subscribe(run, name, &filters, "-q 1"));

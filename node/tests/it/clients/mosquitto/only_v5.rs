@@ -7,7 +7,8 @@ use crate::clients::matrix::Run;
 use crate::support::assertions::assert_contains;
 
 pub(super) fn message_properties(run: &Run) {
-    let (request_topic, response_topic) = (run.topic("request"), run.topic("response"));
+    let request_topic = run.topic("request");
+    let response_topic = run.topic("response");
     let mut subscriber = subscribe(run, "subscriber", &[&request_topic], "-q 1");
     let properties = [
         "user-property a 1",

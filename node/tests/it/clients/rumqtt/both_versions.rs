@@ -8,7 +8,8 @@ pub(super) async fn round_trip(run: &Run, qos: u8) {
     let mut subscriber = connect(run, "subscriber").await;
     let mut qos0_subscriber = connect(run, "lower").await;
     let mut publisher = connect(run, "publisher").await;
-    let (topic, filter) = (run.topic("a"), run.topic("+"));
+    let topic = run.topic("a");
+    let filter = run.topic("+");
     assert_eq!(subscriber.subscribe(&filter, qos).await, qos);
     assert_eq!(qos0_subscriber.subscribe(&filter, 0).await, 0);
     for payload in payloads() {
@@ -50,7 +51,8 @@ pub(super) async fn burst(run: &Run) {
 /// A late subscriber gets the latest retained message; an empty payload deletes it.
 pub(super) async fn retained(run: &Run) {
     let mut publisher = connect(run, "publisher").await;
-    let (topic, filter) = (run.topic("a"), run.topic("+"));
+    let topic = run.topic("a");
+    let filter = run.topic("+");
     let mut watcher = subscribe(run, "watcher", &filter).await;
     for payload in ["old", "kept"] {
         publisher.publish_retained(&topic, payload).await;
@@ -162,7 +164,8 @@ pub(super) async fn session_resume(run: &Run) {
 
 /// Each message goes to exactly one member of a shared subscription.
 pub(super) async fn shared_subscription(run: &Run) {
-    let (topic, end_topic) = (run.topic("t"), run.topic("end"));
+    let topic = run.topic("t");
+    let end_topic = run.topic("end");
     let mut publisher = connect(run, "publisher").await;
     let mut first = connect(run, "1").await;
     let mut second = connect(run, "2").await;

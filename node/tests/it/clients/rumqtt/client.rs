@@ -20,7 +20,8 @@ pub(super) fn host(run: &Run, client_id: &str) -> String {
     match run.transport {
         Transport::Tcp | Transport::Tls => "127.0.0.1".to_owned(),
         Transport::Ws | Transport::Wss => {
-            let (scheme, port) = (run.transport.name(), run.port(client_id));
+            let scheme = run.transport.name();
+            let port = run.port(client_id);
             format!("{scheme}://127.0.0.1:{port}/mqtt")
         }
     }

@@ -28,7 +28,8 @@ async fn publish_with_properties(
 
 /// Publish properties are forwarded unchanged in a request/response exchange.
 pub(super) async fn message_properties(run: &Run) {
-    let (request_topic, response_topic) = (run.topic("request"), run.topic("response"));
+    let request_topic = run.topic("request");
+    let response_topic = run.topic("response");
     let mut responder = subscribe(run, "responder", &request_topic).await;
     let mut caller = subscribe(run, "caller", &response_topic).await;
     let every_byte: Vec<u8> = (0..=255).collect();
@@ -62,7 +63,8 @@ pub(super) async fn message_properties(run: &Run) {
 /// Queued and retained messages are dropped once they expire; a message that has not expired is
 /// delivered with a reduced expiry interval.
 pub(super) async fn message_expiry(run: &Run) {
-    let (topic, filter) = (run.topic("a"), run.topic("#"));
+    let topic = run.topic("a");
+    let filter = run.topic("#");
     let with_expiry = |expiry_s| PublishProperties {
         message_expiry_interval: Some(expiry_s),
         ..PublishProperties::default()
@@ -104,7 +106,8 @@ pub(super) async fn message_expiry(run: &Run) {
 pub(super) async fn subscription_identifiers(run: &Run) {
     const MAX_SUBSCRIPTION_ID: usize = 268_435_455;
     let mut client = connect(run, "local").await;
-    let (topic_a, topic_b) = (run.topic("a"), run.topic("b"));
+    let topic_a = run.topic("a");
+    let topic_b = run.topic("b");
     let wildcard_filter = Filter::new(run.topic("#"), qos(0));
     client.subscribe_with(wildcard_filter, Some(7)).await;
     let exact_filter = Filter::new(topic_a.as_str(), qos(1));

@@ -207,9 +207,10 @@ fn check_broker(machine: &Machine) -> Result<(), String> {
     if !machine.roles.is_replicant() {
         return Ok(());
     }
-    match machine.is_serving() {
-        true => Ok(()),
-        false => Err(String::from("is not serving clients")),
+    if machine.is_serving() {
+        Ok(())
+    } else {
+        Err(String::from("is not serving clients"))
     }
 }
 

@@ -188,7 +188,8 @@ impl FullClusterPlan {
             let topic = format!("t/{index}");
             let subscriber = plan.add_client(cores + 1 + index);
             subscriber.is_persistent = true;
-            let (filter, qos) = (topic.clone(), QoS::AtLeastOnce);
+            let filter = topic.clone();
+            let qos = QoS::AtLeastOnce;
             subscriber
                 .subscriptions
                 .push(SubscriptionPlan { filter, qos });
@@ -308,9 +309,10 @@ impl FullClusterPlan {
     /// Plans one fault from the availability table, so that no other fault raises its limits.
     fn plan_single_fault(&mut self, rng: &mut Rng) {
         // Machine 1 forms the cluster, and so is the likeliest leader.
-        let core = match rng.percent(50) {
-            true => 1,
-            false => rng.between(1, self.cores),
+        let core = if rng.percent(50) {
+            1
+        } else {
+            rng.between(1, self.cores)
         };
         let replicant = self.cores + rng.between(1, self.replicants);
         let node = if rng.percent(50) { core } else { replicant };
@@ -341,9 +343,10 @@ impl FullClusterPlan {
         let machines = self.machines();
         for _ in 0..rng.between(0, 3) {
             let from_ms = rng.between(500, self.load_ms - 1_000);
-            let duration_ms = match rng.percent(30) {
-                true => rng.between(5_000, MAX_FAULT_MS),
-                false => rng.between(100, 4_000),
+            let duration_ms = if rng.percent(30) {
+                rng.between(5_000, MAX_FAULT_MS)
+            } else {
+                rng.between(100, 4_000)
             };
             // `other` is the second machine of a partition. If it equals `target`, the fault
             // becomes packet loss instead.

@@ -64,7 +64,8 @@ async fn serve(process: &Process, handle: ClusterHandle, peers: Peers) -> Result
         peers.clone(),
         serve_when_isolated,
     ));
-    let (id, world) = (process.machine.id, Arc::clone(&process.world));
+    let id = process.machine.id;
+    let world = Arc::clone(&process.world);
     quorate_core::spawn(feed_lag::add_routes(handle.clone(), id, world));
     run_broker(process, handle, peers).await
 }

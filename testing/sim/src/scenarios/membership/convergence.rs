@@ -145,7 +145,8 @@ fn check_membership(
     let layout = core
         .read_stale(|state| state.view().log_layout().cloned())
         .value;
-    let (layout, replicas) = (layout.ok_or("has no message log")?, node.shards());
+    let layout = layout.ok_or("has no message log")?;
+    let replicas = node.shards();
     for (shard, placement) in layout.shards() {
         let nodes: BTreeSet<NodeId> = placement.replicas.keys().copied().collect();
         let replica = replicas.iter().find(|replica| replica.shard == shard);

@@ -192,7 +192,8 @@ impl Invariant<MembershipPlan> for PermanentRemoval {
                     return Err(format!("{node} was removed without a tombstone"));
                 }
             }
-            (*latest_revision, *members) = (state.revision, current_members);
+            *latest_revision = state.revision;
+            *members = current_members;
         }
         Ok(())
     }

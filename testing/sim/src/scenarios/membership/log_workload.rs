@@ -119,14 +119,16 @@ impl LogWorkload {
     /// Continuously reads and checks the untrimmed part of the log, and occasionally trims what it
     /// read.
     async fn read_loop(self) {
-        let (process, world) = (&self.process, &self.process.world);
+        let process = &self.process;
+        let world = &self.process.world;
         let mut next = Offset::default();
         loop {
             // Skip the messages that any core may already have trimmed.
             let from = next.max(lock(&world.state.log_checker).trim_offset());
-            let result = match process.is_live_member() {
-                true => self.node.read_log_unfiltered(SHARD, from).await.ok(),
-                false => None,
+            let result = if process.is_live_member() {
+                self.node.read_log_unfiltered(SHARD, from).await.ok()
+            } else {
+                None
             };
             // If the read failed or the node is not a member (it may have left during the read),
             // start again from the first untrimmed message.

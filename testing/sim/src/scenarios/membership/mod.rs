@@ -76,7 +76,8 @@ impl Scenario for MembershipPlan {
     /// Counts crash points, then faults, then actions.
     fn without(&self, index: usize) -> Option<Self> {
         let mut shrunk = self.clone();
-        let (crash_point_count, fault_count) = (self.crash_points.len(), self.faults.len());
+        let crash_point_count = self.crash_points.len();
+        let fault_count = self.faults.len();
         if index < crash_point_count {
             shrunk.crash_points.remove(index);
         } else if index < crash_point_count + fault_count {

@@ -138,9 +138,12 @@ impl MembershipPlan {
         // The core with the lowest name founds the cluster. Delay part of the discovery, so that
         // several machines each believe that they are that core.
         let initially_known_percent = *rng.pick(&[50, 70, 70]);
-        let discovery_time = |rng: &mut Rng| match rng.percent(initially_known_percent) {
-            true => 0,
-            false => rng.between(load_ms / 4, load_ms),
+        let discovery_time = |rng: &mut Rng| {
+            if rng.percent(initially_known_percent) {
+                0
+            } else {
+                rng.between(load_ms / 4, load_ms)
+            }
         };
         let discovered_at_ms = (0..machines)
             .map(|_| (0..machines).map(|_| discovery_time(&mut rng)).collect())
@@ -183,7 +186,8 @@ impl Planner {
         let mut at_ms = STARTUP_MS + self.rng.below(500);
         // Never combine address changes with forced removals. A node removed while down learns of
         // its removal from the members it knows, and cannot find them if they have moved.
-        let (mut has_moved, mut has_force_removed) = (false, false);
+        let mut has_moved = false;
+        let mut has_force_removed = false;
         while at_ms + 3_000 < self.load_ms {
             let members: Vec<u64> = self.members.iter().copied().collect();
             let non_members: Vec<u64> = (1..=self.machines)

@@ -180,7 +180,8 @@ impl Node {
             leader_term: (metrics.role == Role::Leader).then_some(metrics.term),
             snapshot: metrics.snapshot,
         };
-        let (leader_term, snapshot) = (current.leader_term, current.snapshot);
+        let leader_term = current.leader_term;
+        let snapshot = current.snapshot;
         let previous = std::mem::replace(&mut *lock(&self.last_observed), current);
         if let Some(term) = leader_term.filter(|_| leader_term != previous.leader_term) {
             self.observe(Observation::BecameLeader { term });

@@ -340,9 +340,10 @@ impl FaultPlanner {
 }
 
 fn outage(nodes: Vec<u64>, is_power_loss: bool) -> FaultKind {
-    match is_power_loss {
-        true => FaultKind::PowerLoss(nodes),
-        false => FaultKind::Kill(nodes),
+    if is_power_loss {
+        FaultKind::PowerLoss(nodes)
+    } else {
+        FaultKind::Kill(nodes)
     }
 }
 

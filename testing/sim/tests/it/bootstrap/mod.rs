@@ -22,7 +22,9 @@ pub(crate) const SEEDS: u64 = 10_000;
 
 #[test]
 fn cores_form_exactly_one_cluster_under_faults() {
-    let (mut promises_released, mut crashes, mut slowest_ms) = (0, 0, 0);
+    let mut promises_released = 0;
+    let mut crashes = 0;
+    let mut slowest_ms = 0;
     for seed in 0..scale::rounds(500, SEEDS) {
         let plan = BootstrapPlan::new(seed);
         let outcome = run(&plan);

@@ -58,11 +58,13 @@ impl BootstrapPlan {
         // With fewer than twice the expected number of cores, no fault can produce two clusters.
         // More cores are safe only if discovery is fast and nothing fails.
         let has_excess_cores = rng.percent(25);
-        let cores = match has_excess_cores {
-            true => rng.between(2 * quorum, 2 * quorum + 2),
+        let cores = if has_excess_cores {
+            rng.between(2 * quorum, 2 * quorum + 2)
+        } else if rng.percent(50) {
             // Favour the largest safe count, where two quorums overlap in only one core.
-            false if rng.percent(50) => 2 * quorum - 1,
-            false => rng.between(quorum, 2 * quorum - 1),
+            2 * quorum - 1
+        } else {
+            rng.between(quorum, 2 * quorum - 1)
         };
         let replicants = rng.below(4);
         let nodes = cores + replicants;
@@ -72,9 +74,12 @@ impl BootstrapPlan {
         } else {
             FAULT_PHASE_MS
         };
-        let discovery_time = |rng: &mut Rng| match rng.percent(50) {
-            true => 0,
-            false => rng.below(max_discovery_ms),
+        let discovery_time = |rng: &mut Rng| {
+            if rng.percent(50) {
+                0
+            } else {
+                rng.below(max_discovery_ms)
+            }
         };
         let discovery_times_ms = (0..nodes)
             .map(|_| (0..nodes).map(|_| discovery_time(&mut rng)).collect())
@@ -130,20 +135,18 @@ impl BootstrapPlan {
 
 fn random_fault(rng: &mut Rng, cores: u64) -> BootstrapFault {
     // Most cores give their promise at about five seconds, so concentrate the faults there.
-    let from_ms = match rng.percent(60) {
-        true => rng.between(5_000, 8_000),
-        false => rng.below(FAULT_PHASE_MS - 1_000),
+    let from_ms = if rng.percent(60) {
+        rng.between(5_000, 8_000)
+    } else {
+        rng.below(FAULT_PHASE_MS - 1_000)
     };
-    let (kind, max_duration_ms) = match rng.percent(60) {
-        true => {
-            let crash = BootstrapFaultKind::Crash(rng.below(cores));
-            (crash, *rng.pick(&[50, 500, 5_000]))
-        }
-        false => {
-            let side = (0..cores).filter(|_| rng.percent(50));
-            let partition = BootstrapFaultKind::Partition(side.collect());
-            (partition, *rng.pick(&[500, 5_000, 20_000]))
-        }
+    let (kind, max_duration_ms) = if rng.percent(60) {
+        let crash = BootstrapFaultKind::Crash(rng.below(cores));
+        (crash, *rng.pick(&[50, 500, 5_000]))
+    } else {
+        let side = (0..cores).filter(|_| rng.percent(50));
+        let partition = BootstrapFaultKind::Partition(side.collect());
+        (partition, *rng.pick(&[500, 5_000, 20_000]))
     };
     BootstrapFault {
         from_ms,

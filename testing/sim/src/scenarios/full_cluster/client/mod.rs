@@ -338,9 +338,10 @@ impl Client {
                     self.world.observe(NO_MACHINE, served);
                 }
             }
-            match is_open {
-                true => self.old_connections.push(connection),
-                false => self.record_close(connection.id, CloseReason::ByBroker(reason)),
+            if is_open {
+                self.old_connections.push(connection)
+            } else {
+                self.record_close(connection.id, CloseReason::ByBroker(reason))
             }
         }
     }
@@ -393,14 +394,13 @@ impl Client {
                 let requested = self.session.on_suback(suback.packet_id);
                 for (subscription, reason) in requested.into_iter().zip(suback.reasons.iter()) {
                     let operation = self.filter_operations[&subscription.filter];
-                    match reason.is_error() {
+                    if reason.is_error() {
                         // A refused subscription is requested again.
-                        true => {
-                            let reason = format!("{reason:?}");
-                            self.record(Event::Fail { operation, reason });
-                            self.subscribe(&[subscription]);
-                        }
-                        false => self.complete(operation, Response::Done),
+                        let reason = format!("{reason:?}");
+                        self.record(Event::Fail { operation, reason });
+                        self.subscribe(&[subscription]);
+                    } else {
+                        self.complete(operation, Response::Done)
                     }
                 }
             }
@@ -481,12 +481,13 @@ impl Client {
     fn on_publish_ack(&mut self, packet_id: PacketId, reason: ReasonCode) {
         if let Some(message_id) = self.session.finish_publish(packet_id) {
             let operation = u64::from(message_id);
-            match reason.is_error() {
-                true => self.record(Event::Fail {
+            if reason.is_error() {
+                self.record(Event::Fail {
                     operation,
                     reason: format!("{reason:?}"),
-                }),
-                false => self.complete(operation, Response::Done),
+                })
+            } else {
+                self.complete(operation, Response::Done)
             }
         }
     }

@@ -132,12 +132,11 @@ impl ClientSession {
     ) -> (Vec<u32>, Vec<SubscriptionPlan>) {
         let mut retransmitted = Vec::new();
         for entry in &self.in_flight {
-            match entry.is_released {
-                true => socket.send(&Packet::PubRel(success_ack(entry.id))),
-                false => {
-                    send_publish(socket, &entry.publication, Some(entry.id), true);
-                    retransmitted.push(entry.publication.message_id);
-                }
+            if entry.is_released {
+                socket.send(&Packet::PubRel(success_ack(entry.id)))
+            } else {
+                send_publish(socket, &entry.publication, Some(entry.id), true);
+                retransmitted.push(entry.publication.message_id);
             }
         }
         // A SUBSCRIBE or UNSUBSCRIBE from the old connection will never be acknowledged. Subscribe

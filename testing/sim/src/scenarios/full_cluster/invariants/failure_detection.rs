@@ -137,10 +137,8 @@ fn disrupted_time(summary: &RunSummary, machine: u64, interval: Range<Micros>) -
     let mut counted_until = interval.start;
     let mut total = 0;
     for period in faults {
-        let (start, end) = (
-            period.start.max(counted_until),
-            period.end.min(interval.end),
-        );
+        let start = period.start.max(counted_until);
+        let end = period.end.min(interval.end);
         total += end.saturating_sub(start);
         counted_until = counted_until.max(end);
     }

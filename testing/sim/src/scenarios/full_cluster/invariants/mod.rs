@@ -410,7 +410,9 @@ impl Invariant<FullClusterPlan> for MonotonicCursors {
             self.offsets.retain(|(key_core, ..), _| *key_core != core);
         }
         for cursor in &state.cursors {
-            let (reader, shard, offset) = (cursor.reader, cursor.shard, cursor.next);
+            let reader = cursor.reader;
+            let shard = cursor.shard;
+            let offset = cursor.next;
             if let Some(previous_offset) = self.offsets.insert((core, reader, shard), offset)
                 && previous_offset > offset
             {
@@ -452,9 +454,10 @@ fn session_expiry(summary: &RunSummary) -> Result<(), String> {
 
 /// By the end of a run, every shard of the message log has dropped what no session needs.
 fn log_trimming(summary: &RunSummary) -> Result<(), String> {
-    match !summary.is_finished() || summary.untrimmed_shards.is_empty() {
-        true => Ok(()),
-        false => Err(summary.untrimmed_shards.join("; ")),
+    if !summary.is_finished() || summary.untrimmed_shards.is_empty() {
+        Ok(())
+    } else {
+        Err(summary.untrimmed_shards.join("; "))
     }
 }
 
@@ -478,7 +481,8 @@ fn clock_skew(summary: &RunSummary) -> Result<(), String> {
         .faults
         .iter()
         .filter(|(_, kind)| is_forward_core_jump(kind));
-    let (cluster_time, true_time) = (summary.cluster_time, summary.true_time);
+    let cluster_time = summary.cluster_time;
+    let true_time = summary.true_time;
     if jumps.count() as u64 * 2 < summary.cores
         && cluster_time > true_time.plus_millis(MAX_AHEAD_MS)
     {
