@@ -69,10 +69,12 @@ fn status(view: &ClusterView) -> UpgradeStatus {
     });
     let mut nodes: Vec<UpgradeNode> = nodes.collect();
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    let state = match nodes.iter().any(|node| node.is_blocking) {
-        _ if target_version == cluster_version => UpgradeState::Current,
-        true => UpgradeState::InProgress,
-        false => UpgradeState::ReadyToFinalize,
+    let state = if target_version == cluster_version {
+        UpgradeState::Current
+    } else if nodes.iter().any(|node| node.is_blocking) {
+        UpgradeState::InProgress
+    } else {
+        UpgradeState::ReadyToFinalize
     };
     UpgradeStatus {
         cluster_version,

@@ -59,11 +59,14 @@ pub(crate) fn prepare(directory: &Path) -> Result<(), StoreError> {
     for path in paths {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let is_partial_snapshot = name.starts_with("snap.") && name.ends_with(".generating");
-        let result = match path.is_dir() {
-            _ if path == marker => Ok(()),
-            true if is_unfinished => fs::remove_dir_all(&path),
-            false if is_unfinished || is_partial_snapshot => fs::remove_file(&path),
-            _ => Ok(()),
+        let is_leftover = is_unfinished || (is_partial_snapshot && !path.is_dir());
+        if path == marker || !is_leftover {
+            continue;
+        }
+        let result = if path.is_dir() {
+            fs::remove_dir_all(&path)
+        } else {
+            fs::remove_file(&path)
         };
         result.map_err(|error| io_error("remove", &path, &error))?;
     }
