@@ -111,9 +111,9 @@ impl Workers {
         });
         self.stats.pending.fetch_add(1, Ordering::Relaxed);
         if plan.asks_backend {
-            enqueue(&self.for_backend, job)
+            enqueue(&self.for_backend, job);
         } else {
-            self.start_check(job)
+            self.start_check(job);
         }
         Ticket {
             stats: Arc::clone(&self.stats),
@@ -152,9 +152,9 @@ impl Workers {
             return (job.reply)(verdict);
         }
         if *self.has_pool.get_or_init(|| self.start_pool()) {
-            enqueue(&self.for_pool, job)
+            enqueue(&self.for_pool, job);
         } else {
-            (job.reply)(Err(Refusal::Busy))
+            (job.reply)(Err(Refusal::Busy));
         }
     }
 

@@ -85,7 +85,7 @@ impl Distribution {
             if count > 0 && rank <= count as f64 {
                 return Some(lower + (upper - lower).mul_f64(rank / count as f64));
             }
-            rank = rank - count as f64;
+            rank -= count as f64;
             lower = upper;
         }
         None

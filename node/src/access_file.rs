@@ -76,9 +76,9 @@ async fn apply(node: &LocalNode, cluster: ClusterId, file: AccessFile) -> Result
     let users = file.users.len();
     let rules = file.rules.len();
     if apply_access_file(node, cluster, file).await? {
-        tracing::info!(users, rules, "applied the access file")
+        tracing::info!(users, rules, "applied the access file");
     } else {
-        tracing::info!(users, rules, "access file is already in effect")
+        tracing::info!(users, rules, "access file is already in effect");
     }
     Ok(())
 }

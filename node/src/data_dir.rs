@@ -196,7 +196,7 @@ impl DataDir {
                     _ => {}
                 }
             } else {
-                private_file_options().open(&file)?.sync_all()?
+                private_file_options().open(&file)?.sync_all()?;
             }
             File::open(&self.path)?.sync_all()
         };

@@ -91,9 +91,9 @@ impl Joiner {
             // Log each distinct error once, not on every attempt.
             if logged_errors.len() < MAX_LOGGED_ERRORS && logged_errors.insert(error.to_string()) {
                 if error.is_transient() {
-                    tracing::info!(reason = %error, "waiting to join the cluster")
+                    tracing::info!(reason = %error, "waiting to join the cluster");
                 } else {
-                    tracing::warn!(%error, "failed to join the cluster; retrying")
+                    tracing::warn!(%error, "failed to join the cluster; retrying");
                 }
             }
             if !has_warned && started_at.elapsed() >= SLOW_JOIN_THRESHOLD {

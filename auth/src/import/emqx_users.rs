@@ -57,9 +57,9 @@ pub fn emqx_users(
         list.add(record.user_id, record.secret(hashing)?, is_superuser)
     };
     if text.trim_ascii_start().starts_with(['[', '{']) {
-        read_json(text, add)?
+        read_json(text, add)?;
     } else {
-        read_csv(text, add)?
+        read_csv(text, add)?;
     }
     Ok(list.users)
 }

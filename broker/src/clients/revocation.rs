@@ -59,7 +59,7 @@ impl Sweep {
         self.budget = self.budget.checked_sub(1).filter(|_| self.is_active())?;
         let slot = self.next_slot % self.slots;
         self.next_slot = slot + 1;
-        self.remaining = self.remaining - 1;
+        self.remaining -= 1;
         Some(SessionKey(slot))
     }
 }

@@ -107,9 +107,9 @@ pub(crate) fn report(shared: &Shared, action: Denied, client: &ClientId, topic: 
     };
     let total = counter.fetch_add(1, Ordering::Relaxed) + 1;
     if shared.denial_notice.should_log(turn.now()) {
-        tracing::info!(?action, ?client, ?topic, total, "request not authorised")
+        tracing::info!(?action, ?client, ?topic, total, "request not authorised");
     } else {
-        tracing::debug!(?action, ?client, ?topic, "request not authorised")
+        tracing::debug!(?action, ?client, ?topic, "request not authorised");
     }
 }
 

@@ -849,9 +849,9 @@ impl Reactor {
     fn order_after_subscribes(&mut self) {
         let sessions = self.subscriptions.take_overtakable();
         if self.subscriptions.awaits_visibility() {
-            self.forward_handler().order_after_subscriptions(sessions)
+            self.forward_handler().order_after_subscriptions(sessions);
         } else {
-            self.forward_handler().end_ordering()
+            self.forward_handler().end_ordering();
         }
     }
 

@@ -192,10 +192,10 @@ fn denied_publish_is_neither_delivered_nor_retained() {
         for qos in EVERY_QOS {
             let publish = retained_message("secret", qos, b"x");
             if version.is_v5() && qos != AtMostOnce {
-                assert_eq!(client.publish_for_reason(&publish), NotAuthorized)
+                assert_eq!(client.publish_for_reason(&publish), NotAuthorized);
             } else {
                 // MQTT 3 cannot report the error.
-                client.publish(&publish)
+                client.publish(&publish);
             }
         }
         send_all(&mut client, &["open"]);

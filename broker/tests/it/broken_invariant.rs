@@ -30,9 +30,9 @@ struct FaultyControlPlane {
 impl ControlPlane for FaultyControlPlane {
     fn propose(&self, _: Vec<Command>, done: ProposalCallback) {
         if self.replies_on_other_thread {
-            drop(std::thread::spawn(|| done(Ok(NO_REPLIES))))
+            drop(std::thread::spawn(|| done(Ok(NO_REPLIES))));
         } else {
-            done(Ok(NO_REPLIES))
+            done(Ok(NO_REPLIES));
         }
     }
 

@@ -55,9 +55,9 @@ fn qos_2_is_delivered_once_after_a_write_with_an_unknown_outcome() {
         let connect = persistent_connect(Version::V5, "publisher");
         let mut publisher = broker.connect(&connect);
         if retain {
-            broker.control_plane.set_unavailable(true)
+            broker.control_plane.set_unavailable(true);
         } else {
-            broker.control_plane.log.lose_next_reply()
+            broker.control_plane.log.lose_next_reply();
         }
         let mut publish = Publish {
             retain,

@@ -47,9 +47,9 @@ fn only_the_correct_password_is_accepted() {
             }
             let anonymous = Connect::new(version, "nobody");
             if allow_anonymous {
-                broker.connect(&anonymous).expect_nothing_pending()
+                broker.connect(&anonymous).expect_nothing_pending();
             } else {
-                broker.expect_refusal(&anonymous, ReasonCode::NotAuthorized)
+                broker.expect_refusal(&anonymous, ReasonCode::NotAuthorized);
             }
             client.expect_nothing_pending();
         }

@@ -346,9 +346,9 @@ async fn subscribe_that_cannot_complete_is_refused_and_undone() {
         let [mut client, mut watcher] = ["client", "watcher"].map(|id| cluster.client(id, false));
         watcher.subscribe_to("later", QoS::AtMostOnce);
         if has_quorum {
-            cluster.control_plane.hold_watermark()
+            cluster.control_plane.hold_watermark();
         } else {
-            cluster.control_plane.pause_commits()
+            cluster.control_plane.pause_commits();
         }
         send_subscribe(&mut client, "t");
         client.send_publish(&message("later", QoS::AtMostOnce, b"x"));

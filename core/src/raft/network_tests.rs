@@ -154,17 +154,19 @@ async fn leader_adopts_higher_vote_without_failing() {
     core.shutdown().await;
 }
 
+type AppendFilter = fn(&Append) -> bool;
+
 /// The only other voter of a group. It grants every vote, and acknowledges appends at once unless
 /// the test has it hold them.
 #[derive(Default)]
 struct ScriptedFollower {
     /// Selects the appends that get no response until the test sends one.
-    holds: Mutex<Option<fn(&Append) -> bool>>,
+    holds: Mutex<Option<AppendFilter>>,
     held: Mutex<Vec<(Append, oneshot::Sender<PeerResponse>)>>,
 }
 
 impl ScriptedFollower {
-    fn hold(&self, holds: fn(&Append) -> bool) {
+    fn hold(&self, holds: AppendFilter) {
         *self.holds.lock() = Some(holds);
     }
 

@@ -199,7 +199,7 @@ impl ActiveFault {
                 DiskFault::PowerLoss => format!("{targets} loses power"),
             },
             FaultKind::Corrupt { is_killed, .. } => {
-                if is_killed {
+                if *is_killed {
                     format!("{targets} killed and its data damaged")
                 } else {
                     format!("{targets} stopped and its data damaged")
@@ -254,7 +254,7 @@ impl ActiveFault {
                 FaultKind::Corrupt {
                     is_killed, damage, ..
                 } => {
-                    if is_killed {
+                    if *is_killed {
                         node.kill().await?
                     } else {
                         node.stop().await

@@ -126,7 +126,7 @@ fn response_suffix(response: &Response) -> String {
     match response {
         Response::Retained { message_id } => format!(": {message_id}"),
         Response::Connected { session_present } => {
-            if session_present {
+            if *session_present {
                 ", session resumed".to_owned()
             } else {
                 String::new()

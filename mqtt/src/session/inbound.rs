@@ -134,7 +134,7 @@ impl Inbound {
             entry.state = Qos2State::Accepted;
         } else {
             // After a rejection, the client may immediately reuse the ID for a new message.
-            self.remove(id)
+            self.remove(id);
         }
         slot
     }

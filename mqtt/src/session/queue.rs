@@ -76,9 +76,9 @@ impl Queue {
         }
         self.earliest_expiry = self.earliest_expiry.min(message.expires());
         if message.is_reliable() {
-            self.reliable.push(message)
+            self.reliable.push(message);
         } else {
-            self.unreliable.push(message)
+            self.unreliable.push(message);
         }
         PushOutcome::Queued { dropped }
     }

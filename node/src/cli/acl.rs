@@ -233,9 +233,9 @@ async fn add(admin: &AdminClient, args: AddArgs, output: &Output) -> Result<(), 
     let created = with_spinner(APPLYING, admin.add_rule(&rule), output).await?;
     let id = created.id;
     if args.json {
-        output.json(&created)?
+        output.json(&created)?;
     } else {
-        output.line(&format!("added rule {id}"))?
+        output.line(&format!("added rule {id}"))?;
     }
     note_first_rule(created.first_rule, output);
     if has_percent_placeholder {

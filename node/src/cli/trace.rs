@@ -89,9 +89,9 @@ async fn follow(
         }
         for event in &batch.events {
             if args.json {
-                output.json_line(event)?
+                output.json_line(event)?;
             } else {
-                output.line(&render(event, output.palette))?
+                output.line(&render(event, output.palette))?;
             }
             printed += 1;
             if args.count == Some(printed) {

@@ -96,9 +96,9 @@ pub(super) async fn run(
             };
             let created = with_spinner(APPLYING, client.add_user(&user), output).await?;
             if json {
-                output.json(&created)?
+                output.json(&created)?;
             } else {
-                output.line(&format!("added user {}", one_line(&created.id)))?
+                output.line(&format!("added user {}", one_line(&created.id)))?;
             }
             note_first_user(created.first_user, output);
             note_unconfirmed(&created.unconfirmed, output);

@@ -27,9 +27,9 @@ pub(crate) fn escape_controls(bytes: &[u8]) -> String {
     for chunk in bytes.utf8_chunks() {
         for ch in chunk.valid().chars() {
             if is_control(ch) && !matches!(ch, '\n' | '\t') {
-                text.extend(ch.escape_default())
+                text.extend(ch.escape_default());
             } else {
-                text.push(ch)
+                text.push(ch);
             }
         }
         text.extend(chunk.invalid().escape_ascii().map(char::from));

@@ -597,9 +597,9 @@ impl Client {
     /// broker must close without a CONNACK.
     pub fn expect_refused_as_malformed(&mut self) {
         if self.version.is_v5() {
-            drop(self.expect_any_refusal())
+            self.expect_any_refusal();
         } else {
-            self.expect_closed()
+            self.expect_closed();
         }
     }
 

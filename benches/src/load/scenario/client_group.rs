@@ -364,7 +364,7 @@ impl ClientHandler for ClientGroup {
         if was_disconnecting {
             self.disconnected += 1;
         } else {
-            self.counters.on_close(client, &cause)
+            self.counters.on_close(client, &cause);
         }
     }
 }

@@ -121,7 +121,7 @@ impl ClientHandler for TakeoverClients<'_> {
         if client < self.clients && is_taken_over {
             self.taken_over += 1;
         } else {
-            self.counters.on_close(client, &cause)
+            self.counters.on_close(client, &cause);
         }
     }
 }

@@ -187,9 +187,9 @@ impl ClientHandler for PairedClients<'_> {
                 self.message_latency
                     .record(now_ns - subscriber.subscribe_sent_ns);
                 if subscriber.subscriptions.is_done() {
-                    subscriber.topics.clear()
+                    subscriber.topics.clear();
                 } else {
-                    self.subscribe_next(client, now_ns, out)
+                    self.subscribe_next(client, now_ns, out);
                 }
             }
             other => return Err(CloseCause::UnexpectedPacket(other.name())),

@@ -545,10 +545,10 @@ impl ClaimHandler<'_> {
     /// Publishes or discards the will that a claim has taken.
     fn settle_will(&mut self, client: &ClientId, previous: &PreviousWill, is_due: bool) {
         if is_due {
-            publish_previous_will(client, previous, self.turn)
+            publish_previous_will(client, previous, self.turn);
         } else {
             self.turn
-                .remove_will(WillId::of_client(client.clone(), previous.epoch))
+                .remove_will(WillId::of_client(client.clone(), previous.epoch));
         }
     }
 
@@ -636,10 +636,10 @@ impl ClaimHandler<'_> {
         self.sessions[session].has_stored_will = false;
         let reason = ReasonCode::SessionTakenOver;
         if params.clean_start {
-            self.lifecycle_handler().end_session(session, reason)
+            self.lifecycle_handler().end_session(session, reason);
         } else {
             self.lifecycle_handler()
-                .disconnect(session, DisconnectReason::new(reason))
+                .disconnect(session, DisconnectReason::new(reason));
         }
         // Disconnecting alone ends a session that does not outlive its connection.
         self.sessions.find(&params.client_id)

@@ -273,9 +273,9 @@ impl GroupConsumer {
             && (!is_node_full || state.held_bytes <= state.stuck_bytes);
         if is_acked || !has_room {
             if is_acked {
-                state.new_acks.push(offset)
+                state.new_acks.push(offset);
             } else {
-                state.returned.push(offset)
+                state.returned.push(offset);
             }
             state.mark_changed(group, &mut self.changed);
             self.is_report_due = true;

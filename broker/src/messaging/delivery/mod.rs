@@ -237,9 +237,9 @@ impl DeliveryHandler<'_> {
             if outcome == DeliveryOutcome::Sent {
                 replays
                     .delivered_live
-                    .record(message.topic, message.payload)
+                    .record(message.topic, message.payload);
             } else {
-                replays.delivered_live.record_dropped(message.topic)
+                replays.delivered_live.record_dropped(message.topic);
             }
         }
     }

@@ -429,7 +429,7 @@ impl ReadHandler<'_> {
             if let Some(merge) = &mut persistent.resume_merge {
                 let next = merge.end_or(shard, next);
                 if batch.covers(next, claim_revision) {
-                    merge.set_end(shard, next.max(end))
+                    merge.set_end(shard, next.max(end));
                 } else {
                     _ = tail.join(next, claim_revision);
                 }
@@ -599,9 +599,9 @@ impl ReadHandler<'_> {
         }
         if self.turn.is_fenced() {
             // The session may have moved to another node, so deliver nothing yet.
-            self.turn.set_timer_in(MERGE_TIMEOUT_MS, timer)
+            self.turn.set_timer_in(MERGE_TIMEOUT_MS, timer);
         } else {
-            self.flush_merge(session)
+            self.flush_merge(session);
         }
     }
 

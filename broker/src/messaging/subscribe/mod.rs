@@ -169,9 +169,9 @@ impl SubscribeHandler<'_> {
         let rest = rest.map(|request| (request.filter, Some(request.options)));
         if self.defer_filters(connection, Change::Subscribe(slot), rest) {
             // Starts the timeout.
-            self.advance(slot)
+            self.advance(slot);
         } else {
-            self.on_last_slice(slot)
+            self.on_last_slice(slot);
         }
     }
 
@@ -752,10 +752,10 @@ impl SubscribeHandler<'_> {
     ) {
         let retries = &mut self.subscriptions.retries;
         if is_granted {
-            self.on_unsubscribe_done(unsubscription.unsubscribe_slot)
+            self.on_unsubscribe_done(unsubscription.unsubscribe_slot);
         } else {
             self.turn
-                .retry_later(retries, unsubscription, Timer::UnsubscribeRetry)
+                .retry_later(retries, unsubscription, Timer::UnsubscribeRetry);
         }
     }
 

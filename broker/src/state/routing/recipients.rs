@@ -117,13 +117,13 @@ impl Recipients {
         let target = member.subscriber.target(Some(Arc::clone(group)));
         let reactor = member.subscriber.addr.reactor;
         if reactor == this_reactor {
-            self.targets.push(target)
+            self.targets.push(target);
         } else {
             self.remote_members.push(RemoteMember {
                 reactor,
                 target,
                 session_number: member.session_number,
-            })
+            });
         }
     }
 }

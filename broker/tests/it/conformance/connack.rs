@@ -106,9 +106,9 @@ fn refusal_clears_session_present_and_closes() {
         let mut client = broker.send_connect(&connect);
         // Server unavailable: 0x88 (followed by a property length of 0) in MQTT 5, 3 in MQTT 3.
         if version.is_v5() {
-            client.expect_packet(CONNACK, &[0, 0x88, 0])
+            client.expect_packet(CONNACK, &[0, 0x88, 0]);
         } else {
-            client.expect_packet(CONNACK, &[0, 3])
+            client.expect_packet(CONNACK, &[0, 3]);
         }
         client.expect_closed();
         broker.control_plane.set_unavailable(false);

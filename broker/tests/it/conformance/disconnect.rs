@@ -123,9 +123,9 @@ fn client_disconnect_requires_client_reason_code() {
         let mut client = broker.client(Version::V5, "client");
         client.send_bytes(&[0xe0, 1, code]);
         if client_codes.contains(&code) {
-            client.expect_closed()
+            client.expect_closed();
         } else {
-            client.expect_disconnect(ReasonCode::ProtocolError)
+            client.expect_disconnect(ReasonCode::ProtocolError);
         }
     }
 }

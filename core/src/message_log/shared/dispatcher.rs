@@ -613,7 +613,7 @@ fn read(
             break;
         }
         end = reached;
-        bytes = bytes + read_bytes;
+        bytes += read_bytes;
         wanted = &wanted[wanted.partition_point(|(offset, _)| *offset < reached)..];
     }
     Ok((batch.finish(end), end))

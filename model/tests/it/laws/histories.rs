@@ -141,7 +141,7 @@ fn row_ops() -> impl Strategy<Value = Vec<bool>> {
 fn route_commands(filter: &TopicFilter, ops: &[bool]) -> Vec<Command> {
     let filter = || filter.clone();
     let command = |is_set: &bool| {
-        if is_set {
+        if *is_set {
             Command::AddRoute { filter: filter() }
         } else {
             Command::RemoveRoute { filter: filter() }
@@ -153,7 +153,7 @@ fn route_commands(filter: &TopicFilter, ops: &[bool]) -> Vec<Command> {
 fn setting_commands(key: &str, ops: &[bool]) -> Vec<Command> {
     let key = || key.to_owned();
     let command = |(number, is_set): (usize, &bool)| {
-        if is_set {
+        if *is_set {
             Command::SetSetting {
                 key: key(),
                 value: number.to_string(),

@@ -95,9 +95,9 @@ fn property_is_accepted_only_in_allowed_packets() {
         for (name, template) in templates_for(id) {
             let notation = template.replace('$', &format!("{id:02x} {value}"));
             if is_allowed(id, name) {
-                assert_accepted(V5, &notation)
+                assert_accepted(V5, &notation);
             } else {
-                assert_rejected(V5, &notation, DecodeError::MisplacedProperty { id })
+                assert_rejected(V5, &notation, DecodeError::MisplacedProperty { id });
             }
         }
     }

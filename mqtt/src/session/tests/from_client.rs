@@ -177,9 +177,9 @@ fn payload_declared_utf8_is_validated() {
                 .open()
                 .publish_as_utf8(payload, qos, u16::from(qos > 0));
             if is_valid_utf8 {
-                assert!(trace.starts_with("inbound"), "{trace}")
+                assert!(trace.starts_with("inbound"), "{trace}");
             } else {
-                assert_eq!(trace, expected)
+                assert_eq!(trace, expected);
             }
         }
     }
@@ -320,9 +320,9 @@ fn auth_must_use_the_method_from_connect() {
         let mut client = open_with_connect(|connect| connect.auth_method = connect_method);
         let trace = client.send(Packet::Auth(auth(reason, auth_method)));
         if is_valid {
-            assert_eq!(trace, "authenticates")
+            assert_eq!(trace, "authenticates");
         } else {
-            assert_disconnected(trace, ProtocolError)
+            assert_disconnected(trace, ProtocolError);
         }
     }
 }

@@ -164,7 +164,7 @@ impl Oracle {
         if is_accepted {
             *self.inbound_qos2.get_mut(&id).unwrap() = true;
         } else {
-            drop(self.inbound_qos2.remove(&id))
+            self.inbound_qos2.remove(&id);
         }
     }
 

@@ -32,7 +32,7 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
                     continue;
                 }
                 if revoked_at < delivery.sent.sent_at {
-                    report_violation(&mut result, history, right, revoked_at, delivery)
+                    report_violation(&mut result, history, right, revoked_at, delivery);
                 } else {
                     was_in_use = true;
                 }

@@ -233,9 +233,9 @@ impl<S: Scenario> Driver<S> {
             kind: FaultKind::Kill(vec![machine]),
         });
         if loses_power {
-            self.cut_power(machine)
+            self.cut_power(machine);
         } else {
-            self.crash(machine)
+            self.crash(machine);
         }
     }
 

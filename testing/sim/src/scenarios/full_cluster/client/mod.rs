@@ -339,9 +339,9 @@ impl Client {
                 }
             }
             if is_open {
-                self.old_connections.push(connection)
+                self.old_connections.push(connection);
             } else {
-                self.record_close(connection.id, CloseReason::ByBroker(reason))
+                self.record_close(connection.id, CloseReason::ByBroker(reason));
             }
         }
     }
@@ -400,7 +400,7 @@ impl Client {
                         self.record(Event::Fail { operation, reason });
                         self.subscribe(&[subscription]);
                     } else {
-                        self.complete(operation, Response::Done)
+                        self.complete(operation, Response::Done);
                     }
                 }
             }
@@ -485,9 +485,9 @@ impl Client {
                 self.record(Event::Fail {
                     operation,
                     reason: format!("{reason:?}"),
-                })
+                });
             } else {
-                self.complete(operation, Response::Done)
+                self.complete(operation, Response::Done);
             }
         }
     }

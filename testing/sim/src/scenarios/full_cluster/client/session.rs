@@ -133,7 +133,7 @@ impl ClientSession {
         let mut retransmitted = Vec::new();
         for entry in &self.in_flight {
             if entry.is_released {
-                socket.send(&Packet::PubRel(success_ack(entry.id)))
+                socket.send(&Packet::PubRel(success_ack(entry.id)));
             } else {
                 send_publish(socket, &entry.publication, Some(entry.id), true);
                 retransmitted.push(entry.publication.message_id);
