@@ -186,10 +186,14 @@ class Cluster:
     def start(self, nodes=None, wrapper=()):
         """Starts `nodes`, by default all, and waits until they are ready."""
         nodes = nodes or self.nodes
-        for node in nodes:
-            node.start(wrapper)
-        for node in nodes:
-            wait_until(f"{node.name} is ready", node.is_ready)
+        cores = [node for node in nodes if node.is_core]
+        replicants = [node for node in nodes if not node.is_core]
+        # A replicant that starts before the cluster has formed backs off for several seconds.
+        for tier in (cores, replicants):
+            for node in tier:
+                node.start(wrapper)
+            for node in tier:
+                wait_until(f"{node.name} is ready", node.is_ready)
 
     def start_dev(self, demo):
         """Has `quorate dev` start the nodes, for its console link and its simulated devices."""
