@@ -258,6 +258,16 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 mod tests {
     use super::*;
 
+    /// A leader that can only send is heard for two more heartbeats. The rest of the 1.5 s that a
+    /// failover may take is needed to vote and to retry the waiting requests.
+    #[test]
+    fn longest_election_timeout_leaves_time_for_a_failover() {
+        let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1));
+        let timeout = Duration::from_millis(config.raft_config().election_timeout_max);
+        let until_campaign = 2 * config.heartbeat_interval + config.leader_lease() + timeout;
+        assert!(until_campaign <= Duration::from_millis(1_200));
+    }
+
     #[test]
     fn inconsistent_limits_are_rejected() {
         let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1));

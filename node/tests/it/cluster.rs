@@ -1,35 +1,18 @@
-//! Fault tests for a cluster of cores under a continuous write load: no acknowledged write may be
-//! lost when nodes crash, pause, restart, join, leave or lose their disk.
+//! Operators change the membership of a cluster of cores under a continuous write load. No
+//! acknowledged write may be lost when nodes join, leave or lose their disk.
 //!
 //! The tests also check the cluster's history, its list of recent membership events.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::time::Instant;
 
 use quorate_admin::api::HistoryEvent;
 
 use crate::support::cluster::Cluster;
-use crate::support::load::quick_or_full;
 use crate::support::node::Node;
 use crate::support::wait::{ensure, wait_until};
-use crate::support::writer::{FailoverTimes, Writer, measure_failover};
-
-#[test]
-fn writes_survive_leader_kills() {
-    run_fault_under_writes(|cluster, writer, _| kill_leaders(cluster, writer));
-}
-
-#[test]
-fn writes_survive_a_paused_leader() {
-    run_fault_under_writes(|cluster, writer, _| pause_leader(cluster, writer));
-}
-
-#[test]
-fn writes_survive_a_full_restart() {
-    run_fault_under_writes(|cluster, writer, _| restart_all(cluster, writer));
-}
+use crate::support::writer::Writer;
 
 #[test]
 fn writes_survive_joins_and_leaves() {
@@ -55,6 +38,7 @@ fn run_fault_under_writes(fault: impl FnOnce(&mut Cluster, &Writer, &Path)) {
 
     let ledger = writer.stop();
     cluster.wait_healthy();
+    cluster.cores[0].wait_for_http("/readyz?verbose", &["[+] leader: core"]);
     cluster.cores.iter().for_each(|node| ledger.verify(node));
     for node in &mut cluster.cores {
         assert!(node.terminate().success(), "{}", node.name);
@@ -66,83 +50,6 @@ fn verify_writes(cluster: &Cluster, writer: &Writer) {
     for node in &cluster.cores {
         writer.ledger.verify(node);
     }
-}
-
-fn kill_leaders(cluster: &mut Cluster, writer: &Writer) {
-    let incarnations_before = latest_incarnations(&check_history(cluster));
-    let mut failovers: Vec<FailoverTimes> = Vec::new();
-    let mut restarts: BTreeMap<String, u64> = BTreeMap::new();
-    for _ in 0..quick_or_full(3, 20) {
-        let leader = cluster.leader_index();
-        let lost_at = Instant::now();
-        cluster.cores[leader].kill();
-        failovers.push(wait_for_failover(cluster, leader, lost_at, writer));
-        let killed_node = &mut cluster.cores[leader];
-        *restarts.entry(killed_node.name.clone()).or_default() += 1;
-        killed_node.start();
-    }
-    cluster.wait_healthy();
-    verify_writes(cluster, writer);
-    failovers.sort_by_key(|failover| failover.first_write);
-    println!("failovers after killing the leader: {failovers:#?}");
-
-    // Every restart begins a new incarnation, however the previous one ended.
-    let incarnations = latest_incarnations(&check_history(cluster));
-    for (name, restart_count) in restarts {
-        // The node that created the cluster has no "is up" event for its first incarnation, so
-        // default to 1.
-        let before = incarnations_before.get(&name).copied().unwrap_or(1);
-        let expected = before + restart_count;
-        assert_eq!(
-            incarnations[&name], expected,
-            "{name} was restarted {restart_count} times"
-        );
-    }
-}
-
-/// Waits until the other nodes have elected a leader and acknowledged a write. Returns how long
-/// each took from `lost_at`, when the node at index `old_leader` was killed or paused.
-fn wait_for_failover(
-    cluster: &Cluster,
-    old_leader: usize,
-    lost_at: Instant,
-    writer: &Writer,
-) -> FailoverTimes {
-    let name = &cluster.cores[old_leader].name;
-    measure_failover(lost_at, name, &cluster.others(old_leader), &writer.ledger)
-}
-
-fn pause_leader(cluster: &mut Cluster, writer: &Writer) {
-    let leader = cluster.leader_index();
-    let name = cluster.cores[leader].name.clone();
-    let lost_at = Instant::now();
-    cluster.cores[leader].pause();
-    let failover = wait_for_failover(cluster, leader, lost_at, writer);
-    println!("failover after pausing the leader: {failover:?}");
-    for node in cluster.others(leader) {
-        wait_until(&format!("{} follows a new leader", node.name), || {
-            let status = node.status()?;
-            let leader = status.leader.clone().unwrap_or_default();
-            ensure(!leader.is_empty() && leader != name, status)
-        });
-    }
-    cluster.cores[leader].resume();
-    let status = cluster.wait_healthy();
-    assert_ne!(status.leader.as_deref(), Some(name.as_str()));
-    verify_writes(cluster, writer);
-}
-
-fn restart_all(cluster: &mut Cluster, writer: &Writer) {
-    cluster.cores.iter_mut().for_each(Node::kill);
-    let writes_before = writer.ledger.write_count();
-    cluster.cores.iter_mut().rev().for_each(Node::start);
-    cluster.wait_healthy();
-    verify_writes(cluster, writer);
-    wait_until("writes resume", || {
-        let writes_now = writer.ledger.write_count();
-        ensure(writes_now > writes_before, writes_now)
-    });
-    check_history(cluster);
 }
 
 /// Adds two cores, then makes first the leader and then a follower leave the cluster.
@@ -276,11 +183,4 @@ fn parse_up_event(event: &HistoryEvent) -> Option<(&str, u64)> {
     let (name, rest) = event.event.split_once(" is up (incarnation ")?;
     let incarnation = rest.split(')').next()?.parse();
     Some((name, incarnation.expect("the incarnation must be a number")))
-}
-
-fn latest_incarnations(history: &[HistoryEvent]) -> BTreeMap<String, u64> {
-    let incarnations = history.iter().filter_map(parse_up_event);
-    incarnations
-        .map(|(name, incarnation)| (name.to_owned(), incarnation))
-        .collect()
 }

@@ -20,8 +20,8 @@
 //!
 //! Faults and attacks:
 //!
-//! - `cluster`: cores lose no acknowledged write when they crash, pause, join or leave.
-//! - `two_tier`: clusters of cores and replicants under crashes, pauses and partitions.
+//! - `cluster`: cores lose no acknowledged write when they join, leave or lose their disk.
+//! - `two_tier`: clusters of cores and replicants under real signals and disk faults.
 //! - `crash_points`: a crash at each step of a join or leave.
 //! - `corruption`: a core that has lost acknowledged data refuses to start.
 //! - `abuse`: abusive MQTT clients cannot exhaust a node's memory or lock out other clients.

@@ -275,15 +275,6 @@ impl Node {
         Ok(self.status()?.nodes.len())
     }
 
-    /// The leader that this node currently knows of. Uses `/readyz`, which responds from local
-    /// state; `status` queries the other nodes and so waits for those that are down.
-    pub fn known_leader(&self) -> Option<String> {
-        let response = self.http_get("/readyz?verbose")?;
-        let mut lines = response.lines();
-        let leader = lines.find_map(|line| line.strip_prefix("[+] leader: "))?;
-        Some(leader.to_owned())
-    }
-
     /// Sends a GET request to the admin port and returns the raw response, including its headers.
     pub fn http_get(&self, path: &str) -> Option<String> {
         self.http_exchange(&format!(

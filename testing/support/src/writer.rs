@@ -7,15 +7,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{CreateTokenRequest, TokenRole};
 
 use crate::node::Node;
-use crate::wait::{WAIT_TIMEOUT, block_on_timeout, wait_until};
+use crate::wait::{block_on_timeout, wait_until};
 
 /// Writes need a timeout because a paused node accepts a request but never responds.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -55,20 +55,18 @@ struct AckedWrites {
 }
 
 impl Ledger {
-    /// Tries to create a token and returns whether the write was acknowledged.
-    fn create_token(&self, client: &AdminClient) -> bool {
+    fn create_token(&self, client: &AdminClient) {
         let request = CreateTokenRequest {
             // The role does not matter: the token is never used.
             role: TokenRole::Replicant,
             ttl_s: DAY_S,
         };
         let Ok(Ok(token)) = block_on_timeout(WRITE_TIMEOUT, client.create_token(request)) else {
-            return false;
+            return;
         };
         let mut acked = self.0.lock().unwrap();
         acked.write_count += 1;
         assert!(acked.created.insert(token.id), "duplicate token ID");
-        true
     }
 
     fn revoke_token(&self, client: &AdminClient) {
@@ -169,67 +167,4 @@ impl Drop for Writer {
             let _ = thread.join();
         }
     }
-}
-
-/// How long a cluster took to recover from the loss of its leader.
-#[derive(Debug, Clone, Copy)]
-pub struct FailoverTimes {
-    /// Time until a surviving node reported a new leader.
-    pub new_leader: Duration,
-    /// Time until a surviving node acknowledged a write that was sent after the loss.
-    pub first_write: Duration,
-}
-
-/// Measures how long `survivors` take to recover after losing `old_leader` at `lost_at`.
-pub fn measure_failover(
-    lost_at: Instant,
-    old_leader: &str,
-    survivors: &[&Node],
-    ledger: &Ledger,
-) -> FailoverTimes {
-    let sees_new_leader = |node: &Node| {
-        let leader = node.known_leader()?;
-        (leader != old_leader).then_some(())
-    };
-    std::thread::scope(|scope| {
-        let new_leader = scope
-            .spawn(|| time_until_any(lost_at, survivors, |node| sees_new_leader(node).is_some()));
-        let first_write = time_until_any(lost_at, survivors, |node| {
-            ledger.create_token(&node.admin_client())
-        });
-        FailoverTimes {
-            new_leader: new_leader.join().unwrap(),
-            first_write,
-        }
-    })
-}
-
-/// Returns the time from `start` until `condition` first holds for any of `nodes`. Each node is
-/// polled by its own thread.
-fn time_until_any(
-    start: Instant,
-    nodes: &[&Node],
-    condition: impl Fn(&Node) -> bool + Sync,
-) -> Duration {
-    let elapsed: OnceLock<Duration> = OnceLock::new();
-    std::thread::scope(|scope| {
-        for node in nodes {
-            scope.spawn(|| {
-                while elapsed.get().is_none() {
-                    if condition(node) {
-                        // Another thread may have set it first.
-                        let _ = elapsed.set(start.elapsed());
-                    }
-                    assert!(
-                        start.elapsed() < WAIT_TIMEOUT,
-                        "timed out waiting for failover"
-                    );
-                    std::thread::sleep(Duration::from_millis(10));
-                }
-            });
-        }
-    });
-    elapsed
-        .into_inner()
-        .expect("the threads exit only after it is set")
 }

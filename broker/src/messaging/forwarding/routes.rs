@@ -336,6 +336,7 @@ mod tests {
     use quorate_model::topic::name::TopicName;
 
     use super::*;
+    use crate::runtime::fixture;
 
     #[test]
     fn nodes_are_chosen_in_proportion_to_their_members() {
@@ -361,6 +362,16 @@ mod tests {
             });
             assert!(expected.contains(&forwarded.count()), "{strategy:?}");
         }
+    }
+
+    /// A core has no view while it rejoins. A persistent session may still need the message.
+    #[test]
+    fn message_is_logged_while_the_node_has_no_view() {
+        let revision = Some(Revision::new(7));
+        let mut routes = Routes::new();
+        routes.last_view_revision = revision;
+        let shared = fixture::shared();
+        assert_eq!(routes.log_revision(&shared, "t"), revision);
     }
 
     #[test]

@@ -2,14 +2,14 @@
 //! or stops responding, they reconnect to the next node and resume the session as MQTT 5.0
 //! specifies.
 //!
-//! Most tests run two publishers, one at QoS 1 and one at QoS 2. Each payload is a sequence number,
-//! which the subscribers record so that the test can look for lost, duplicated or reordered
+//! A test runs two publishers, one at QoS 1 and one at QoS 2. Each payload is a sequence number,
+//! which the subscriber records so that the test can look for lost, duplicated or reordered
 //! messages.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use quorate_model::retained::QoS;
@@ -26,7 +26,7 @@ const SESSION_EXPIRY_S: u32 = 3_600;
 /// The maximum number of unacknowledged messages per publisher.
 const MAX_IN_FLIGHT: usize = 64;
 /// The time after which a scenario is considered hung.
-pub(crate) const SCENARIO_TIMEOUT: Duration = Duration::from_secs(120);
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(120);
 /// The sequence number that marks the end of a publisher's messages.
 pub(crate) const END_MARKER: u32 = u32::MAX;
 
@@ -43,18 +43,6 @@ struct Reconnector<'a> {
 /// The sequence numbers received from the QoS 1 publisher (index 0) and the QoS 2 publisher (index
 /// 1), in order of arrival.
 pub(crate) type ReceivedNumbers = [Vec<u32>; 2];
-
-/// The outcome of a subscriber's run.
-#[derive(Debug, Default)]
-pub(crate) struct SubscriberReport {
-    /// The sequence numbers received. The members of a shared subscription all record into the same
-    /// lists.
-    pub(crate) numbers: Arc<Mutex<ReceivedNumbers>>,
-    /// The longest time from a CONNACK to the first message.
-    pub(crate) max_resume_delay: Duration,
-    /// The number of connections used, including the first.
-    pub(crate) connections: u32,
-}
 
 fn connection_lost() -> io::Error {
     io::ErrorKind::ConnectionAborted.into()
@@ -241,55 +229,22 @@ fn handle_ack(
 pub(crate) struct Subscriber<'a> {
     reconnector: Reconnector<'a>,
     connection: Client,
-    report: SubscriberReport,
-    /// Returns true once all expected messages have arrived.
-    is_complete: fn(&ReceivedNumbers) -> bool,
+    numbers: &'a Mutex<ReceivedNumbers>,
     /// The IDs of received QoS 2 messages that await PUBREL, used to discard duplicates.
     awaiting_rel: BTreeSet<PacketId>,
 }
 
 impl<'a> Subscriber<'a> {
-    /// Subscribes to `{name}/+`. The subscriber finishes once it has received the end markers of
-    /// both publishers.
-    pub(crate) fn new(name: &str, nodes: &'a [SocketAddr]) -> Self {
-        let is_complete = |numbers: &ReceivedNumbers| {
-            numbers
-                .iter()
-                .all(|sequence| sequence.last() == Some(&END_MARKER))
-        };
-        let filter = format!("{name}/+");
-        Self::subscribe(format!("failover-{name}"), &filter, nodes, is_complete)
-    }
-
-    /// Joins a shared subscription to `{name}/+`. All members record into the same `numbers`.
-    pub(crate) fn shared_member(
+    /// Subscribes to `{name}/+`. The subscriber records what it receives in `numbers`.
+    pub(crate) fn new(
         name: &str,
         nodes: &'a [SocketAddr],
-        numbers: &Arc<Mutex<ReceivedNumbers>>,
-        is_complete: fn(&ReceivedNumbers) -> bool,
+        numbers: &'a Mutex<ReceivedNumbers>,
     ) -> Self {
-        // Each member must start on a different node, which makes its client ID unique.
-        let id = format!("failover-{name}-{}", nodes[0]);
-        let mut member = Self::subscribe(id, &format!("$share/group/{name}/+"), nodes, is_complete);
-        member.report.numbers = Arc::clone(numbers);
-        member
-    }
-
-    /// The message numbers received so far.
-    pub(crate) fn numbers(&self) -> Arc<Mutex<ReceivedNumbers>> {
-        Arc::clone(&self.report.numbers)
-    }
-
-    fn subscribe(
-        id: String,
-        filter: &str,
-        nodes: &'a [SocketAddr],
-        is_complete: fn(&ReceivedNumbers) -> bool,
-    ) -> Self {
-        let mut reconnector = Reconnector::new(id, nodes);
+        let mut reconnector = Reconnector::new(format!("failover-{name}"), nodes);
         let mut connection = reconnector.connect();
         let options = SubscriptionOptions::from_qos(QoS::ExactlyOnce);
-        connection.send_subscribe(1, &[(filter, options)]);
+        connection.send_subscribe(1, &[(&format!("{name}/+"), options)]);
         let response = connection.receive_within(SCENARIO_TIMEOUT);
         let response = response.ok().flatten().expect("no response to SUBSCRIBE");
         let packet = response.packet();
@@ -297,21 +252,15 @@ impl<'a> Subscriber<'a> {
         Self {
             reconnector,
             connection,
-            report: SubscriberReport::default(),
-            is_complete,
+            numbers,
             awaiting_rel: BTreeSet::new(),
         }
     }
 
-    /// Receives until all expected messages have arrived. If `reconnect_interval` is set, the
-    /// subscriber also moves to the next node at that interval, even if nothing has failed.
-    pub(crate) fn receive_all(mut self, reconnect_interval: Option<Duration>) -> SubscriberReport {
+    /// Receives until the end markers of both publishers have arrived.
+    pub(crate) fn receive_all(mut self) {
         let start = Instant::now();
-        loop {
-            self.report.connections += 1;
-            if self.run_connection(start, reconnect_interval).is_ok() {
-                return self.report;
-            }
+        while self.run_connection(start).is_err() {
             self.reconnector.node_index += 1;
             self.connection = self.reconnector.connect();
         }
@@ -319,16 +268,11 @@ impl<'a> Subscriber<'a> {
 
     /// Receives on the current connection until all expected messages have arrived. An error tells
     /// the caller to move to the next node. `SCENARIO_TIMEOUT` is measured from `start`.
-    fn run_connection(
-        &mut self,
-        start: Instant,
-        reconnect_interval: Option<Duration>,
-    ) -> io::Result<()> {
-        let connected_at = Instant::now();
-        let mut has_received = false;
+    fn run_connection(&mut self, start: Instant) -> io::Result<()> {
         loop {
-            let numbers = self.report.numbers.lock().unwrap();
-            if (self.is_complete)(&numbers) {
+            let numbers = self.numbers.lock().unwrap();
+            let has_ended = |sequence: &Vec<u32>| sequence.last() == Some(&END_MARKER);
+            if numbers.iter().all(has_ended) {
                 return Ok(());
             }
             let counts = numbers.each_ref().map(Vec::len);
@@ -337,13 +281,6 @@ impl<'a> Subscriber<'a> {
                 start.elapsed() < SCENARIO_TIMEOUT,
                 "timed out with {counts:?} received"
             );
-            // Move on only after a message has arrived on this connection. Otherwise, on a slow
-            // machine, the subscriber could reconnect forever without making progress.
-            if has_received
-                && reconnect_interval.is_some_and(|interval| connected_at.elapsed() > interval)
-            {
-                return Err(connection_lost());
-            }
             let incoming = match self.connection.receive_within(Duration::from_millis(100))? {
                 Some(incoming) => incoming,
                 None => {
@@ -354,11 +291,6 @@ impl<'a> Subscriber<'a> {
                         .ok_or_else(connection_lost)?
                 }
             };
-            if matches!(incoming.packet(), Packet::Publish(_)) && !has_received {
-                has_received = true;
-                self.report.max_resume_delay =
-                    connected_at.elapsed().max(self.report.max_resume_delay);
-            }
             self.handle_packet(&incoming)?;
         }
     }
@@ -371,7 +303,7 @@ impl<'a> Subscriber<'a> {
                 let ack = Acknowledgement::new(packet_id, ReasonCode::Success);
                 let is_new = publish.qos != QoS::ExactlyOnce || self.awaiting_rel.insert(packet_id);
                 if is_new {
-                    let mut numbers = self.report.numbers.lock().unwrap();
+                    let mut numbers = self.numbers.lock().unwrap();
                     // The topic ends with its publisher's QoS, which selects the list.
                     numbers[usize::from(publish.topic.ends_with('2'))].push(number);
                 }

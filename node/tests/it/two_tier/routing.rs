@@ -18,7 +18,7 @@ use crate::support::mqtt::{
 use crate::support::wait::{ensure, wait_until};
 
 /// Expects `count` messages with distinct payloads, and no more.
-pub(crate) fn expect_distinct_messages(client: &mut Client, count: u16) {
+fn expect_distinct_messages(client: &mut Client, count: u16) {
     let payloads: BTreeSet<_> = (0..count).map(|_| receive_payload(client)).collect();
     assert_eq!(payloads.len(), usize::from(count));
     client.expect_nothing_pending();

@@ -83,10 +83,15 @@ impl<S: Scenario> Process<S> {
         });
     }
 
-    /// No plan injects disk errors into these machines, so no node should exit.
+    /// A node may exit only if its disk has failed.
     fn report_exit(&self, error: &str) {
-        if !self.is_dead() {
-            self.machine.forget_process();
+        if self.is_dead() {
+            return;
+        }
+        self.machine.forget_process();
+        if self.machine.storage.is_failing() {
+            self.log(format!("exits: {error}"));
+        } else {
             let detail = format!("machine {}: {error}", self.machine.id);
             self.world.fail(NO_UNEXPECTED_EXIT, detail);
         }

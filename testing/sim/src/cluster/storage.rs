@@ -1,6 +1,7 @@
 //! The persistent storage of one machine: the node identity file and one disk per Raft store.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use quorate_checkers::rng::Rng;
@@ -15,6 +16,7 @@ pub struct MachineStorage {
     identity: Mutex<Option<Vec<u8>>>,
     /// Keyed by node ID and store number: 0 is the metadata group, 1 and up are message log shards.
     stores: Mutex<BTreeMap<(NodeId, u8), Arc<SimDisk>>>,
+    is_failing: AtomicBool,
 }
 
 impl MachineStorage {
@@ -55,7 +57,12 @@ impl MachineStorage {
         lock(&self.stores).retain(|(owner, _), _| Some(*owner) == node);
     }
 
+    pub fn is_failing(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed)
+    }
+
     pub fn set_failing(&self, failing: bool) {
+        self.is_failing.store(failing, Ordering::Relaxed);
         for store in lock(&self.stores).values() {
             store.set_failing(failing);
         }

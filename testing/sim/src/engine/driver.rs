@@ -28,6 +28,15 @@ use crate::engine::world::World;
 pub const TICK: Duration = Duration::from_millis(2);
 const MAX_LATENCY: Duration = Duration::from_millis(6);
 
+/// A duration that no run reaches, for a load phase or a fault that a script will end.
+pub const UNTIL_ENDED_MS: u64 = 24 * 3_600_000;
+
+/// A fault that [`Driver::start_fault`] started. It lasts until it is ended or the load phase ends.
+#[derive(Debug)]
+pub struct ActiveFault {
+    index: usize,
+}
+
 /// A machine, as faults act on it. It outlives its processes.
 pub trait Host {
     /// The address at which the machine's process runs, or will next start.
@@ -176,6 +185,34 @@ impl<S: Scenario> Driver<S> {
         self.faults = faults.to_vec();
     }
 
+    /// Ends the load phase now, and with it every fault.
+    pub fn end_load(&mut self) {
+        let now_ms = self.load_elapsed_ms();
+        self.load_ms.end = self.now_ms();
+        for fault in &mut self.faults {
+            fault.to_ms = fault.to_ms.min(now_ms);
+        }
+    }
+
+    /// Adds a fault that starts with the next call of `apply_faults`.
+    pub fn start_fault(&mut self, kind: FaultKind) -> ActiveFault {
+        let index = self.faults.len();
+        self.faults.push(Fault {
+            from_ms: self.load_elapsed_ms(),
+            to_ms: UNTIL_ENDED_MS,
+            kind,
+        });
+        ActiveFault { index }
+    }
+
+    pub fn end_fault(&mut self, fault: ActiveFault) {
+        self.faults[fault.index].to_ms = self.load_elapsed_ms();
+    }
+
+    fn load_elapsed_ms(&self) -> u64 {
+        self.now_ms() - self.load_ms.start
+    }
+
     pub fn is_load_phase(&self) -> bool {
         self.load_ms.contains(&self.now_ms())
     }
@@ -196,7 +233,7 @@ impl<S: Scenario> Driver<S> {
 
     /// Applies the faults that overlap the coming tick, and returns the newly started faults.
     pub fn apply_faults(&mut self) -> Vec<FaultKind> {
-        let now_ms = self.now_ms() - self.load_ms.start;
+        let now_ms = self.load_elapsed_ms();
         let tick = now_ms..now_ms + TICK.as_millis() as u64;
         let starting = self
             .faults
@@ -225,7 +262,7 @@ impl<S: Scenario> Driver<S> {
 
     /// Kills a process outside the plan's schedule, and keeps its machine down for `down_ms`.
     pub fn take_down(&mut self, machine: u64, down_ms: u64, loses_power: bool) {
-        let now_ms = self.now_ms() - self.load_ms.start;
+        let now_ms = self.load_elapsed_ms();
         self.faults.push(Fault {
             // Backdated, so that `apply_faults` does not treat the fault as newly started.
             from_ms: now_ms.saturating_sub(1),

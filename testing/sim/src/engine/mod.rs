@@ -15,7 +15,7 @@ pub mod event;
 pub mod fault;
 pub mod network;
 pub mod oracle;
-mod panics;
+pub mod panics;
 pub mod process_disk;
 pub mod report;
 pub mod runner;

@@ -14,7 +14,7 @@ thread_local! {
 }
 
 /// Calls `run` with panic capture enabled. If it unwinds, returns the first panic's message.
-pub(crate) fn catch<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+pub fn catch<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     install_hook();
     IN_RUN.set(true);
     let result = panic::catch_unwind(AssertUnwindSafe(run));

@@ -1,17 +1,20 @@
 //! Integration tests of the simulator, linked as one binary.
 //!
-//! The `*_seeds` modules expect runs of each scenario to pass, and `mutants` expects them to detect
-//! deliberate bugs. `hints` runs scripted plans. `bootstrap` simulates the bootstrap state machine
-//! without the engine.
+//! - The `*_seeds` modules expect random runs of each scenario to pass.
+//! - `mutants` expects them to detect deliberate bugs.
+//! - `scripted` tests one situation each, independently of how a seed becomes a plan. `script`
+//!   drives a full cluster for them.
+//! - `bootstrap` simulates the bootstrap state machine without the engine.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod bootstrap;
 mod full_cluster_seeds;
-mod hints;
 mod membership_seeds;
 mod mutants;
 mod raft_seeds;
+mod script;
+mod scripted;
 
 use std::ops::RangeInclusive;
 

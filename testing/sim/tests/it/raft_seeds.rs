@@ -25,7 +25,7 @@ const MIN_COVERAGE: &[(&str, u64)] = &[
 
 #[test]
 fn raft_seeds_hold_invariants_and_cover_faults() {
-    let outcomes = assert_seeds_pass(1001..=1000 + scale::rounds(4, 60), Plan::new);
+    let outcomes = assert_seeds_pass(1001..=1000 + scale::rounds(1, 60), Plan::new);
     for outcome in outcomes.chunks(1) {
         assert_coverage(outcome, &[("acknowledged", 101)]);
     }

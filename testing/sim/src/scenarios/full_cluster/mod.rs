@@ -21,7 +21,7 @@ pub mod plan;
 mod process;
 pub mod puback_latency;
 pub mod record;
-mod run;
+pub mod run;
 pub mod settings;
 
 use std::sync::atomic::AtomicBool;

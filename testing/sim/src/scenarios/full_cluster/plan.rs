@@ -5,8 +5,10 @@
 //! subscription and `w/` wills.
 
 use std::fmt;
+use std::time::Duration;
 
 use quorate_checkers::rng::Rng;
+use quorate_conf::SharedStrategy;
 use quorate_model::retained::QoS;
 
 use crate::engine::fault::{Fault, FaultKind};
@@ -38,6 +40,10 @@ pub struct FullClusterPlan {
     pub cores_serve: bool,
     /// Number of reactors per broker.
     pub reactors: usize,
+    pub shared_strategy: SharedStrategy,
+    /// The value of `cluster.isolation_grace`. If `None`, a fenced node does not probe the others,
+    /// so it neither redirects its clients nor detects an outage of the cores.
+    pub isolation_grace: Option<Duration>,
     /// Maximum duration of a disk sync.
     pub max_sync_ms: u64,
     pub snapshots: SnapshotPolicy,
@@ -135,9 +141,7 @@ impl FullClusterPlan {
         let load_ms = rng.between(6_000, 14_000);
         let mut plan = Self {
             seed,
-            cores,
             late_cores,
-            replicants,
             shards: 4,
             unloads_sessions: seed % 7 < 3,
             cores_serve,
@@ -145,9 +149,7 @@ impl FullClusterPlan {
             max_sync_ms: *rng.pick(&[1, 3, 8]),
             snapshots: SnapshotPolicy::for_seed(seed, &mut rng),
             load_ms,
-            clients: Vec::new(),
-            faults: Vec::new(),
-            benchmark_rate: None,
+            ..Self::idle(cores, replicants)
         };
         plan.plan_clients(&mut rng);
         plan.plan_offline_client(&mut Rng::derive(seed, &[206]));
@@ -161,18 +163,34 @@ impl FullClusterPlan {
         plan
     }
 
+    /// A plan without clients or faults, none of which is derived from a seed.
+    pub fn idle(cores: u64, replicants: u64) -> Self {
+        Self {
+            seed: 1,
+            cores,
+            late_cores: 0,
+            replicants,
+            shards: 1,
+            unloads_sessions: false,
+            cores_serve: false,
+            reactors: 1,
+            shared_strategy: SharedStrategy::RoundRobin,
+            isolation_grace: None,
+            max_sync_ms: 1,
+            snapshots: SnapshotPolicy::default(),
+            load_ms: 0,
+            clients: Vec::new(),
+            faults: Vec::new(),
+            benchmark_rate: None,
+        }
+    }
+
     /// A plan for the benchmark of replication lag, without clients or faults.
     pub fn for_benchmark(replicants: u64, changes_per_second: u64) -> Self {
         Self {
-            replicants,
-            cores_serve: false,
-            reactors: 1,
-            max_sync_ms: 1,
-            snapshots: SnapshotPolicy::default(),
-            clients: Vec::new(),
-            faults: Vec::new(),
+            shards: 4,
             benchmark_rate: Some(changes_per_second),
-            ..Self::new(1)
+            ..Self::idle(3, replicants)
         }
     }
 

@@ -10,7 +10,9 @@ use std::time::Duration;
 use quorate_broker::{Peers, ServingLease, SteppedBroker};
 use quorate_core::{CoreNode, JoinOptions, Phase};
 use quorate_model::ids::Timestamp;
-use quorate_wiring::{ClusterControlPlane, ClusterHandle, run_fencing};
+use quorate_wiring::{
+    ClusterControlPlane, ClusterHandle, evict_clients_when_isolated, run_fencing,
+};
 use tokio::time::Instant;
 
 use crate::cluster::machine::initial_endpoint;
@@ -64,6 +66,10 @@ async fn serve(process: &Process, handle: ClusterHandle, peers: Peers) -> Result
         peers.clone(),
         serve_when_isolated,
     ));
+    if let Some(grace) = process.world.plan.isolation_grace {
+        let eviction = evict_clients_when_isolated(handle.clone(), peers.clone(), grace);
+        quorate_core::spawn(eviction);
+    }
     let id = process.machine.id;
     let world = Arc::clone(&process.world);
     quorate_core::spawn(feed_lag::add_routes(handle.clone(), id, world));

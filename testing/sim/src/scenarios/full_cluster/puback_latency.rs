@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_checkers::indexed::IndexedHistory;
-
 use crate::engine::driver::Stepper;
 use crate::engine::runtime::lock;
 use crate::scenarios::full_cluster::plan::FullClusterPlan;
@@ -29,7 +27,7 @@ pub fn measure(round_trip: Duration, interval_ms: u64) -> Option<Vec<Duration>> 
     cluster.run_for(WARM_UP)?;
     let start = lock(&cluster.world.oracle).now();
     cluster.run_for(MEASURE_DURATION)?;
-    let history = IndexedHistory::from_entries(&lock(&cluster.world.oracle).record.entries);
+    let history = cluster.history();
     let messages = history.messages.values();
     let mut latencies: Vec<Duration> = messages
         .filter(|sent| sent.sent_at >= start && sent.message.qos == 1)

@@ -48,33 +48,15 @@ const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) fn run(plan: &FullClusterPlan, record_timeline: bool) -> Outcome {
     let mut cluster = Cluster::new(plan.clone(), record_timeline);
     let settle_time = cluster.run();
-    let problems = cluster.pending_problems();
-    let record = std::mem::take(&mut lock(&cluster.world.oracle).record);
-    let expiries = plan.clients.iter().map(|client| {
-        (
-            client_id(client.id),
-            u64::from(client.session_expiry_s()) * 1_000_000,
-        )
-    });
-    let mut summary = RunSummary {
-        history: IndexedHistory::from_entries(&record.entries),
-        failures: record.failures,
-        faults: cluster.driver.fault_periods(),
-        cores: plan.cores,
-        session_expiries: expiries.collect(),
-        retained_check_at: cluster.retained_check_at,
-        true_time: Timestamp::new((START_TIME + cluster.elapsed()).as_millis() as u64),
-        ..convergence::final_state(&cluster.machines, cluster.next_client_id() - 1)
-    };
-    summary.complete_history();
-    lock(&cluster.world.oracle).finish(&summary, settle_time, &problems)
+    cluster.check(settle_time)
 }
 
-pub(super) struct Cluster {
-    pub(super) world: Arc<World>,
-    pub(super) driver: Driver<FullClusterPlan>,
+/// The machines and clients of one run. A scripted test steps it between `start_load` and `settle`.
+pub struct Cluster {
+    pub world: Arc<World>,
+    pub driver: Driver<FullClusterPlan>,
     /// IDs start at 1, cores first.
-    pub(super) machines: Vec<Arc<Machine>>,
+    pub machines: Vec<Arc<Machine>>,
     clients: Vec<Client>,
     /// What the clients do at each step; `None` before they start.
     stage: Option<Stage>,
@@ -83,7 +65,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(plan: FullClusterPlan, record_timeline: bool) -> Self {
+    pub fn new(plan: FullClusterPlan, record_timeline: bool) -> Self {
         let world = Arc::new(World::new(plan, Vec::new(), record_timeline));
         let plan = &world.plan;
         let rng = Rng::derive(plan.seed, &[204]);
@@ -115,19 +97,27 @@ impl Cluster {
 
     /// Runs all stages and returns how long the cluster took to settle after the faults.
     fn run(&mut self) -> Option<Duration> {
-        self.wait_for_nodes()?;
-        self.run_for(WARM_UP)?;
-        self.start_clients();
-        self.driver
-            .start_load(self.world.plan.load_ms, &self.world.plan.faults);
+        self.start_load(self.world.plan.load_ms)?;
         while self.driver.is_load_phase() {
-            for fault in self.driver.apply_faults() {
-                if let FaultKind::Stop { node } = fault {
-                    self.machines[node as usize - 1].request_stop();
-                }
-            }
             self.step()?;
         }
+        self.settle()
+    }
+
+    /// Waits until all nodes serve, then starts the planned clients and faults.
+    pub fn start_load(&mut self, duration_ms: u64) -> Option<()> {
+        self.wait_for_nodes()?;
+        if self.world.plan.cores > 1 {
+            self.run_for(WARM_UP)?;
+        }
+        self.start_clients();
+        self.driver.start_load(duration_ms, &self.world.plan.faults);
+        Some(())
+    }
+
+    /// Runs the stages after the load, and returns how long the cluster took to settle.
+    pub fn settle(&mut self) -> Option<Duration> {
+        self.driver.end_load();
         self.driver.heal();
         self.enter(Phase::Healed, Stage::Idle);
         let settle_time = self.wait(|cluster| cluster.pending_problems().is_empty())?;
@@ -148,6 +138,36 @@ impl Cluster {
         }
         self.enter(Phase::Finished, Stage::Idle);
         Some(settle_time)
+    }
+
+    /// Checks the invariants that need the whole run. `settle_time` is the result of `settle`.
+    pub fn check(&self, settle_time: Option<Duration>) -> Outcome {
+        let plan = &self.world.plan;
+        let problems = self.pending_problems();
+        let failures = std::mem::take(&mut lock(&self.world.oracle).record.failures);
+        let expiries = plan.clients.iter().map(|client| {
+            (
+                client_id(client.id),
+                u64::from(client.session_expiry_s()) * 1_000_000,
+            )
+        });
+        let mut summary = RunSummary {
+            history: self.history(),
+            failures,
+            faults: self.driver.fault_periods(),
+            cores: plan.cores,
+            session_expiries: expiries.collect(),
+            retained_check_at: self.retained_check_at,
+            true_time: Timestamp::new((START_TIME + self.elapsed()).as_millis() as u64),
+            ..convergence::final_state(&self.machines, self.next_client_id() - 1)
+        };
+        summary.complete_history();
+        lock(&self.world.oracle).finish(&summary, settle_time, &problems)
+    }
+
+    /// What the planned clients have sent and received so far.
+    pub fn history(&self) -> IndexedHistory {
+        IndexedHistory::from_entries(&lock(&self.world.oracle).record.entries)
     }
 
     pub(super) fn start_clients(&mut self) {
@@ -211,8 +231,15 @@ impl Stepper for Cluster {
         self.driver.elapsed()
     }
 
-    /// Advances the nodes, then the clients.
+    /// Applies the faults, then advances the nodes, then the clients.
     fn step(&mut self) -> Option<()> {
+        if self.driver.is_load_phase() {
+            for fault in self.driver.apply_faults() {
+                if let FaultKind::Stop { node } = fault {
+                    self.machines[node as usize - 1].request_stop();
+                }
+            }
+        }
         self.driver.step()?;
         for machine in &self.machines {
             // In the benchmark, a machine is paused until simulated time has caught up with the CPU
@@ -238,11 +265,20 @@ impl Stepper for Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::fault::Fault;
 
     /// Every node holds the world through its disks and its socket, so a leaked node keeps it.
     #[test]
     fn run_frees_its_nodes() {
-        let mut cluster = Cluster::new(FullClusterPlan::new(1001), false);
+        let mut plan = FullClusterPlan::for_core_load(3, 2, 1);
+        plan.benchmark_rate = None;
+        plan.load_ms = 1_000;
+        plan.faults.push(Fault {
+            from_ms: 400,
+            to_ms: 500,
+            kind: FaultKind::Kill(vec![2, 4]),
+        });
+        let mut cluster = Cluster::new(plan, false);
         assert!(cluster.run().is_some());
         let world = Arc::clone(&cluster.world);
         drop(cluster);

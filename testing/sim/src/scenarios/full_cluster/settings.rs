@@ -77,6 +77,7 @@ pub fn broker(process: &Process) -> BrokerConfig {
     if process.world.plan.unloads_sessions {
         config.mqtt.max_offline_sessions = 0;
     }
+    config.mqtt.shared_subscription_strategy = process.world.plan.shared_strategy;
     config.broker.threads = NonZeroU16::new(process.world.plan.reactors as u16);
     config
 }

@@ -117,6 +117,7 @@ fn perform(
         // dropped that fault.
         AdminAction::ChangeAddress { machine } if driver.is_down(machine) => {
             machines[machine as usize - 1].switch_subnet();
+            lock(&world.oracle).coverage.count("address changes");
         }
         AdminAction::ChangeAddress { .. } => {}
     }

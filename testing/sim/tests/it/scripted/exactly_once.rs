@@ -1,0 +1,135 @@
+//! Clients move between nodes in the middle of a QoS 2 exchange. Even subscribers with clean
+//! sessions, which do not read from the message log, must get each message exactly once.
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::packet::Publish;
+use quorate_test_support::client::{Client, message, to_packet_id};
+
+use super::{PUBCOMP, PUBREC, PUBREL, qos1};
+use crate::script::{Script, cluster, run};
+
+const TOPIC: &str = "once";
+const PACKET_ID: u8 = 7;
+
+/// Sends the same content with the same packet ID each time, so that only the progress of the
+/// exchange distinguishes a new message from a retransmission.
+fn publish(publisher: &mut Client, duplicate: bool) {
+    publisher.send_publish(&Publish {
+        duplicate,
+        packet_id: Some(to_packet_id(PACKET_ID.into())),
+        ..message(TOPIC, QoS::ExactlyOnce, b"same")
+    });
+    publisher.expect_response(PUBREC, PACKET_ID.into());
+}
+
+fn release(publisher: &mut Client) {
+    publisher.send_bytes(&[PUBREL, 2, 0, PACKET_ID]);
+    publisher.expect_response(PUBCOMP, PACKET_ID.into());
+}
+
+/// Connects an ordinary subscriber and the only member of a group to machine 2.
+fn subscribe(sim: &Script) -> [Client; 2] {
+    [
+        sim.subscribed(2, "plain", TOPIC),
+        sim.subscribed(2, "member", "$share/group/once"),
+    ]
+}
+
+/// Checks that each subscriber has received exactly `count` messages since the last call.
+fn expect_count(subscribers: &mut [Client], publisher: &mut Client, count: usize) {
+    publisher.publish(&qos1(TOPIC, b"end"));
+    for subscriber in subscribers {
+        for _ in 0..count {
+            subscriber.expect_and_ack(TOPIC, b"same");
+        }
+        subscriber.expect_and_ack(TOPIC, b"end");
+    }
+}
+
+/// The publisher's node crashes, and the publisher retransmits to the restarted node. After a
+/// second crash, it retransmits to the subscribers' own node.
+#[test]
+fn qos_2_retransmission_reaches_clean_sessions_once() {
+    run(cluster(1, 2), |sim| {
+        let mut subscribers = subscribe(sim);
+        let mut publisher = sim.connect_persistent(3, "publisher");
+        for next_node in [3, 2] {
+            publish(&mut publisher, false);
+            sim.restart(&[3]);
+            publisher = sim.connect_persistent(next_node, "publisher");
+            publish(&mut publisher, true);
+            release(&mut publisher);
+            expect_count(&mut subscribers, &mut publisher, 1);
+        }
+    });
+}
+
+/// The client reuses the packet ID for an equal message, whose first transmission reaches no node.
+#[test]
+fn qos_2_packet_id_can_be_reused_after_moving() {
+    run(cluster(1, 3), |sim| {
+        let mut subscribers = subscribe(sim);
+        // The nodes that get the first message's PUBLISH and PUBREL, and the second message.
+        for nodes in [[3, 3, 4], [3, 4, 3], [3, 4, 4], [2, 3, 4], [3, 3, 3]] {
+            let connect = |step: usize| sim.connect_persistent(nodes[step], "publisher");
+            let mut publisher = connect(0);
+            publish(&mut publisher, false);
+            if nodes[1] != nodes[0] {
+                publisher = connect(1);
+            }
+            release(&mut publisher);
+            publisher = connect(2);
+            publish(&mut publisher, true);
+            release(&mut publisher);
+            expect_count(&mut subscribers, &mut publisher, 2);
+        }
+    });
+}
+
+/// A client that has lost its own state abandons a packet ID without a PUBREL, and completes an
+/// equal message with that ID. A later one must not match the abandoned message.
+#[test]
+fn qos_2_packet_id_can_be_reused_after_a_client_restart() {
+    run(cluster(1, 3), |sim| {
+        let mut subscribers = subscribe(sim);
+        let mut publisher = sim.connect_persistent(3, "publisher");
+        publish(&mut publisher, false);
+        sim.kill(&[3]);
+        for duplicate in [false, true] {
+            publisher = sim.connect_persistent(4, "publisher");
+            publish(&mut publisher, duplicate);
+            release(&mut publisher);
+        }
+        expect_count(&mut subscribers, &mut publisher, 3);
+    });
+}
+
+/// A client changes its subscription before it confirms a QoS 2 message, and moves to another node.
+/// Unless the exchange completes, it would discard the next message with that packet ID.
+#[test]
+fn qos_2_exchange_completes_after_its_subscription_changes() {
+    run(cluster(1, 2), |sim| {
+        let mut publisher = sim.connect(3, "publisher");
+        let mut change_and_move = |name: &str, change: fn(&mut Client, &str)| {
+            let mut subscriber = sim.connect_persistent(2, name);
+            subscriber.subscribe_to(name, QoS::ExactlyOnce);
+            publisher.publish(&message(name, QoS::ExactlyOnce, b"payload"));
+            let packet_id = subscriber.expect_message(name, b"payload").publish_id();
+            change(&mut subscriber, name);
+            drop(subscriber);
+            (sim.connect_persistent(3, name), packet_id)
+        };
+
+        let (mut subscriber, packet_id) = change_and_move("unsubscribed", |client, filter| {
+            client.unsubscribe(&[filter]);
+        });
+        subscriber.expect_response(PUBREL, packet_id);
+
+        let (mut subscriber, packet_id) = change_and_move("downgraded", |client, filter| {
+            client.subscribe_to(filter, QoS::AtLeastOnce);
+        });
+        let resent = subscriber.expect_and_ack("downgraded", b"payload");
+        assert_eq!(resent.as_publish().qos, QoS::ExactlyOnce);
+        assert_eq!(resent.publish_id(), packet_id);
+    });
+}

@@ -1,0 +1,46 @@
+//! A publisher does not wait for a subscriber's node that has stopped responding. That subscriber
+//! later either gets the messages or is disconnected.
+//!
+//! The scenario's invariants check the delay of each acknowledgement, and that a subscriber that
+//! stays connected gets every acknowledged message once and in order.
+
+use quorate_model::retained::QoS;
+use quorate_sim::scenarios::full_cluster::invariants::AVAILABILITY;
+
+use crate::script::{Script, Traffic, cluster, publisher, run_with_traffic, subscriber};
+
+const PUBLISHER_NODE: u64 = 2;
+const SUBSCRIBER_NODE: u64 = 3;
+
+/// Pauses the subscriber's node within its lease, and runs `script` once the publisher's node has
+/// acknowledged messages without it.
+fn run_with_paused_subscriber(script: impl FnOnce(&Script)) -> Traffic {
+    let mut plan = cluster(1, 2);
+    plan.clients = vec![
+        publisher(1, PUBLISHER_NODE, "t/0", 40),
+        subscriber(2, SUBSCRIBER_NODE, "t/#", QoS::AtLeastOnce),
+    ];
+    run_with_traffic(plan, |sim| {
+        sim.pause(SUBSCRIBER_NODE);
+        let acknowledged = sim.count("acknowledged");
+        sim.sleep(2_000);
+        assert!(sim.count("acknowledged") > acknowledged + 20);
+        script(sim);
+    })
+}
+
+#[test]
+fn paused_node_gets_the_messages_that_were_acknowledged_without_it() {
+    let traffic = run_with_paused_subscriber(|_| {});
+    traffic.assert_checked(AVAILABILITY, 20);
+    traffic.assert_checked("acknowledged delivery", 20);
+    assert_eq!(traffic.outcome.coverage.get("closed by a broker"), 0);
+}
+
+#[test]
+fn subscriber_is_disconnected_if_its_buffered_messages_are_lost() {
+    let traffic = run_with_paused_subscriber(|sim| {
+        sim.kill(&[PUBLISHER_NODE]);
+    });
+    assert_eq!(traffic.outcome.coverage.get("redirects"), 1);
+}
