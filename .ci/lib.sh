@@ -266,7 +266,8 @@ main() {
     done
     if [[ -n $CACHE ]]; then
         mkdir -p "$CACHE" || fail "set CI_CACHE to a writable directory, or to nothing for no cache"
-        flock --nonblock "$CACHE/lock" true || echo "waiting for another run that uses $CACHE"
+        flock --nonblock "$CACHE/lock" true ||
+            echo "waiting for another run that uses $CACHE; set CI_CACHE to use another cache"
         exec flock --close "$CACHE/lock" \
             setpriv --pdeathsig TERM "$SCRIPT" --call run_in_cache "$@"
     fi

@@ -12,6 +12,7 @@ use quorate_model::retained::QoS;
 use crate::support::assertions::{EXIT_CONFIG, assert_refused};
 use crate::support::client::connect_v5;
 use crate::support::cluster::Cluster;
+use crate::support::load::reserve_nodes;
 use crate::support::mqtt::retained_message;
 use crate::support::node::{FAST_TIMING, Node};
 use crate::support::wait::{ensure, wait_until};
@@ -133,6 +134,7 @@ fn damage_identity(node: &Node) {
 
 /// Starts three cores that find each other through static discovery.
 fn start_with_discovery(base_dir: &Path) -> Cluster {
+    reserve_nodes(3);
     let mut cores = Vec::from(["core1", "core2", "core3"].map(|name| Node::new(base_dir, name)));
     let seeds: Vec<String> = cores.iter().map(Node::core_address).collect();
     for core in &mut cores {

@@ -7,6 +7,7 @@
 use quorate_admin::api::{NodeState, Phase};
 
 use crate::support::cluster::Cluster;
+use crate::support::load::reserve_nodes;
 use crate::support::node::Node;
 use crate::support::wait::{ensure, wait_until};
 
@@ -17,6 +18,7 @@ const JOINER: usize = 1;
 /// Joins one node to a single-node cluster. The `victim` crashes at `point` and is restarted; the
 /// join must still complete.
 fn join_with_crash(victim: usize, point: &'static str) {
+    reserve_nodes(2);
     let base_dir = tempfile::tempdir().unwrap();
     let mut nodes = ["core1", "core2"].map(|name| Node::start_standalone(base_dir.path(), name));
     // `crash_at` takes effect only when a node starts, so restart the victim.

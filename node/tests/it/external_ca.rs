@@ -19,6 +19,7 @@ use crate::support::assertions::{
 };
 use crate::support::cluster::Cluster;
 use crate::support::command::run;
+use crate::support::load::reserve_nodes;
 use crate::support::node::Node;
 
 /// The URI subject alternative name that core1's certificate must have.
@@ -125,6 +126,7 @@ fn set_mode(file: &Path, mode: u32) {
 
 #[test]
 fn cluster_forms_and_restarts_with_renewed_certificates() {
+    reserve_nodes(3);
     let base_dir = tempfile::tempdir().unwrap();
     let ca = TestCa::new_root(base_dir.path().join("pki"));
     let mut cluster = Cluster::new(vec![ca.start_node(base_dir.path(), "core1")]);
@@ -240,6 +242,7 @@ fn world_readable_key_causes_a_warning() {
 /// the cluster is changed.
 #[test]
 fn join_requires_mutually_trusted_certificates() {
+    reserve_nodes(3);
     let base_dir = tempfile::tempdir().unwrap();
     let ca = TestCa::new_root(base_dir.path().join("pki"));
     let other_ca = TestCa::new_root(base_dir.path().join("other"));
@@ -312,6 +315,7 @@ fn root_or_intermediate_ca_can_be_the_trust_anchor() {
 /// order.
 #[test]
 fn node_joins_during_ca_replacement() {
+    reserve_nodes(3);
     let base_dir = tempfile::tempdir().unwrap();
     let [old_ca, new_ca] = ["old", "new"].map(|name| TestCa::new_root(base_dir.path().join(name)));
     let old_ca_pem = fs::read(old_ca.file("ca", "pem")).unwrap();
@@ -328,6 +332,7 @@ fn node_joins_during_ca_replacement() {
 /// because it started before that CA was added to `ca.pem`.
 #[test]
 fn joiner_reports_that_the_leader_does_not_trust_it() {
+    reserve_nodes(3);
     let base_dir = tempfile::tempdir().unwrap();
     let ca = TestCa::new_root(base_dir.path().join("pki"));
     let other_ca = TestCa::new_root(base_dir.path().join("other"));
@@ -350,6 +355,7 @@ fn joiner_reports_that_the_leader_does_not_trust_it() {
 /// Several clusters may share a CA; their cluster IDs keep them apart.
 #[test]
 fn clusters_sharing_a_ca_stay_separate() {
+    reserve_nodes(3);
     let base_dir = tempfile::tempdir().unwrap();
     let ca = TestCa::new_root(base_dir.path().join("pki"));
     let mut cluster = Cluster::new(vec![ca.start_node(base_dir.path(), "core1")]);

@@ -60,8 +60,7 @@ fn max_nodes() -> usize {
 /// Only a test's first call waits for room. Later ones may exceed the limit instead, because two
 /// growing tests would otherwise wait for each other.
 pub fn reserve_nodes(nodes: usize) {
-    // The test harness names its threads. Any other thread works for a test that has been admitted.
-    if thread::current().name().is_none() {
+    if !is_test_thread() {
         return;
     }
     RESERVATION.with_borrow_mut(|reservation| {
@@ -72,6 +71,15 @@ pub fn reserve_nodes(nodes: usize) {
         }
         reservation.nodes = reservation.nodes.max(nodes);
     });
+}
+
+/// The test harness names each thread after its test. Any other thread works for a test that has
+/// been admitted, and would wait for that test's own nodes.
+fn is_test_thread() -> bool {
+    let thread = thread::current();
+    thread
+        .name()
+        .is_some_and(|name| !name.starts_with("tokio-"))
 }
 
 /// Counts a node towards its test's reservation, until it is dropped.

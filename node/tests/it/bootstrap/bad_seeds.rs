@@ -10,6 +10,7 @@ use quorate_transport::TransportConfig;
 
 use super::{new_core, new_replicant, static_discovery, wait_for_discovery};
 use crate::support::assertions::assert_contains;
+use crate::support::load::reserve_nodes;
 use crate::support::node::{FAST_TIMING, Node};
 use crate::support::stub_replicant::StubReplicant;
 use crate::support::wait::holds_for;
@@ -22,6 +23,7 @@ fn with_seeds(node: Node, seeds: &[String]) -> Node {
 
 #[test]
 fn unsuitable_seeds_do_not_count_as_cores() {
+    reserve_nodes(3);
     let dir = tempfile::tempdir().unwrap();
     let replicant = StubReplicant::start();
     let foreign = new_core(dir.path(), "foreign").with(["cluster.name=others"]);
@@ -81,6 +83,7 @@ fn unsuitable_seeds_do_not_count_as_cores() {
 
 #[test]
 fn version_cookie_and_name_mismatches_are_reported() {
+    reserve_nodes(5);
     let dir = tempfile::tempdir().unwrap();
     let mut newer = new_core(dir.path(), "newer");
     // Makes a debug build pretend to speak only version 9 of the cluster protocol.

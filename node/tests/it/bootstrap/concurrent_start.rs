@@ -9,6 +9,7 @@ use quorate_admin::api::{ClusterStatus, NodeState};
 
 use super::lan::{Host, Lan};
 use super::new_core;
+use crate::support::load::reserve_nodes;
 use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::{ensure, wait_for_value, wait_until};
@@ -125,6 +126,7 @@ impl<'a> ConcurrentStart<'a> {
 
     /// Bootstraps one cluster and returns the time until every node had joined.
     fn run_round(&self, round: u32, settings: &[String]) -> Duration {
+        reserve_nodes(self.nodes.len());
         (self.before_round)();
         let dir = tempfile::tempdir().unwrap();
         let cluster_name = format!("{}{round}", self.strategy);

@@ -9,11 +9,13 @@ use quorate_admin::api::Phase;
 
 use super::{new_core, new_replicant, static_discovery, wait_for_discovery};
 use crate::support::cluster::Cluster;
+use crate::support::load::reserve_nodes;
 use crate::support::node::{FAST_TIMING, Node};
 use crate::support::wait::{holds_for, wait_for_value, wait_until};
 
 /// Starts `count` cores that list each other as seeds.
 fn start_cores(dir: &Path, count: usize, settings: &[&str]) -> Vec<Node> {
+    reserve_nodes(count + 1);
     let cores = (1..=count).map(|number| new_core(dir, &format!("core{number}")));
     let mut cores: Vec<Node> = cores.map(|core| core.with(settings)).collect();
     let seeds: Vec<_> = cores.iter().map(Node::core_address).collect();

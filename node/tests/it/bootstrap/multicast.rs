@@ -11,6 +11,7 @@ use quorate_model::timing::Timing;
 use super::lan::Lan;
 use super::{new_core, wait_for_discovery};
 use crate::support::assertions::{EXIT_NOT_ALLOWED, assert_refused};
+use crate::support::load::reserve_nodes;
 use crate::support::node::{FAST_TIMING, Node};
 use crate::support::ports::free_port;
 use crate::support::wait::{ensure, holds_for, wait_for_value, wait_until};
@@ -26,6 +27,7 @@ fn multicast_core(dir: &Path, name: &str, address: &str, settings: &[String]) ->
 
 #[test]
 fn cores_wait_until_expected_count_is_reached() {
+    reserve_nodes(3);
     let dir = tempfile::tempdir().unwrap();
     // The cores share a host, so each needs its own port. A core listens on the first free one, and
     // sends its queries to all of them.
