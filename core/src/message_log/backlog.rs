@@ -15,7 +15,7 @@ use crate::message_log::shard::{Flow, Provenance};
 use crate::message_log::{FilterSet, Shard};
 
 /// How many sessions one scan should cover.
-pub(crate) const SESSIONS_PER_SCAN: usize = 1_024;
+pub(crate) const READERS_PER_SCAN: usize = 1_024;
 /// The number of filters, messages and matches to handle before other tasks may run.
 const WORK_PER_YIELD: usize = 32_768;
 
@@ -75,11 +75,11 @@ pub(crate) async fn measure(
     let mut index = FilterIndex::new(*HASH_SEED);
     let mut filters = Vec::new();
     let mut from = stored.end;
-    for (session, reader) in readers.iter().enumerate() {
+    for (reader_index, reader) in readers.iter().enumerate() {
         for (filter, position) in sessions.positions(reader, shard.number) {
             index
                 .get_or_insert_filter_with(&filter, Vec::new)
-                .push((session, position));
+                .push((reader_index, position));
             filters.push(filter);
             from = from.min(position.next);
             if filters.len() % WORK_PER_YIELD == 0 {
@@ -104,9 +104,9 @@ pub(crate) async fn measure(
         let span = span_of(provenance, &message);
         index.for_each_match(message.topic, |positions| {
             work += positions.len();
-            for (session, position) in positions {
+            for (reader_index, position) in positions {
                 if position.needs(message.offset, message.view_revision) {
-                    backlogs[*session].push(span, max_spans.max(2));
+                    backlogs[*reader_index].push(span, max_spans.max(2));
                 }
             }
         });

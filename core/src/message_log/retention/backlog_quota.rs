@@ -19,7 +19,7 @@ use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
 
 use crate::message_log::Shard;
-use crate::message_log::backlog::{self, SESSIONS_PER_SCAN};
+use crate::message_log::backlog::{self, READERS_PER_SCAN};
 use crate::message_log::retention::error::RetentionError;
 use crate::message_log::server::LogServer;
 
@@ -162,13 +162,13 @@ impl Enforcer<'_> {
         while bounds.len() > 0 {
             let mut readers = Vec::new();
             let mut bytes = 0;
-            while readers.len() < SESSIONS_PER_SCAN
+            while readers.len() < READERS_PER_SCAN
                 && bytes < MAX_NAME_BYTES
                 && let Some((reader, bound)) = bounds.next()
             {
-                if per_shard.is_exceeded_by(bound)
-                    || offline_part.is_exceeded_by(bound) && self.sessions.is_offline(&reader)
-                {
+                let may_exceed_offline_quota =
+                    offline_part.is_exceeded_by(bound) && self.sessions.is_offline(&reader);
+                if per_shard.is_exceeded_by(bound) || may_exceed_offline_quota {
                     bytes += reader.name().len();
                     readers.push(reader);
                 }

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use crate::config::millis;
 use crate::leader_task::leader_task;
 use crate::message_log::Shard;
-use crate::message_log::backlog::{self, SESSIONS_PER_SCAN, span_of};
+use crate::message_log::backlog::{self, READERS_PER_SCAN, span_of};
 use crate::message_log::retention::backlog_quota::{Dropped, Enforcer, Quota};
 use crate::message_log::retention::backpressure::{min_garbage_bytes, shard_capacity};
 use crate::message_log::retention::error::RetentionError;
@@ -367,7 +367,7 @@ impl Step<'_> {
         let expired = previous.expired(&self.sessions, self.now.plus_millis(2 * millis(INTERVAL)));
         let mut dropped = Dropped::default();
         let deadline = Instant::now() + EXPIRY_COUNT_TIME_LIMIT;
-        for readers in expired.chunks(16 * SESSIONS_PER_SCAN) {
+        for readers in expired.chunks(16 * READERS_PER_SCAN) {
             let time_left = Some(deadline.saturating_duration_since(Instant::now()));
             let scan =
                 backlog::measure(self.shard, (previous, self.revision), readers, 2, time_left);
@@ -443,7 +443,7 @@ impl Step<'_> {
             readers.map(|(reader, position)| (position.next < backlog.end).then_some(reader))
         });
         let lagging = readers.take(MAX_RANKED_SUBSCRIBERS).flatten();
-        lagging.take(SESSIONS_PER_SCAN / 4).collect()
+        lagging.take(READERS_PER_SCAN / 4).collect()
     }
 
     /// Drops the QoS 2 deduplication state of sessions that no longer exist.
