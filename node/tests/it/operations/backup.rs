@@ -28,14 +28,6 @@ fn restore(node: &Node, file: &Path) -> CommandOutput {
     node.run_cli(&["backup", "restore", file.to_str().unwrap()])
 }
 
-/// Restores `file` as a node with both roles, and starts it.
-fn start_restored(base_dir: &Path, name: &str, file: &Path) -> Node {
-    restore(&Node::new(base_dir, name), file).expect_success();
-    let node = Node::start_serving(base_dir, name, Vec::new());
-    wait_serving(&node);
-    node
-}
-
 #[test]
 fn restored_cluster_has_all_data_and_accepts_new_members() {
     let directory = tempfile::tempdir().unwrap();
