@@ -199,9 +199,8 @@ impl Joiner {
                 RetryDecision::GiveUp => {
                     if self.fail_join(&pending, error).await {
                         return;
-                    } else {
-                        continue;
                     }
+                    continue;
                 }
                 RetryDecision::Retry => {
                     if self.operation.record_retry(&error) {
@@ -422,8 +421,6 @@ fn parse_token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionErro
 /// Summarises the user data that a join would discard, or returns `None` if there is none.
 fn describe_user_data(state: &ClusterState) -> Option<String> {
     let view = state.view();
-    // The message log's shard layout is stored as a setting, but is not user data.
-    let internal_settings = usize::from(view.log_layout().is_some());
     // The access file is applied again after the join.
     let (users, rules) = view.policy().api_counts();
     let counts = [
@@ -432,7 +429,7 @@ fn describe_user_data(state: &ClusterState) -> Option<String> {
         (view.route_count(), "subscriptions"),
         (view.retained_count(), "retained messages"),
         (view.ban_count(), "bans"),
-        (view.setting_count() - internal_settings, "settings"),
+        (view.setting_count(), "settings"),
         (state.owner_count(), "clients"),
         (state.tokens().count(), "join tokens"),
         (state.operators().count(), "operators"),
