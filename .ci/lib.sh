@@ -243,9 +243,8 @@ run_in_cache() {
     git -C "$copy" read-tree --reset -u "$tree"
     git -C "$copy" clean --force -d --quiet
     echo "running in $copy"
-    # The copy has no history, so it cannot tell the time of the commit.
-    SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
-    export SOURCE_DATE_EPOCH CI_CHECKOUT=$PWD CI_CACHE=
+    # The copy has no Git history; a step that needs it uses the checkout.
+    export CI_CHECKOUT=$PWD CI_CACHE=
     exec "$copy/.ci/${SCRIPT##*/}" "$@"
 }
 
