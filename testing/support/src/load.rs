@@ -11,7 +11,7 @@ use std::thread;
 
 use quorate_faults::scale::is_full;
 
-const NODES_PER_CPU: usize = 4;
+const NODES_PER_CPU: usize = 6;
 
 /// Returns `full` if `TEST_FULL=1` is set, and `quick` otherwise.
 pub fn quick_or_full<T>(quick: T, full: T) -> T {

@@ -28,6 +28,7 @@ fn seeds_hold_invariants_and_are_deterministic() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn more_cores_each_store_fewer_messages() {
     let sizes = [3, 5, 7].into_iter().take(scale::rounds(2, 3) as usize);
     let mean_messages = sizes.map(|cores| {

@@ -35,6 +35,7 @@ fn raft_seeds_hold_invariants_and_cover_faults() {
 }
 
 #[test]
+#[ignore = "slow: run by .ci/run simulator"]
 fn corpus_plans_pass() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
     let mut plans = 0;
