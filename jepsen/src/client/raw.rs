@@ -401,9 +401,9 @@ impl Driver {
     fn record_ack(&self, operation: u64, ack: &Packet) {
         let tracker = self.reporter.tracker.lock();
         if is_accepted(ack) {
-            tracker.recorder.ok(operation, Response::Done)
+            tracker.recorder.ok(operation, Response::Done);
         } else {
-            tracker.recorder.info(operation, format!("{ack:?}"))
+            tracker.recorder.info(operation, format!("{ack:?}"));
         }
     }
 

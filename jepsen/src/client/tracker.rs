@@ -229,10 +229,10 @@ impl RequestTracker {
         let operation = self.reads.remove(&topic)?;
         if publish.retain {
             self.recorder
-                .ok(operation, Response::Retained { message_id })
+                .ok(operation, Response::Retained { message_id });
         } else {
             // A live message, not a retained one: it reveals nothing about the retained value.
-            self.recorder.ok(operation, Response::Done)
+            self.recorder.ok(operation, Response::Done);
         }
         Some(topic)
     }

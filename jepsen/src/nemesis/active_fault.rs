@@ -255,9 +255,9 @@ impl ActiveFault {
                     is_killed, damage, ..
                 } => {
                     if *is_killed {
-                        node.kill().await?
+                        node.kill().await?;
                     } else {
-                        node.stop().await
+                        node.stop().await;
                     }
                     node.is_damaged = true;
                     let result = damage.apply(&node.machine.data_dir());

@@ -127,9 +127,9 @@ impl Machines {
                     .iter()
                     .any(|word| ["health", "status"].contains(word))
                 {
-                    wait_until(command, run)
+                    wait_until(command, run);
                 } else {
-                    run().unwrap()
+                    run().unwrap();
                 }
             }
             _ => panic!("the test cannot run `{command}`"),
