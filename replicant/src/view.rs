@@ -103,9 +103,15 @@ impl View {
         self.is_invalid.load(SeqCst) || self.replica.read().is_none()
     }
 
+    /// Forgets the view and all its revisions, after this node's removal. The node may join another
+    /// cluster next, or a restored one, whose revisions are lower.
     pub(crate) fn clear(&self) {
         *self.replica.write() = None;
         self.is_invalid.store(false, SeqCst);
+        self.processed.store(0, Relaxed);
+        self.upstream_revision.store(0, Relaxed);
+        self.watermark.send_replace(Revision::default());
+        self.applied.send_replace(Revision::default());
     }
 
     /// Applies changes received from the upstream core. Fails if the view no longer matches the
@@ -234,5 +240,54 @@ impl View {
 
     pub(crate) fn count_divergence(&self) {
         self.divergences.fetch_add(1, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::BoxFuture;
+    use quorate_model::state::notice::Notice;
+
+    use super::*;
+    use crate::view_replica::tests::{restored, update};
+
+    struct NoBroker;
+
+    impl ViewObserver for NoBroker {
+        fn members_changed(&self, _: &ClusterView) {}
+
+        fn access_changed(&self, _: &ClusterView) {}
+
+        fn notices(&self, _: Vec<Notice>) -> BoxFuture<'static, ()> {
+            Box::pin(async {})
+        }
+
+        fn resync(&self) -> BoxFuture<'static, ()> {
+            Box::pin(async {})
+        }
+
+        fn is_broker_hung(&self) -> bool {
+            false
+        }
+    }
+
+    #[test]
+    fn progress_in_one_cluster_does_not_count_in_the_next() {
+        let node = NodeId::new(1);
+        let view = View::new(Arc::new(NoBroker), Arc::default());
+        assert!(view.install(restored(100), node));
+        view.record_processed(&FeedUpdate {
+            watermark: Revision::new(100),
+            ..update(100, Vec::new(), None)
+        });
+
+        view.clear();
+        assert!(view.install(restored(5), node));
+
+        // The old watermark would release SUBACKs early on this node, and the old progress on all.
+        assert_eq!(view.watermark(), Revision::default());
+        let poll = view.next_poll(0, None).unwrap();
+        assert_eq!(poll.processed, Revision::default());
+        assert_eq!(view.lag(), 0);
     }
 }

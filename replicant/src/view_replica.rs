@@ -124,24 +124,31 @@ impl ViewReplica {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use quorate_model::cluster::ClusterName;
     use quorate_model::ids::{ClusterId, Timestamp};
 
     use super::*;
 
-    fn replica() -> ViewReplica {
+    pub(crate) fn restored(revision: u64) -> RestoredView {
         let view = ClusterView::new(1);
-        let restored = RestoredView {
+        RestoredView {
             digest: view.digest(),
             view,
-            revision: Revision::new(5),
-            chain_hash: Digest::new(5),
-        };
-        ViewReplica::restored(restored)
+            revision: Revision::new(revision),
+            chain_hash: Digest::new(u128::from(revision)),
+        }
     }
 
-    fn update(revision: u64, changes: Vec<Vec<u8>>, digest: Option<Digest>) -> FeedUpdate {
+    fn replica() -> ViewReplica {
+        ViewReplica::restored(restored(5))
+    }
+
+    pub(crate) fn update(
+        revision: u64,
+        changes: Vec<Vec<u8>>,
+        digest: Option<Digest>,
+    ) -> FeedUpdate {
         FeedUpdate {
             is_core_lagging: false,
             may_core_be_cut_off: false,
