@@ -58,9 +58,10 @@ fn hint(error: &clap::Error, args: &[String]) -> Option<String> {
         .or_else(|| clap_suggestion(error))
         .or_else(|| misplaced_subcommand(error, MIN_SIMILARITY));
     match (suggestion, error.kind()) {
+        // The error already describes the valid subcommands or values.
+        (_, ErrorKind::MissingSubcommand)
+        | (None, ErrorKind::ValueValidation | ErrorKind::InvalidValue) => None,
         (Some(suggestion), _) => Some(format!("did you mean `{suggestion}`?")),
-        // The error already describes the valid values.
-        (None, ErrorKind::ValueValidation | ErrorKind::InvalidValue) => None,
         (None, _) => {
             let command = failed_command(error);
             Some(format!("see `{command} --help` for usage"))
@@ -104,7 +105,8 @@ fn nearest_command(error: &clap::Error, args: &[String]) -> Option<String> {
         .into_iter()
         .filter(|path| path.split(' ').count() == 3);
     let scored = two_word_commands.map(|path| (similarity(&path), path));
-    best_match(scored, MIN_SIMILARITY)
+    // If both words are right, the mistake is in a later one.
+    best_match(scored, MIN_SIMILARITY).filter(|nearest| *nearest != typed)
 }
 
 /// Finds a subcommand typed at the wrong level: `quorate status` gives `quorate cluster status`.
@@ -211,6 +213,17 @@ mod tests {
                 "quorate frobnicate",
                 "unrecognized subcommand 'frobnicate'",
                 Some("see `quorate --help` for usage"),
+            ),
+            (
+                "quorate cluster discovery x",
+                "unrecognized subcommand 'x'",
+                Some("see `quorate cluster discovery --help` for usage"),
+            ),
+            (
+                "quorate token --dir x",
+                "'quorate token' requires a subcommand but one was not provided [subcommands: \
+                 create, list, revoke]",
+                None,
             ),
             (
                 "quorate cluster status --jsn",
