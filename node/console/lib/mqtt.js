@@ -61,7 +61,7 @@ export function backlogSize(backlog) {
 
 /** Whether a session's name is that of a shared group rather than a client ID. */
 export function isGroup(name) {
-  return name.startsWith('$share/');
+  return /^\$share\/[^/+#]+\/./s.test(name);
 }
 
 /** Whether a subscription to `filter`, which may be shared, matches the topic name. */

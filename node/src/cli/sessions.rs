@@ -4,6 +4,7 @@ use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 use quorate_admin::AdminClient;
 use quorate_admin::api::PersistentSessionInfo;
+use quorate_model::topic::filter::TopicFilter;
 
 use super::clients::{last_disconnect, subscription_lines};
 use super::page::PageArgs;
@@ -69,7 +70,7 @@ pub(super) async fn run(
             }
             output.details(json, &info, &lines)
         }
-        SessionCommand::Drop { id } if id.starts_with("$share/") => Err(Failure::usage(
+        SessionCommand::Drop { id } if names_group(&id) => Err(Failure::usage(
             format!(
                 "{} is a shared subscription group and cannot be deleted",
                 one_line(&id)
@@ -111,7 +112,12 @@ fn format_expiry(session: &PersistentSessionInfo) -> &str {
 
 /// The API lists a shared subscription group among the sessions, under its `$share/` filter.
 fn is_group(session: &PersistentSessionInfo) -> bool {
-    session.client.starts_with("$share/")
+    names_group(&session.client)
+}
+
+/// An ID such as `$share/a`, which is not a valid shared filter, can belong to a client.
+fn names_group(id: &str) -> bool {
+    TopicFilter::new(id).is_ok_and(|filter| filter.share_group().is_some())
 }
 
 /// Formats the number of backlog messages: with a `+` if the count is a lower bound, or as `-` if
@@ -159,4 +165,16 @@ fn details(session: &PersistentSessionInfo) -> Vec<(&'static str, String)> {
             .map(|time| ("node down at", time)),
     );
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_valid_shared_filter_names_a_group() {
+        assert!(names_group("$share/workers/jobs/#"));
+        assert!(!names_group("$share/workers"));
+        assert!(!names_group("meter-7"));
+    }
 }
