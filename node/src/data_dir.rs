@@ -153,8 +153,9 @@ impl DataDir {
                 moved.map_err(|cause| new_disk_error("rename", &file, cause))?;
                 Ok(None)
             }
-            // The checksum is valid, so another version of Quorate wrote the file.
-            Err(cause) => Err(new_disk_error("read", &file, cause)),
+            // The checksum is valid, so another version of Quorate wrote the file. The error names
+            // the directory: without this file, a core would be rebuilt and its store deleted.
+            Err(cause) => Err(new_disk_error("use the data directory", &self.path, cause)),
         }
     }
 
@@ -398,6 +399,7 @@ mod tests {
             let as_replicant = dir.load_identity(ReplicantIdentity::decode).unwrap_err();
             let errors = format!("{as_core}\n{as_replicant}");
             assert!(errors.contains("or form a new cluster"), "{errors}");
+            assert!(errors.contains("use the data directory"), "{errors}");
             assert_eq!(fs::read(dir.identity_file()).unwrap(), old);
         }
     }
