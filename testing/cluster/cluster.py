@@ -188,7 +188,7 @@ class Cluster:
         nodes = nodes or self.nodes
         cores = [node for node in nodes if node.is_core]
         replicants = [node for node in nodes if not node.is_core]
-        # A replicant that starts before the cluster has formed backs off for several seconds.
+        # A replicant that starts before the cluster has formed retries only every two seconds.
         for tier in (cores, replicants):
             for node in tier:
                 node.start(wrapper)
