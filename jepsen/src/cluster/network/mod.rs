@@ -43,7 +43,7 @@ pub(crate) type Link = (usize, usize);
 impl Network {
     pub(super) async fn start(layout: &Layout) -> anyhow::Result<Self> {
         Ok(match layout.network_mode {
-            NetworkMode::Loopback { .. } => Self::Relays(Relays::start(layout).await?),
+            NetworkMode::Loopback { .. } => Self::Relays(Relays::start(layout)?),
             NetworkMode::Namespaces => Self::Namespaces(Namespaces::create(layout)?),
         })
     }

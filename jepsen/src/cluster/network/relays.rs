@@ -6,16 +6,20 @@
 //! node `from` sends to `dial_address(from, to)`, where the relay listens.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::Context;
 use parking_lot::RwLock;
 use quorate_checkers::rng::Rng;
 use tokio::net::UdpSocket;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -28,8 +32,40 @@ pub(crate) struct Relays {
     /// The link from node `from` to node `to` is at index `from * node_count + to`.
     links: Arc<Vec<LinkState>>,
     node_count: usize,
-    /// Dropping the set aborts the relay tasks.
-    _tasks: JoinSet<()>,
+    _thread: RuntimeThread,
+}
+
+/// A single-threaded runtime on a thread of its own. Dropping it waits until its tasks are gone, so
+/// that the next run can bind their addresses.
+struct RuntimeThread {
+    handle: Handle,
+    stop: Arc<Notify>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl RuntimeThread {
+    fn start() -> io::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
+        let stop = Arc::new(Notify::new());
+        let stopped = Arc::clone(&stop).notified_owned();
+        let thread = thread::spawn(move || runtime.block_on(stopped));
+        Ok(Self {
+            handle,
+            stop,
+            thread: Some(thread),
+        })
+    }
+}
+
+impl Drop for RuntimeThread {
+    fn drop(&mut self) {
+        self.stop.notify_one();
+        if let Some(thread) = self.thread.take() {
+            // The thread has already printed a panic.
+            let _ = thread.join();
+        }
+    }
 }
 
 /// Faults and counters for one direction between two nodes, regardless of which node dialled.
@@ -43,31 +79,36 @@ struct LinkState {
 }
 
 impl Relays {
-    pub(super) async fn start(layout: &Layout) -> anyhow::Result<Self> {
+    /// The relays get a thread of their own. On the clients' runtime, each datagram would wait
+    /// behind thousands of reconnecting clients, for longer than the nodes' timeouts.
+    pub(super) fn start(layout: &Layout) -> anyhow::Result<Self> {
         let node_count = layout.node_count();
         let links = std::iter::repeat_with(LinkState::default).take(node_count * node_count);
         let links: Arc<Vec<LinkState>> = Arc::new(links.collect());
-        let mut tasks = JoinSet::new();
+        let thread = RuntimeThread::start()?;
+        let handle = thread.handle.clone();
+        // Sockets register with the runtime that is current when they are created.
+        let _context = handle.enter();
         for from in 0..node_count {
             for to in (0..node_count).filter(|to| *to != from) {
                 let address = layout.dial_address(from, to);
-                let listener = UdpSocket::bind(address).await;
-                let listener =
-                    listener.with_context(|| format!("cannot bind a relay to {address}"))?;
+                let listener = std::net::UdpSocket::bind(address)
+                    .with_context(|| format!("cannot bind a relay to {address}"))?;
+                listener.set_nonblocking(true)?;
                 let relay = Relay {
-                    listener: Arc::new(listener),
+                    listener: Arc::new(UdpSocket::from_std(listener)?),
                     target: layout.transport_address(to),
                     links: Arc::clone(&links),
                     forward_link: from * node_count + to,
                     reply_link: to * node_count + from,
                 };
-                tasks.spawn(relay.run());
+                handle.spawn(relay.run());
             }
         }
         Ok(Self {
             links,
             node_count,
-            _tasks: tasks,
+            _thread: thread,
         })
     }
 
@@ -212,9 +253,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn datagrams_are_relayed_while_the_callers_runtime_is_blocked() {
+        let layout = Layout::new(NetworkMode::loopback().unwrap(), 2, 0, 0);
+        let _relays = Relays::start(&layout).unwrap();
+        let first = std::net::UdpSocket::bind(layout.transport_address(0)).unwrap();
+        let second = std::net::UdpSocket::bind(layout.transport_address(1)).unwrap();
+        let limit = Duration::from_secs(30);
+        second.set_read_timeout(Some(limit)).unwrap();
+        first.send_to(b"hello", layout.dial_address(0, 1)).unwrap();
+        assert_eq!(second.recv(&mut [0; 16]).unwrap(), 5);
+    }
+
+    #[tokio::test]
     async fn each_direction_can_be_blocked_independently() {
         let layout = Layout::new(NetworkMode::loopback().unwrap(), 2, 0, 0);
-        let relays = Relays::start(&layout).await.unwrap();
+        let relays = Relays::start(&layout).unwrap();
         let first = UdpSocket::bind(layout.transport_address(0)).await.unwrap();
         let second = UdpSocket::bind(layout.transport_address(1)).await.unwrap();
         let relay = layout.dial_address(0, 1);
