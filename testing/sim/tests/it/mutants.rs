@@ -282,14 +282,24 @@ fn search_in_child_process() {
 }
 
 /// The tailored plans cover situations that random plans rarely reach.
-#[test]
-#[ignore = "needs the patches in testing/mutants: run by .ci/full"]
-fn tailored_plans_pass_without_mutant() {
-    for mutant in ["NoFencing", "AckBeforePeerAck", "NoLeaseExpiry"] {
-        for seed in FullCluster.seeds() {
+fn assert_tailored_plans_pass(seeds: impl Iterator<Item = u64>) {
+    for seed in seeds {
+        for mutant in ["NoFencing", "AckBeforePeerAck", "NoLeaseExpiry"] {
             assert_passes(&full_cluster_plan(seed, mutant));
         }
     }
+}
+
+#[test]
+#[ignore = "slow: run by .ci/full"]
+fn tailored_plans_with_odd_seeds_pass() {
+    assert_tailored_plans_pass(FullCluster.seeds().filter(|seed| seed % 2 == 1));
+}
+
+#[test]
+#[ignore = "slow: run by .ci/full"]
+fn tailored_plans_with_even_seeds_pass() {
+    assert_tailored_plans_pass(FullCluster.seeds().filter(|seed| seed % 2 == 0));
 }
 
 /// A replicant that misses a change notices that the hash of its state differs from the core's, and
