@@ -1,6 +1,5 @@
 //! Tests of the message log as cores join, leave, restart and run out of disk space.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -476,11 +475,29 @@ async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
     }
     // A capacity of 1 MB, a quarter of that, and the allowance of 16 MiB.
     assert!(shard.retained_bytes() > 18_000_000);
-    let end = shard.end_offset();
+    // Any replica may relay the append. One that has yet to apply a repeated request, which adds
+    // bytes but no messages, would not find the shard overfull.
+    wait_until("all replicas are overfull", || {
+        replicas.iter().all(|node| {
+            backpressure::must_wait(&node.core().unwrap(), &node.open_shards()[0], &commands)
+        })
+    })
+    .await;
 
-    let mut append = pin!(writer.write_log(0, vec![append_command(&["late"])]));
-    let early = tokio::time::timeout(Duration::from_millis(500), &mut append).await;
-    assert!(early.is_err(), "an overfull shard accepted a message");
+    let (end, append) = loop {
+        let end = shard.end_offset();
+        let term = shard.replica.metrics().term;
+        let mut append = Box::pin(writer.write_log(0, vec![append_command(&["late"])]));
+        let early = tokio::time::timeout(Duration::from_millis(500), &mut append).await;
+        if early.is_err() {
+            break (end, append);
+        }
+        // A follower that is elected while its append waits lets that one append through, because
+        // the append holds the lock that its garbage collector needs.
+        let is_newly_elected = shard.replica.leader_term() > Some(term);
+        assert!(is_newly_elected, "an overfull shard accepted a message");
+        wait_until("the append is applied", || shard.end_offset() > end).await;
+    };
     let trim = ShardCommand::Trim {
         before: end,
         removed_nodes: Vec::new(),
