@@ -26,6 +26,8 @@ pub enum Refusal {
     Unsupported(&'static str),
     #[error("unknown user or invalid proof")]
     WrongProof,
+    #[error("auth.client_id_pattern does not allow this client to use the client ID")]
+    ClientIdNotAllowed,
 }
 
 impl Refusal {

@@ -28,6 +28,8 @@ pub struct BrokerConfig {
     pub auth_http: HttpAuthConfig,
     /// Seeds the hash tables, so that clients cannot choose colliding topics or client IDs.
     pub hash_seed: u64,
+    /// The initial value of `Descriptors::limit`. `None` for no limit.
+    pub max_descriptors: Option<usize>,
 }
 
 impl BrokerConfig {
@@ -43,6 +45,7 @@ impl BrokerConfig {
             auth_jwt: config.auth_jwt.clone(),
             auth_http: config.auth_http.clone(),
             hash_seed,
+            max_descriptors: None,
         }
     }
 

@@ -44,11 +44,13 @@ pub use internode::control_plane::{
     ReadCallback, Unavailable, WriteCallback,
 };
 pub use internode::peers::LinkFault;
-pub use quorate_listener::{CertificateError, ListenerError};
+pub use quorate_listener::{CertificateError, Expiry, ListenerError};
 pub use runtime::{
     Broker, BrokerAdmin, ClientReport, Monitor, StartError, SteppedBroker, SubscriptionReport,
 };
+pub use telemetry::descriptors::Descriptors;
 pub use telemetry::disconnects::Disconnect;
 pub use telemetry::health::{Condition, Health, MemoryUsage, Pressure};
 pub use telemetry::metrics::Metrics;
+pub use telemetry::refusals::{RefusalCause, Refusals, RefusedConnection};
 pub use telemetry::trace::{TraceEvent, TraceEvents, TraceFilter, TraceKind, Tracer};

@@ -3,11 +3,13 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use quorate_auth::Authenticator;
 use quorate_listener::Listener;
-use quorate_model::ids::Revision;
+use quorate_model::access::ClientIdPattern;
+use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::quota::Quotas;
+use quorate_mqtt::time::MonotonicTime;
 use quorate_sync::ShardedLock;
 
 use crate::cluster::{
@@ -32,6 +34,8 @@ pub(crate) struct Shared {
     /// As of startup. See `limits` for the keys that can change.
     pub(crate) config: BrokerConfig,
     pub(crate) limits: LiveLimits,
+    /// `auth.client_id_pattern`, which can change too.
+    pub(crate) client_id_pattern: RwLock<Option<ClientIdPattern>>,
     pub(crate) quotas: LocalQuotas,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
@@ -59,6 +63,7 @@ pub(crate) struct Shared {
     pub(crate) not_retained_warning: LogThrottle,
     pub(crate) max_sessions_warning: LogThrottle,
     pub(crate) denial_notice: LogThrottle,
+    pub(crate) reserved_prefix_warning: LogThrottle,
 }
 
 impl Shared {
@@ -82,6 +87,9 @@ impl Shared {
             logins: Arc::clone(authenticator.stats()),
             ..Metrics::default()
         });
+        if let Some(limit) = config.max_descriptors {
+            metrics.descriptors.set_limit(limit);
+        }
         let mailboxes = Arc::new(Mailboxes::new(mailboxes, config.hash_seed));
         let proposals = Arc::new(Proposals::default());
         let proposer = Proposer::new(&proposals, &control, &mailboxes, &peers);
@@ -94,6 +102,7 @@ impl Shared {
         let router = Router::new(config.hash_seed, strategy, config.mqtt.keep_qos_0);
         Self {
             limits: LiveLimits::new(&config.mqtt),
+            client_id_pattern: RwLock::new(config.auth.client_id_pattern.clone()),
             quotas: LocalQuotas::new(&metrics),
             config,
             clock,
@@ -121,7 +130,32 @@ impl Shared {
             not_retained_warning: LogThrottle::default(),
             max_sessions_warning: LogThrottle::default(),
             denial_notice: LogThrottle::default(),
+            reserved_prefix_warning: LogThrottle::default(),
         }
+    }
+
+    /// Converts a stored expiry to monotonic time.
+    pub(crate) fn monotonic_expiry(
+        &self,
+        expires: Option<Timestamp>,
+        now: MonotonicTime,
+    ) -> MonotonicTime {
+        expires.map_or(MonotonicTime::NEVER, |expires| {
+            now.plus_millis(expires.millis_since(self.control.cluster_time()))
+        })
+    }
+
+    /// Converts an expiry to cluster time, so that it can be stored.
+    pub(crate) fn stored_expiry(
+        &self,
+        expires: MonotonicTime,
+        now: MonotonicTime,
+    ) -> Option<Timestamp> {
+        if expires == MonotonicTime::NEVER {
+            return None;
+        }
+        let remaining_ms = now.millis_until(expires);
+        Some(self.control.cluster_time().plus_millis(remaining_ms))
     }
 
     /// Whether the cluster, the peers and the log have acknowledged all that was sent to them.

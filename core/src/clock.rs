@@ -1,4 +1,4 @@
-//! The wall clock from which the leader takes the timestamps of Raft entries.
+//! Sources of time: the machine's wall clock, and cluster time (`peers::cluster_time`).
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -6,9 +6,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::ids::Timestamp;
 
-/// A source of wall-clock time. The leader writes the time into each entry, so that all replicas
-/// apply the same value. The clock may jump, so it is never used to time leases.
-pub trait WallClock: Send + Sync + 'static {
+/// A source of the time since the Unix epoch. It may jump, so it is never used to time leases.
+pub trait TimeSource: Send + Sync + 'static {
     fn now(&self) -> Timestamp;
 
     /// Resolves once `now` returns a meaningful time. A clock that follows the other nodes' clocks
@@ -21,7 +20,7 @@ pub trait WallClock: Send + Sync + 'static {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 
-impl WallClock for SystemClock {
+impl TimeSource for SystemClock {
     fn now(&self) -> Timestamp {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         // Treat a clock set before 1970 as zero rather than failing.

@@ -69,7 +69,7 @@ pub use backup::rebuild::Contents;
 pub use backup::restore::{check_backup_integrity, restore_backup, verify_backup};
 pub use bootstrap::bootstrapper::{BootstrapStatus, ProbeOutcome};
 pub use bootstrap::init::InitError;
-pub use clock::{SystemClock, WallClock};
+pub use clock::{SystemClock, TimeSource};
 pub use config::{CompactionConfig, CoreConfig, CoreLimits, StorageLimits};
 pub use lifecycle::active_member::SyncGeneration;
 pub use lifecycle::join::JoinOptions;
@@ -78,7 +78,7 @@ pub use local::bootstrap_mode::{BootstrapDiscovery, BootstrapMode};
 pub use local::context::NodeSettings;
 pub use local::error::NodeError;
 pub use local::identity::{
-    Candidacy, MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin,
+    Candidacy, Founding, MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin,
 };
 pub use local::platform::{DiskError, FaultPoint, Platform};
 pub use membership::join_error::JoinError;

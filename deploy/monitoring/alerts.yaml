@@ -218,6 +218,42 @@ groups:
             descriptors.
           description: Raise its hard limit (`LimitNOFILE` in systemd), or add replicants.
 
+      - alert: QuorateNodeFull
+        expr: >-
+          increase(quorate_connections_refused_total{reason=~"descriptor_limit|connection_limit"}[5m])
+          > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Node {{ $labels.instance }} refuses connections ({{ $labels.reason }}).
+          description: Raise `LimitNOFILE` or the listener's `max_connections`, or add replicants.
+
+      - alert: QuorateClockSkew
+        expr: abs(quorate_clock_skew_seconds) > 5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The clock of node {{ $labels.instance }} is off by {{ $value | humanizeDuration }}.
+          description: Synchronise it with NTP. The node checks tokens and certificates against it.
+
+  - name: quorate-certificates
+    rules:
+      # From 28 days before expiry, or for the last quarter of a shorter lifetime.
+      - alert: QuorateCertificateRenewalOverdue
+        expr: quorate_certificate_renewal_timestamp_seconds < time()
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Renewal of {{ $labels.certificate }} on {{ $labels.instance }} is overdue.
+          description: '`quorate cluster alarms` says what expires when, and how to replace it.'
+
+      # Handshakes do not check the dates of trusted CAs and revocation lists.
+      - alert: QuorateCertificateExpired
+        expr: quorate_certificate_expiry_timestamp_seconds{certificate!~".*(ca|crl)"} < time()
+        labels: { severity: critical }
+        annotations:
+          summary: The certificate {{ $labels.certificate }} of {{ $labels.instance }} has expired.
+          description: New TLS connections fail. Replace the file; see `quorate cluster alarms`.
+
   - name: quorate-latency
     rules:
       - alert: QuorateSlowPuback

@@ -41,6 +41,8 @@ use crate::workload;
 pub(crate) const EXEC_NODE: &str = "exec-node";
 /// Environment variable with the path of the network namespace that a node must enter.
 pub(crate) const NAMESPACE_ENV: &str = "JEPSEN_NAMESPACE";
+/// The environment variable with a lower limit on the open files of the node.
+pub(crate) const OPEN_FILES_ENV: &str = "JEPSEN_OPEN_FILES";
 
 /// Data segment limit of each node process, in bytes. It leaves room for what the default limits
 /// let an abusive client store.
@@ -163,6 +165,16 @@ fn exec_node(binary: &OsStr, arguments: &[OsString]) -> ExitCode {
     let mut setup = set_parent_process_death_signal(Some(Signal::KILL))
         .and_then(|()| setrlimit(Resource::Data, limit))
         .map_err(io::Error::from);
+    if let Some(count) = std::env::var(OPEN_FILES_ENV)
+        .ok()
+        .and_then(|text| text.parse().ok())
+    {
+        let limit = Rlimit {
+            current: Some(count),
+            maximum: Some(count),
+        };
+        setup = setup.and_then(|()| Ok(setrlimit(Resource::Nofile, limit)?));
+    }
     if let Some(namespace) = std::env::var_os(NAMESPACE_ENV) {
         setup = setup
             .and_then(|()| File::open(namespace))

@@ -17,6 +17,7 @@
 //!
 //! The parsers in [`proxy_protocol`] and [`websocket`] are public for fuzzers and test clients.
 
+mod addresses;
 #[cfg(test)]
 mod fixture;
 mod layers;
@@ -29,10 +30,11 @@ mod tls;
 mod token_bucket;
 pub mod websocket;
 
+pub use addresses::AddressCounts;
 pub use layers::{LayerCloseReason, Layers, LayersBuilder};
 pub use listener::{Listener, ListenerError};
 pub use output::{Output, WriteStatus};
-pub use quic::{QuicHost, QuicListener};
+pub use quic::{QuicHost, QuicListener, QuicRefusal};
 pub use socket::{Peeked, Socket};
-pub use tls::{CertificateError, ClientNames, ReloadableTls};
+pub use tls::{CertificateError, ClientNames, CrlError, Expiry, LoadedTls, ReloadableTls};
 pub use token_bucket::TokenBucket;

@@ -12,6 +12,7 @@ use quorate_conf::{ListenerKind, WebSocketConfig};
 use quorate_mqtt::time::MonotonicTime;
 use thiserror::Error;
 
+use crate::addresses::AddressCounts;
 use crate::layers::{LayersBuilder, RateLimiter};
 use crate::tls::{CertificateError, ReloadableTls};
 
@@ -23,6 +24,7 @@ pub struct Listener {
     websocket: Option<RwLock<Arc<WebSocketConfig>>>,
     max_connections: AtomicU32,
     connections: AtomicUsize,
+    addresses: AddressCounts,
 }
 
 /// Why a listener could not be started or its certificates reloaded.
@@ -58,7 +60,10 @@ impl Listener {
         let tls = tls.map(|tls| ReloadableTls::load(tls, websocket.is_some()));
         let tls = tls.transpose();
         let tls = tls.map_err(|error| ListenerError::certificates(&config, error))?;
+        let addresses = AddressCounts::default();
+        addresses.set_limit(config.common.max_connections_per_address);
         Ok(Self {
+            addresses,
             websocket: websocket.map(|websocket| RwLock::new(Arc::new(websocket.clone()))),
             max_connections: AtomicU32::new(config.common.max_connections.get()),
             tls,
@@ -71,6 +76,8 @@ impl Listener {
     pub fn set_limits(&self, config: &quorate_conf::Listener) {
         self.max_connections
             .store(config.common.max_connections.get(), Ordering::Relaxed);
+        self.addresses
+            .set_limit(config.common.max_connections_per_address);
         if let (Some(current), Some(new)) = (&self.websocket, &config.websocket) {
             *current.write() = Arc::new(new.clone());
         }
@@ -102,6 +109,15 @@ impl Listener {
                 .map(|websocket| Arc::clone(&websocket.read())),
             rate_limiter: RateLimiter::new(byte_rate, config.max_messages_rate, now),
         }
+    }
+
+    pub const fn addresses(&self) -> &AddressCounts {
+        &self.addresses
+    }
+
+    pub fn is_full(&self) -> bool {
+        let max = self.max_connections.load(Ordering::Relaxed) as usize;
+        self.connections.load(Ordering::Relaxed) >= max
     }
 
     /// Counts a new connection. Returns `false`, without counting it, if `max_connections` is

@@ -17,6 +17,9 @@ use crate::table::Schema;
 /// The audit log's name for a caller on a node's Unix socket.
 pub const SOCKET_ACTOR: &str = "admin.sock";
 
+/// The audit log's action for messages that were published over HTTP.
+pub const PUBLISH_ACTION: &str = "message.publish";
+
 /// The SHA-256 hash of a key's 256-bit secret, which is too long to guess from the hash.
 pub type KeyHash = [u8; 32];
 
@@ -156,8 +159,11 @@ pub struct AuditEntry {
 
 pub(crate) struct ApiKeys;
 pub(crate) struct Operators;
-/// Keyed by consecutive numbers, starting at 1.
+/// Keyed by increasing numbers, starting at 1.
 pub(crate) struct AuditLog;
+/// The audit entries for publishes, which have a limit of their own so that they cannot displace
+/// the others. Both tables take their keys from one sequence.
+pub(crate) struct PublishAuditLog;
 
 impl Schema for ApiKeys {
     const TAG: u8 = 22;
@@ -217,5 +223,19 @@ impl Schema for AuditLog {
 
     fn row_bytes(_: &u64, entry: &AuditEntry) -> usize {
         80 + entry.record.text_bytes()
+    }
+}
+
+impl Schema for PublishAuditLog {
+    const TAG: u8 = 29;
+    type Key = u64;
+    type Value = AuditEntry;
+
+    fn hash(id: &u64, entry: &AuditEntry, hasher: &mut RowHasher) {
+        AuditLog::hash(id, entry, hasher);
+    }
+
+    fn row_bytes(id: &u64, entry: &AuditEntry) -> usize {
+        AuditLog::row_bytes(id, entry)
     }
 }

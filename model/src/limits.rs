@@ -46,8 +46,10 @@ pub const MAX_API_KEY_NAME_BYTES: usize = 128;
 pub const MAX_OPERATORS: usize = 1_000;
 /// A further login revokes the operator's oldest login key.
 pub const MAX_LOGINS_PER_OPERATOR: usize = 16;
-/// Number of audit entries retained; older entries are dropped.
+/// Number of audit entries retained, not counting those for publishes; older entries are dropped.
 pub const MAX_AUDIT_ENTRIES: usize = 10_000;
+/// Number of audit entries retained for publishes over HTTP.
+pub const MAX_PUBLISH_AUDIT_ENTRIES: usize = 2_000;
 /// Longer fields of an audit entry are truncated.
 pub const MAX_AUDIT_TEXT_BYTES: usize = 1024;
 

@@ -65,6 +65,11 @@ impl<S: Schema> Table<S> {
         self.rows.get_max().map(|(key, value)| (key, value))
     }
 
+    /// The last row whose key is at most `key`.
+    pub(crate) fn last_up_to(&self, key: &S::Key) -> Option<(&S::Key, &S::Value)> {
+        self.rows.get_prev(key)
+    }
+
     pub(crate) fn range(
         &self,
         range: impl RangeBounds<S::Key>,

@@ -22,9 +22,9 @@ pub struct MessageMeta {
     pub retain: bool,
     /// `MonotonicTime::NEVER` if the message has no expiry interval.
     pub expires: MonotonicTime,
-    /// Hash of the publisher's client ID, used for the No Local option and to choose a member of a
-    /// shared subscription. `None` if the publisher is not known, as for a retained message or a
-    /// will that was read from the cluster state.
+    /// Hash of the publisher's client ID, used for the No Local option, and to choose a shard of
+    /// the message log and a member of a shared subscription. `None` if the publisher is not known,
+    /// as for a retained message.
     pub publisher: Option<ClientHash>,
 }
 

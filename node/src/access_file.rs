@@ -1,10 +1,11 @@
 //! Applies the access file (`auth.file`), which declares users and ACL rules.
 //!
-//! A core applies its file at start and whenever the file changes, but never because the cluster's
-//! state has changed. Cores with different files therefore do not fight: the last change wins.
+//! A core applies its file whenever it has changed, also while the core was down, but never because
+//! the cluster's state has. Cores with different files therefore do not fight: the last change wins.
+//! A restart alone applies nothing, because an outdated file would remove users and their sessions.
 
 use std::fmt::Display;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
@@ -14,9 +15,11 @@ use quorate_admin::api::{Code, MAX_ACCESS_TEXT_BYTES, Problem, decode_access_tex
 use quorate_auth::import::{AccessFile, access_file};
 use quorate_conf::Config;
 use quorate_model::ids::ClusterId;
+use ring::digest::{SHA256, digest};
 use tokio::time::sleep;
 
 use crate::admin::{LocalNode, apply_access_file, blocking};
+use crate::data_dir::APPLIED_ACCESS_FILE;
 
 /// How long new content must stay the same to count as completely written. A file that ends early
 /// can be valid, and would remove the users and rules that it lacks.
@@ -42,6 +45,8 @@ pub(crate) async fn watch(node: Arc<LocalNode>) {
     // The content is compared, because a modification time can survive a swap of symbolic links.
     // The cluster is too, because a core that joins another one starts with that cluster's policy.
     let mut handled = None;
+    let record = node.config.node.data_dir.join(APPLIED_ACCESS_FILE);
+    let mut applied_before_start = fs::read(&record).ok();
     let mut retry_delay = MIN_RETRY_DELAY;
     loop {
         let cluster = wait_for_cluster(&node).await;
@@ -54,6 +59,12 @@ pub(crate) async fn watch(node: Arc<LocalNode>) {
         if read_in_background(path).await != seen.1 {
             continue;
         }
+        let fingerprint = fingerprint(cluster, seen.1.as_deref().unwrap_or_default());
+        if applied_before_start.take().as_ref() == Some(&fingerprint) {
+            tracing::info!("access file has not changed since this core applied it");
+            handled = Some(seen);
+            continue;
+        }
         match parse_in_background(path, seen.1.clone()).await {
             Ok(file) => {
                 if let Err(error) = apply(&node, cluster, file).await {
@@ -61,6 +72,9 @@ pub(crate) async fn watch(node: Arc<LocalNode>) {
                     sleep(retry_delay).await;
                     retry_delay = MAX_RETRY_DELAY.min(retry_delay * 2);
                     continue;
+                }
+                if let Err(error) = fs::write(&record, fingerprint) {
+                    tracing::warn!(%error, "the access file will be applied again after a restart");
                 }
             }
             Err(error) => {
@@ -81,6 +95,11 @@ async fn apply(node: &LocalNode, cluster: ClusterId, file: AccessFile) -> Result
         tracing::info!(users, rules, "access file is already in effect");
     }
     Ok(())
+}
+
+fn fingerprint(cluster: ClusterId, content: &str) -> Vec<u8> {
+    let text = format!("{cluster} {content}");
+    digest(&SHA256, text.as_bytes()).as_ref().to_vec()
 }
 
 fn configured_path(config: &Config) -> Option<&Path> {

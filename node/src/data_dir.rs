@@ -25,6 +25,8 @@ const PRIVATE_DIR_MODE: u32 = 0o700;
 const STORE_PREFIX: &str = "raft-";
 const DAMAGED_IDENTITY_FILE: &str = "identity.damaged";
 const DISCOVERY_OFF_FILE: &str = "discovery-off";
+/// Identifies the content of `auth.file` that this core applied last.
+pub(crate) const APPLIED_ACCESS_FILE: &str = "applied-access-file";
 pub(crate) const ADMIN_SOCKET_FILE: &str = "admin.sock";
 
 /// An open data directory, exclusively locked until this value is dropped.

@@ -5,6 +5,7 @@
 //!
 //! - `config`, `data_dir`, `logging`, `pki`: set up the configuration, the data directory, logging
 //!   and the node's certificates.
+//! - `certificates`: when the certificates that the node uses expire.
 //! - `live_config`: the configuration in force, which can change while the node runs.
 //! - `platform`: gives the node access to the real disk, UDP sockets and randomness.
 //! - `process`: the async runtime, signals, the open file limit and the memory allocator.
@@ -19,6 +20,7 @@
 
 mod access_file;
 mod admin;
+mod certificates;
 pub mod cli;
 mod config;
 mod data_dir;

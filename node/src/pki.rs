@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use quorate_conf::Pki;
-use quorate_core::{SystemClock, WallClock};
+use quorate_core::{SystemClock, TimeSource};
 use quorate_transport::{Credentials, CredentialsError, UntrustedReason};
 use rustls_pki_types::pem::{Error as PemError, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};

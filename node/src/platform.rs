@@ -10,7 +10,7 @@ use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 #[cfg(debug_assertions)]
 use quorate_core::FaultPoint;
 use quorate_core::{DiskError, NodeIdentity, Platform};
-use quorate_core::{IoMode, SystemClock, WallClock};
+use quorate_core::{IoMode, SystemClock, TimeSource};
 use quorate_model::ids::{NodeId, Timestamp};
 use quorate_raft_store::{Engine, SegmentEngine, SledEngine, StoreError};
 use quorate_replicant::{self as replicant, ReplicantIdentity};

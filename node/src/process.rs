@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_admin::MAX_CONNECTIONS;
 use quorate_admin::api::{Code, Problem};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
@@ -66,6 +67,17 @@ pub(crate) fn raise_open_file_limit() -> Option<u64> {
         Ok(()) => limits.maximum,
         Err(_) => limits.current,
     }
+}
+
+/// `None` if it is unlimited.
+pub(crate) fn open_file_limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
+/// How many connections each server of the admin API may hold open.
+pub(crate) fn admin_connection_limit(open_file_limit: Option<u64>) -> usize {
+    let share = open_file_limit.map_or(usize::MAX, |limit| (limit / 16) as usize);
+    share.clamp(4, MAX_CONNECTIONS)
 }
 
 /// Makes glibc reuse freed buffers, and starts the thread that periodically returns them to the

@@ -28,6 +28,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::admin::{self, LocalNode, problems};
+use crate::certificates::Certificates;
 use crate::data_dir::{ADMIN_SOCKET_FILE, DataDir, set_private_umask};
 use crate::discovery::Discovery;
 use crate::live_config::LiveConfig;
@@ -100,6 +101,7 @@ async fn serve(live_config: Arc<LiveConfig>, until_stdin_closes: bool) -> Result
         })?;
     let pki = config.transport.pki().as_ref().map(pki::load).transpose();
     let pki = pki.map_err(|error| problems::from_pki_error(&error))?;
+    let certificates = Certificates::new(admin_tls.clone(), pki.clone());
     // The broker starts last, but other components already need its metrics and its links to other
     // nodes (`peers`). Both handles start empty and are passed to the broker later.
     let metrics = BrokerMetricsHandle::new(&config);
@@ -130,6 +132,7 @@ async fn serve(live_config: Arc<LiveConfig>, until_stdin_closes: bool) -> Result
         Arc::clone(&live_config),
         metrics.clone(),
         discovery.clone(),
+        certificates,
     ));
     let service = admin::service(Arc::clone(&local_node));
     let mut tasks = JoinSet::new();
@@ -137,16 +140,25 @@ async fn serve(live_config: Arc<LiveConfig>, until_stdin_closes: bool) -> Result
     tasks.spawn(access_file::watch(Arc::clone(&local_node)));
     tasks.spawn(admin::collect_stats(Arc::clone(&local_node)));
     tasks.spawn(admin::run_rebalances(Arc::clone(&local_node)));
+    tasks.spawn(admin::run_publish_audit(Arc::clone(&local_node)));
     let (stop_admin, admin_stopping) = watch::channel(false);
     if let Some(tls) = admin_tls.clone() {
         tokio::spawn(tls.reload_on_change(config.cluster.timing.values().file_reload));
     }
+    let max_connections = process::admin_connection_limit(process::open_file_limit());
     let unix = serve_unix(
         socket,
         service.clone(),
+        max_connections,
         wait_for_stop(admin_stopping.clone()),
     );
-    let tcp = serve_tcp(listener, admin_tls, service, wait_for_stop(admin_stopping));
+    let tcp = serve_tcp(
+        listener,
+        admin_tls,
+        service,
+        max_connections,
+        wait_for_stop(admin_stopping),
+    );
     // Separate tasks, so that a flood of TCP connections cannot delay the Unix socket.
     let admin = futures::future::join(tokio::spawn(unix), tokio::spawn(tcp));
     tracing::info!(
@@ -201,6 +213,7 @@ async fn serve(live_config: Arc<LiveConfig>, until_stdin_closes: bool) -> Result
         }
     }
     stop_admin.send_replace(true);
+    admin::flush_publish_audit(&local_node).await;
     if let Some(discovery) = discovery {
         discovery.shutdown().await;
     }

@@ -19,6 +19,14 @@ pub enum StoreError {
         location: String,
         cause: String,
     },
+    #[error(
+        "could not {operation} {location}: too many open files; the node must stop: \
+         raise its limit on open files (`ulimit -n`, or LimitNOFILE), then restart it"
+    )]
+    OutOfDescriptors {
+        operation: &'static str,
+        location: String,
+    },
     #[error("{location} is corrupt: {detail}")]
     Corrupt { location: String, detail: String },
     /// A record is encoded in a later format version than this build can read.

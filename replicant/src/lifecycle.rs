@@ -17,8 +17,8 @@ use std::time::Duration;
 use quorate_model::cluster::member::Roles;
 use quorate_transport::admission::PeerHint;
 use quorate_transport::{
-    Credentials, Hello, PeerDirectory, Refusal, RefusalLog, Transport, TransportError,
-    TransportParts,
+    ClusterClock, Credentials, Hello, PeerDirectory, Refusal, RefusalLog, Transport,
+    TransportError, TransportParts,
 };
 use tokio::time::Instant;
 
@@ -54,6 +54,7 @@ enum MembershipEnd {
 
 /// The components that the main task drives.
 pub(crate) struct Lifecycle {
+    pub(crate) clock: ClusterClock,
     pub(crate) settings: Arc<ReplicantSettings>,
     pub(crate) platform: Arc<dyn Platform>,
     pub(crate) directory: Arc<PeerDirectory>,
@@ -125,6 +126,7 @@ impl Lifecycle {
             upstream: &self.upstream,
             status: &self.status,
             transport: &transport,
+            clock: &self.clock,
         };
         let renewal = CertificateRenewal {
             has_external_pki: self.settings.pki.is_some(),

@@ -17,7 +17,7 @@ use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
-use quorate_transport::{PeerDirectory, RefusalLog, Serve, Transport};
+use quorate_transport::{ClusterClock, PeerDirectory, RefusalLog, Serve, Transport};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -55,6 +55,7 @@ pub struct Replicant {
     joiner: Arc<Joiner>,
     registration: Arc<Registration>,
     services: Arc<Services>,
+    clock: ClusterClock,
 }
 
 impl Replicant {
@@ -115,6 +116,7 @@ impl Replicant {
                 status: status.clone(),
             }),
             refusals: Arc::default(),
+            clock: ClusterClock::new(platform.now()),
             settings,
             identity,
             view,
@@ -123,6 +125,7 @@ impl Replicant {
             proposer,
         };
         let lifecycle = Lifecycle {
+            clock: node.clock.clone(),
             settings: node.settings.clone(),
             platform,
             directory,
@@ -253,6 +256,10 @@ impl Replicant {
     /// The number of Raft entries by which this node trails its upstream core.
     pub fn lag(&self) -> u64 {
         self.view.lag()
+    }
+
+    pub const fn cluster_clock(&self) -> &ClusterClock {
+        &self.clock
     }
 
     /// When the lease expires or expired. `None` until a lease is granted. The node gives up its

@@ -13,7 +13,7 @@ use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::{FeedRequest, FeedResponse, FeedUpdate, ResyncReason};
 use quorate_model::state::RestoringView;
 use quorate_model::state::view::ClusterView;
-use quorate_transport::{Backoff, Service, Transport};
+use quorate_transport::{Backoff, ClusterClock, Service, Transport};
 use tokio::time::Instant;
 
 use crate::core_selector::CoreSelector;
@@ -99,6 +99,7 @@ pub(crate) struct Replication<'a> {
     pub(crate) upstream: &'a Upstream,
     pub(crate) status: &'a Status,
     pub(crate) transport: &'a Transport,
+    pub(crate) clock: &'a ClusterClock,
 }
 
 impl Replication<'_> {
@@ -199,6 +200,7 @@ impl Replication<'_> {
             }
             let poll_seq = asks_for_lease.then(|| self.status.lease().record_poll(Instant::now()));
             let poll = self.view.next_poll(partial.offset(), poll_seq)?;
+            let requested_at = Instant::now();
             let response = call_feed(self.transport, core, &FeedRequest::Poll(poll), timeout).await;
             let mut update = match response {
                 Ok(FeedResponse::Update(update)) => update,
@@ -215,6 +217,9 @@ impl Replication<'_> {
                 }
                 Err(interruption) => return Some(interruption),
             };
+            if let Some(cluster_time) = update.cluster_time {
+                self.clock.observe(cluster_time, requested_at);
+            }
             // A core obtains a lease only after applying all that was committed before the poll.
             // The first sequence number may be shared with an earlier poll of another core.
             first_poll_seq = first_poll_seq.or(poll_seq);

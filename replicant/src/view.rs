@@ -284,7 +284,8 @@ mod tests {
         view.clear();
         assert!(view.install(restored(5), node));
 
-        // The old watermark would release SUBACKs early on this node, and the old progress on all.
+        // A stale watermark would release SUBACKs early on this node, and a stale `processed`
+        // revision on every node.
         assert_eq!(view.watermark(), Revision::default());
         let poll = view.next_poll(0, None).unwrap();
         assert_eq!(poll.processed, Revision::default());

@@ -152,6 +152,7 @@ pub(crate) mod tests {
         FeedUpdate {
             is_core_lagging: false,
             may_core_be_cut_off: false,
+            cluster_time: None,
             revision: Revision::new(revision),
             chain_hash: Digest::new(u128::from(revision)),
             digest,
@@ -171,6 +172,7 @@ pub(crate) mod tests {
             name: ClusterName::new("c").unwrap(),
             formed_at: Timestamp::new(1),
             version: 1,
+            awaited_cores: 0,
         });
         let mut view = ClusterView::new(2);
         view.apply_change(&formed);

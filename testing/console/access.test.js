@@ -111,15 +111,16 @@ test('an operator is added, gets a new password and is removed', async (tab) => 
   const row = tab.rows('Operators', 'carol');
   await tab.logIn();
   await tab.visit('Operators');
-  const account = { Name: 'carol', Password: 'first', Role: 'Admin: can also make changes' };
+  const role = 'Admin: can also make changes';
+  const account = { Name: 'carol', Password: 'first password', Role: role };
   await tab.complete(tab.button('Add operator'), 'Add', account);
-  assert.equal((await (await logIn('first')).json()).role, 'admin');
+  assert.equal((await (await logIn('first password')).json()).role, 'admin');
 
-  const password = { 'New password': 'second' };
+  const password = { 'New password': 'second password' };
   await tab.complete(tab.button('Change password', row), 'Change password', password);
-  assert.equal((await logIn('second')).status, 200);
+  assert.equal((await logIn('second password')).status, 200);
   await tab.complete(tab.button('Remove', row), 'Remove');
-  assert.equal((await logIn('second')).status, 401);
+  assert.equal((await logIn('second password')).status, 401);
 });
 
 test('a join token is created and revoked', async (tab) => {

@@ -4,6 +4,8 @@ const { describe } = require('node:test');
 const { suite } = require('./support/suite');
 const { waitUntil } = require('./support/wait');
 
+const NEEDS_QUORUM = 'Not available without a quorum';
+
 const banner = (tab) => tab.page.getByRole('status', { name: 'Cluster status' });
 
 describe('a killed leader', () => {
@@ -67,13 +69,12 @@ describe('a killed replicant', () => {
 describe('a lost quorum', () => {
   const { cluster, test } = suite({
     async prepare(cluster) {
-      await cluster.post('operators', { name: 'alice', role: 'admin', password: 'secret' });
-      await cluster.post('bans', { subject: 'client:banned' });
+      await cluster.post('operators', { name: 'alice', role: 'admin', password: 'correct horse' });
       await cluster.post('publish', { topic: 'kept', payload: 'x', qos: 1, retain: true });
     },
   });
 
-  test('leaves the console readable, marks it stale and refuses changes', async (tab) => {
+  test('leaves the health readable, and the other pages explain why they are not', async (tab) => {
     await tab.logIn();
     await tab.sees('No active alarms');
     cluster.kill('core1');
@@ -86,7 +87,9 @@ describe('a lost quorum', () => {
     await tab.visit('Topology');
     await tab.sees('1 of 3 voters');
     await tab.visit('Retained messages');
-    await tab.seesRow('Retained messages', 'kept');
+    await tab.sees(NEEDS_QUORUM);
+    await tab.seesNoRow('Retained messages', 'kept');
+    await tab.checkAccessibility();
     for (const title of await tab.navigation.getByRole('listitem').allInnerTexts()) {
       await tab.visit(title);
       await tab.loaded();
@@ -94,20 +97,14 @@ describe('a lost quorum', () => {
       await tab.sees('stale', banner(tab));
     }
 
-    await tab.visit('Bans');
-    await tab.button('Lift').click();
-    const refusal = tab.page.waitForResponse((response) => response.request().method() !== 'GET');
-    await tab.button('Lift ban').click();
-    assert.equal((await refusal).status(), 503);
-    await tab.dialog.getByRole('alert').waitFor();
-    await tab.button('Cancel').click();
-
+    await tab.visit('Retained messages');
     await tab.button('Log out').click();
-    await tab.submitPassword('alice', 'secret');
+    await tab.submitPassword('alice', 'correct horse');
     await tab.sees('Viewer (read-only)', tab.page.getByRole('banner'));
     await tab.sees('No quorum', banner(tab));
-    await tab.seesRow('Bans', 'banned');
-    assert.ok(await tab.button('Lift').isDisabled());
+    await tab.sees(NEEDS_QUORUM);
+    await tab.visit('Topology');
+    await tab.sees('1 of 3 voters');
   });
 });
 

@@ -8,8 +8,8 @@ const LOGIN = 'Log in to the console';
 
 const { cluster, test } = suite({
   async prepare(cluster) {
-    await cluster.post('operators', { name: 'alice', role: 'admin', password: 'secret' });
-    await cluster.post('operators', { name: 'victor', role: 'viewer', password: 'secret' });
+    await cluster.post('operators', { name: 'alice', role: 'admin', password: 'correct horse' });
+    await cluster.post('operators', { name: 'victor', role: 'viewer', password: 'correct horse' });
   },
 });
 
@@ -17,7 +17,7 @@ const whoami = (key) => cluster.request('GET', 'whoami', undefined, key);
 
 test('a password logs in to the requested page, and logging out revokes the key', async (tab) => {
   await tab.page.goto(`${cluster.url}/#/operators`);
-  await tab.submitPassword('alice', 'secret');
+  await tab.submitPassword('alice', 'correct horse');
   await tab.seesRow('Operators', 'alice', 'You');
   await tab.page.reload();
   await tab.seesRow('Operators', 'alice', 'You');
@@ -35,7 +35,7 @@ test('a wrong password is refused, and can be corrected', async (tab) => {
   await tab.submitPassword('alice', 'guess');
   await tab.sees(/password/, tab.main.getByRole('alert'));
   assert.equal(await tab.key(), undefined);
-  await tab.submitPassword('alice', 'secret');
+  await tab.submitPassword('alice', 'correct horse');
   await tab.heading('Overview').waitFor();
 });
 
@@ -71,7 +71,7 @@ test("a viewer's actions are disabled, and the API refuses them", async (tab) =>
   const client = await cluster.connect('sensor', options);
 
   await tab.page.goto(cluster.url);
-  await tab.submitPassword('victor', 'secret');
+  await tab.submitPassword('victor', 'correct horse');
   await tab.sees('Viewer (read-only)', tab.page.getByRole('banner'));
   const changes = [];
   tab.page.on('request', (request) => request.method() !== 'GET' && changes.push(request.url()));
@@ -89,7 +89,7 @@ test("a viewer's actions are disabled, and the API refuses them", async (tab) =>
     Operations: ['Drain', 'Rebalance', 'Finalize'],
     Configuration: ['Set cluster-wide value', 'Unset'],
     'Join tokens': ['Create token', 'Revoke'],
-    Sessions: ['Drop'],
+    Sessions: ['Drop by user', 'Drop'],
     'Retained messages': ['Delete by filter', 'Delete'],
     Users: ['Add user', 'Make superuser', 'Change password', 'Remove'],
     Rules: ['Add rule', 'Remove'],

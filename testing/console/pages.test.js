@@ -59,7 +59,7 @@ const { cluster, test } = suite({
   options: ['--demo'],
   async prepare(cluster) {
     await cluster.post('bans', { subject: 'client:truck-99', reason: 'Stolen', ttl_s: 3600 });
-    await cluster.post('operators', { name: 'alice', role: 'admin', password: 'secret' });
+    await cluster.post('operators', { name: 'alice', role: 'admin', password: 'correct horse' });
   },
 });
 

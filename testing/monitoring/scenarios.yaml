@@ -40,3 +40,21 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateCoreDown", job="east"}', value: 1 }
           - { labels: '{alertname="QuorateCoreWithoutLeader", job="east"}', value: 1 }
+
+  - name: an expired certificate is critical, and an outdated revocation list is not
+    interval: 1m
+    input_series:
+      - series: quorate_certificate_expiry_timestamp_seconds{job="east", certificate="admin.cert"}
+        values: 60x20
+      - series: quorate_certificate_expiry_timestamp_seconds{job="west", certificate="tls.a.crl"}
+        values: 60x20
+      - series: quorate_certificate_renewal_timestamp_seconds{job="west", certificate="tls.a.crl"}
+        values: 0x20
+      - series: quorate_certificate_renewal_timestamp_seconds{job="east", certificate="cluster_ca"}
+        values: 9000x20
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="QuorateCertificateExpired", job="east"}', value: 1 }
+          - { labels: '{alertname="QuorateCertificateRenewalOverdue", job="west"}', value: 1 }

@@ -10,6 +10,7 @@
 //! The modules, from the lowest layer up. A module imports only from those listed before it.
 //!
 //! - `environment`: runtime, clock and resolver, which the simulator replaces.
+//! - `cluster_clock`: the estimate of cluster time that cores and replicants keep.
 //! - `tasks`: ownership and shutdown of background tasks.
 //! - `refusal_log`: rate-limited logging of refused connections and requests.
 //! - `protocol`, `config`: protocol versions; limits, timeouts and QUIC parameters.
@@ -23,6 +24,7 @@
 //! - `shard_client`: chooses the core for each request to the message log, and retries it.
 
 pub mod admission;
+mod cluster_clock;
 mod config;
 mod connection;
 mod endpoint;
@@ -39,6 +41,7 @@ pub use admission::connection::{JoinConnection, JoinConnectionError};
 pub use admission::cookie::{CookieKey, Prover};
 pub use admission::rediscovery::find_members;
 pub use admission::token::{JoinToken, TokenError, verify_token_proof};
+pub use cluster_clock::ClusterClock;
 pub use config::{TransportConfig, TransportLimits, TransportTiming};
 pub use connection::backoff::Backoff;
 pub use connection::directory::{PeerDirectory, PeerEntry};

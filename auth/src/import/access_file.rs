@@ -24,6 +24,7 @@ const RULE_KEYS: &[&str] = &[
     "address",
     "qos",
     "retain",
+    "group",
     "priority",
 ];
 
@@ -136,6 +137,9 @@ fn rule_template(table: Field<'_>) -> Result<(i32, Rule), ImportError> {
             return Err(retain.error("applies only to publishing; remove it"));
         }
         rule.retain = Some(retain.boolean()?);
+    }
+    if let Some(group) = table.get("group") {
+        group.parse(|name| rule.set_group(name))?;
     }
     let Some(field) = table.get("priority") else {
         return Ok((0, rule));

@@ -17,8 +17,7 @@ impl Budget {
     }
 
     pub(super) fn charge(&mut self, rule: &Rule) -> Result<(), &'static str> {
-        let topic = rule.topic.as_str().unwrap_or_default();
-        let text_bytes = topic.len() + rule.user.text().len() + rule.client.text().len();
+        let text_bytes: usize = rule.text_lengths().iter().sum();
         let remaining = self.0.checked_sub(size_of::<Rule>() + text_bytes);
         self.0 = remaining.ok_or("the file expands to too many rules; use fewer alternatives")?;
         Ok(())

@@ -426,6 +426,7 @@ fn access_file_declares_users_and_rules() {
         action = "subscribe"
         topic = "eq #"
         qos = 2
+        group = "ingest"
         priority = -1_000
         "#
     );
@@ -434,6 +435,7 @@ fn access_file_declares_users_and_rules() {
     assert!(accepts(&file.users[1], "builder") && !file.users[1].is_superuser);
     let (priorities, rules): (Vec<i32>, Vec<Rule>) = file.rules.into_iter().unzip();
     assert_eq!(priorities, [0, 0, -1000]);
+    assert_eq!(rules[2].group.as_deref(), Some("ingest"));
     let expected = [
         "Allow Publish a/${username} user=bob client=c from=10.0.0.0/8 qos=[0, 1] retain=false",
         "Allow Publish b user=bob client=c from=10.0.0.0/8 qos=[0, 1] retain=false",
@@ -489,6 +491,7 @@ fn bad_access_file_is_reported_with_its_line() {
         ),
         (rule, "topic = 'a'\nqos = 3", 5, "0, 1, 2"),
         (rule, "topic = 'a'\nretain = true", 5, "only to publishing"),
+        (rule, "topic = 'a'\ngroup = 'a/b'", 5, "$share/NAME/FILTER"),
         (rule, "topic = 'a'\npriority = 3000000000", 5, "32-bit"),
     ] {
         assert_error(access_file(&format!("{start}{rest}")), line, part);

@@ -180,6 +180,9 @@ impl Jwt {
             seconds => Ok(seconds.flatten().map(timestamp)),
         };
         let expires = time("exp")?;
+        if expires.is_none() && self.config.require_exp {
+            return Err("no exp claim, which auth.jwt.require_exp demands");
+        }
         if expires.is_some_and(|expires| expires <= now) {
             return Err("expired");
         }

@@ -56,8 +56,12 @@ fn hs256(secret: &str, header: &Value, claims: &Value) -> String {
     token(header, claims, |signed| encode(hmac::sign(&key, signed)))
 }
 
+/// Accepts tokens without `exp`, such as the ones above.
 fn verifier(configure: impl FnOnce(&mut JwtConfig)) -> Jwt {
-    let mut config = JwtConfig::default();
+    let mut config = JwtConfig {
+        require_exp: false,
+        ..JwtConfig::default()
+    };
     configure(&mut config);
     Jwt::new(&config).unwrap().unwrap()
 }
@@ -207,6 +211,19 @@ fn claims_are_checked() {
     for name in ["iss", "aud", "device"] {
         assert!(!is_valid(name, None), "{name}");
     }
+}
+
+#[test]
+fn token_needs_an_expiry_by_default() {
+    let config = JwtConfig {
+        secret: Some(Secret::new(SECRET)),
+        ..JwtConfig::default()
+    };
+    let jwt = Jwt::new(&config).unwrap().unwrap();
+    let check = |claims: Value| verify(&jwt, &hs256(SECRET, &json!({"alg": "HS256"}), &claims));
+    assert_eq!(check(json!({"sub": "alice", "exp": 2000})), Ok(()));
+    assert!(check(json!({"sub": "alice"})).is_err());
+    assert!(check(json!({"sub": "alice", "exp": null})).is_err());
 }
 
 #[test]

@@ -100,6 +100,7 @@ const fn cause(close_reason: Option<ReasonCode>) -> DisconnectCause {
         ReasonCode::NotAuthorized | ReasonCode::BadUserNameOrPassword => {
             DisconnectCause::NotAuthorized
         }
+        ReasonCode::PacketTooLarge => DisconnectCause::PacketTooLarge,
         ReasonCode::QuotaExceeded => DisconnectCause::QuotaExceeded,
         ReasonCode::ServerBusy | ReasonCode::ServerUnavailable => DisconnectCause::ServerBusy,
         ReasonCode::UseAnotherServer => DisconnectCause::Redirected,

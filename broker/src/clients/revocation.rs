@@ -1,4 +1,4 @@
-//! Applies a change of users, rules or bans to the sessions that already exist.
+//! Applies a change of users, rules, bans or certificate revocation lists to the existing sessions.
 //!
 //! A *sweep* visits every session of the reactor, a bounded number per turn, and disconnects the
 //! clients that may no longer be connected. A session whose permissions have changed is *reviewed*:
@@ -89,6 +89,9 @@ impl RevocationHandler<'_> {
         let identity = entry.access.identity();
         let is_banned = entry.connection.is_some()
             && authorization::is_banned(self.shared, client, identity.user(), identity.address);
+        let is_revoked = entry.connection.is_some_and(|key| {
+            authorization::is_certificate_revoked(self.shared, self.connections, key)
+        });
         let sessions = &mut *self.sessions;
         let connections = &mut *self.connections;
         if is_banned {
@@ -99,6 +102,9 @@ impl RevocationHandler<'_> {
                 connections,
                 self.turn,
             );
+        } else if is_revoked {
+            tracing::debug!("disconnecting client: its certificate has been revoked");
+            sessions.disconnect(session, ReasonCode::NotAuthorized, connections, self.turn);
         }
         authorization::refresh(session, sessions, connections, self.shared, self.turn);
     }
@@ -152,9 +158,10 @@ impl RevocationHandler<'_> {
                 continue;
             };
             let qos = subscription.params.qos;
-            let coverage = entry.access.coverage(&client, filter.pattern(), qos);
+            let group = filter.share_group();
+            let coverage = entry.access.coverage(&client, filter.pattern(), group, qos);
             may_receive_all &= coverage == Coverage::All;
-            let needs_no_suspension = coverage == Coverage::None && filter.share_group().is_none();
+            let needs_no_suspension = coverage == Coverage::None && group.is_none();
             if !needs_no_suspension && !entry.access.may_subscribe(&client, &filter, qos) {
                 if let Some(replays) = &mut entry.retained_cursors {
                     replays.remove(&filter);
@@ -175,9 +182,9 @@ impl RevocationHandler<'_> {
         let client = entry.session.client_id().clone();
         let access = &entry.access;
         // A queued message does not record the QoS of its subscription.
-        let is_denied = |topic: &str| {
+        let is_denied = |topic: &str, group: Option<&str>| {
             let mut levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce].into_iter();
-            levels.all(|qos| access.coverage(&client, topic, qos) != Coverage::All)
+            levels.all(|qos| access.coverage(&client, topic, group, qos) != Coverage::All)
         };
         let (count, undelivered) = entry.session.withdraw(is_denied);
         if count == 0 {

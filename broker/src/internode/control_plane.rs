@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_model::ids::Revision;
+use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::message_log::{
     Assignment, GroupFetch, LogRead, MessageBatch, ShardCommand, ShardReply,
 };
@@ -27,6 +27,10 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Calls `read` with the view, this node's local copy of the cluster state. A lock is held
     /// meanwhile, so `read` must be quick.
     fn view(&self, read: &mut dyn FnMut(&ClusterView));
+
+    /// The clock of all stored deadlines. It is valid whenever this node has had a lease, and may
+    /// be read while the view is locked.
+    fn cluster_time(&self) -> Timestamp;
 
     /// The visibility watermark: a revision that every node has applied, unless it is marked down
     /// or serves no clients.

@@ -10,14 +10,16 @@ use std::sync::atomic::Ordering;
 use quorate_model::access::{Client, Decision, Permissions, Policy, Reason, UserName};
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::topic::reserved::reserved_prefix;
 use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::time::MonotonicTime;
 
 use crate::shared::Shared;
 use crate::state::connection::{Connections, Identity};
 use crate::state::session::{SessionEntry, Sessions};
 use crate::state::turn::{Effect, Turn};
 use crate::telemetry::trace::{Subject, TraceKind};
-use crate::util::ids::SessionKey;
+use crate::util::ids::{ConnectionKey, SessionKey};
 
 /// Whether a client that authenticated as `identity` may still be connected.
 pub(crate) fn is_authenticated(shared: &Shared, policy: &Policy, identity: &Identity) -> bool {
@@ -41,17 +43,56 @@ pub(crate) fn is_banned(
         }
         let subjects = [
             Some(BanSubject::Client(client.clone())),
-            Some(BanSubject::Address(address.to_string())),
             user.map(|user| BanSubject::User(user.to_string())),
         ];
-        let now = shared.clock.wall_now();
+        let now = shared.control.cluster_time();
         let mut bans = subjects
             .iter()
             .flatten()
-            .filter_map(|subject| view.ban(subject));
+            .filter_map(|subject| view.ban(subject))
+            .chain(view.bans_on_address(address));
         is_banned = bans.any(|ban| !ban.has_expired(now));
     });
     is_banned
+}
+
+/// Whether the connection's client certificate has been revoked since its TLS handshake.
+pub(crate) fn is_certificate_revoked(
+    shared: &Shared,
+    connections: &Connections,
+    key: ConnectionKey,
+) -> bool {
+    let Some(connection) = connections.get(key) else {
+        return false;
+    };
+    let Some(names) = connection.client_names() else {
+        return false;
+    };
+    let listener = usize::from(connection.anonymous_identity().listener);
+    let tls = shared.listeners[listener].tls();
+    tls.is_some_and(|tls| tls.is_revoked(names))
+}
+
+/// Whether a topic or filter must be refused for its prefix. This is logged, because MQTT 3 cannot
+/// tell the client why.
+#[inline]
+pub(crate) fn refuses_prefix(
+    shared: &Shared,
+    client: &ClientId,
+    topic: &str,
+    now: MonotonicTime,
+) -> bool {
+    let Some(prefix) = reserved_prefix(topic) else {
+        return false;
+    };
+    if shared.reserved_prefix_warning.should_log(now) {
+        tracing::warn!(
+            ?client,
+            prefix,
+            "refused a topic: this prefix is not supported"
+        );
+    }
+    true
 }
 
 /// Brings the session's permissions up to date. Returns false if its client is being disconnected
@@ -143,5 +184,6 @@ pub(crate) fn trace(
             Reason::Default => format!("{action}: by default, as no rule matches"),
             Reason::Reserved => format!("{action}: only the broker publishes to $SYS"),
             Reason::PartialShare => format!("{action}: only some topics of the group are allowed"),
+            Reason::ProtectedGroup => format!("{action}: no rule that names the group matches"),
         });
 }

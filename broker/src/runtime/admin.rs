@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
 use quorate_conf::Config;
+use quorate_listener::{Expiry, ReloadableTls};
 use quorate_model::access::{Coverage, UserName};
 use quorate_model::ids::{Epoch, NodeId, Timestamp};
 use quorate_model::retained::QoS;
@@ -32,6 +33,7 @@ use crate::state::mailbox::{Inspection, PublishRequest, ReactorEvent};
 use crate::state::session::{SessionEntry, Sessions};
 use crate::telemetry::disconnects::Disconnect;
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::refusals::{RefusalCause, RefusedConnection};
 use crate::telemetry::trace::Tracer;
 use crate::util::ids::{ReactorNumber, SessionAddr};
 use crate::util::random_bytes;
@@ -105,10 +107,25 @@ impl BrokerAdmin {
         self.0.peers.degraded_links()
     }
 
+    /// What expires first in each of the listeners' TLS files, by the key that names the file.
+    pub fn certificate_expiries(&self) -> Vec<(String, Expiry)> {
+        let mut all = Vec::new();
+        for listener in self.0.listeners.iter() {
+            let section = listener.config.id.section();
+            let expiries = listener.tls().map(ReloadableTls::expiries);
+            for (key, expiry) in expiries.unwrap_or_default() {
+                all.push((format!("{section}.{key}"), expiry));
+            }
+        }
+        all
+    }
+
     /// Adopts the keys of `config` that can change without a restart. It must have the listeners
     /// that the broker was started with.
     pub fn set_limits(&self, config: &Config) {
         self.0.limits.set(&config.mqtt);
+        let pattern = config.auth.client_id_pattern.clone();
+        *self.0.client_id_pattern.write() = pattern;
         self.0.mailboxes.broadcast(|| ReactorEvent::LimitsChanged);
         for (listener, config) in self.0.listeners.iter().zip(&config.listeners.enabled) {
             listener.set_limits(config);
@@ -134,6 +151,29 @@ impl BrokerAdmin {
             moved += result.await.unwrap_or(0);
         }
         moved
+    }
+
+    /// Returns up to `limit` recent refusals, newest first, each with its time of day.
+    pub fn refusals(
+        &self,
+        client: Option<&ClientId>,
+        limit: usize,
+    ) -> Vec<(Timestamp, RefusedConnection)> {
+        let client = client.map(ClientId::as_str);
+        let refusals = self.0.metrics.refusals.newest(client, limit);
+        let now = self.0.clock.now();
+        let wall_now = self.0.clock.wall_now();
+        let with_time = |refused: RefusedConnection| {
+            let age_ms = refused.at.millis_until(now);
+            (wall_now.minus_millis(age_ms), refused)
+        };
+        refusals.into_iter().map(with_time).collect()
+    }
+
+    /// The number of connections that were refused for `cause` in about the last minute.
+    pub fn recent_refusals(&self, cause: RefusalCause) -> u64 {
+        let now = self.0.clock.now();
+        self.0.metrics.refusals.recent_count(cause, now)
     }
 
     /// Returns up to `limit` recent disconnects, newest first.
@@ -360,9 +400,9 @@ impl Tables<'_> {
         let suspended = entry.access.suspended(filter);
         let active = self.shared.router.read().subscription(addr, filter);
         let subscription = active.or_else(|| suspended.cloned())?;
-        let coverage = entry
-            .access
-            .coverage(client, topics, subscription.params.qos);
+        let group = filter.share_group();
+        let qos = subscription.params.qos;
+        let coverage = entry.access.coverage(client, topics, group, qos);
         Some(SubscriptionReport {
             client: client.clone(),
             is_connected: entry.connection.is_some(),

@@ -39,6 +39,10 @@ impl ControlPlane for NoCluster {
 
     fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
 
+    fn cluster_time(&self) -> Timestamp {
+        Timestamp::default()
+    }
+
     fn watermark(&self) -> Revision {
         Revision::new(u64::MAX)
     }

@@ -158,8 +158,9 @@ impl Broker {
         &self.addresses
     }
 
-    /// Reloads the certificates of all listeners; only new connections use them. If any fails to
-    /// load, all listeners keep their current certificates.
+    /// Reloads the certificates and revocation lists of all listeners, which blocks. Connected
+    /// clients are affected only if their certificate is now revoked. If any file fails to load,
+    /// all listeners keep their current ones.
     pub fn reload_certificates(&self) -> Result<(), ListenerError> {
         let mut replacements = Vec::new();
         for listener in self.shared.listeners.iter() {
@@ -171,8 +172,13 @@ impl Broker {
             let reloaded = reloaded.map_err(|error| ListenerError::certificates(config, error))?;
             replacements.push((tls, reloaded));
         }
+        let mut has_new_revocations = false;
         for (tls, reloaded) in replacements {
-            tls.replace(reloaded);
+            has_new_revocations |= tls.replace(reloaded);
+        }
+        if has_new_revocations {
+            let mailboxes = &self.shared.mailboxes;
+            mailboxes.broadcast(|| ReactorEvent::AccessChanged);
         }
         // A QUIC endpoint keeps its own copy of the TLS configuration, so it must be updated too.
         for (listener_index, quic) in &self.quic_listeners {

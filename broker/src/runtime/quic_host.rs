@@ -4,11 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_listener::{Listener, QuicHost, Socket};
+use quorate_listener::{Listener, QuicHost, QuicRefusal, Socket};
 use quorate_mqtt::time::MonotonicTime;
 
+use crate::clients::ingress::request_shedding;
 use crate::shared::Shared;
 use crate::state::mailbox::{AcceptedSocket, ReactorEvent};
+use crate::telemetry::refusals::{Refusal, RefusalCause};
 
 pub(super) struct BrokerQuicHost {
     shared: Arc<Shared>,
@@ -43,6 +45,34 @@ impl QuicHost for BrokerQuicHost {
 
     fn hash_seed(&self) -> u64 {
         self.shared.config.hash_seed
+    }
+
+    fn try_acquire_descriptors(&self, count: usize) -> bool {
+        self.shared.metrics.descriptors.try_acquire(count)
+    }
+
+    fn release_descriptors(&self, count: usize) {
+        self.shared.metrics.descriptors.release(count);
+    }
+
+    fn shed_unauthenticated(&self) -> bool {
+        request_shedding(&self.shared)
+    }
+
+    fn on_refused(&self, peer: SocketAddr, refusal: &QuicRefusal) {
+        let refusal = match refusal {
+            QuicRefusal::ConnectionLimit => Refusal::at_limit(RefusalCause::ConnectionLimit),
+            QuicRefusal::DescriptorLimit => Refusal::at_limit(RefusalCause::DescriptorLimit),
+            QuicRefusal::Timeout => {
+                let detail = &"no QUIC stream within first_packet_timeout";
+                Refusal::before_connect(RefusalCause::ConnectTimeout, detail)
+            }
+            QuicRefusal::Handshake(error) => {
+                Refusal::before_connect(RefusalCause::TlsHandshake, error)
+            }
+        };
+        let refusals = &self.shared.metrics.refusals;
+        refusals.record(peer.ip(), refusal, self.now());
     }
 
     fn adopt(&self, socket: Socket, peer: SocketAddr, connect_deadline: MonotonicTime) {

@@ -762,11 +762,12 @@ impl Reactor {
             Effect::PublishWill(will) => {
                 if self.releases.begin_will(will.id()) {
                     self.publish_handler().publish_will(&will);
+                    self.releases.keep_for_retry(will);
                 }
             }
             Effect::PublishEvent(event) => self.publish_handler().publish_event(&event),
             Effect::WillSettled(id) => _ = self.releases.begin_will(id),
-            Effect::WillFailed(id) => _ = self.releases.end_will(&id),
+            Effect::WillFailed(id) => self.ownership_handler().on_will_failed(&id),
             Effect::ReviewSubscriptions(session) => self.revocation_handler().review(session),
             Effect::ConfirmPublish {
                 ack_id,
@@ -989,6 +990,7 @@ impl Reactor {
                 // Peers drop their QoS 2 releases for a node that is marked down. A message that
                 // is still remembered could then hide a new one with the same packet ID.
                 *self.shared.delivered_qos2.lock() = DeliveredQos2::default();
+                self.delivery.copies().clear();
                 // These publishes may have missed subscribers on other nodes.
                 for ack_id in self.publishes.take_withheld() {
                     self.publish_handler().fail(ack_id);
@@ -1011,6 +1013,7 @@ impl Reactor {
                 let _ = reply.send(sessions.len());
                 self.send_away(sessions, ReasonCode::UseAnotherServer);
             }
+            ReactorEvent::ShedUnauthenticated => self.accept_handler().on_shed_request(),
             ReactorEvent::LimitsChanged => self.sessions.set_limits(&self.shared.limits.get()),
             ReactorEvent::Drain => self.drain(),
         }
@@ -1251,10 +1254,16 @@ impl Reactor {
         self.claim_handler().claim(key);
     }
 
-    /// Handles a handover request that arrived before the reply to the client's claim.
+    /// Handles a kick or a handover request that arrived before the reply to the client's claim.
     fn end_claim(&mut self, client: ClientId) {
         self.run_effects();
-        if let Some(epoch) = self.ownership.end_claim(&client) {
+        let kicked = self.ownership.take_kick(&client);
+        let requested = self.ownership.end_claim(&client);
+        if let Some(epoch) = kicked {
+            let client = client.clone();
+            self.on_notice(Notice::Kicked { client, epoch });
+        }
+        if let Some(epoch) = requested {
             self.on_notice(Notice::HandoverRequested { client, epoch });
         }
     }
@@ -1372,7 +1381,7 @@ impl Reactor {
         }
         let entry = self.sessions.resolve(session);
         if entry.is_some_and(|entry| !entry.session.is_attached()) {
-            let now = self.shared.clock.wall_now();
+            let now = self.shared.control.cluster_time();
             self.log_reader
                 .defer_inflight(session.key, &mut self.sessions, now);
         }

@@ -7,7 +7,9 @@ use quorate_model::histogram::Histogram;
 use quorate_model::limits::Resource;
 use quorate_model::session::event::DisconnectCause;
 
+use crate::telemetry::descriptors::Descriptors;
 use crate::telemetry::health::Health;
+use crate::telemetry::refusals::Refusals;
 use crate::util::{Clock, PreciseTime};
 
 #[derive(Debug, Default)]
@@ -25,6 +27,8 @@ pub struct Metrics {
     /// Reactor (event loop) threads that are still running.
     pub(crate) reactors: AtomicUsize,
     pub health: Health,
+    pub descriptors: Descriptors,
+    pub refusals: Refusals,
     /// Clients that failed authentication.
     pub unauthenticated: AtomicU64,
     /// Pending logins, and failures of the servers that check them.

@@ -3,11 +3,14 @@
 //! - `metrics`: counters and gauges.
 //! - `health`: memory pressure, and the conditions that the probes read.
 //! - `trace`: live traces of clients and topics.
-//! - `disconnects`: the most recent disconnects.
+//! - `descriptors`: the file descriptors that connections use, and their limit.
+//! - `disconnects`, `refusals`: the most recent disconnects, and refused connections.
 //! - `statistics`: the latest values of `$SYS/broker/`.
 
+pub(crate) mod descriptors;
 pub(crate) mod disconnects;
 pub(crate) mod health;
 pub(crate) mod metrics;
+pub(crate) mod refusals;
 pub(crate) mod statistics;
 pub(crate) mod trace;

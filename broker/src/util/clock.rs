@@ -51,30 +51,10 @@ impl Clock {
         MonotonicTime::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
     }
 
-    /// Wall-clock time, for timestamps that outlive the process.
+    /// The time of day, for display and for the expiry of tokens. Stored deadlines use
+    /// `ControlPlane::cluster_time`.
     pub(crate) fn wall_now(&self) -> Timestamp {
         (self.wall_clock)()
-    }
-
-    /// Converts a stored expiry to monotonic time.
-    pub(crate) fn monotonic_expiry(
-        &self,
-        expires: Option<Timestamp>,
-        now: MonotonicTime,
-    ) -> MonotonicTime {
-        expires.map_or(MonotonicTime::NEVER, |expires| {
-            now.plus_millis(expires.millis_since(self.wall_now()))
-        })
-    }
-
-    /// Converts an expiry to wall-clock time, so that other nodes can read it.
-    pub(crate) fn wall_expiry(
-        &self,
-        expires: MonotonicTime,
-        now: MonotonicTime,
-    ) -> Option<Timestamp> {
-        (expires != MonotonicTime::NEVER)
-            .then(|| self.wall_now().plus_millis(now.millis_until(expires)))
     }
 }
 

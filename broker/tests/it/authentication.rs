@@ -34,6 +34,19 @@ fn correct_password_is_accepted() {
 }
 
 #[test]
+fn client_id_pattern_applies_to_scram() {
+    let broker = TestBroker::with_config(|config| {
+        config.auth.client_id_pattern = Some("${username}".parse().unwrap());
+    });
+    let _users = Users::add_to(&broker);
+    authenticate(&broker, "alice", alice());
+    let mut scram = alice();
+    let (mut client, challenge) = start_auth(&broker, "bob", &scram);
+    send_proof(&mut client, &mut scram, &challenge);
+    client.expect_refusal(ReasonCode::ClientIdentifierNotValid);
+}
+
+#[test]
 fn wrong_password_and_unknown_user_get_identical_refusals() {
     let (broker, _users) = broker_with_users(false);
     let mut refusals = Vec::new();

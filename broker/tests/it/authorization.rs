@@ -92,6 +92,14 @@ impl Cluster {
         self.deny_topic(prefix, action, RuleTopic::filter(filter).unwrap())
     }
 
+    /// Allows `client` to join the group `g`, which keeps all other clients out of it.
+    fn protect_group_for(&self, client: &str) -> RuleId {
+        let mut rule = Rule::new(Permission::Allow, Action::Subscribe, RuleTopic::Any);
+        rule.client = NameMatcher::exact(client).unwrap();
+        rule.set_group("g").unwrap();
+        self.add_rule(rule, 2)
+    }
+
     fn remove_rule(&self, id: RuleId) {
         self.edit(Edit::RemoveRule { id });
     }
@@ -506,6 +514,41 @@ fn queue_of_a_revoked_member_goes_to_another_member() {
     revoked.expect_nothing_pending();
 }
 
+#[test]
+fn earlier_member_of_a_protected_group_gives_up_its_queue_but_keeps_its_other_messages() {
+    let cluster = Cluster::start();
+    let connect = one_at_a_time(Connect::new(V5, "intruder"));
+    let mut intruder = cluster.subscriber_with(&connect, "$share/g/t/+", AtLeastOnce);
+    intruder.subscribe_to("own", AtLeastOnce);
+    cluster.publish_all(&["t/a", "t/b", "own"]);
+    let first = intruder.expect_message("t/a", b"t/a");
+    wait_until(|| cluster.metrics().delivered.load(Ordering::Relaxed) == 3);
+    let mut backend = cluster.subscriber(V5, "backend", "$share/g/t/+", AtLeastOnce);
+    cluster.protect_group_for("backend");
+    expect_all(&mut backend, &["t/b"]);
+    intruder.acknowledge(&first.as_publish());
+    expect_all(&mut intruder, &["own"]);
+    cluster.publish_all(&["t/c"; 4]);
+    expect_all(&mut backend, &["t/c"; 4]);
+    expect_subscribe_refused(&mut intruder, "$share/g/t/+");
+}
+
+#[test]
+fn resumed_session_does_not_rejoin_a_group_that_was_protected_meanwhile() {
+    let cluster = Cluster::with_log();
+    let connect = persistent_connect(V5, "intruder");
+    cluster.subscribe_offline(&connect, "$share/g/t", AtLeastOnce);
+    cluster.protect_group_for("backend");
+    let backend = persistent_connect(V5, "backend");
+    let mut backend = cluster.subscriber_with(&backend, "$share/g/t", AtLeastOnce);
+    let mut intruder = cluster.expect_session(&connect, true);
+    for _ in 0..4 {
+        cluster.publish_all(&["t"]);
+        expect_all(&mut backend, &["t"]);
+    }
+    intruder.expect_nothing_pending();
+}
+
 /// Each revoked member passes its messages to the next, which has not been reviewed yet.
 #[test]
 fn revoking_most_of_a_group_loses_no_message() {
@@ -589,7 +632,7 @@ fn cursor_advances_past_denied_log_messages() {
 // Users and bans.
 
 #[test]
-fn removal_and_password_change_disconnect_but_keep_the_session() {
+fn removal_deletes_the_session_and_password_change_keeps_it() {
     let cluster = Cluster::with_log();
     cluster.add_user("ann", false);
     cluster.add_user("bob", false);
@@ -600,11 +643,9 @@ fn removal_and_password_change_disconnect_but_keep_the_session() {
     cluster.remove_user("ann");
     send_all(&mut bob, &["one"]);
     ann.expect_disconnect(NotAuthorized);
-    let intruder = as_user("bob", persistent_connect(V5, "client"));
-    cluster.expect_refusal(&intruder, NotAuthorized);
     cluster.add_user("ann", false);
-    let mut ann = cluster.expect_session(&connect, true);
-    expect_all(&mut ann, &["one"]);
+    let mut ann = cluster.expect_session(&connect, false);
+    ann.subscribe_to("#", AtLeastOnce);
     ann.expect_nothing_pending();
 
     cluster.edit(Edit::UpdateUser {
@@ -619,6 +660,60 @@ fn removal_and_password_change_disconnect_but_keep_the_session() {
         ..connect
     };
     expect_all(&mut cluster.expect_session(&renewed, true), &["two"]);
+}
+
+#[test]
+fn dropping_by_user_disconnects_its_sessions_and_frees_their_client_ids() {
+    let cluster = Cluster::with_log();
+    cluster.add_user("ann", false);
+    cluster.add_user("eve", false);
+    let connect = |user, id| as_user(user, persistent_connect(V5, id));
+    cluster.subscribe_offline(&connect("eve", "offline"), "t", AtLeastOnce);
+    let mut connected = cluster.connect(&connect("eve", "connected"));
+    cluster.expect_refusal(&connect("ann", "offline"), NotAuthorized);
+
+    let user = UserName::new("eve").unwrap();
+    cluster.control_plane.commit(Command::DropSessions { user });
+    connected.expect_disconnect(ReasonCode::AdministrativeAction);
+    wait_until(|| cluster.metrics().sessions.load(Ordering::Relaxed) == 0);
+    let owners = || cluster.control_plane.read(|state| state.owner_count());
+    wait_until(|| owners() == 0);
+    for id in ["offline", "connected"] {
+        cluster.expect_session(&connect("ann", id), false);
+    }
+}
+
+#[test]
+fn client_id_pattern_confines_each_client_to_its_own_ids() {
+    let cluster = Cluster::with_config(|config| {
+        config.auth.allow_anonymous = Some(true);
+        config.auth.client_id_pattern = Some("${username}-*".parse().unwrap());
+    });
+    for (user, is_superuser) in [("a", false), ("a-b", false), ("root", true)] {
+        cluster.add_user(user, is_superuser);
+    }
+    for (user, id, is_allowed) in [
+        (Some("a"), "a-1", true),
+        (Some("a"), "a-b-1", false),
+        (Some("a"), "unbound", false),
+        (Some("a"), "", true),
+        (Some("a"), "auto-0123456789abcdef", true),
+        (Some("a-b"), "a-b-1", true),
+        (Some("root"), "a-2", true),
+        (None, "a-3", false),
+        (None, "unbound", true),
+    ] {
+        let connect = Connect {
+            user_name: user,
+            password: user.map(|_| PASSWORD),
+            ..Connect::new(V5, id)
+        };
+        if is_allowed {
+            cluster.connect(&connect).disconnect();
+        } else {
+            cluster.expect_refusal(&connect, ReasonCode::ClientIdentifierNotValid);
+        }
+    }
 }
 
 #[test]
@@ -700,7 +795,7 @@ fn ban_disconnects_the_clients_that_it_matches() {
     let subjects = [
         BanSubject::User("ann".to_owned()),
         BanSubject::Client(ClientId::new("bob").unwrap()),
-        BanSubject::Address("127.0.0.1".to_owned()),
+        BanSubject::Address("127.0.0.0/8".parse().unwrap()),
     ];
     for (index, subject) in subjects.into_iter().enumerate() {
         let ban = Ban {

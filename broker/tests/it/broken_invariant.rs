@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use quorate_broker::{Broker, Committed, ControlPlane, ProposalCallback};
-use quorate_model::ids::Revision;
+use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use quorate_mqtt::packet::{Connect, Packet};
@@ -37,6 +37,10 @@ impl ControlPlane for FaultyControlPlane {
     }
 
     fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
+
+    fn cluster_time(&self) -> Timestamp {
+        Timestamp::default()
+    }
 
     fn watermark(&self) -> Revision {
         Revision::new(u64::MAX)

@@ -132,7 +132,8 @@ fn signing_key(id: u8) -> Ed25519KeyPair {
 
 fn signed_with_key(id: u8) -> String {
     let header = format!(r#"{{"alg":"EdDSA","kid":"{id}"}}"#);
-    let signed = [encode(header), encode(r#"{"sub":"carol"}"#)].join(".");
+    let claims = r#"{"sub":"carol","exp":4000000000}"#;
+    let signed = [encode(header), encode(claims)].join(".");
     let signature = signing_key(id).sign(signed.as_bytes());
     format!("{signed}.{}", encode(signature))
 }
@@ -168,7 +169,10 @@ fn seconds(count: u64) -> HumanDuration {
 }
 
 fn broker_with_secret() -> TestBroker {
-    TestBroker::with_config(|config| config.auth_jwt.secret = Some(Secret::new(SECRET)))
+    TestBroker::with_config(|config| {
+        config.auth_jwt.secret = Some(Secret::new(SECRET));
+        config.auth_jwt.require_exp = false;
+    })
 }
 
 #[test]

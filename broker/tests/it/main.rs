@@ -45,3 +45,4 @@ mod smoke;
 mod support;
 mod tail_batches;
 mod transports;
+mod will_order;

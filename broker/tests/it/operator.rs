@@ -141,7 +141,7 @@ fn banned_client_id_user_or_address_is_refused() {
     let subjects = [
         BanSubject::Client(ClientId::new("mallory").unwrap()),
         BanSubject::User("alice".to_owned()),
-        BanSubject::Address("127.0.0.1".to_owned()),
+        BanSubject::Address("127.0.0.1".parse().unwrap()),
     ];
     for version in VERSIONS {
         let alice = connect_as(version, "alice-client", "alice", "pencil");

@@ -11,8 +11,8 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    EVERY_QOS, SHORT_TIMEOUT, TestBroker, VERSIONS, clean_start_connect, encode_packet, message,
-    persistent_connect, wait_until,
+    EVERY_QOS, SHORT_TIMEOUT, TestBroker, VERSIONS, clean_start_connect, encode_packet, last_will,
+    message, persistent_connect, wait_until,
 };
 
 #[test]
@@ -242,4 +242,24 @@ fn drain_stops_waiting_for_commits_once_the_lease_has_expired() {
     });
     wait_until(|| drain_thread.is_finished());
     drain_thread.join().unwrap();
+}
+
+#[test]
+fn prefixes_of_features_that_other_brokers_have_are_refused() {
+    let broker = TestBroker::start();
+    let mut client = broker.client(Version::V5, "from-elsewhere");
+    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+    for topic in ["$queue/t", "$stream/t", "$delayed/5/t", "$exclusive/t"] {
+        let shared = format!("$share/g/{topic}");
+        let reasons = client.subscribe(&[(topic, options), (&shared, options)]);
+        assert_eq!(reasons, [ReasonCode::TopicFilterInvalid; 2]);
+        let reason = client.publish_for_reason(&message(topic, QoS::AtLeastOnce, b"x"));
+        assert_eq!(reason, ReasonCode::TopicNameInvalid);
+        let with_will = Connect {
+            will: Some(last_will(topic, QoS::AtMostOnce, b"x")),
+            ..Connect::new(Version::V5, "with-will")
+        };
+        broker.expect_refusal(&with_will, ReasonCode::TopicNameInvalid);
+    }
+    client.subscribe_to("$queued/t", QoS::AtLeastOnce);
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use quorate_model::access::ClientIdPattern;
 use toml::{Table, Value};
 
 use super::declare::section;
@@ -11,8 +12,8 @@ use crate::value::human_duration::HumanDuration;
 use crate::value::secret::{REDACTED, Secret};
 use crate::value::server_url::ServerUrl;
 use crate::value::syntax::{
-    Syntax, ValueType, boolean, boolean_or_auto, duration, integer, keywords, one_of, path, secret,
-    string, text_of, to_problem,
+    Syntax, ValueType, boolean, boolean_or_auto, duration, integer, keywords, one_of, parsed, path,
+    secret, string, text_of, to_problem,
 };
 
 section! {
@@ -42,6 +43,18 @@ section! {
         /// disconnected without an acknowledgement.
         #[key(one_of(DenyAction::ALL, DenyAction::as_str), default = "ignore")]
         pub deny_action: DenyAction,
+
+        /// Binds client IDs to names, so that no client can occupy another's ID, or "off". The
+        /// pattern has one placeholder, `${username}` or `${cert_common_name}`, and at most one
+        /// `*`. That matches any text without its separator, which is `:` in `${username}:*`. A
+        /// client with another ID is refused, unless it is a superuser or the server assigned it.
+        #[key(
+            parsed::<ClientIdPattern>().or_off(),
+            default = "off",
+            example = "${username}:*",
+            live = true
+        )]
+        pub client_id_pattern: Option<ClientIdPattern>,
     }
 }
 
@@ -84,6 +97,11 @@ section! {
         /// Value that the aud claim must be or contain. By default, it is not checked.
         #[key(string(non_empty).optional(), example = "quorate")]
         pub audience: Option<String>,
+
+        /// Whether tokens must have an exp claim. If false, a token without one is valid for as
+        /// long as its key is.
+        #[key(boolean(), default = true)]
+        pub require_exp: bool,
 
         /// The claim that holds the client's user name, which ACL rules match. A token without it
         /// is refused, unless the claim is "sub". The name is then the client's user name if a

@@ -54,6 +54,12 @@ section! {
         #[key(integer(1..=u32::MAX), default = 1000000, live = true)]
         pub max_connections: NonZeroU32,
 
+        /// Maximum number of concurrent connections from one IPv4 address or IPv6 /64 network, or
+        /// "off" for no limit. With proxy_protocol, the address in the header counts. Connections
+        /// that were opened while there was no limit do not count.
+        #[key(integer(1..=u32::MAX).or_off(), default = "off", live = true)]
+        pub max_connections_per_address: Option<NonZeroU32>,
+
         /// Maximum number of new connections that the listener accepts per second, or "off" for no
         /// limit. Further connections wait.
         #[key(integer(1..=u32::MAX).or_off(), default = "off")]
@@ -115,6 +121,12 @@ section! {
         /// PEM file with the CA certificates that verify client certificates. Unset by default.
         #[key(path().optional(), example = "/etc/quorate/clients.pem")]
         pub client_ca: Option<PathBuf>,
+
+        /// File with the revocation lists of CAs in client_ca: one or more in PEM, or one in DER.
+        /// Clients with a revoked certificate are refused and disconnected. A CA needs no list, and
+        /// an outdated list stays in force. Unset by default.
+        #[key(path().optional(), example = "/etc/quorate/clients.crl")]
+        pub crl: Option<PathBuf>,
 
         /// Whether clients must present a certificate: "none", "optional" or "required". The last
         /// two need the listener's client_ca. The default is "required" if client_ca is set and
@@ -208,7 +220,7 @@ pub(super) fn declaration(kind: ListenerKind) -> (&'static str, Vec<Key>) {
         ),
         ListenerKind::Quic => (
             " MQTT over QUIC (ALPN \"mqtt\", TLS 1.3), on one or several streams. Also accepts\n \
-             client_ca, verify and certificate_name, like a tls listener.",
+             client_ca, crl, verify and certificate_name, like a tls listener.",
             r#""0.0.0.0:14567""#,
         ),
     };

@@ -70,6 +70,14 @@ fn unreadable_files_are_rejected() {
 }
 
 #[test]
+fn revocation_list_requires_client_verification() {
+    let fixture = with_tls("listeners.tls.a").set("listeners.tls.a.crl=DIR/cert");
+    let problems = fixture.problems();
+    assert_eq!(problems.len(), 1, "{problems:?}");
+    assert!(problems[0].contains("verifies no client certificates"));
+}
+
+#[test]
 fn client_verification_requires_client_ca() {
     for verify in ["optional", "required"] {
         let fixture = with_tls("listeners.tls.a").set(&format!("listeners.tls.a.verify={verify}"));

@@ -21,6 +21,7 @@ use crate::membership::removal::RemovalService;
 use crate::message_log::server::LogServer;
 use crate::metrics::Role;
 use crate::peers::client::{Peers, not_allowed, unavailable};
+use crate::peers::cluster_time::ClusterTime;
 use crate::sessions::list::{self, MAX_CLIENTS_PER_RESPONSE, SessionOrder};
 
 /// Timeout for relaying a leave request to the leader. Shorter than the requester's own timeout.
@@ -34,6 +35,7 @@ pub(crate) struct ControlService {
     pub(crate) removals: Arc<RemovalService>,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) health: Arc<Health>,
+    pub(crate) time: Arc<ClusterTime>,
 }
 
 impl ControlService {
@@ -141,7 +143,7 @@ impl ControlService {
             ControlRequest::LedShards => Ok(ControlResponse::LedShards(
                 self.log.shards.leader_reports().await,
             )),
-            ControlRequest::Time => Ok(ControlResponse::Time(self.context.clock.now())),
+            ControlRequest::Time => Ok(ControlResponse::Time(self.time.report())),
         }
     }
 

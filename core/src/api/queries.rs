@@ -217,8 +217,11 @@ impl Queries {
         let membership = self.identity.membership().ok_or(QueryError::NotInCluster)?;
         let status = self.confirmed_status().await?;
         let serial = status.newest_ca_serial + 1;
-        let generated =
-            CertificateAuthority::generate(membership.cluster, serial, self.context.clock.now());
+        let generated = CertificateAuthority::generate(
+            membership.cluster,
+            serial,
+            self.context.wall_clock.now(),
+        );
         let authority = generated.map_err(internal)?;
         let command = Command::AddAuthority {
             serial,
@@ -281,7 +284,7 @@ impl Queries {
             let tokens = state.tokens();
             tokens.map(|(id, token)| (id, token.clone())).collect()
         });
-        Ok((self.context.clock.now(), tokens.await?))
+        Ok((self.context.cluster_clock.now(), tokens.await?))
     }
 
     pub(crate) async fn revoke_token(

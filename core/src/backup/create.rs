@@ -50,7 +50,8 @@ pub(crate) async fn run(
 }
 
 async fn open(context: &NodeContext, core: &Core, source: &Source) -> Result<BackupHeader, String> {
-    let started = core.entry_time();
+    let clock_offset = core.read_local(|state| state.view().clock_offset());
+    let started = clock_offset.to_wall(core.entry_time());
     let read = core.read(|state| {
         let view = state.view();
         Some((view.cluster()?.clone(), view.log_layout()?.shard_count()))

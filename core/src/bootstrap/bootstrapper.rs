@@ -421,7 +421,9 @@ impl Bootstrapper {
         }
         self.context.fault_point(FaultPoint::BootstrapClaimed);
         let _membership_guard = self.lifecycle.lock_membership().await;
-        let membership = founding_membership(&self.context, promise.founder, promise.cluster)?;
+        let expected = self.discovery.expected_cores().unwrap_or(0);
+        let membership =
+            founding_membership(&self.context, promise.founder, promise.cluster, expected)?;
         let update = self.identity.update(move |identity| {
             // While the claim was in flight, an operator may have run `quorate node init` or
             // started a join. In that case, leave the state as it is.
@@ -514,7 +516,7 @@ impl Bootstrapper {
             external_credentials: settings.pki.as_ref(),
             cluster_name: &settings.cluster_name,
             expected_cores: self.discovery.expected_cores(),
-            now: context.clock.now(),
+            now: context.wall_clock.now(),
         };
         let socket = context.platform.bind_for_join();
         let socket = socket.map_err(|error| JoinConnectionError::Endpoint(error.to_string()))?;

@@ -157,7 +157,7 @@ pub(crate) fn initial_state(
 ) -> Result<Option<MembershipState>, NodeError> {
     Ok(match (state, &context.settings.bootstrap_mode) {
         (MembershipState::Restored { node }, _) => {
-            let membership = founding_membership(context, *node, context.new_cluster_id())?;
+            let membership = founding_membership(context, *node, context.new_cluster_id(), 0)?;
             Some(MembershipState::InCluster(membership))
         }
         (MembershipState::Fresh, BootstrapMode::Discovery(_)) => {

@@ -19,6 +19,7 @@ use super::subscribers::FeedSubscribers;
 use super::transfers::Transfers;
 use crate::health::Health;
 use crate::metrics::Role;
+use crate::peers::cluster_time::ClusterTime;
 use crate::state::core::Core;
 
 /// How long a poll is held when there is nothing to send. Must stay well below the timeout after
@@ -38,6 +39,7 @@ pub(crate) struct FeedServer {
     watermark: watch::Receiver<Revision>,
     refusals: Arc<RefusalLog>,
     health: Arc<Health>,
+    time: Arc<ClusterTime>,
 }
 
 impl FeedServer {
@@ -48,6 +50,7 @@ impl FeedServer {
         watermark: watch::Receiver<Revision>,
         refusals: Arc<RefusalLog>,
         health: Arc<Health>,
+        time: Arc<ClusterTime>,
     ) -> Self {
         Self {
             core,
@@ -57,6 +60,7 @@ impl FeedServer {
             watermark,
             refusals,
             health,
+            time,
         }
     }
 
@@ -180,6 +184,7 @@ impl FeedServer {
                     leased_poll_seq: granted_seq,
                     is_core_lagging: self.health.is_lagging(),
                     may_core_be_cut_off: self.health.may_be_cut_off(),
+                    cluster_time: self.time.get(),
                 };
                 return FeedResponse::Update(match range {
                     None => empty_update,

@@ -10,6 +10,7 @@ use quorate_transport::{Backoff, TaskGroup};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::clock::TimeSource;
 use crate::feed::{FeedSubscribers, SubscriberReport};
 use crate::health::Health;
 use crate::lease::service::LeaseService;
@@ -106,9 +107,9 @@ impl LeaseAgent {
         self.lease_deadline.subscribe()
     }
 
-    pub(crate) fn spawn(self, tasks: &TaskGroup) {
+    pub(crate) fn spawn(self, tasks: &TaskGroup, time: Arc<dyn TimeSource>) {
         let agent = Arc::new(self);
-        tasks.spawn(Arc::clone(&agent).renew_leases());
+        tasks.spawn(Arc::clone(&agent).renew_leases(time));
         tasks.spawn(Arc::clone(&agent).grant_replicant_leases());
         tasks.spawn(Arc::clone(&agent).extend_local_lease());
         tasks.spawn(Arc::clone(&agent).report_progress());
@@ -118,7 +119,9 @@ impl LeaseAgent {
 
     /// Asks the leader to renew leases, at the renewal interval and whenever a new replicant
     /// arrives.
-    async fn renew_leases(self: Arc<Self>) {
+    async fn renew_leases(self: Arc<Self>, time: Arc<dyn TimeSource>) {
+        // A node with a lease sets deadlines, so it must know the cluster time.
+        time.ready().await;
         let interval = self.peers.core().config().timing.lease_renewal;
         let mut backoff = Backoff::default();
         let mut may_own_clients = false;

@@ -38,7 +38,7 @@ use crate::membership::certificates::Certificates;
 use crate::membership::operation::OperationStatus;
 use crate::membership::reconciler::{ReconciledGroup, Reconciler};
 use crate::membership::removal::RemovalService;
-use crate::membership::{autoclean, founding, promotion};
+use crate::membership::{autoclean, awaited_cores, founding, promotion};
 use crate::message_log::retention::disk_space;
 use crate::message_log::server::LogServer;
 use crate::message_log::shards::Shards;
@@ -120,10 +120,15 @@ impl ActiveMember {
             timing: context.settings.timing,
             ..CoreConfig::new(node, incarnation)
         };
-        // The node that is founding the cluster starts from its own clock. Other nodes learn the
-        // time from the voters.
-        let time = (!may_have_voted).then(|| context.clock.now());
-        let time = Arc::new(ClusterTime::new(time));
+        // A node that is forming or joining a cluster may still have the time of another.
+        let knows_time =
+            membership.stage == MemberStage::Member && context.cluster_clock.is_synchronized();
+        let time = ClusterTime::new(
+            context.cluster_clock.clone(),
+            knows_time,
+            Arc::clone(&context.wall_clock),
+        );
+        let time = Arc::new(time);
         let core = Core::start(
             (context.settings.adjust_config)(config),
             stores.open_store(node)?,
@@ -160,6 +165,7 @@ impl ActiveMember {
             removals: Arc::clone(&removals),
             certificates: Arc::clone(&certificates),
             health: Arc::clone(&health),
+            time: Arc::clone(&time),
         });
         let subscribers = Arc::<FeedSubscribers>::default();
         let origin = Origin { node, incarnation };
@@ -178,6 +184,7 @@ impl ActiveMember {
             lease_agent.watch_watermark(),
             Arc::clone(&context.refusals),
             Arc::clone(&health),
+            Arc::clone(&time),
         );
         let admission = AdmissionService {
             context: Arc::clone(context),
@@ -221,13 +228,18 @@ impl ActiveMember {
             platform: Arc::clone(platform),
         });
         tasks.spawn(Arc::clone(&reconciler).run(ReconciledGroup::Metadata, peer_sync.subscribe()));
-        tasks.spawn(Arc::clone(&time).run(peers.clone(), Arc::clone(&context.clock)));
+        tasks.spawn(Arc::clone(&time).run(peers.clone()));
+        tasks.spawn(awaited_cores::run(
+            Arc::clone(context),
+            peers.clone(),
+            Arc::clone(&shards),
+        ));
         for peer in &membership.peers {
             tasks.spawn(introduce(peers.clone(), Arc::clone(&directory), peer.node));
         }
         let watermark = lease_agent.watch_watermark();
         let lease_deadline = lease_agent.watch_lease_deadline();
-        lease_agent.spawn(&tasks);
+        lease_agent.spawn(&tasks, Arc::clone(&time) as _);
         tasks.spawn(leases.expire_leases());
         tasks.spawn(quotas::run(core.clone()));
         tasks.spawn(wills::run(core.clone()));
@@ -254,12 +266,12 @@ impl ActiveMember {
             status_tx,
         ));
         match &membership.stage {
-            MemberStage::Forming(ca_key) => tasks.spawn(founding::run(
+            MemberStage::Forming(founding) => tasks.spawn(founding::run(
                 Arc::clone(context),
                 Arc::clone(identity),
                 core.clone(),
                 membership.clone(),
-                ca_key.clone(),
+                founding.clone(),
             )),
             MemberStage::Joining => tasks.spawn(promotion::run(
                 Arc::clone(context),

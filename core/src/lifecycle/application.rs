@@ -57,7 +57,7 @@ impl<'a> Application<'a> {
             key: self.key,
             own_id: None,
             expected_cluster: None,
-            now: self.context.clock.now(),
+            now: self.context.wall_clock.now(),
         }
     }
 

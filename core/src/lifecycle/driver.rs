@@ -236,7 +236,8 @@ impl Lifecycle {
             return Ok(());
         };
         // Probing cores check only the roles in a certificate, so a throwaway cluster will do.
-        let placeholder = founding_membership(context, candidacy.node, context.new_cluster_id())?;
+        let placeholder =
+            founding_membership(context, candidacy.node, context.new_cluster_id(), 0)?;
         let socket = self.bind().await?;
         let directory = Arc::default();
         let transport = context.start_transport(

@@ -249,12 +249,14 @@ impl Recovery {
                     .map_err(frozen.survivor_error(core))?;
             }
         }
+        let clock = &self.context.cluster_clock;
         let rebuild = Rebuild {
             node: active.node(),
             kind: RebuildKind::Recover {
                 survivors: frozen.survivors.into_keys().collect(),
             },
-            time: self.context.clock.now(),
+            time: self.context.wall_clock.now(),
+            cluster_time: clock.is_synchronized().then(|| clock.now()),
             audit,
         };
         let contents = self.write_stores(source, scratch, rebuild).await?;

@@ -13,7 +13,7 @@ use quorate_model::state::command::Command;
 use quorate_transport::TaskGroup;
 use tokio::sync::watch;
 
-use crate::clock::WallClock;
+use crate::clock::TimeSource;
 use crate::health::Health;
 use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
@@ -72,7 +72,7 @@ pub(crate) struct ShardHost {
     pub(crate) context: Arc<NodeContext>,
     pub(crate) log: Arc<LogServer>,
     pub(crate) health: Arc<Health>,
-    pub(crate) clock: Arc<dyn WallClock>,
+    pub(crate) clock: Arc<dyn TimeSource>,
     pub(crate) reconciler: Arc<Reconciler>,
     /// Signals changes to the members and the layout.
     pub(crate) changed: watch::Receiver<u64>,

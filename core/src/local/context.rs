@@ -11,12 +11,12 @@ use quorate_model::ids::{ClusterId, Incarnation, NodeId};
 use quorate_model::timing::Timing;
 use quorate_transport::admission::{ProbeRefusal, ProbeRequest};
 use quorate_transport::{
-    CookieKey, Credentials, Environment, ForwardHandler, Hello, PeerDirectory, RefusalLog, Serve,
-    SessionBinding, Transport, TransportConfig, TransportParts,
+    ClusterClock, CookieKey, Credentials, Environment, ForwardHandler, Hello, PeerDirectory,
+    RefusalLog, Serve, SessionBinding, Transport, TransportConfig, TransportParts,
 };
 use tokio::sync::SetOnce;
 
-use crate::clock::WallClock;
+use crate::clock::TimeSource;
 use crate::config::CoreConfig;
 use crate::local::bootstrap_mode::BootstrapMode;
 use crate::local::error::NodeError;
@@ -59,7 +59,9 @@ pub struct NodeSettings {
 pub(crate) struct NodeContext {
     pub(crate) settings: NodeSettings,
     pub(crate) platform: Arc<dyn Platform>,
-    pub(crate) clock: Arc<dyn WallClock>,
+    /// The machine's wall clock, for certificates. Deadlines use `cluster_clock`.
+    pub(crate) wall_clock: Arc<dyn TimeSource>,
+    pub(crate) cluster_clock: ClusterClock,
     pub(crate) observer: Arc<dyn ApplyObserver>,
     pub(crate) refusals: Arc<RefusalLog>,
     pub(crate) admin_handler: OnceLock<Arc<dyn Serve>>,
@@ -70,13 +72,14 @@ impl NodeContext {
     pub(crate) fn new(
         settings: NodeSettings,
         platform: Arc<dyn Platform>,
-        clock: Arc<dyn WallClock>,
+        clock: Arc<dyn TimeSource>,
         observer: Arc<dyn ApplyObserver>,
     ) -> Self {
         Self {
             settings,
             platform,
-            clock,
+            cluster_clock: ClusterClock::new(clock.now()),
+            wall_clock: clock,
             observer,
             refusals: Arc::default(),
             admin_handler: OnceLock::new(),

@@ -14,7 +14,7 @@ use quorate_transport::admission::{PeerHint, StoredCredentials};
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The identity is read before any store, so its version guards the whole data directory.
-const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 3);
+const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 4);
 
 /// Everything a node knows about itself before it reads the replicated state. It is written as a
 /// whole, so every change is atomic.
@@ -98,12 +98,19 @@ pub struct Membership {
 
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum MemberStage {
-    /// The node is founding the cluster. Holds the CA key until it is committed to the cluster
-    /// state.
-    Forming(SecretKey),
+    /// The node is founding the cluster.
+    Forming(Founding),
     /// Admitted, but not yet promoted to voter.
     Joining,
     Member,
+}
+
+/// What a founder keeps until it is committed to the cluster state.
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Founding {
+    pub ca_key: SecretKey,
+    /// How many cores must vote before the cluster serves clients. 0 if it need not wait.
+    pub awaited_cores: u16,
 }
 
 /// The state needed to resume a join after a crash.

@@ -255,7 +255,7 @@ impl AdmissionService {
         };
         let chain = application.certificates.iter();
         let chain: Vec<_> = chain.map(|der| CertificateDer::from(&der[..])).collect();
-        let result = external_credentials.verify_chain(&chain, self.context.clock.now());
+        let result = external_credentials.verify_chain(&chain, self.context.wall_clock.now());
         result.map_err(|error| AdmissionRefusal::UntrustedCertificate {
             reason: error.to_string(),
         })
@@ -366,7 +366,7 @@ impl AdmissionService {
         let authority = authority.map_err(unavailable)?;
         let key = NodePublicKey::new(candidate.key);
         let certificate = authority
-            .issue(&identity, &key, self.context.clock.now())
+            .issue(&identity, &key, self.context.wall_clock.now())
             .map_err(unavailable)?;
         Ok(Admitted {
             cluster: cluster.id,

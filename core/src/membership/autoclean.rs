@@ -13,7 +13,7 @@ use quorate_model::cluster::rules::{AutocleanPolicy, VoterHealth, members_to_aut
 use quorate_model::ids::{NodeId, Timestamp};
 use tokio::time::Instant;
 
-use crate::clock::WallClock;
+use crate::clock::TimeSource;
 use crate::config::millis;
 use crate::leader_task::leader_task;
 use crate::membership::removal::RemovalService;
@@ -26,7 +26,7 @@ struct Cleaner {
     peers: Peers,
     removals: Arc<RemovalService>,
     /// The wall clock agreed among the voters.
-    time: Arc<dyn WallClock>,
+    time: Arc<dyn TimeSource>,
     policy: AutocleanPolicy,
 }
 
@@ -39,7 +39,7 @@ struct Observations {
     unreachable_since: BTreeMap<NodeId, Instant>,
 }
 
-pub(crate) async fn run(peers: Peers, removals: Arc<RemovalService>, time: Arc<dyn WallClock>) {
+pub(crate) async fn run(peers: Peers, removals: Arc<RemovalService>, time: Arc<dyn TimeSource>) {
     let config = &peers.core().config().cluster;
     let policy = AutocleanPolicy {
         replicants_ms: config.autoclean.map(|limit| millis(limit.get())),

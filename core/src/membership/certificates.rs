@@ -120,7 +120,7 @@ impl Certificates {
             let Some(membership) = &membership.filter(|membership| membership.node == node) else {
                 return;
             };
-            let now = self.context.clock.now();
+            let now = self.context.wall_clock.now();
             // A later check picks up whatever this stale read misses.
             let cluster_cas = self.peers.core().read_local(trusted_authorities);
             let result = match next_action(&membership.credentials, &cluster_cas, now) {
@@ -165,7 +165,7 @@ impl Certificates {
         node: NodeId,
         current: &HeldCredentials,
     ) -> Result<Option<IssuedCredentials>, String> {
-        let now = self.context.clock.now();
+        let now = self.context.wall_clock.now();
         let signer = self.signing_ca_serial();
         let issue = |state: &ClusterState| {
             let view = state.view();
@@ -228,7 +228,7 @@ impl Certificates {
         signer: u32,
     ) -> Result<(), NodeError> {
         let cluster = membership.cluster;
-        let now = self.context.clock.now();
+        let now = self.context.wall_clock.now();
         let core = self.peers.core();
         let authority = core.read_local(|state| load_authority(cluster, state, signer));
         let Some(authority) = authority.transpose()? else {

@@ -17,7 +17,7 @@ use quorate_transport::{CaError, CertificateAuthority, NodeKey, PeerIdentity};
 
 use crate::local::context::{NodeContext, NodeSettings};
 use crate::local::error::NodeError;
-use crate::local::identity::{Candidacy, MemberStage, Membership, MembershipState};
+use crate::local::identity::{Candidacy, Founding, MemberStage, Membership, MembershipState};
 use crate::local::identity_store::IdentityStore;
 use crate::raft::membership::FormError;
 use crate::state::core::Core;
@@ -43,17 +43,18 @@ pub(crate) fn single_node_membership(
         } => (context.new_node_id(), *cluster),
         _ => (context.new_node_id(), context.new_cluster_id()),
     };
-    founding_membership(context, node, cluster)
+    founding_membership(context, node, cluster, 0)
 }
 
 /// Creates the membership of a cluster's founder, with a new CA and a node certificate signed by
-/// it.
+/// it. See [`Founding`] for `awaited_cores`.
 pub(crate) fn founding_membership(
     context: &NodeContext,
     node: NodeId,
     cluster: ClusterId,
+    awaited_cores: u16,
 ) -> Result<Membership, NodeError> {
-    let now = context.clock.now();
+    let now = context.wall_clock.now();
     let authority = CertificateAuthority::generate(cluster, 1, now)?;
     let key = NodeKey::generate()?;
     let identity = PeerIdentity::for_node(cluster, node, context.settings.roles);
@@ -64,8 +65,10 @@ pub(crate) fn founding_membership(
         configured_cluster_name: context.settings.cluster_name.clone(),
         node,
         roles: context.settings.roles,
-        // Keep the CA's key until it is committed to the cluster state.
-        stage: MemberStage::Forming(SecretKey::new(authority.key_bytes().to_vec())),
+        stage: MemberStage::Forming(Founding {
+            ca_key: SecretKey::new(authority.key_bytes().to_vec()),
+            awaited_cores,
+        }),
         credentials: StoredCredentials {
             key: SecretKey::new(key.bytes().to_vec()),
             certificate: certificate.to_vec(),
@@ -83,7 +86,7 @@ pub(crate) async fn run(
     identity: Arc<IdentityStore>,
     core: Core,
     membership: Membership,
-    ca_key: SecretKey,
+    founding: Founding,
 ) {
     match core.form(BTreeSet::from([membership.node])).await {
         Ok(()) | Err(FormError::AlreadyFormed) => {}
@@ -93,7 +96,7 @@ pub(crate) async fn run(
         }
     }
     let incarnation = identity.get().incarnation;
-    let commands = match initial_commands(&context.settings, incarnation, &membership, &ca_key) {
+    let commands = match initial_commands(&context.settings, incarnation, &membership, &founding) {
         Ok(commands) => commands,
         Err(error) => {
             return context.fail(format!("failed to form the cluster: {error}"));
@@ -133,7 +136,7 @@ fn initial_commands(
     settings: &NodeSettings,
     incarnation: Incarnation,
     membership: &Membership,
-    ca_key: &SecretKey,
+    founding: &Founding,
 ) -> Result<Vec<Command>, CaError> {
     let node_key = NodeKey::restore(membership.credentials.key.as_bytes())?;
     let founder = Member {
@@ -153,6 +156,10 @@ fn initial_commands(
         name: membership.cluster_name.clone(),
         founders: vec![founder],
     }];
+    if founding.awaited_cores > 1 {
+        let count = founding.awaited_cores;
+        commands.push(Command::AwaitCores { count });
+    }
     commands.push(Command::CreateLog {
         shards: settings.shards,
         replication: settings.shard_replicas,
@@ -161,7 +168,7 @@ fn initial_commands(
         commands.push(Command::AddAuthority {
             serial: *serial,
             certificate: certificate.clone(),
-            key: ca_key.clone(),
+            key: founding.ca_key.clone(),
         });
     }
     Ok(commands)

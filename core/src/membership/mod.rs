@@ -7,6 +7,7 @@
 //! - `admission`: the cluster's side of a join.
 //! - `promotion`: the last stage of this core's own join.
 //! - `removal`, `autoclean`: the leader's side of a leave, and removal of members that stay down.
+//! - `awaited_cores`: ends a new cluster's wait for its expected cores.
 //! - `reconciler`: the leader's task that changes the Raft membership.
 //! - `operation`, `join_error`: the progress and errors of a join or leave, as shown to operators.
 //! - `certificates`: certificate renewal and CA rotation.
@@ -15,6 +16,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod autoclean;
+pub(crate) mod awaited_cores;
 pub(crate) mod certificates;
 pub(crate) mod founding;
 pub(crate) mod join_error;

@@ -24,7 +24,7 @@ use quorate_transport::Link;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::clock::WallClock;
+use crate::clock::TimeSource;
 use crate::config::CoreConfig;
 use crate::message_log::filter_set::FilterSet;
 use crate::message_log::machine::{self, ShardMachine};
@@ -98,7 +98,7 @@ impl Shard {
         engine: Arc<dyn Engine>,
         io: IoMode,
         link: Arc<dyn Link>,
-        clock: Arc<dyn WallClock>,
+        clock: Arc<dyn TimeSource>,
     ) -> Result<Self, StartError> {
         config.store.cache_bytes = CACHE_BYTES;
         let batch_cache = Arc::new(BatchCache::new(config.limits.entries_in_flight));
@@ -108,12 +108,10 @@ impl Shard {
         );
         let applied = machine.watch_applied();
         let machine = Arc::new(RwLock::new(machine));
-        let clock_machine = Arc::clone(&machine);
         let replica_state = ReplicaState {
             machine: Arc::clone(&machine),
             batch_cache,
             applied: applied.clone(),
-            state_time: Box::new(move || machine::read(&clock_machine).state().time()),
             new_validator: || Box::<ShardChunkValidator>::default(),
         };
         let link = Arc::new(ShardLink { number, link });

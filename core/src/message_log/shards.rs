@@ -18,7 +18,7 @@ use quorate_transport::Service;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock::WallClock;
+use crate::clock::TimeSource;
 use crate::local::error::NodeError;
 use crate::local::platform::{Platform, run_blocking};
 use crate::message_log::{Shard, split_shard_number};
@@ -100,6 +100,7 @@ impl Shards {
             Some(ShardLeaderReport {
                 shard: shard.number,
                 nodes: metrics.voters.union(&metrics.learners).copied().collect(),
+                voters: (!metrics.is_joint).then_some(metrics.voters.len() as u32),
             })
         });
         join_all(reports).await.into_iter().flatten().collect()
@@ -135,6 +136,13 @@ impl Shards {
             !reports.is_empty() && reports.iter().all(|shard| !shard.nodes.contains(&node))
         };
         reports.iter().all(excludes_node)
+    }
+
+    /// Whether every shard's leader confirms that the shard has at least `count` voters.
+    pub(crate) async fn have_voters(&self, peers: &Peers, count: usize) -> bool {
+        let has_voters = |report: &ShardLeaderReport| report.voters >= Some(count as u32);
+        let reports = self.collect_leader_reports(peers).await;
+        reports.iter().all(|reports| reports.iter().any(has_voters))
     }
 
     /// The numbers of the shards for which no reachable core is a leader with a quorum.
@@ -197,7 +205,7 @@ impl Shards {
         may_create: bool,
         peers: Peers,
         platform: Arc<dyn Platform>,
-        clock: Arc<dyn WallClock>,
+        clock: Arc<dyn TimeSource>,
     ) -> Result<Option<Shard>, NodeError> {
         let _guard = self.open_lock.lock().await;
         if self.closed.is_cancelled() {

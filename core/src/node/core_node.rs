@@ -19,7 +19,7 @@ use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskStat
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
-use quorate_transport::{JoinToken, Serve, Transport};
+use quorate_transport::{ClusterClock, JoinToken, Serve, Transport};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -28,7 +28,7 @@ use crate::backup::create::{self, BackupStream};
 use crate::backup::rebuild::Contents;
 use crate::bootstrap::bootstrapper::{self, BootstrapStatus, Bootstrapper};
 use crate::bootstrap::init::{self, InitError};
-use crate::clock::WallClock;
+use crate::clock::TimeSource;
 use crate::lifecycle::active_member::{ActiveMember, SyncGeneration};
 use crate::lifecycle::driver::Lifecycle;
 use crate::lifecycle::join::{JoinOptions, Joiner};
@@ -84,7 +84,7 @@ impl CoreNode {
     pub async fn start(
         settings: NodeSettings,
         platform: Arc<dyn Platform>,
-        clock: Arc<dyn WallClock>,
+        clock: Arc<dyn TimeSource>,
         observer: Arc<dyn ApplyObserver>,
     ) -> Result<Self, NodeError> {
         let context = Arc::new(NodeContext::new(settings, platform, clock, observer));
@@ -193,6 +193,10 @@ impl CoreNode {
     /// Calls `read` with the local view locked, unless this node is not in a cluster.
     pub fn view(&self, read: impl FnOnce(&ClusterView)) {
         self.lifecycle.view(read);
+    }
+
+    pub fn cluster_clock(&self) -> &ClusterClock {
+        &self.context.cluster_clock
     }
 
     pub fn timing(&self) -> &Timing {

@@ -19,7 +19,9 @@ use quorate_transport::admission::{
     PeerHint, Proof, StoredCredentials,
 };
 
-use crate::local::identity::{MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin};
+use crate::local::identity::{
+    Founding, MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin,
+};
 use crate::metrics::Role;
 
 fn sample_name() -> NodeName {
@@ -46,7 +48,10 @@ fn sample_identity() -> NodeIdentity {
             configured_cluster_name: ClusterName::new("mine").unwrap(),
             node: NodeId::new(1),
             roles: Roles::Core,
-            stage: MemberStage::Forming(SecretKey::new(vec![1, 2, 3])),
+            stage: MemberStage::Forming(Founding {
+                ca_key: SecretKey::new(vec![1, 2, 3]),
+                awaited_cores: 3,
+            }),
             credentials: StoredCredentials {
                 key: SecretKey::new(vec![4, 5]),
                 certificate: vec![6, 7],
@@ -144,7 +149,7 @@ fn assert_golden(file: &str, bytes: &[u8]) {
 
 #[test]
 fn encodings_match_golden_files() {
-    assert_golden("identity.v3.bin", &sample_identity().encode());
+    assert_golden("identity.v4.bin", &sample_identity().encode());
     assert_golden("application.v1.bin", &admit_request().encode());
     assert_golden("cores.v1.bin", &cores_response().encode());
     assert_golden("admitted.v1.bin", &admitted_response().encode());

@@ -1,102 +1,219 @@
-//! A wall clock for Raft entries that follows the majority of the voters' clocks.
+//! A core's part in keeping *cluster time*, the clock of Raft entries and of all stored deadlines.
 //!
-//! One machine's clock may be days ahead. If it became leader and its clock were trusted, sessions,
-//! tokens and retained messages would expire early, irreversibly.
+//! Cluster time advances with monotonic clocks, so no wall clock can make anything expire early
+//! while the cluster runs. The leader keeps it, and the other cores follow the leader. The wall
+//! clocks only measure an outage in which no core has kept it.
+//!
+//! See `docs/design/cluster-time.md` for the protocol and its invariants.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use quorate_model::cluster::clock::millis_between;
 use quorate_model::ids::{NodeId, Timestamp};
-use quorate_model::protocol::control::{ControlRequest, ControlResponse};
-use quorate_transport::Backoff;
+use quorate_model::protocol::control::{ClockReport, ControlRequest, ControlResponse};
+use quorate_model::state::command::Command;
+use quorate_transport::{Backoff, ClusterClock};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::clock::WallClock;
+use crate::clock::TimeSource;
 use crate::config::millis;
+use crate::metrics::Role;
 use crate::peers::client::{Peers, REPORT_TIMEOUT};
 
-/// Clock drift over this interval is negligible.
-const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// Also the longest time for which a step of the wall clocks goes unrecorded.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// Short, because a core writes no entries and obtains no lease until it knows the time.
+const STARTUP_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The offset is committed again once it has changed by more than this.
+const OFFSET_TOLERANCE_MS: u64 = 1_000;
+/// A slower response could misstate the offset by more than the tolerance.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(OFFSET_TOLERANCE_MS / 2);
 
 pub(crate) struct ClusterTime {
-    /// The most recently agreed time. Between syncs it advances with the local monotonic clock.
-    agreed: watch::Sender<Option<ClockSample>>,
+    clock: ClusterClock,
+    wall_clock: Arc<dyn TimeSource>,
+    /// Whether `clock` has the time of this cluster.
+    is_known: watch::Sender<bool>,
 }
 
-/// A wall-clock reading and the local instant at which it was taken.
-type ClockSample = (Instant, Timestamp);
+/// Another core's response.
+struct Sample {
+    report: ClockReport,
+    requested_at: Instant,
+    received_at: Instant,
+}
 
 impl ClusterTime {
-    /// A node that is creating a cluster passes its own time as `initial`. Other nodes pass `None`,
-    /// and write no entries as leader until a majority of the voters has reported the time.
-    pub(crate) fn new(initial: Option<Timestamp>) -> Self {
+    /// `is_known` is set if an earlier incarnation has left this cluster's time in `clock`.
+    pub(crate) fn new(
+        clock: ClusterClock,
+        is_known: bool,
+        wall_clock: Arc<dyn TimeSource>,
+    ) -> Self {
         Self {
-            agreed: watch::Sender::new(initial.map(|time| (Instant::now(), time))),
+            clock,
+            wall_clock,
+            is_known: watch::Sender::new(is_known),
         }
     }
 
-    /// Polls the other voters' clocks periodically and updates the agreed time. Never returns.
-    pub(crate) async fn run(self: Arc<Self>, peers: Peers, clock: Arc<dyn WallClock>) {
-        let mut backoff = Backoff::default();
+    pub(crate) fn get(&self) -> Option<Timestamp> {
+        let is_known = *self.is_known.borrow();
+        is_known.then(|| self.clock.now())
+    }
+
+    pub(crate) fn report(&self) -> ClockReport {
+        ClockReport {
+            wall_time: self.wall_clock.now(),
+            cluster_time: self.get(),
+        }
+    }
+
+    /// Learns the time, and then keeps it. Never returns.
+    pub(crate) async fn run(self: Arc<Self>, peers: Peers) {
+        let mut backoff = STARTUP_BACKOFF;
+        while self.get().is_none() && !self.learn(&peers).await {
+            backoff.wait().await;
+        }
+        self.is_known.send_replace(true);
         loop {
-            let voters = peers.core().metrics().voters;
-            let other_voters = voters.iter().filter(|voter| **voter != peers.core().node());
-            let samples = join_all(other_voters.map(|voter| fetch_time(&peers, *voter))).await;
-            let now = Instant::now();
-            let times = samples
-                .into_iter()
-                .flatten()
-                .map(|sample| extrapolate(now, sample));
-            let mut times: Vec<Timestamp> = times.collect();
-            times.push(clock.now());
-            let previous = self.agreed.borrow().map(|sample| extrapolate(now, sample));
-            let Some(time) = majority_time(times, voters.len(), previous) else {
-                backoff.wait().await;
-                continue;
-            };
-            backoff.reset();
-            self.agreed.send_replace(Some((now, time)));
+            let metrics = peers.core().metrics();
+            if metrics.role == Role::Leader {
+                self.lead(&peers).await;
+            } else if let Some(leader) = metrics.leader
+                && let Some(sample) = fetch(&peers, leader).await
+                && let Some(time) = sample.report.cluster_time
+            {
+                self.clock.observe(time, sample.requested_at);
+            }
             tokio::time::sleep(SYNC_INTERVAL).await;
         }
     }
+
+    /// Takes the time from a core that has kept it. If there is none, the leader resumes it from
+    /// the wall clocks. Returns whether the clock has been set.
+    async fn learn(&self, peers: &Peers) -> bool {
+        let core = peers.core();
+        let other_leader = core.metrics().leader.filter(|node| *node != core.node());
+        let samples = match other_leader {
+            Some(leader) => Vec::from_iter(fetch(peers, leader).await),
+            None => fetch_from_voters(peers).await,
+        };
+        if let Some(time) = samples.iter().filter_map(Sample::cluster_time).min() {
+            self.clock.set(time);
+            return true;
+        }
+        if core.metrics().role != Role::Leader {
+            return false;
+        }
+        let read = core.read_with_timeout(COMMIT_TIMEOUT, |state| {
+            (state.time(), state.view().clock_offset())
+        });
+        let Ok(read) = read.await else {
+            return false;
+        };
+        let (state_time, offset) = read.value;
+        let Some(wall_time) = self.majority_wall_time(peers, &samples, None) else {
+            return false;
+        };
+        self.clock.set(offset.resume_at(wall_time).max(state_time));
+        true
+    }
+
+    /// Keeps the time from falling behind the state's, and records its offset from the wall clocks.
+    async fn lead(&self, peers: &Peers) {
+        let core = peers.core();
+        let mut samples = fetch_from_voters(peers).await;
+        samples.retain(|sample| sample.received_at - sample.requested_at <= MAX_ROUND_TRIP);
+        let (state_time, offset) =
+            core.read_local(|state| (state.time(), state.view().clock_offset()));
+        if self.clock.now() < state_time {
+            self.clock.set(state_time);
+        }
+        let now = self.clock.now();
+        let expected = offset.to_wall(now);
+        let Some(wall_time) = self.majority_wall_time(peers, &samples, Some(expected)) else {
+            return;
+        };
+        let step_ms = millis_between(expected, wall_time);
+        if step_ms.unsigned_abs() <= OFFSET_TOLERANCE_MS {
+            return;
+        }
+        let millis = millis_between(wall_time, now);
+        let command = Command::SetClockOffset { millis };
+        match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
+            Ok(_) => tracing::info!(step_ms, "the cores' wall clocks moved; no deadline changes"),
+            Err(error) => tracing::debug!(%error, "failed to record the clock offset; will retry"),
+        }
+    }
+
+    fn majority_wall_time(
+        &self,
+        peers: &Peers,
+        samples: &[Sample],
+        expected: Option<Timestamp>,
+    ) -> Option<Timestamp> {
+        let mut times: Vec<Timestamp> = samples.iter().map(Sample::wall_time).collect();
+        times.push(self.wall_clock.now());
+        majority_time(times, peers.core().metrics().voters.len(), expected)
+    }
 }
 
-impl WallClock for ClusterTime {
+impl TimeSource for ClusterTime {
+    /// Zero until the time is known, which can only delay an expiry.
     fn now(&self) -> Timestamp {
-        let agreed = *self.agreed.borrow();
-        // Before the first sync, report zero. This acts as a clock that is behind, which is safe:
-        // it can only delay an expiry.
-        agreed.map_or_else(Timestamp::default, |sample| {
-            extrapolate(Instant::now(), sample)
-        })
+        self.get().unwrap_or_default()
     }
 
     fn ready(&self) -> BoxFuture<'static, ()> {
-        let mut agreed = self.agreed.subscribe();
+        let mut is_known = self.is_known.subscribe();
         async move {
             // Fails only if the clock was dropped, when this node stops or rejoins the cluster.
-            let _ = agreed.wait_for(Option::is_some).await;
+            let _ = is_known.wait_for(|is_known| *is_known).await;
         }
         .boxed()
     }
 }
 
-/// The time that the sampled clock shows at `now`.
-fn extrapolate(now: Instant, (sampled_at, time): ClockSample) -> Timestamp {
-    time.plus_millis(millis(now.saturating_duration_since(sampled_at)))
+/// What the core's clocks show now, or earlier by up to one round trip.
+impl Sample {
+    fn wall_time(&self) -> Timestamp {
+        self.report.wall_time.plus_millis(self.age_ms())
+    }
+
+    fn cluster_time(&self) -> Option<Timestamp> {
+        Some(self.report.cluster_time?.plus_millis(self.age_ms()))
+    }
+
+    fn age_ms(&self) -> u64 {
+        millis(self.received_at.elapsed())
+    }
 }
 
-async fn fetch_time(peers: &Peers, node: NodeId) -> Option<ClockSample> {
-    match peers
-        .call(node, &ControlRequest::Time, REPORT_TIMEOUT)
-        .await
-    {
-        Ok(ControlResponse::Time(time)) => Some((Instant::now(), time)),
-        _ => None,
-    }
+async fn fetch_from_voters(peers: &Peers) -> Vec<Sample> {
+    let voters = peers.core().metrics().voters;
+    let others = voters.iter().filter(|voter| **voter != peers.core().node());
+    let samples = join_all(others.map(|voter| fetch(peers, *voter))).await;
+    samples.into_iter().flatten().collect()
+}
+
+async fn fetch(peers: &Peers, node: NodeId) -> Option<Sample> {
+    let requested_at = Instant::now();
+    let response = peers.call(node, &ControlRequest::Time, REPORT_TIMEOUT);
+    let Ok(ControlResponse::Time(report)) = response.await else {
+        return None;
+    };
+    Some(Sample {
+        report,
+        requested_at,
+        received_at: Instant::now(),
+    })
 }
 
 /// Picks the median or an earlier time, or returns `None` unless a majority of the voters reported.
@@ -104,8 +221,7 @@ async fn fetch_time(peers: &Peers, node: NodeId) -> Option<ClockSample> {
 /// are missing.
 ///
 /// While voters are missing, the reports cannot show whether one clock is behind or another ahead.
-/// The `previous` estimate is then kept if it lies between them. Falling behind would not be safe:
-/// deadlines set meanwhile would expire early once the time caught up.
+/// The `previous` estimate is then kept if it lies between them.
 fn majority_time(
     mut times: Vec<Timestamp>,
     voters: usize,

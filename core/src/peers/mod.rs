@@ -2,7 +2,7 @@
 //!
 //! - `client`: `Peers`, the handle with which background tasks read the state and call other nodes.
 //! - `sync`: keeps the transport's directory in step with the member table.
-//! - `cluster_time`: a wall clock that follows the majority of the voters' clocks.
+//! - `cluster_time`: the clock that timestamps Raft entries, and by which deadlines expire.
 
 pub(crate) mod client;
 pub(crate) mod cluster_time;

@@ -18,7 +18,7 @@ use quorate_raft_store::{Engine, LogReader, Machine, StoreError, StoreMeter};
 use quorate_transport::Link;
 use tokio::sync::{Mutex, SetOnce, watch};
 
-use crate::clock::WallClock;
+use crate::clock::TimeSource;
 use crate::config::{CoreConfig, millis};
 use crate::metrics::{
     CoreMetrics, ProposalCounters, ProposalMetrics, RaftLatencies, role_from_state,
@@ -28,7 +28,6 @@ use crate::raft::group::Group;
 use crate::raft::io_mode::{IoHandle, IoMode};
 use crate::raft::network::PeerNetworkFactory;
 use crate::raft::propose::batch_cache::BatchCache;
-use crate::raft::propose::entry_time::EntryTime;
 use crate::raft::propose::entry_writer::EntryWriter;
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::propose::proposer::Proposer;
@@ -67,7 +66,7 @@ pub(crate) struct Replica<C: RaftCommand> {
     leader_queue: Arc<LeaderQueue<C>>,
     counters: Arc<ProposalCounters>,
     sync_latency: Arc<Histogram>,
-    entry_time: Arc<EntryTime>,
+    clock: Arc<dyn TimeSource>,
     /// The number of applied entries.
     applied: watch::Receiver<u64>,
     failure: Arc<SetOnce<CoreFailure>>,
@@ -87,8 +86,6 @@ pub(crate) struct ReplicaState<C, M> {
     pub(crate) batch_cache: Arc<BatchCache<C>>,
     /// The number of applied entries: the last applied index plus one.
     pub(crate) applied: watch::Receiver<u64>,
-    /// Returns the latest timestamp of any applied entry.
-    pub(crate) state_time: Box<dyn Fn() -> Timestamp + Send + Sync>,
     pub(crate) new_validator: ValidatorFactory,
 }
 
@@ -109,7 +106,7 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
         engine: Arc<dyn Engine>,
         io: IoMode,
         link: Arc<dyn Link>,
-        clock: Arc<dyn WallClock>,
+        clock: Arc<dyn TimeSource>,
     ) -> Result<Self, StartError> {
         config.validate().map_err(StartError::Config)?;
         let raft_config = config.raft_config().validate();
@@ -145,7 +142,6 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
         let limits = &group.config.limits;
         let leader_queue = Arc::new(LeaderQueue::new(Arc::clone(&group)));
         let (leader_reads, round_runner) = ReadRounds::new(limits.waiting_reads);
-        let entry_time = Arc::new(EntryTime::new(clock, state.state_time));
         let counters = Arc::<ProposalCounters>::default();
 
         let mut supervisor = Supervisor::new(Arc::clone(&group), health);
@@ -153,7 +149,7 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
             Arc::clone(&group),
             Arc::clone(&leader_queue),
             state.batch_cache,
-            Arc::clone(&entry_time),
+            Arc::clone(&clock),
             Arc::clone(&counters),
         );
         supervisor.spawn("entry writer", writer.run());
@@ -178,7 +174,7 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
             leader_queue,
             counters,
             sync_latency,
-            entry_time,
+            clock,
             applied: state.applied,
             failure: supervisor.failure(),
             join_handles: Mutex::default(),
@@ -246,8 +242,9 @@ impl<C: RaftCommand> Replica<C> {
         result.map_err(|_| FeedRefusal::unavailable("timed out waiting for a leader to respond"))?
     }
 
+    /// The time that an entry would get if this replica wrote one now.
     pub(crate) fn entry_time(&self) -> Timestamp {
-        self.entry_time.now()
+        self.clock.now()
     }
 
     /// Watches the number of applied entries: the last applied index plus one.

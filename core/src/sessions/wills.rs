@@ -1,7 +1,8 @@
 //! The leader's task that expires persistent sessions and arranges the publication of due will
 //! messages, such as those of a failed node's clients. For the wills it commits *offers*, each of
 //! which assigns some of them to one live node for publishing. A failed node's clients are
-//! released a bounded number per entry, so the task also keeps entries coming until none is left.
+//! released a bounded number per entry, and dropped sessions are deleted likewise, so the task also
+//! keeps entries coming until none is left.
 //!
 //! Stale reads are safe here, because each command works out what is due when it is applied.
 
@@ -42,6 +43,10 @@ async fn check(core: &Core, mut round: usize) -> usize {
             tokio::time::sleep(OFFER_INTERVAL).await;
             Command::OfferWills { to: node }
         } else if core.read_local(|state| state.has_orphans()) {
+            Command::Barrier
+        } else if core.read_local(|state| state.has_dropped_sessions()) {
+            // Each of these entries can make the nodes disconnect thousands of clients.
+            tokio::time::sleep(OFFER_INTERVAL).await;
             Command::Barrier
         } else {
             break;

@@ -14,7 +14,7 @@ use quorate_raft_store::Engine;
 use quorate_transport::{Link, MemoryNetwork};
 use tokio::sync::watch;
 
-use crate::clock::WallClock;
+use crate::clock::TimeSource;
 use crate::config::CoreConfig;
 use crate::metrics::CoreMetrics;
 use crate::raft::compaction::Compactor;
@@ -48,19 +48,17 @@ impl Core {
         engine: Arc<dyn Engine>,
         io: IoMode,
         link: Arc<dyn Link>,
-        clock: Arc<dyn WallClock>,
+        clock: Arc<dyn TimeSource>,
         observer: Arc<dyn ApplyObserver>,
     ) -> Result<Self, StartError> {
         let machine = ClusterMachine::new(&config, observer);
         let batch_cache = machine.batch_cache();
         let applied = machine.watch_applied();
         let state = machine.state();
-        let state_for_time = machine.state();
         let replica_state = ReplicaState {
             machine: Arc::new(RwLock::new(machine)),
             batch_cache,
             applied: applied.clone(),
-            state_time: Box::new(move || machine::read(&state_for_time).time()),
             new_validator: cluster_state_validator,
         };
         let mut builder =
@@ -212,8 +210,10 @@ impl Core {
         &self.proposals
     }
 
+    /// The time that the state would have if an entry were applied now.
     pub(crate) fn entry_time(&self) -> Timestamp {
-        self.replica.entry_time()
+        let state_time = self.read_local(ClusterState::time);
+        self.replica.entry_time().max(state_time)
     }
 
     pub(crate) fn watch_applied(&self) -> watch::Receiver<u64> {

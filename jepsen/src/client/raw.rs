@@ -17,7 +17,8 @@ use parking_lot::Mutex;
 use quorate_checkers::history::{Event, Message, Response};
 use rumqttc::v5::mqttbytes::v5::{
     Connect, ConnectProperties, ConnectReturnCode, Disconnect, DisconnectReasonCode, Filter, Login,
-    Packet, PingReq, PubAck, PubComp, PubRec, PubRel, Publish, Subscribe, Unsubscribe,
+    Packet, PingReq, PubAck, PubComp, PubRec, PubRel, Publish, PublishProperties, Subscribe,
+    Unsubscribe,
 };
 use rumqttc::v5::mqttbytes::{Error as CodecError, QoS};
 use rustls::pki_types::ServerName;
@@ -35,6 +36,8 @@ use super::{PASSWORD, payload, v3};
 /// The connection is considered dead if nothing is received for this many ping intervals.
 const IDLE_PINGS: u32 = 3;
 const SESSION_EXPIRY_S: u32 = 3_600;
+/// Shorter than most clock skews, so that a message which expires by a wrong clock counts as lost.
+const MESSAGE_EXPIRY_S: u32 = 3_600;
 const REQUEST_QUEUE_CAPACITY: usize = 500;
 
 /// A request from the client to its driver task.
@@ -293,7 +296,12 @@ impl Driver {
         let packet = match request {
             Request::Publish { operation, message } => {
                 let payload = payload::encode(&message.id);
-                let mut publish = Publish::new(&message.topic, to_qos(message.qos), payload, None);
+                let properties = Some(PublishProperties {
+                    message_expiry_interval: Some(MESSAGE_EXPIRY_S),
+                    ..PublishProperties::default()
+                });
+                let mut publish =
+                    Publish::new(&message.topic, to_qos(message.qos), payload, properties);
                 publish.retain = message.retain;
                 if message.qos > 0 {
                     publish.pkid = packet_id;

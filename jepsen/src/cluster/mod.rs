@@ -232,9 +232,18 @@ impl Cluster {
     }
 }
 
+/// A common default, which the abuse `silent-connections` exceeds.
+const LOW_OPEN_FILE_LIMIT: usize = 1_024;
+
 fn install_fault_injectors(node: &mut Node, plan: &Plan) -> anyhow::Result<()> {
     if plan.has_fault(|kind| matches!(kind, FaultKind::Clock { .. })) {
         node.machine.install_clock_shim()?;
+    }
+    let is_silent = |name: &str| name == "silent-connections";
+    if plan.has_fault(|kind| matches!(kind, FaultKind::Abuse { name, .. } if is_silent(name))) {
+        // A client has two connections during a takeover.
+        let connections = 2 * plan.settings.clients as usize;
+        node.open_file_limit = Some(LOW_OPEN_FILE_LIMIT + connections);
     }
     if node.role == Role::Core && plan.has_fault(|kind| matches!(kind, FaultKind::Disk { .. })) {
         node.machine.install_disk_shim()?;

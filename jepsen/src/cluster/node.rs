@@ -50,6 +50,8 @@ pub(crate) struct Node {
     /// Whether the node has yet to recover from damage to its data, which it may report by exiting.
     pub(crate) is_damaged: bool,
     pub(crate) machine: Machine,
+    /// `None` for the harness's own limit.
+    pub(super) open_file_limit: Option<usize>,
     namespace: Option<String>,
     /// The deliberately injected bug to enable, if any.
     mutant: Option<String>,
@@ -104,6 +106,7 @@ impl Node {
             is_member: index < (settings.cores + settings.replicants) as usize,
             is_damaged: false,
             machine,
+            open_file_limit: None,
             namespace: layout.namespace(index),
             mutant: settings.mutant.clone(),
             release: binary.initial_release(),
@@ -133,6 +136,9 @@ impl Node {
             .arg(self.binary());
         if let Some(mutant) = &self.mutant {
             command.env("QUORATE_MUTANT", mutant);
+        }
+        if let Some(limit) = self.open_file_limit {
+            command.env(cli::OPEN_FILES_ENV, limit.to_string());
         }
         if let Some(namespace) = &self.namespace {
             command.env(cli::NAMESPACE_ENV, namespace);

@@ -97,11 +97,7 @@ impl TlsLayer {
         self.is_established = true;
         self.buffered_bytes = 0;
         let chain = self.session.peer_certificates();
-        Some(
-            chain
-                .and_then(<[_]>::first)
-                .map(ClientNames::from_certificate),
-        )
+        Some(chain.and_then(ClientNames::from_chain))
     }
 
     #[inline]

@@ -5,15 +5,16 @@ use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use quinn::{Connection, ConnectionError, Incoming, RecvStream, SendStream};
 use quorate_mqtt::time::MonotonicTime;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::bridge::{self, BridgeLimits};
-use super::host::QuicHost;
+use super::host::{QuicHost, QuicRefusal};
 use super::listener::ListenerCommand;
 use crate::socket::Socket;
 use crate::tls::ClientNames;
@@ -21,6 +22,11 @@ use crate::tls::ClientNames;
 /// With this many handshakes in progress, new clients must first validate their address by
 /// answering a QUIC Retry packet.
 const RETRY_THRESHOLD: usize = 64;
+/// The two ends of a connection's socket pair.
+const DESCRIPTORS_PER_CONNECTION: usize = 2;
+/// How often, and for how long each time, a connection waits for others to be shed.
+const SHED_ATTEMPTS: usize = 20;
+const SHED_WAIT: Duration = Duration::from_millis(10);
 
 /// State shared by the connection tasks of one QUIC listener.
 pub(super) struct AcceptState {
@@ -34,6 +40,30 @@ pub(super) struct ConnectionPermit(Arc<AcceptState>);
 
 /// Decrements `AcceptState::handshakes` when dropped.
 struct HandshakeGuard(Arc<AcceptState>);
+
+/// Counts a connection's file descriptors until dropped.
+struct DescriptorPermit<'a>(&'a dyn QuicHost);
+
+impl<'a> DescriptorPermit<'a> {
+    async fn acquire(host: &'a dyn QuicHost) -> Option<Self> {
+        for _ in 0..SHED_ATTEMPTS {
+            if host.try_acquire_descriptors(DESCRIPTORS_PER_CONNECTION) {
+                return Some(Self(host));
+            }
+            if !host.shed_unauthenticated() {
+                break;
+            }
+            sleep(SHED_WAIT).await;
+        }
+        None
+    }
+}
+
+impl Drop for DescriptorPermit<'_> {
+    fn drop(&mut self) {
+        self.0.release_descriptors(DESCRIPTORS_PER_CONNECTION);
+    }
+}
 
 impl ConnectionPermit {
     /// Returns `None` if the listener is at its connection limit.
@@ -109,13 +139,19 @@ pub(super) async fn serve(
     drop(handshake_guard);
     let (connection, streams) = match result {
         Ok(Ok(established)) => established,
-        Ok(Err(error)) => return tracing::debug!(%peer, %error, "QUIC connection setup failed"),
-        Err(_) => return tracing::debug!(%peer, "timed out waiting for the first QUIC stream"),
+        Ok(Err(error @ (ConnectionError::ApplicationClosed(_) | ConnectionError::TimedOut))) => {
+            return tracing::debug!(%peer, %error, "QUIC client left before its first stream");
+        }
+        Ok(Err(error)) => return state.host.on_refused(peer, &QuicRefusal::Handshake(error)),
+        Err(_) => return state.host.on_refused(peer, &QuicRefusal::Timeout),
     };
     let names = client_names(&connection);
     if let Some(names) = &names {
         tracing::debug!(%peer, ?names, "client certificate verified");
     }
+    let Some(_descriptors) = DescriptorPermit::acquire(&*state.host).await else {
+        return state.host.on_refused(peer, &QuicRefusal::DescriptorLimit);
+    };
     let (bridge_socket, reactor_socket) = match socket_pair() {
         Ok(pair) => pair,
         // Like a failed TCP accept, this affects only the one connection.
@@ -154,5 +190,5 @@ fn socket_pair() -> io::Result<(tokio::net::UnixStream, UnixStream)> {
 fn client_names(connection: &Connection) -> Option<ClientNames> {
     let identity = connection.peer_identity()?;
     let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    chain.first().map(ClientNames::from_certificate)
+    ClientNames::from_chain(&chain)
 }

@@ -2,10 +2,20 @@
 
 use std::net::SocketAddr;
 
+use quinn::ConnectionError;
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::listener::Listener;
 use crate::socket::Socket;
+
+/// Why a QUIC connection was refused before it reached the host.
+#[derive(Debug)]
+pub enum QuicRefusal {
+    ConnectionLimit,
+    DescriptorLimit,
+    Timeout,
+    Handshake(ConnectionError),
+}
 
 /// The broker's side of one QUIC listener. It is called from the listener's threads, only while a
 /// connection is being set up or released, and must not block.
@@ -20,6 +30,16 @@ pub trait QuicHost: Send + Sync {
 
     /// Seeds the hash tables that decide on which stream each outgoing packet is sent.
     fn hash_seed(&self) -> u64;
+
+    /// Counts `count` file descriptors as used. Returns false if fewer are left for clients.
+    fn try_acquire_descriptors(&self, count: usize) -> bool;
+
+    fn release_descriptors(&self, count: usize);
+
+    /// Starts to close connections that have not authenticated. Returns false if there are none.
+    fn shed_unauthenticated(&self) -> bool;
+
+    fn on_refused(&self, peer: SocketAddr, refusal: &QuicRefusal);
 
     /// Takes over an established connection, whose CONNECT must arrive by `connect_deadline`.
     /// Dropping `socket` closes the connection.

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::accept::{AcceptState, ConnectionPermit, serve};
 use super::bridge::propagate_panic;
 use super::config::server_config;
-use super::host::QuicHost;
+use super::host::{QuicHost, QuicRefusal};
 use crate::token_bucket::TokenBucket;
 
 /// Limit on each wait during shutdown: for connections to flush their output, then for the endpoint
@@ -199,7 +199,8 @@ impl Acceptor {
                 self.runtimes.rotate_left(1);
             }
             None => {
-                tracing::debug!(%peer, "connection refused: listener is at its connection limit");
+                let host = &self.state.host;
+                host.on_refused(peer, &QuicRefusal::ConnectionLimit);
                 incoming.refuse();
             }
         }

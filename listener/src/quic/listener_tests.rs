@@ -13,6 +13,18 @@ use crate::socket::Socket;
 struct IdleHost(Listener);
 
 impl QuicHost for IdleHost {
+    fn try_acquire_descriptors(&self, _: usize) -> bool {
+        true
+    }
+
+    fn release_descriptors(&self, _: usize) {}
+
+    fn shed_unauthenticated(&self) -> bool {
+        false
+    }
+
+    fn on_refused(&self, _: SocketAddr, _: &QuicRefusal) {}
+
     fn listener(&self) -> &Listener {
         &self.0
     }

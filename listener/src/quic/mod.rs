@@ -35,5 +35,5 @@ mod stream_queues;
 mod subscriptions;
 mod uplink;
 
-pub use host::QuicHost;
+pub use host::{QuicHost, QuicRefusal};
 pub use listener::QuicListener;

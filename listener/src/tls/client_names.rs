@@ -8,6 +8,8 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::OID_X509_COMMON_NAME;
 use x509_parser::x509::AttributeTypeAndValue;
 
+use super::revocation::CertificateId;
+
 /// The names in a client certificate that was verified against a CA the operator trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientNames {
@@ -20,10 +22,20 @@ pub struct ClientNames {
     pub email: Option<String>,
     /// Such as `O=Sensors, CN=device`.
     pub subject: Option<String>,
+    /// For checks against later revocation lists. Empty if a proxy verified the certificate.
+    pub(crate) chain: Box<[CertificateId]>,
 }
 
 impl ClientNames {
-    pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
+    /// `chain` starts with the client's own certificate. Returns `None` if it is empty.
+    pub(crate) fn from_chain(chain: &[CertificateDer<'_>]) -> Option<Self> {
+        let (end_entity, intermediates) = chain.split_first()?;
+        let mut names = Self::from_certificate(end_entity);
+        names.chain = CertificateId::of_chain(end_entity, intermediates);
+        Some(names)
+    }
+
+    fn from_certificate(certificate: &CertificateDer<'_>) -> Self {
         // Not expected to fail: verification used the same parser.
         let Ok(parsed) = EndEntityCert::try_from(certificate) else {
             return Self::default();

@@ -1,4 +1,4 @@
-//! Errors from loading a listener's certificate, private key or client CA file.
+//! Errors from loading a listener's certificate, private key, client CAs or revocation lists.
 
 use std::io;
 use std::path::PathBuf;
@@ -27,6 +27,25 @@ pub enum CertificateError {
     },
     #[error("{} contains an invalid CA certificate: {cause}", file.display())]
     InvalidCa { file: PathBuf, cause: String },
+    #[error("{} contains an unusable revocation list: {cause}", file.display())]
+    InvalidCrl { file: PathBuf, cause: CrlError },
     #[error("failed to configure TLS: {0}")]
     Tls(#[from] rustls::Error),
+}
+
+#[derive(Debug, Error)]
+pub enum CrlError {
+    #[error("expected `-----BEGIN X509 CRL-----` sections, or one list in DER")]
+    Malformed,
+    #[error("its issuer {0} is not in client_ca; add the certificate of that CA")]
+    UnknownIssuer(String),
+    #[error("its signature is not that of {0} in client_ca, or is weaker than SHA-256")]
+    Signature(String),
+    #[error(
+        "the list of {issuer} has the critical extension {extension}; delta and indirect lists \
+         are not supported"
+    )]
+    Unsupported { issuer: String, extension: String },
+    #[error("it revokes one of several certificates for {0} in client_ca; remove the revoked one")]
+    AmbiguousCa(String),
 }

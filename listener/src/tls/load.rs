@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use parking_lot::RwLock;
 use quorate_conf::{ListenerTls, TlsVersion, Verify};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::Ticketer;
@@ -12,9 +13,12 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::{TLS12, TLS13};
 use rustls::{InconsistentKeys, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use rustls_pki_types::pem::{self, PemObject};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use super::error::CertificateError;
+use super::expiry::Expiry;
+use super::revocation::Revocations;
+use super::verifier::RevocationVerifier;
 
 /// The ALPN protocol name for MQTT (RFC 7301). Clients that do not use ALPN are served too.
 const ALPN_MQTT: &[u8] = b"mqtt";
@@ -24,14 +28,32 @@ const ALPN_WEBSOCKET: &[u8] = b"http/1.1";
 const TLS_1_2_AND_1_3: &[&SupportedProtocolVersion] = &[&TLS13, &TLS12];
 const TLS_1_3_ONLY: &[&SupportedProtocolVersion] = &[&TLS13];
 
-/// Reads a listener's certificate, key and CA files. `has_websocket` adds HTTP/1.1 to the ALPN
-/// protocols.
-pub(crate) fn load(
+/// The contents of a listener's files, checked but not yet in force.
+#[derive(Debug)]
+pub struct LoadedTls {
+    pub(super) server: Arc<ServerConfig>,
+    pub(super) revocations: Revocations,
+    /// What expires first in each file, by the key that names the file.
+    pub(super) expiries: Vec<(&'static str, Expiry)>,
+}
+
+/// Reads a listener's files. `has_websocket` adds HTTP/1.1 to the ALPN protocols. Handshakes check
+/// the revocations that are `in_force` at the time.
+pub(super) fn load(
     config: &ListenerTls,
     has_websocket: bool,
-) -> Result<Arc<ServerConfig>, CertificateError> {
+    in_force: &Arc<RwLock<Revocations>>,
+) -> Result<LoadedTls, CertificateError> {
     let chain = read_certificates(&config.cert)?;
     let key = read_private_key(&config.key)?;
+    let cas = if config.verify == Verify::None {
+        Vec::new()
+    } else {
+        read_certificates(client_ca_file(config))?
+    };
+    let mut expiries = Vec::new();
+    expiries.extend(Expiry::earliest(&chain).map(|expiry| ("cert", expiry)));
+    expiries.extend(Expiry::earliest(&cas).map(|expiry| ("client_ca", expiry)));
     let provider = quorate_crypto::provider();
     let versions = match config.min_version {
         TlsVersion::V1_2 => TLS_1_2_AND_1_3,
@@ -40,9 +62,14 @@ pub(crate) fn load(
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(versions)?;
     let verifies_clients = config.verify != Verify::None;
-    let builder = match client_verifier(config, provider)? {
-        Some(verifier) => builder.with_client_cert_verifier(verifier),
-        None => builder.with_no_client_auth(),
+    let builder = if verifies_clients {
+        let verifier = RevocationVerifier {
+            inner: client_verifier(config, &cas, provider)?,
+            revocations: Arc::clone(in_force),
+        };
+        builder.with_client_cert_verifier(Arc::new(verifier))
+    } else {
+        builder.with_no_client_auth()
     };
     let mut tls = builder
         .with_single_cert(chain, key)
@@ -55,14 +82,23 @@ pub(crate) fn load(
     tls.session_storage = Arc::new(NoServerSessionStorage {});
     if verifies_clients {
         // Disable resumption: a client that resumes a session does not present its certificate
-        // again, so an expired or no longer trusted certificate would keep working for hours.
+        // again, so an expired, revoked or untrusted certificate would keep working for hours.
         tls.send_tls13_tickets = 0;
     } else {
         // Session tickets halve the handshake work when many clients reconnect at once, and need no
         // per-session state on the server.
         tls.ticketer = Ticketer::new()?;
     }
-    Ok(Arc::new(tls))
+    let (revocations, next_update) = match &config.crl {
+        Some(file) => read_revocations(file, &cas)?,
+        None => (Revocations::default(), None),
+    };
+    expiries.extend(next_update.map(|expiry| ("crl", expiry)));
+    Ok(LoadedTls {
+        server: Arc::new(tls),
+        revocations,
+        expiries,
+    })
 }
 
 fn key_pair_error(config: &ListenerTls, cause: rustls::Error) -> CertificateError {
@@ -76,23 +112,24 @@ fn key_pair_error(config: &ListenerTls, cause: rustls::Error) -> CertificateErro
     }
 }
 
+fn client_ca_file(config: &ListenerTls) -> &Path {
+    // Validation guarantees a CA. Without one, fail on the empty path instead of admitting anyone.
+    config.client_ca.as_deref().unwrap_or(Path::new(""))
+}
+
 fn client_verifier(
     config: &ListenerTls,
+    cas: &[CertificateDer<'static>],
     provider: Arc<CryptoProvider>,
-) -> Result<Option<Arc<dyn ClientCertVerifier>>, CertificateError> {
-    if config.verify == Verify::None {
-        return Ok(None);
-    }
-    // Validation guarantees a CA. Without one, fail on the empty path instead of admitting anyone.
-    let ca = config.client_ca.as_deref().unwrap_or(Path::new(""));
+) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
     let invalid_ca = |cause: String| CertificateError::InvalidCa {
-        file: ca.to_owned(),
+        file: client_ca_file(config).to_owned(),
         cause,
     };
     let mut roots = RootCertStore::empty();
-    for certificate in read_certificates(ca)? {
+    for certificate in cas {
         roots
-            .add(certificate)
+            .add(certificate.clone())
             .map_err(|error| invalid_ca(error.to_string()))?;
     }
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
@@ -100,10 +137,26 @@ fn client_verifier(
         Verify::Optional => builder.allow_unauthenticated(),
         Verify::None | Verify::Required => builder,
     };
-    let verifier = builder
+    builder
         .build()
-        .map_err(|error| invalid_ca(error.to_string()))?;
-    Ok(Some(verifier))
+        .map_err(|error| invalid_ca(error.to_string()))
+}
+
+fn read_revocations(
+    file: &Path,
+    cas: &[CertificateDer<'_>],
+) -> Result<(Revocations, Option<Expiry>), CertificateError> {
+    let bytes = read(file)?;
+    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
+    let mut lists = lists.map_err(|cause| pem_error(file, cause))?;
+    if lists.is_empty() {
+        // Without PEM sections, the file must be one list in DER.
+        lists.push(CertificateRevocationListDer::from(bytes));
+    }
+    Revocations::from_lists(&lists, cas).map_err(|cause| CertificateError::InvalidCrl {
+        file: file.to_owned(),
+        cause,
+    })
 }
 
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateError> {

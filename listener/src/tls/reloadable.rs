@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use quorate_conf::ListenerTls;
 use rustls::ServerConfig;
 
+use super::client_names::ClientNames;
 use super::error::CertificateError;
-use super::load::load;
+use super::expiry::Expiry;
+use super::load::{LoadedTls, load};
+use super::revocation::Revocations;
 
 #[derive(Debug)]
 pub struct ReloadableTls {
@@ -17,6 +20,8 @@ pub struct ReloadableTls {
     has_websocket: bool,
     /// The rustls configuration built from `config` and the contents of those files.
     current: Mutex<Arc<ServerConfig>>,
+    revocations: Arc<RwLock<Revocations>>,
+    expiries: Mutex<Vec<(&'static str, Expiry)>>,
 }
 
 impl ReloadableTls {
@@ -24,11 +29,15 @@ impl ReloadableTls {
         config: &ListenerTls,
         has_websocket: bool,
     ) -> Result<Self, CertificateError> {
-        let current = Mutex::new(load(config, has_websocket)?);
+        let revocations = Arc::new(RwLock::new(Revocations::default()));
+        let loaded = load(config, has_websocket, &revocations)?;
+        *revocations.write() = loaded.revocations;
         Ok(Self {
             config: config.clone(),
             has_websocket,
-            current,
+            current: Mutex::new(loaded.server),
+            revocations,
+            expiries: Mutex::new(loaded.expiries),
         })
     }
 
@@ -39,11 +48,26 @@ impl ReloadableTls {
 
     /// Reads the files again. The result takes effect only when passed to [`Self::replace`], so the
     /// caller can check the files of all listeners before it changes any listener.
-    pub fn load_from_files(&self) -> Result<Arc<ServerConfig>, CertificateError> {
-        load(&self.config, self.has_websocket)
+    pub fn load_from_files(&self) -> Result<LoadedTls, CertificateError> {
+        load(&self.config, self.has_websocket, &self.revocations)
     }
 
-    pub fn replace(&self, new_config: Arc<ServerConfig>) {
-        *self.current.lock() = new_config;
+    /// Returns whether the revocations have changed, so that connected clients must be checked.
+    pub fn replace(&self, loaded: LoadedTls) -> bool {
+        let has_changed = *self.revocations.read() != loaded.revocations;
+        *self.revocations.write() = loaded.revocations;
+        *self.current.lock() = loaded.server;
+        *self.expiries.lock() = loaded.expiries;
+        has_changed
+    }
+
+    /// Whether the lists in force revoke the client's certificate or one of its intermediates.
+    pub fn is_revoked(&self, client: &ClientNames) -> bool {
+        self.revocations.read().contains_any(&client.chain)
+    }
+
+    /// What expires first in each file in force, by its key: `cert`, `client_ca` or `crl`.
+    pub fn expiries(&self) -> Vec<(&'static str, Expiry)> {
+        self.expiries.lock().clone()
     }
 }

@@ -6,7 +6,7 @@ use quorate_conf::{ListenerTls, Verify};
 use rcgen::{CertificateParams, KeyPair};
 use tempfile::TempDir;
 
-use super::load::load;
+use super::ReloadableTls;
 
 struct TlsFiles {
     dir: TempDir,
@@ -37,7 +37,8 @@ impl TlsFiles {
 
     #[track_caller]
     fn assert_error(&self, expected: &str) {
-        let error = load(&self.config, false).unwrap_err().to_string();
+        let error = ReloadableTls::load(&self.config, false).unwrap_err();
+        let error = error.to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -45,12 +46,12 @@ impl TlsFiles {
 #[test]
 fn valid_files_set_alpn_and_session_tickets() {
     let mut files = TlsFiles::valid();
-    let tls = load(&files.config, false).unwrap();
+    let tls = ReloadableTls::load(&files.config, false).unwrap().current();
     assert_eq!(tls.alpn_protocols, [b"mqtt".to_vec()]);
     assert!(tls.ticketer.enabled());
     files.config.verify = Verify::Optional;
     files.config.client_ca = Some(files.config.cert.clone());
-    let tls = load(&files.config, true).unwrap();
+    let tls = ReloadableTls::load(&files.config, true).unwrap().current();
     assert_eq!(tls.alpn_protocols, [b"mqtt".to_vec(), b"http/1.1".to_vec()]);
     // With client certificates, resumption is off: a resumed session would skip their verification.
     assert!(!tls.ticketer.enabled() && tls.send_tls13_tickets == 0);

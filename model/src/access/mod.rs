@@ -3,11 +3,13 @@
 //! - `user`, `principal`: stored users, and the identity that authentication gives a client.
 //! - `topic`, `rule`: an ACL rule and the topics to which it applies.
 //! - `permissions`: evaluates the rules for one client.
+//! - `id_pattern`: binds client IDs to the names of their clients.
 //! - `policy`: the replicated users and rules.
 //! - `queries`: lists and compares users and rules for the admin API.
 //! - `command`, `tables`: changes to the policy, and the staging of imports.
 
 pub mod command;
+mod id_pattern;
 mod permissions;
 mod policy;
 mod principal;
@@ -19,6 +21,7 @@ mod tests;
 mod topic;
 mod user;
 
+pub use id_pattern::{ClientIdPattern, ClientIdPatternError, NameSource};
 pub use permissions::{Client, Coverage, Decision, Permissions, Reason, is_reserved};
 pub use policy::{Policy, PolicySettings};
 pub use principal::{Grant, Method, Principal, WillAuthor};

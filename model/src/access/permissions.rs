@@ -6,12 +6,16 @@
 //! A subscription is granted if the client may receive *some* of its topics, and each delivery is
 //! then checked. A shared subscription needs *all* of them, or the member could take messages from
 //! its group that it cannot receive.
+//!
+//! A group that any rule names is *protected*. Its members must pass two checks: by the rules that
+//! name the group alone, and by those rules together with the ones that name no group. A rule
+//! without a group can therefore keep a client out of a protected group, but cannot let it in.
 
 use std::iter;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::policy::{Policy, RuleList, Scope};
+use super::policy::{Policy, ProtectedGroups, RuleList, Scope};
 use super::principal::{Method, Principal, WillAuthor};
 use super::rule::{Action, Permission, Rule, RuleId, StoredRule};
 use super::topic::{Placeholders, Relation, RuleTopic};
@@ -37,6 +41,7 @@ pub struct Client<'a> {
 pub struct Permissions {
     /// The rules for the user, for the client ID and for everyone.
     lists: [Option<RuleList>; 3],
+    protected_groups: ProtectedGroups,
     is_superuser: bool,
     denies_by_default: bool,
 }
@@ -68,6 +73,8 @@ pub enum Reason {
     Reserved,
     /// The client may receive only some topics of a shared subscription.
     PartialShare,
+    /// Rules name the shared subscription's group, and none of them matched.
+    ProtectedGroup,
 }
 
 impl Decision {
@@ -87,6 +94,28 @@ enum Request {
     Receive { qos: QoS },
 }
 
+/// Which of the rules that name a group take part in a decision.
+#[derive(Clone, Copy)]
+enum GroupRules<'a> {
+    Ignored,
+    /// Those of this group, in addition to the rules without a group.
+    Included(&'a str),
+    /// Those of this group, and no other rules.
+    Only(&'a str),
+}
+
+impl GroupRules<'_> {
+    #[inline]
+    fn selects(self, rule: &Rule) -> bool {
+        let named = rule.group.as_deref();
+        match self {
+            Self::Ignored => named.is_none(),
+            Self::Included(group) => named.is_none_or(|named| named == group),
+            Self::Only(group) => named == Some(group),
+        }
+    }
+}
+
 /// Whether `topic` is under `$SYS`, where no client may publish. The exception is the state that a
 /// mosquitto bridge reports under its own client ID.
 #[inline]
@@ -102,11 +131,9 @@ pub fn is_reserved(topic: &str, client_id: &str) -> bool {
 impl Policy {
     pub fn permissions(&self, client: Client<'_>) -> Permissions {
         let grant = client.principal.and_then(Principal::grant);
-        let is_superuser = client.principal.is_some_and(|principal| {
-            let is_stored_user = matches!(principal.method, Method::Password(_));
-            let user = is_stored_user.then(|| self.user(&principal.name)).flatten();
-            user.is_some_and(|user| user.is_superuser)
-        });
+        let is_superuser = client
+            .principal
+            .is_some_and(|principal| self.is_superuser(principal));
         let mut lists = [None, None, None];
         if self.rule_count() > 0 {
             let user = client.user().map(|user| Scope::User(user.into()));
@@ -119,7 +146,8 @@ impl Policy {
         }
         Permissions {
             lists,
-            is_superuser: is_superuser || grant.is_some_and(|grant| grant.is_superuser),
+            protected_groups: Arc::clone(&self.protected_groups),
+            is_superuser,
             denies_by_default: self.settings.denies_by_default
                 || grant.is_some_and(|grant| grant.rules.is_some()),
         }
@@ -204,7 +232,10 @@ impl Permissions {
             }
             (ours, theirs) => ours == theirs,
         };
+        let has_same_groups = Arc::ptr_eq(&self.protected_groups, &other.protected_groups)
+            || self.protected_groups.is_empty() && other.protected_groups.is_empty();
         iter::zip(&self.lists, &other.lists).all(is_same)
+            && has_same_groups
             && self.is_superuser == other.is_superuser
             && self.denies_by_default == other.denies_by_default
     }
@@ -214,12 +245,15 @@ impl Permissions {
         if is_reserved(topic, client.id) {
             return Decision::new(Coverage::None, Reason::Reserved);
         }
-        self.decide(client, Request::Publish { qos, retain }, topic)
+        let request = Request::Publish { qos, retain };
+        self.decide(client, request, topic, GroupRules::Ignored)
     }
 
     pub fn subscribe(&self, client: Client<'_>, filter: &TopicFilter, qos: QoS) -> Decision {
-        let decision = self.decide(client, Request::Subscribe { qos }, filter.pattern());
-        if decision.coverage == Coverage::Some && filter.share_group().is_some() {
+        let group = filter.share_group();
+        let request = Request::Subscribe { qos };
+        let decision = self.decide_in_group(client, request, filter.pattern(), group);
+        if decision.coverage == Coverage::Some && group.is_some() {
             Decision::new(Coverage::None, Reason::PartialShare)
         } else {
             decision
@@ -227,13 +261,48 @@ impl Permissions {
     }
 
     /// Decides which messages on a topic, or on the topics of a filter, may be delivered to a
-    /// subscription with this QoS.
+    /// subscription with this QoS. `group` is set for a shared subscription.
     #[inline]
-    pub fn receive(&self, client: Client<'_>, topics: &str, qos: QoS) -> Decision {
-        self.decide(client, Request::Receive { qos }, topics)
+    pub fn receive(
+        &self,
+        client: Client<'_>,
+        topics: &str,
+        group: Option<&str>,
+        qos: QoS,
+    ) -> Decision {
+        self.decide_in_group(client, Request::Receive { qos }, topics, group)
     }
 
-    fn decide(&self, client: Client<'_>, request: Request, topics: &str) -> Decision {
+    #[inline]
+    fn decide_in_group(
+        &self,
+        client: Client<'_>,
+        request: Request,
+        topics: &str,
+        group: Option<&str>,
+    ) -> Decision {
+        let Some(group) = group.filter(|group| self.protected_groups.contains_key(*group)) else {
+            return self.decide(client, request, topics, GroupRules::Ignored);
+        };
+        let membership = self.decide(client, request, topics, GroupRules::Only(group));
+        if membership.reason == Reason::Default {
+            return Decision::new(Coverage::None, Reason::ProtectedGroup);
+        }
+        let access = self.decide(client, request, topics, GroupRules::Included(group));
+        if access.coverage == Coverage::All || !membership.is_allowed() {
+            membership
+        } else {
+            access
+        }
+    }
+
+    fn decide(
+        &self,
+        client: Client<'_>,
+        request: Request,
+        topics: &str,
+        groups: GroupRules<'_>,
+    ) -> Decision {
         if self.is_superuser {
             return Decision::new(Coverage::All, Reason::Superuser);
         }
@@ -258,13 +327,15 @@ impl Permissions {
                 None => Decision::new(Coverage::None, reason),
             }),
         };
-        for rule in client.grant_rules() {
+        let grant_rules = client.grant_rules().iter();
+        for rule in grant_rules.filter(|rule| groups.selects(rule)) {
             let relation = relation(rule, client, request, topics);
             if let Some(decision) = apply(rule.permission, relation, Reason::GrantRule) {
                 return decision;
             }
         }
-        for StoredRule { id, rule, .. } in self.rules() {
+        let stored_rules = self.rules().filter(|stored| groups.selects(&stored.rule));
+        for StoredRule { id, rule, .. } in stored_rules {
             let relation = relation(rule, client, request, topics);
             if let Some(decision) = apply(rule.permission, relation, Reason::Rule(*id)) {
                 return decision;

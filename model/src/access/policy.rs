@@ -26,6 +26,8 @@ pub struct Policy {
     /// Derived from `rules`, so that a client is checked only against the rules that can concern
     /// it.
     by_scope: OrdMap<Scope, RuleList>,
+    /// Derived from `rules`.
+    pub(super) protected_groups: ProtectedGroups,
 }
 
 /// The flags are never cleared, so that removing the last user or rule does not open the cluster.
@@ -41,6 +43,10 @@ pub struct PolicySettings {
 
 /// The rules of one scope in evaluation order, shared by the sessions to which they apply.
 pub(super) type RuleList = Arc<Vec<Arc<StoredRule>>>;
+
+/// The groups that rules name, each with the number of those rules. It stays the same allocation
+/// until such a rule is added or removed.
+pub(super) type ProtectedGroups = Arc<OrdMap<String, usize>>;
 
 /// The clients that a rule can concern.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -125,6 +131,23 @@ impl Policy {
         user.is_some_and(|user| user.password == *hash)
     }
 
+    /// A stored user's flag counts only if the principal logged in with that user's password.
+    pub fn is_superuser(&self, principal: &Principal) -> bool {
+        match &principal.method {
+            Method::Password(_) => {
+                let user = self.user(&principal.name);
+                user.is_some_and(|user| user.is_superuser)
+            }
+            Method::Certificate => false,
+            Method::Jwt(grant) | Method::Http(grant) => grant.is_superuser,
+        }
+    }
+
+    /// Whether a rule names the group, so that only such a rule can admit a member.
+    pub fn is_group_protected(&self, group: &str) -> bool {
+        self.protected_groups.contains_key(group)
+    }
+
     pub(super) fn rules_in(&self, scope: &Scope) -> Option<&RuleList> {
         self.by_scope.get(scope)
     }
@@ -139,6 +162,10 @@ impl Policy {
         let list = Arc::make_mut(self.by_scope.entry(Scope::of(&stored.rule)).or_default());
         let index = list.partition_point(|other| other.order() < stored.order());
         list.insert(index, Arc::clone(&stored));
+        if let Some(group) = &stored.rule.group {
+            let groups = Arc::make_mut(&mut self.protected_groups);
+            *groups.entry(group.clone()).or_default() += 1;
+        }
         self.rules.insert(stored.id, stored);
     }
 
@@ -154,6 +181,12 @@ impl Policy {
         list.remove(list.partition_point(|other| other.order() < stored.order()));
         if list.is_empty() {
             self.by_scope.remove(&scope);
+        }
+        if let Some(group) = &stored.rule.group {
+            let groups = Arc::make_mut(&mut self.protected_groups);
+            if let Some(count @ 2..) = groups.remove(group) {
+                groups.insert(group.clone(), count - 1);
+            }
         }
     }
 
@@ -175,6 +208,7 @@ impl Policy {
             rebuilt.insert_rule(Arc::clone(rule));
         }
         assert_eq!(self.by_scope, rebuilt.by_scope);
+        assert_eq!(self.protected_groups, rebuilt.protected_groups);
     }
 }
 

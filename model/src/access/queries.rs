@@ -16,6 +16,8 @@ pub struct RuleQuery<'a> {
     pub user: Option<&'a str>,
     /// Only the rules that name exactly this client ID.
     pub client: Option<&'a str>,
+    /// Only the rules that name this group.
+    pub group: Option<&'a str>,
     /// The lowest [`StoredRule::order`] to return.
     pub from: Option<(i32, ManagedBy, RuleId)>,
     pub limit: usize,
@@ -30,7 +32,11 @@ impl Policy {
         let mut lowest = BinaryHeap::new();
         let mut total = 0;
         for stored in self.rules() {
-            if !(names(&stored.rule.user, query.user) && names(&stored.rule.client, query.client)) {
+            let rule = &stored.rule;
+            let is_selected = names(&rule.user, query.user)
+                && names(&rule.client, query.client)
+                && (query.group.is_none() || rule.group.as_deref() == query.group);
+            if !is_selected {
                 continue;
             }
             total += 1;
@@ -77,14 +83,21 @@ impl Policy {
             let lists = scopes.iter().flatten();
             let lists = lists.filter_map(|scope| self.rules_in(scope));
             let earlier = lists.flat_map(|list| list.iter());
-            earlier
+            let mut covering: Vec<&StoredRule> = earlier
                 .filter(|other| (other.priority, other.source) <= (priority, ManagedBy::Api))
                 .filter(|other| other.rule.has_weaker_conditions(rule, action))
                 .filter(|other| covers_topics(&other.rule, &rule.topic, values))
-                .min_by_key(|other| other.order())
-                .map(|other| other.id)
+                .map(|other| &**other)
+                .collect();
+            covering.sort_by_key(|other| other.order());
+            // A rule without a group can keep a client out of a group, but cannot let it in.
+            if covering.first()?.rule.permission == Permission::Allow {
+                covering.retain(|other| other.rule.group == rule.group);
+            }
+            covering.first().map(|other| other.id)
         };
         match rule.action {
+            _ if rule.group.is_some() => first_to_decide(Action::Subscribe),
             Action::All => first_to_decide(Action::Subscribe).and(first_to_decide(Action::Publish)),
             action => first_to_decide(action),
         }
@@ -100,11 +113,12 @@ impl Policy {
         (users.count(), rules.count())
     }
 
-    /// The edits that remove every rule that does not come from the access file.
+    /// The edits that remove the rules that an import replaces: all but those of the access file,
+    /// and those for a group. No import can name a group, which would be open without its rules.
     pub fn edits_to_remove_api_rules(&self) -> Vec<Edit> {
         let rules = self
             .rules()
-            .filter(|stored| stored.source == ManagedBy::Api);
+            .filter(|stored| stored.source == ManagedBy::Api && stored.rule.group.is_none());
         rules
             .map(|stored| Edit::RemoveRule { id: stored.id })
             .collect()
@@ -204,6 +218,7 @@ mod tests {
                 ("client", name) => rule.client = NameMatcher::exact(name).unwrap(),
                 ("address", range) => rule.address = Some(range.parse().unwrap()),
                 ("qos", "0") => rule.qos = [QoS::AtMostOnce].into_iter().collect(),
+                ("group", name) => rule.set_group(name).unwrap(),
                 ("retain", flag) => rule.retain = Some(flag == "true"),
                 _ => panic!("unknown condition {word}"),
             }
@@ -237,6 +252,7 @@ mod tests {
             let (rules, total) = policy.find_rules(RuleQuery {
                 user,
                 client,
+                group: None,
                 from,
                 limit,
             });
@@ -275,6 +291,10 @@ mod tests {
             ("all a", "all a qos=0 retain=true", true),
             ("all a retain=true", "publish a", false),
             ("all a retain=true", "subscribe a", true),
+            ("all a", "subscribe a group=g", false),
+            ("all a group=g", "subscribe a", false),
+            ("all a group=h", "subscribe a group=g", false),
+            ("subscribe a group=g", "all a group=g", true),
         ] {
             let policy = policy(&[(0, ManagedBy::Api, earlier)]);
             let found = policy.shadowing_rule(&rule(later), 0);

@@ -17,6 +17,7 @@ use crate::digest::RowHasher;
 pub use crate::ids::RuleId;
 use crate::limits::MAX_RULE_TEXT_BYTES;
 use crate::retained::QoS;
+use crate::text::has_discouraged_characters;
 use crate::topic::filter::TopicFilterError;
 
 /// Limits the memory of a compiled regular expression, and so the time of one match.
@@ -36,6 +37,8 @@ pub struct Rule {
     pub qos: QosSet,
     /// The RETAIN flag of a PUBLISH. Ignored for subscriptions.
     pub retain: Option<bool>,
+    /// The group of a shared subscription. No other request matches a rule that has one.
+    pub group: Option<String>,
 }
 
 /// A rule in the cluster state.
@@ -80,10 +83,12 @@ pub struct NameRegex {
 }
 
 /// A range of IP addresses, such as `10.0.0.0/8`. Parsing also accepts a single address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+///
+/// Ranges are ordered by prefix length first, which the search for bans relies on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct Cidr {
-    address: IpAddr,
     prefix_len: u8,
+    address: IpAddr,
 }
 
 /// A set of QoS levels.
@@ -94,8 +99,18 @@ pub struct QosSet(u8);
 pub enum RuleError {
     #[error(transparent)]
     Filter(TopicFilterError),
-    #[error("a rule applies to shared subscriptions too; remove the `$share/GROUP/` prefix")]
+    #[error(
+        "a rule applies to shared subscriptions too; remove the `$share/GROUP/` prefix, and name \
+         the group separately to restrict the rule to it"
+    )]
     SharedFilter,
+    #[error(
+        "a group is the NAME in `$share/NAME/FILTER`, and must not contain `/`, wildcards, \
+         placeholders or control characters"
+    )]
+    GroupName,
+    #[error("a group applies only to subscribing; omit it, or use the action `subscribe`")]
+    GroupOfPublish,
     #[error("unknown placeholder `${{{0}}}`; use `${{username}}` or `${{clientid}}`")]
     UnknownPlaceholder(String),
     #[error("the topic and the names in a rule must not exceed {MAX_RULE_TEXT_BYTES} bytes each")]
@@ -120,7 +135,22 @@ impl Rule {
             address: None,
             qos: QosSet::ALL,
             retain: None,
+            group: None,
         }
+    }
+
+    /// Restricts the rule to the shared subscriptions of the group `name`.
+    pub fn set_group(&mut self, name: &str) -> Result<(), RuleError> {
+        if self.action == Action::Publish {
+            return Err(RuleError::GroupOfPublish);
+        }
+        check_name(name)?;
+        let has_syntax = name.contains(['/', '+', '#']) || name.contains("${");
+        if has_syntax || has_discouraged_characters(name) {
+            return Err(RuleError::GroupName);
+        }
+        self.group = Some(name.to_owned());
+        Ok(())
     }
 
     /// Whether, topics aside, this rule applies to every `action` request that `other` applies to.
@@ -138,17 +168,19 @@ impl Rule {
             && includes(&self.user, &other.user)
             && includes(&self.client, &other.client)
             && includes_addresses
+            && (self.group.is_none() || self.group == other.group)
             && other.qos.0 & !self.qos.0 == 0
             && (action == Action::Subscribe || self.retain.is_none() || self.retain == other.retain)
     }
 
     /// The length of each variable-length field.
-    pub(crate) fn text_lengths(&self) -> [usize; 3] {
+    pub fn text_lengths(&self) -> [usize; 4] {
         let topic = self.topic.as_str().unwrap_or_default();
         [
             topic.len(),
             self.user.text().len(),
             self.client.text().len(),
+            self.group.as_ref().map_or(0, String::len),
         ]
     }
 }
@@ -182,6 +214,7 @@ impl StoredRule {
             hasher.write_address(cidr.address);
         }
         hasher.write_option(rule.retain.map(u64::from));
+        hasher.write_str(rule.group.as_deref().unwrap_or_default());
     }
 }
 
@@ -259,6 +292,40 @@ impl PartialEq for NameRegex {
 impl Eq for NameRegex {}
 
 impl Cidr {
+    /// The range with this prefix length that contains `address`, if the address is that long.
+    pub(crate) fn containing(address: IpAddr, prefix_len: u8) -> Option<Self> {
+        let range = IpNet::new(address.to_canonical(), prefix_len).ok()?;
+        let address = range.network();
+        Some(Self {
+            prefix_len,
+            address,
+        })
+    }
+
+    /// A bound that sorts before or at every range with at least this prefix length.
+    pub(crate) fn lower_bound(prefix_len: u8) -> Self {
+        let address = IpAddr::from([0_u8; 4]);
+        Self {
+            prefix_len,
+            address,
+        }
+    }
+
+    pub(crate) const fn prefix_len(self) -> u8 {
+        self.prefix_len
+    }
+
+    /// The only address in the range, if it has just one.
+    pub(crate) fn single_address(self) -> Option<IpAddr> {
+        let is_single = self.prefix_len == IpNet::from(self.address).max_prefix_len();
+        is_single.then_some(self.address)
+    }
+
+    /// Whether parsing could have produced this value. One that was decoded need not be.
+    pub(crate) fn is_canonical(self) -> bool {
+        Self::containing(self.address, self.prefix_len) == Some(self)
+    }
+
     /// `address` must be canonical, not an IPv4-mapped IPv6 address.
     pub fn contains(self, address: IpAddr) -> bool {
         IpNet::new(self.address, self.prefix_len).is_ok_and(|range| range.contains(&address))
@@ -276,8 +343,8 @@ impl FromStr for Cidr {
         // An IPv4-mapped range loses the 96 bits of its prefix.
         let dropped_bits = range.max_prefix_len() - IpNet::from(address).max_prefix_len();
         Ok(Self {
-            address,
             prefix_len: range.prefix_len() - dropped_bits,
+            address,
         })
     }
 }

@@ -106,7 +106,7 @@ fn may_publish(policy: &Policy, client: Client<'_>, topic: &str) -> bool {
 fn may_receive(policy: &Policy, client: Client<'_>, topic: &str) -> bool {
     let decision = policy
         .permissions(client)
-        .receive(client, topic, QoS::AtMostOnce);
+        .receive(client, topic, None, QoS::AtMostOnce);
     decision.coverage == Coverage::All
 }
 
@@ -228,12 +228,16 @@ fn rules_of_all_scopes_are_ordered_by_priority_source_and_id() {
     let ann = certified("ann");
     let ann = client(Some(&ann), "c");
     for id in [5, 3, 4, 2, 1].map(RuleId::new) {
-        let decision = policy.permissions(ann).receive(ann, "t", QoS::AtMostOnce);
+        let decision = policy
+            .permissions(ann)
+            .receive(ann, "t", None, QoS::AtMostOnce);
         assert_eq!(decision.reason, Reason::Rule(id));
         policy.apply(PolicyChange::RuleRemoved(id));
         policy.validate();
     }
-    let decision = policy.permissions(ann).receive(ann, "t", QoS::AtMostOnce);
+    let decision = policy
+        .permissions(ann)
+        .receive(ann, "t", None, QoS::AtMostOnce);
     assert_eq!(decision.reason, Reason::Default);
 }
 
@@ -314,7 +318,7 @@ fn action_qos_and_retain_conditions_select_requests() {
         assert_eq!([publish("in", false), subscribe("out")], [expected; 2]);
         assert!(!publish("in", true) && !publish("out", true) && !subscribe("in"));
         // A wildcard subscription with another QoS does not get round the condition.
-        let receive = |topic| permissions.receive(client, topic, qos).is_allowed();
+        let receive = |topic| permissions.receive(client, topic, None, qos).is_allowed();
         assert_eq!([receive("out"), receive("in")], [expected, false]);
     }
 }
@@ -356,6 +360,69 @@ fn literal_rule_concerns_only_that_filter() {
     let policy = policy_of([literal(Permission::Allow, "a/${clientid}")]);
     assert!(may_publish(&policy, anonymous(), "a/${clientid}"));
     assert!(!may_publish(&policy, anonymous(), "a/c"));
+}
+
+fn for_group(group: &str, user: &str, mut rule: Rule) -> Rule {
+    rule.set_group(group).unwrap();
+    rule.user = exact(user);
+    rule
+}
+
+#[test]
+fn protected_group_admits_only_those_that_a_rule_naming_it_allows() {
+    let mut policy = policy_of([allow_any(), for_group("g", "backend", allow("t/#"))]);
+    let root = add_user(&mut policy, "root", "hash", true);
+    let backend = certified("backend");
+    let granted = with_token(Some(vec![allow_any()]));
+    let stranger = certified("eve");
+    for (principal, is_member) in [
+        (Some(&backend), true),
+        (Some(&root), true),
+        (Some(&granted), false),
+        (Some(&stranger), false),
+        (None, false),
+    ] {
+        let client = client(principal, "c");
+        let permissions = policy.permissions(client);
+        let qos = QoS::AtMostOnce;
+        let joins = permissions.subscribe(client, &filter("$share/g/t/+"), qos);
+        let receives = permissions.receive(client, "t/a", Some("g"), qos);
+        assert_eq!(joins.is_allowed(), is_member, "{principal:?}");
+        assert_eq!(receives.is_allowed(), is_member, "{principal:?}");
+        assert_eq!(joins.reason == Reason::ProtectedGroup, !is_member);
+        assert_eq!(subscribe(&policy, client, "$share/h/t/+"), Coverage::All);
+    }
+    let backend = client(Some(&backend), "c");
+    assert_eq!(subscribe(&policy, backend, "$share/g/#"), Coverage::None);
+
+    // The rule is not among the stranger's own, yet it changes the stranger's permissions.
+    let stranger = client(Some(&stranger), "c");
+    let before = policy.permissions(stranger);
+    policy.apply(PolicyChange::RuleRemoved(RuleId::new(2)));
+    assert!(!before.is_same_as(&policy.permissions(stranger)));
+    assert_eq!(subscribe(&policy, stranger, "$share/g/t/+"), Coverage::All);
+}
+
+#[test]
+fn group_rule_grants_nothing_outside_its_group_and_yields_to_an_earlier_denial() {
+    let policy = policy_of([deny("t/secret"), for_group("g", "ann", allow("t/#"))]);
+    let ann = certified("ann");
+    let ann = client(Some(&ann), "c");
+    assert_eq!(subscribe(&policy, ann, "$share/g/t/a"), Coverage::All);
+    for denied in ["$share/g/t/+", "$share/h/t/a", "t/a"] {
+        assert_eq!(subscribe(&policy, ann, denied), Coverage::None, "{denied}");
+    }
+    assert!(!may_publish(&policy, ann, "t/a") && !may_receive(&policy, ann, "t/a"));
+}
+
+#[test]
+fn group_must_be_a_share_name_on_a_rule_that_covers_subscribing() {
+    for name in ["a/b", "$share/g", "+", "#", "${username}", "a\0", "a\n"] {
+        assert_eq!(allow("t").set_group(name), Err(RuleError::GroupName));
+    }
+    assert_eq!(allow("t").set_group(""), Err(RuleError::EmptyName));
+    let mut publish = Rule::new(Permission::Allow, Action::Publish, RuleTopic::Any);
+    assert_eq!(publish.set_group("g"), Err(RuleError::GroupOfPublish));
 }
 
 #[test]
@@ -512,7 +579,7 @@ proptest! {
         for name in all_topics() {
             for (action, decision) in [
                 (Action::Publish, permissions.publish(client, &name, QoS::AtMostOnce, false)),
-                (Action::Subscribe, permissions.receive(client, &name, QoS::AtMostOnce)),
+                (Action::Subscribe, permissions.receive(client, &name, None, QoS::AtMostOnce)),
             ] {
                 let expected = match scan(&sorted, action, &name) {
                     Some(stored) if stored.rule.permission == Permission::Allow => {
@@ -540,9 +607,9 @@ proptest! {
         let request = filter(&text);
         let mut topics = all_topics();
         topics.retain(|name| request.matches(&topic(name)));
-        let is_allowed = |name: &&String| permissions.receive(client, name, qos).is_allowed();
+        let is_allowed = |name: &&String| permissions.receive(client, name, None, qos).is_allowed();
         let allowed = topics.iter().filter(is_allowed).count();
-        match permissions.receive(client, &text, qos).coverage {
+        match permissions.receive(client, &text, None, qos).coverage {
             Coverage::All => prop_assert_eq!(allowed, topics.len()),
             Coverage::None => prop_assert_eq!(allowed, 0),
             Coverage::Some => prop_assert!(request.is_wildcard()),

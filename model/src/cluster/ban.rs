@@ -1,21 +1,23 @@
-//! Bans, which stop an MQTT client ID, user name or IP address from connecting.
+//! Bans, which stop an MQTT client ID, user name or range of IP addresses from connecting.
 
+use std::borrow::Cow;
 use std::fmt;
-use std::net::IpAddr;
 use std::str::FromStr;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::Cidr;
 use crate::ids::Timestamp;
 use crate::limits::MAX_BAN_TEXT_BYTES;
 use crate::session::client_id::{ClientId, ClientIdError};
 
-/// What a ban applies to. Parsed from and displayed as `client:ID`, `user:NAME` or `address:IP`.
+/// What a ban applies to. Parsed from and displayed as `client:ID`, `user:NAME`, `address:IP` or
+/// `address:IP/PREFIX`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub enum BanSubject {
     Client(ClientId),
     User(String),
-    Address(String),
+    Address(Cidr),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -33,13 +35,13 @@ impl Ban {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BanSubjectError {
-    #[error("expected client:ID, user:NAME or address:IP")]
+    #[error("expected client:ID, user:NAME, address:IP or address:IP/PREFIX")]
     UnknownKind,
     #[error(transparent)]
     Client(#[from] ClientIdError),
     #[error("the user name must not be empty")]
     EmptyUser,
-    #[error("{text:?} is not a valid IP address")]
+    #[error("{text:?} is not a valid IP address or range, such as 10.0.0.0/8")]
     InvalidAddress { text: String },
 }
 
@@ -63,11 +65,10 @@ impl FromStr for BanSubject {
             Some(("user", "")) => Err(BanSubjectError::EmptyUser),
             Some(("user", name)) => Ok(Self::User(name.to_owned())),
             Some(("address", text)) => {
-                let address = text.parse::<IpAddr>();
+                let range = text.parse::<Cidr>();
                 let text = text.to_owned();
-                let address = address.map_err(|_| BanSubjectError::InvalidAddress { text })?;
-                // Canonicalise, so that any spelling matches the address that connections report.
-                Ok(Self::Address(address.to_canonical().to_string()))
+                let range = range.map_err(|_| BanSubjectError::InvalidAddress { text })?;
+                Ok(Self::Address(range))
             }
             _ => Err(BanSubjectError::UnknownKind),
         }
@@ -76,10 +77,14 @@ impl FromStr for BanSubject {
 
 impl BanSubject {
     /// The client ID, user name or address, without the `kind:` prefix.
-    pub fn text(&self) -> &str {
+    pub fn text(&self) -> Cow<'_, str> {
         match self {
-            Self::Client(client) => client.as_str(),
-            Self::User(text) | Self::Address(text) => text,
+            Self::Client(client) => Cow::Borrowed(client.as_str()),
+            Self::User(name) => Cow::Borrowed(name.as_str()),
+            Self::Address(range) => match range.single_address() {
+                Some(address) => Cow::Owned(address.to_string()),
+                None => Cow::Owned(range.to_string()),
+            },
         }
     }
 
@@ -92,16 +97,58 @@ impl BanSubject {
         }
     }
 
-    /// Whether the text is short enough to store. Client IDs are exempt, because they have their
-    /// own limit of 65,535 bytes.
+    /// Whether the subject may be stored.
     pub(crate) fn is_within_limits(&self) -> bool {
-        matches!(self, Self::Client(_)) || self.text().len() <= MAX_BAN_TEXT_BYTES
+        match self {
+            // Client IDs have their own limit of 65,535 bytes.
+            Self::Client(_) => true,
+            Self::User(name) => name.len() <= MAX_BAN_TEXT_BYTES,
+            // An operator could not name any other form in order to lift the ban.
+            Self::Address(range) => range.is_canonical(),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::change::Change;
+    use crate::state::view::ClusterView;
+
+    #[test]
+    fn address_matches_the_bans_on_all_ranges_that_contain_it() {
+        let mut view = ClusterView::new(0);
+        for text in [
+            "user:bob",
+            "address:10.0.0.0/8",
+            "address:11.0.0.0/8",
+            "address:10.1.0.0/16",
+            "address:10.1.2.3",
+            "address:2001:db8::/32",
+            "address:2001:db8:1::/48",
+            "address:::1",
+        ] {
+            let subject = text.parse().unwrap();
+            let ban = Ban {
+                reason: String::new(),
+                until: None,
+            };
+            view.apply_change(&Change::BanSet { subject, ban });
+        }
+        for (address, expected) in [
+            ("9.255.255.255", 0),
+            ("11.255.255.255", 1),
+            ("10.1.2.4", 2),
+            ("10.1.2.3", 3),
+            ("::ffff:10.1.2.3", 3),
+            ("2001:db8:1::7", 2),
+            ("2001:db9::", 0),
+            ("::1", 1),
+        ] {
+            let count = view.bans_on_address(address.parse().unwrap()).count();
+            assert_eq!(count, expected, "{address}");
+        }
+    }
 
     #[test]
     fn subject_parses_and_displays() {
@@ -110,11 +157,22 @@ mod tests {
             "user:bob",
             "address:10.0.0.7",
             "address:2001:db8::1",
+            "address:10.0.0.0/8",
+            "address:2001:db8::/32",
         ] {
             assert_eq!(text.parse::<BanSubject>().unwrap().to_string(), text);
         }
-        let mapped: BanSubject = "address:::ffff:10.0.0.7".parse().unwrap();
-        assert_eq!(mapped.to_string(), "address:10.0.0.7");
+        for (text, canonical) in [
+            ("address:::ffff:10.0.0.7", "address:10.0.0.7"),
+            ("address:::ffff:10.0.0.0/104", "address:10.0.0.0/8"),
+            ("address:10.0.0.7/32", "address:10.0.0.7"),
+            ("address:10.0.0.7/24", "address:10.0.0.0/24"),
+        ] {
+            let subject: BanSubject = text.parse().unwrap();
+            assert_eq!(subject.to_string(), canonical);
+            assert!(subject.is_within_limits(), "{text}");
+        }
+        assert!("address:10.0.0.0/33".parse::<BanSubject>().is_err());
         for (text, error) in [
             ("bob", BanSubjectError::UnknownKind),
             ("name:bob", BanSubjectError::UnknownKind),

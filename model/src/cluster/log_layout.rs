@@ -132,6 +132,10 @@ impl LogLayout {
         layout
     }
 
+    pub const fn replication(&self) -> u8 {
+        self.replication
+    }
+
     pub fn shard_count(&self) -> u8 {
         self.shards.len() as u8
     }

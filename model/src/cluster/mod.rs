@@ -8,6 +8,7 @@
 //! - `log_layout`: which cores store each shard of the message log.
 //! - `alarm`: the disks and shards that have no room for more messages.
 //! - `rebalance`: the request to even out the nodes' connections, and its progress.
+//! - `clock`: the offset between cluster time and the time of day.
 //! - `ban`: MQTT clients, users and addresses that may not connect.
 //! - `config`: the configuration keys that are set for all nodes.
 //! - `rules`: pure decision functions over these types.
@@ -16,6 +17,7 @@ pub mod alarm;
 pub mod authority;
 pub mod ban;
 pub mod candidate;
+pub mod clock;
 pub mod config;
 pub mod event;
 pub mod hints;
@@ -45,6 +47,8 @@ pub struct Cluster {
     pub formed_at: Timestamp,
     /// See [`crate::version`].
     pub version: u16,
+    /// How many cores must vote before a newly formed cluster serves clients. 0 once they have.
+    pub awaited_cores: u16,
 }
 
 /// A validated cluster name. The character set is restricted because the name is used in the keys

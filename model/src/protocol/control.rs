@@ -42,7 +42,7 @@ pub enum ControlRequest {
     },
     /// To any core: list the message log shards that it leads.
     LedShards,
-    /// To any core: read its wall clock.
+    /// To any core: read its clocks.
     Time,
     /// To any core: list the persistent sessions that contain `search`, from the client ID `from`.
     Sessions {
@@ -78,8 +78,16 @@ pub enum ControlResponse {
     Credentials(Option<IssuedCredentials>),
     Clients(ClientReports),
     LedShards(Vec<ShardLeaderReport>),
-    Time(Timestamp),
+    Time(ClockReport),
     Sessions(SessionReports),
+}
+
+/// A core's clocks, read at one instant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ClockReport {
+    pub wall_time: Timestamp,
+    /// `None` if the core has not learnt the cluster time since it started.
+    pub cluster_time: Option<Timestamp>,
 }
 
 /// A shard of the message log, as reported by its leader.
@@ -88,6 +96,8 @@ pub struct ShardLeaderReport {
     pub shard: u8,
     /// All voters and learners of the shard's Raft group.
     pub nodes: Vec<NodeId>,
+    /// The number of voters, or `None` while they are being changed.
+    pub voters: Option<u32>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]

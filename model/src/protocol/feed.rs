@@ -13,7 +13,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::{self, Format, FrameError};
-use crate::ids::{Digest, Revision};
+use crate::ids::{Digest, Revision, Timestamp};
 use crate::limits::MAX_ENTRY_BYTES;
 use crate::state::change::Change;
 use crate::state::notice::Notice;
@@ -110,6 +110,8 @@ pub struct FeedUpdate {
     /// Whether the core has lost contact with the majority, as it also does during an election. The
     /// replicant should switch if another core is ahead of `core_revision`.
     pub may_core_be_cut_off: bool,
+    /// `None` if the core has not learnt the cluster time yet. It obtains no lease until then.
+    pub cluster_time: Option<Timestamp>,
 }
 
 /// Why a replicant cannot continue from its current revision.

@@ -29,6 +29,8 @@ pub enum DisconnectCause {
     Kicked,
     NotAuthorized,
     ProtocolError,
+    /// The client sent a packet above `mqtt.max_packet_size`.
+    PacketTooLarge,
     QuotaExceeded,
     ServerBusy,
     /// The client was told to use another server.
@@ -40,7 +42,7 @@ pub enum DisconnectCause {
 
 impl DisconnectCause {
     /// The causes that a node can observe itself.
-    pub const LOCAL: [Self; 11] = [
+    pub const LOCAL: [Self; 12] = [
         Self::Normal,
         Self::TcpClosed,
         Self::KeepAliveTimeout,
@@ -48,6 +50,7 @@ impl DisconnectCause {
         Self::Kicked,
         Self::NotAuthorized,
         Self::ProtocolError,
+        Self::PacketTooLarge,
         Self::QuotaExceeded,
         Self::ServerBusy,
         Self::Redirected,
@@ -63,6 +66,7 @@ impl DisconnectCause {
             Self::Kicked => "kicked",
             Self::NotAuthorized => "not_authorized",
             Self::ProtocolError => "protocol_error",
+            Self::PacketTooLarge => "packet_too_large",
             Self::QuotaExceeded => "quota_exceeded",
             Self::ServerBusy => "server_busy",
             Self::Redirected => "redirected",

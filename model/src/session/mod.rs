@@ -161,6 +161,8 @@ pub(crate) struct PersistentSession {
     /// session, so that the last owner cannot resume from its outdated copy in memory.
     pub epoch: Epoch,
     pub user: Option<UserName>,
+    /// The claim with which `user` created or adopted the session.
+    pub user_since: Revision,
     /// The session expiry interval, which starts when the client disconnects.
     pub expiry_s: u32,
     /// When the session expires. `None` while its client is connected.
@@ -328,6 +330,8 @@ impl PersistentSession {
     /// Approximate memory of a session's row, its owner's row and their index entries, excluding
     /// the variable-length fields.
     pub(crate) const ROW_OVERHEAD_BYTES: usize = 576;
+    /// Approximate memory of the entry in the index by user, which an anonymous session lacks.
+    const USER_INDEX_BYTES: usize = 96;
 
     /// The principal against whose quota the session and its subscriptions count.
     pub(crate) fn user(&self) -> Option<&str> {
@@ -335,7 +339,8 @@ impl PersistentSession {
     }
 
     pub(crate) fn size(&self, client: &ClientId) -> usize {
-        let user = self.user.as_ref().map_or(0, |user| user.as_str().len());
+        let user = self.user();
+        let user = user.map_or(0, |user| Self::USER_INDEX_BYTES + user.len());
         let checkpoint_bytes = self.cursors.bytes() + self.awaiting_rel.len() * PACKET_ID_BYTES;
         let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
         Self::ROW_OVERHEAD_BYTES + client.as_str().len() + user + checkpoint_bytes + replay
@@ -355,6 +360,7 @@ impl PersistentSession {
         hasher.write_u64(self.id.get());
         hasher.write_u64(self.epoch.revision().get());
         hasher.write_str(self.user.as_ref().map_or("", UserName::as_str));
+        hasher.write_u64(self.user_since.get());
         hasher.write_u64(u64::from(self.expiry_s));
         hasher.write_option(self.expires.map(Timestamp::get));
         self.cursors.iter().for_each(|cursor| cursor.hash(hasher));

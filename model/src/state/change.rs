@@ -9,6 +9,7 @@ use crate::admin::ApiKey;
 use crate::cluster::Cluster;
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::ban::{Ban, BanSubject};
+use crate::cluster::clock::ClockOffset;
 use crate::cluster::config::ConfigOverrides;
 use crate::cluster::hints::Hints;
 use crate::cluster::log_layout::LogLayout;
@@ -66,6 +67,7 @@ pub enum Change {
     QuotasSet(#[rkyv(with = AsBox)] Quotas),
     /// `None` if the rebalance was cancelled.
     RebalanceSet(Option<Rebalance>),
+    ClockOffsetSet(ClockOffset),
     SettingSet {
         key: String,
         value: String,

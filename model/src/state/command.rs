@@ -7,6 +7,7 @@
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::UserName;
 use crate::access::command::AccessCommand;
 use crate::admin::{AdminCommand, AuditRecord};
 use crate::cluster::ClusterName;
@@ -32,7 +33,7 @@ use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 use crate::version;
 
-/// One Raft entry. `time` is the leader's wall clock; replicas never read their own.
+/// One Raft entry. `time` is the leader's cluster time; replicas never read a clock.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Batch<C = Command> {
     pub time: Timestamp,
@@ -210,6 +211,15 @@ pub enum Command {
     },
     CancelRebalance,
 
+    /// Sets `Cluster::awaited_cores`. A count other than 0 must directly follow `Form`.
+    AwaitCores {
+        count: u16,
+    },
+    /// Records how far cluster time is ahead of the cores' wall clocks.
+    SetClockOffset {
+        millis: i64,
+    },
+
     /// Sets an entry in a table of plain text, which the state machine does not interpret. Tests of
     /// Raft use the entries as registers. Structured data belongs in a table of its own.
     SetSetting {
@@ -327,6 +337,11 @@ pub enum Command {
     Configure {
         expected: Revision,
         values: Vec<(String, String)>,
+    },
+    /// Ends the persistent sessions that the principal has now. This and the following entries each
+    /// delete a bounded number of them.
+    DropSessions {
+        user: UserName,
     },
 }
 

@@ -68,6 +68,7 @@ fn heap_bytes(command: &Command) -> usize {
             message,
             owner,
         } => topic.as_str().len() + message.bytes() + owner.user().map_or(0, str::len),
+        Command::DropSessions { user } => user.as_str().len(),
         Command::ClearRetained { topic } => topic.as_str().len(),
         Command::Ban { subject, ban } => subject_bytes(subject) + ban.reason.len(),
         Command::Unban { subject } => subject_bytes(subject),
@@ -75,6 +76,8 @@ fn heap_bytes(command: &Command) -> usize {
         | Command::RaiseAlarm(_)
         | Command::ClearAlarm(_)
         | Command::StartRebalance { .. }
+        | Command::AwaitCores { .. }
+        | Command::SetClockOffset { .. }
         | Command::CancelRebalance => 0,
         Command::SetQuotas(quotas) => size_of_val(quotas),
         Command::ReportRebalance { progress, .. } => size_of_val(progress),
@@ -236,6 +239,7 @@ mod tests {
             user: NameMatcher::regex(name.as_str()).unwrap(),
             client: NameMatcher::exact(text).unwrap(),
             address: "::1".parse().ok(),
+            group: Some(text.to_owned()),
             ..Rule::new(Permission::Allow, Action::All, rule_topic)
         };
         let add_rule = Edit::AddRule { rule, priority: 1 };
@@ -256,6 +260,7 @@ mod tests {
             }),
             access(AccessCommand::Edit(add_user)),
             access(AccessCommand::Edit(update_user)),
+            Command::DropSessions { user: name.clone() },
             access(AccessCommand::Edit(Edit::RemoveUser { name })),
             access(AccessCommand::Edit(add_rule)),
             form(vec![member(candidate.clone()); 2]),

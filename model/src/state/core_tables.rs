@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::admin::{AuditLog, Operators};
+use crate::admin::{AuditEntry, AuditLog, Operators, PublishAuditLog};
 use crate::cluster::event::Event;
 use crate::digest::RowHasher;
 use crate::ids::{Digest, Epoch, NodeId, Offset, Origin, Revision, Timestamp};
@@ -23,8 +23,8 @@ use crate::session::will::{StoredWill, TakenWill, Will, WillId, WillKind};
 use crate::session::{PersistentSession, PersistentSubscription, Subscription};
 use crate::state::client_scan::OwnersSnapshot;
 use crate::state::schema::{
-    Authorities, Events, Groups, Owners, Requests, Sessions, Subscriptions, TakenWills, Tokens,
-    Tombstones, Wills,
+    Authorities, Events, Groups, Owners, RemovedUsers, Requests, SessionDrops, Sessions,
+    Subscriptions, TakenWills, Tokens, Tombstones, Wills,
 };
 use crate::state::session_index::{RefCounts, SessionIndex};
 use crate::state::view::ViewTables;
@@ -74,10 +74,15 @@ pub(super) struct CoreRows {
     pub(super) taken_wills: Table<TakenWills>,
     pub(super) sessions: Table<Sessions>,
     pub(super) subscriptions: Table<Subscriptions>,
+    pub(super) session_drops: Table<SessionDrops>,
+    /// The users that the open draft removes, or else the last committed import, until their
+    /// sessions have been dropped.
+    pub(super) removed_users: Table<RemovedUsers>,
     pub(super) groups: Table<Groups>,
     pub(super) reactor_cursors: Table<ReactorCursors>,
     pub(super) operators: Table<Operators>,
     pub(super) audit_log: Table<AuditLog>,
+    pub(super) publish_audit_log: Table<PublishAuditLog>,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
     /// The latest entry without a payload, such as the blank entry with which every leader begins
@@ -107,10 +112,13 @@ impl CoreRows {
             self.taken_wills.digest(),
             self.sessions.digest(),
             self.subscriptions.digest(),
+            self.session_drops.digest(),
+            self.removed_users.digest(),
             self.groups.digest(),
             self.reactor_cursors.digest(),
             self.operators.digest(),
             self.audit_log.digest(),
+            self.publish_audit_log.digest(),
         ]
         .into_iter()
         .fold(voters_digest(&self.voters), Digest::with)
@@ -127,10 +135,22 @@ impl CoreRows {
         self.taken_wills.validate();
         self.sessions.validate();
         self.subscriptions.validate();
+        self.session_drops.validate();
+        self.removed_users.validate();
         self.groups.validate();
         self.reactor_cursors.validate();
         self.operators.validate();
         self.audit_log.validate();
+        self.publish_audit_log.validate();
+    }
+
+    /// The newest audit entry, in either table, whose ID is at most `id`.
+    pub(super) fn audit_entry_up_to(&self, id: u64) -> Option<(u64, &AuditEntry)> {
+        let change = self.audit_log.last_up_to(&id);
+        let publish = self.publish_audit_log.last_up_to(&id);
+        let entries = change.into_iter().chain(publish);
+        let entries = entries.map(|(id, entry)| (*id, entry));
+        entries.max_by_key(|(id, _)| *id)
     }
 }
 
@@ -489,7 +509,10 @@ impl CoreTables {
 
     pub(super) fn set_session(&mut self, client: &ClientId, session: PersistentSession) {
         let client = self.intern_client_id(client);
-        if let Some(previous) = self.rows.sessions.get(&client) {
+        let previous = self.rows.sessions.get(&client);
+        let by_user = &mut self.sessions.by_user;
+        by_user.update(&client, previous, Some(&session));
+        if let Some(previous) = previous {
             self.sessions.remove_session(&client, previous);
             // A principal that adopts an anonymous session takes on its subscriptions too.
             if previous.user != session.user
@@ -523,7 +546,16 @@ impl CoreTables {
     pub(super) fn remove_session(&mut self, client: &ClientId) {
         if let Some(removed) = self.rows.sessions.remove(client) {
             self.sessions.remove_session(client, &removed);
+            self.sessions.by_user.update(client, Some(&removed), None);
         }
+    }
+
+    /// Whether the session has expired or been dropped, and only waits to be deleted.
+    pub(super) fn has_session_ended(&self, session: &PersistentSession, time: Timestamp) -> bool {
+        let user = session.user.as_ref();
+        let dropped_before = user.and_then(|user| self.rows.session_drops.get(user));
+        session.has_expired(time)
+            || dropped_before.is_some_and(|before| session.user_since < *before)
     }
 
     pub(super) fn add_group(&mut self, filter: &TopicFilter, group: LoggedGroup) {
@@ -600,15 +632,17 @@ fn node_down_event(
     time: Timestamp,
 ) -> (WillId, TakenWill) {
     let member = view.members.get(&owner.node);
+    let clock_offset = view.clock_offset.get().copied().unwrap_or_default();
+    let wall_time = clock_offset.to_wall(time);
     let event = ClientEvent {
         clientid: client.as_str(),
         username: owner.user(),
         node: &member.map_or_else(|| owner.node.to_string(), |member| member.name.to_string()),
         epoch: owner.epoch.revision().get(),
-        ts: time.get(),
+        ts: wall_time.get(),
         connection: None,
         transition: Transition::Disconnected {
-            disconnected_at: time.get(),
+            disconnected_at: wall_time.get(),
             reason: DisconnectCause::NodeDown.name(),
         },
     };

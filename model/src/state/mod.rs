@@ -16,7 +16,8 @@
 //! - Output: `reply` (to the sender), `change` (to all nodes), `notice` (to a single node).
 //! - `apply`: the command handlers.
 //! - `view`, `core_tables`: the data, in tables that `schema` defines.
-//! - `session_index`, `readers`, `session_scan`: derived data and queries for sessions and groups.
+//! - `session_index`, `readers`, `user_sessions`, `session_scan`: derived data and queries for
+//!   sessions and groups.
 //! - `client_scan`: searches the owners of clients.
 //! - `snapshot`, `consistency`: snapshots, and the invariants checked on restore.
 //! - `rebuild`: starting over from a backup or from surviving cores.
@@ -39,6 +40,7 @@ mod session_scan;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod tests;
+mod user_sessions;
 pub mod view;
 
 use std::collections::BTreeSet;
@@ -48,11 +50,12 @@ use crate::admin::{AuditEntry, Operator};
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::token::Token;
-use crate::ids::{Digest, NodeId, Origin, Revision, Timestamp, TokenId};
+use crate::ids::{Digest, Incarnation, NodeId, Origin, Revision, Timestamp, TokenId};
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::state::apply::admission::{admit, check_command_count};
 use crate::state::apply::execute::execute;
+use crate::state::apply::session_drops;
 use crate::state::apply::sessions::EXPIRY_GRACE_MS;
 use crate::state::apply::transaction::Transaction;
 use crate::state::change::Change;
@@ -174,12 +177,32 @@ impl ClusterState {
             applied.outcomes.push(outcome);
         }
         self.core.sweep(&self.view.tables, self.progress.time);
+        self.delete_dropped_sessions(&mut applied);
         applied
     }
 
+    fn delete_dropped_sessions(&mut self, applied: &mut Applied) {
+        session_drops::sweep(&mut Transaction {
+            view: &mut self.view,
+            core: &mut self.core,
+            changes: &mut applied.changes,
+            notices: &mut applied.notices,
+            // No node has requested this, and deleting a session does not depend on the sender.
+            origin: Origin {
+                node: NodeId::LOG,
+                incarnation: Incarnation::default(),
+            },
+            revision: applied.revision,
+            time: self.progress.time,
+            claimed_bytes: 0,
+            sessions_created: &mut self.sessions_created,
+            was_previous_accepted: false,
+        });
+    }
+
     /// Removes a bounded number of expired retained messages to free their quota. Removal waits for
-    /// a grace period, because a node whose clock is behind the leader's still considers them
-    /// valid.
+    /// a grace period, because a node whose estimate of cluster time is behind still considers
+    /// them valid.
     fn remove_expired_retained(&mut self, changes: &mut Vec<Change>) {
         let cutoff = self.progress.time.minus_millis(RETAINED_EXPIRY_GRACE_MS);
         let expired = self.view.retained_expired_before(cutoff);
@@ -330,6 +353,17 @@ impl ClusterState {
         self.core.has_orphans()
     }
 
+    /// Whether dropped sessions remain to be deleted. Every entry deletes some.
+    pub fn has_dropped_sessions(&self) -> bool {
+        self.core.rows.session_drops.len() > 0
+            || session_drops::has_removed_users(&self.view, &self.core)
+    }
+
+    /// Whether a `DropSessions` command for `user` is still being carried out.
+    pub fn is_dropping_sessions_of(&self, user: &UserName) -> bool {
+        self.core.rows.session_drops.contains(user)
+    }
+
     pub fn owner_count(&self) -> usize {
         self.core.owner_count()
     }
@@ -369,6 +403,7 @@ impl ClusterState {
             sessions: self.core.rows.sessions.clone(),
             subscriptions: self.core.rows.subscriptions.clone(),
             reactor_cursors: self.core.rows.reactor_cursors.clone(),
+            by_user: self.core.sessions.by_user.clone(),
             readers: self.core.sessions.readers.clone(),
             groups: self.core.rows.groups.clone(),
             group_readers: self.core.sessions.group_readers.clone(),
@@ -428,14 +463,16 @@ impl ClusterState {
 
     /// The audit entries with IDs up to `newest`, newest first.
     pub fn audit_log(&self, newest: u64) -> impl Iterator<Item = (u64, &AuditEntry)> {
-        let log = &self.core.rows.audit_log;
-        let newest = log.last().map_or(0, |(id, _)| newest.min(*id));
-        let ids = (1..=newest).rev();
-        ids.map_while(move |id| Some((id, log.get(&id)?)))
+        let rows = &self.core.rows;
+        let first = rows.audit_entry_up_to(newest);
+        std::iter::successors(first, move |(id, _)| {
+            rows.audit_entry_up_to(id.checked_sub(1)?)
+        })
     }
 
     pub fn audit_entry_count(&self) -> usize {
-        self.core.rows.audit_log.len()
+        let rows = &self.core.rows;
+        rows.audit_log.len() + rows.publish_audit_log.len()
     }
 
     /// Takes a point-in-time copy of the state in constant time.

@@ -4,8 +4,8 @@ use crate::ids::NodeId;
 use crate::state::command::Command;
 
 /// Whether the replicant `node` may propose `command`. Replicants may act for their own MQTT
-/// clients and relay operators' kicks and bans; membership and maintenance commands are reserved
-/// for cores (the Raft members).
+/// clients. Operators' changes, membership and maintenance are reserved for cores (the Raft
+/// members).
 pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
     match command {
         // A replicant that shuts down marks itself down, so the cluster need not wait for its lease
@@ -22,19 +22,16 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::ClaimWithWill { .. }
         | Command::TakeWill { .. }
         | Command::RemoveWill { .. }
-        | Command::Kick { .. }
         | Command::Retain { .. }
         | Command::ClearRetained { .. }
         | Command::Barrier
-        | Command::Ban { .. }
-        | Command::Unban { .. }
         | Command::ClaimSession { .. }
         | Command::Subscribe { .. }
         | Command::Unsubscribe { .. }
         | Command::CommitCursors { .. }
         | Command::CommitReactorCursor { .. }
         | Command::LeaveSession { .. } => true,
-        // Membership, credentials, users, rules, settings and maintenance.
+        // Membership, credentials, users, rules, kicks, bans, settings and maintenance.
         Command::Form { .. }
         | Command::AddMember { .. }
         | Command::ReplaceMember { .. }
@@ -47,8 +44,12 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Access(_)
         | Command::Admin(_)
         | Command::Audit { .. }
+        | Command::Kick { .. }
+        | Command::Ban { .. }
+        | Command::Unban { .. }
         | Command::OfferWills { .. }
         | Command::ExpireSessions
+        | Command::DropSessions { .. }
         | Command::AdvanceCursors { .. }
         | Command::ExpireLease { .. }
         | Command::CreateLog { .. }
@@ -58,6 +59,8 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::StartRebalance { .. }
         | Command::ReportRebalance { .. }
         | Command::CancelRebalance
+        | Command::AwaitCores { .. }
+        | Command::SetClockOffset { .. }
         | Command::SetSetting { .. }
         | Command::RemoveSetting { .. }
         | Command::UpdatePlacement { .. }

@@ -27,7 +27,10 @@ pub struct Rebuild {
     /// The only voter, which also holds every shard of the message log.
     pub node: NodeId,
     pub kind: RebuildKind,
+    /// The wall clock of the node.
     pub time: Timestamp,
+    /// `None` if the node has not kept the cluster time, which is then derived from `time`.
+    pub cluster_time: Option<Timestamp>,
     pub audit: AuditRecord,
 }
 
@@ -81,7 +84,9 @@ impl ClusterState {
         let layout = layout.moved_to(plan.node);
         let revision = Revision::new(plan.beyond(self.progress.revision.get()));
         self.skip(revision);
-        self.progress.time = self.progress.time.max(plan.time);
+        let resumed_at = self.view.clock_offset().resume_at(plan.time);
+        let now = plan.cluster_time.unwrap_or(resumed_at);
+        self.progress.time = self.progress.time.max(now);
         self.core.rows.voters = BTreeSet::from([plan.node]);
 
         let mut tx = Transaction {

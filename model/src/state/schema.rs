@@ -43,6 +43,10 @@ pub(crate) struct Wills;
 pub(crate) struct TakenWills;
 pub(crate) struct Sessions;
 pub(crate) struct Subscriptions;
+/// The principals whose sessions are being deleted: those that they got before the revision.
+pub(crate) struct SessionDrops;
+/// The users that an import removes, until their sessions have been dropped.
+pub(crate) struct RemovedUsers;
 /// The logged groups, by their `$share/GROUP/FILTER`.
 pub(crate) struct Groups;
 
@@ -87,7 +91,7 @@ impl Schema for Bans {
 
     fn hash(subject: &BanSubject, ban: &Ban, hasher: &mut RowHasher) {
         hasher.write_u64(subject.tag());
-        hasher.write_str(subject.text());
+        hasher.write_str(&subject.text());
         hasher.write_option(ban.until.map(|time| time.get()));
         hasher.write_str(&ban.reason);
     }
@@ -314,6 +318,35 @@ impl Schema for Sessions {
 
     fn row_bytes(client: &ClientId, session: &PersistentSession) -> usize {
         session.size(client)
+    }
+}
+
+impl Schema for SessionDrops {
+    const TAG: u8 = 73;
+    type Key = UserName;
+    type Value = Revision;
+
+    fn hash(user: &UserName, before: &Revision, hasher: &mut RowHasher) {
+        hasher.write_str(user.as_str());
+        hasher.write_u64(before.get());
+    }
+
+    fn row_bytes(user: &UserName, _: &Revision) -> usize {
+        24 + user.as_str().len()
+    }
+}
+
+impl Schema for RemovedUsers {
+    const TAG: u8 = 74;
+    type Key = UserName;
+    type Value = ();
+
+    fn hash(user: &UserName, (): &(), hasher: &mut RowHasher) {
+        hasher.write_str(user.as_str());
+    }
+
+    fn row_bytes(user: &UserName, (): &()) -> usize {
+        16 + user.as_str().len()
     }
 }
 

@@ -14,6 +14,7 @@ use crate::session::group::LoggedGroup;
 use crate::session::{PersistentSession, PersistentSubscription, is_logged, is_logged_for_group};
 use crate::state::core_tables::CoreRows;
 use crate::state::readers::Readers;
+use crate::state::user_sessions::UserSessions;
 use crate::state::view::ViewTables;
 use crate::topic::filter::TopicFilter;
 use crate::topic::shape::{Shape, ShapeSet};
@@ -24,6 +25,7 @@ pub(super) struct SessionIndex {
     pub(super) bytes: Usage,
     /// The complex shapes among the subscriptions and groups.
     pub(super) complex_shapes: ShapeSet,
+    pub(super) by_user: UserSessions,
     pub(super) readers: Readers<ClientId>,
     /// The groups' shared filters, by the plain filter that each reads.
     pub(super) group_readers: Readers<TopicFilter>,
@@ -74,6 +76,7 @@ impl SessionIndex {
         let mut index = Self::default();
         for (client, session) in rows.sessions.iter() {
             index.add_session(client, session);
+            index.by_user.update(client, None, Some(session));
         }
         for ((client, filter), subscription) in rows.subscriptions.iter() {
             index.set_reader(client, filter, *subscription);

@@ -6,6 +6,7 @@ use std::collections::BinaryHeap;
 use std::iter;
 use std::ops::Range;
 
+use crate::access::UserName;
 use crate::ids::{Offset, Revision, SessionId, Timestamp};
 use crate::session::client_id::ClientId;
 use crate::session::reactor_cursor::ReactorCursors;
@@ -15,6 +16,7 @@ use crate::session::{Cursor, PersistentSession, PersistentSubscription, Subscrip
 use crate::state::client_scan::OwnersSnapshot;
 use crate::state::readers::Readers;
 use crate::state::schema::{Groups, Sessions, Subscriptions};
+use crate::state::user_sessions::UserSessions;
 use crate::table::Table;
 use crate::text::contains_ignore_case;
 use crate::topic::filter::TopicFilter;
@@ -41,6 +43,7 @@ pub struct SessionsSnapshot {
     pub(super) sessions: Table<Sessions>,
     pub(super) subscriptions: Table<Subscriptions>,
     pub(super) reactor_cursors: Table<ReactorCursors>,
+    pub(super) by_user: UserSessions,
     pub(super) readers: Readers<ClientId>,
     pub(super) groups: Table<Groups>,
     pub(super) group_readers: Readers<TopicFilter>,
@@ -49,6 +52,11 @@ pub struct SessionsSnapshot {
 impl SessionsSnapshot {
     pub fn ids(&self) -> impl Iterator<Item = SessionId> + Send {
         self.sessions.iter().map(|(_, session)| session.id)
+    }
+
+    /// The number of the principal's sessions. The work is proportional to it.
+    pub fn count_of(&self, user: &UserName) -> usize {
+        self.by_user.count(user)
     }
 
     /// The sessions and groups that were due to expire by `time`, and that a `later` copy lacks.

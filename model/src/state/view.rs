@@ -5,15 +5,17 @@
 //! On cores and replicants alike, only [`ClusterView::apply_change`] modifies the tables, so a
 //! replicant that has applied every change has the same view as its core.
 
+use std::net::IpAddr;
 use std::ops;
 use std::sync::OnceLock;
 
-use crate::access::Policy;
 use crate::access::tables::AccessTables;
+use crate::access::{Cidr, Policy};
 use crate::admin::{ApiKey, ApiKeys};
 use crate::cluster::Cluster;
 use crate::cluster::alarm::{LogAlarm, LogAlarms};
 use crate::cluster::ban::{Ban, BanSubject};
+use crate::cluster::clock::ClockOffset;
 use crate::cluster::config::ConfigOverrides;
 use crate::cluster::hints::{Hints, HintsByNode};
 use crate::cluster::log_layout::{LogLayout, ReplicaState};
@@ -84,6 +86,7 @@ pub(crate) struct ViewTables {
     pub(crate) alarms: Table<LogAlarms>,
     pub(crate) quotas: SingleRow<Quotas>,
     pub(crate) rebalance: SingleRow<Rebalance>,
+    pub(crate) clock_offset: SingleRow<ClockOffset>,
     pub(crate) settings: Table<Settings>,
     pub(crate) access: AccessTables,
     pub(crate) api_keys: Table<ApiKeys>,
@@ -259,6 +262,7 @@ impl ClusterView {
                 tables.alarms.remove(&alarm);
             }
             Change::QuotasSet(quotas) => tables.quotas.set(Some(quotas)),
+            Change::ClockOffsetSet(offset) => tables.clock_offset.set(Some(offset)),
             Change::RebalanceSet(rebalance) => tables.rebalance.set(rebalance),
             Change::SettingSet { key, value } => {
                 tables.settings.insert(key, value);
@@ -358,6 +362,10 @@ impl ClusterView {
             let lacks_majority = full_disks > 0 && 2 * full_disks >= replicas().count();
             lacks_majority || self.has_alarm(LogAlarm::FullShard(number))
         })
+    }
+
+    pub fn clock_offset(&self) -> ClockOffset {
+        self.tables.clock_offset.get().copied().unwrap_or_default()
     }
 
     /// The running or most recent rebalance, unless it was cancelled.
@@ -467,6 +475,21 @@ impl ClusterView {
 
     pub fn ban(&self, subject: &BanSubject) -> Option<&Ban> {
         self.tables.bans.get(subject)
+    }
+
+    /// The bans on the ranges that contain `address`, expired or not. Takes two lookups for each
+    /// prefix length that some ban has.
+    pub fn bans_on_address(&self, address: IpAddr) -> impl Iterator<Item = &Ban> {
+        let mut min_prefix_len = 0;
+        let candidates = std::iter::from_fn(move || {
+            let from = BanSubject::Address(Cidr::lower_bound(min_prefix_len));
+            let (BanSubject::Address(next), _) = self.tables.bans.range(from..).next()? else {
+                return None;
+            };
+            min_prefix_len = next.prefix_len().checked_add(1)?;
+            Cidr::containing(address, next.prefix_len())
+        });
+        candidates.filter_map(move |range| self.ban(&BanSubject::Address(range)))
     }
 
     /// Iterates over the bans in order, starting at `subject`.
@@ -591,6 +614,7 @@ impl ViewTables {
             self.alarms.digest(),
             self.quotas.digest(),
             self.rebalance.digest(),
+            self.clock_offset.digest(),
             self.settings.digest(),
             self.access.digest(),
             self.api_keys.digest(),
@@ -620,6 +644,7 @@ fn cluster_digest(cluster: Option<&Cluster>) -> Digest {
         hasher.write_str(cluster.name.as_str());
         hasher.write_u64(cluster.formed_at.get());
         hasher.write_u64(u64::from(cluster.version));
+        hasher.write_u64(u64::from(cluster.awaited_cores));
     }
     hasher.finish()
 }

@@ -186,7 +186,7 @@ fn batch() -> Batch {
             ban: ban.clone(),
         },
         Command::Ban {
-            subject: BanSubject::Address("10.9.9.9".into()),
+            subject: BanSubject::Address("10.9.9.9".parse().unwrap()),
             ban,
         },
         Command::Unban {
@@ -276,6 +276,8 @@ fn cluster_configuration_v2() {
             values: vec![("log.level".into(), "debug".into())],
         },
         Command::StartRebalance { rate: 500 },
+        Command::SetClockOffset { millis: -5_000 },
+        Command::AwaitCores { count: 0 },
         Command::ReportRebalance {
             started: Revision::new(1),
             progress: RebalanceProgress::START,
@@ -362,6 +364,7 @@ fn feed_v1() {
         leased_poll_seq: Some(98),
         is_core_lagging: false,
         may_core_be_cut_off: false,
+        cluster_time: Some(Timestamp::new(1_700_000_000_000)),
     });
     let golden = assert_golden("steps.v1.bin", &update.encode());
     assert_eq!(FeedResponse::decode(&golden), Ok(update));

@@ -268,7 +268,12 @@ impl Session {
     /// Removes the unsent messages on topics that the client may no longer receive. Returns their
     /// number, and the ones that another member of a shared subscription must get. Follow with
     /// [`Input::Writable`].
-    pub fn withdraw(&mut self, is_denied: impl Fn(&str) -> bool) -> (usize, Vec<Redispatch>) {
+    ///
+    /// `is_denied` takes a message's topic and, for a shared subscription, the group's name.
+    pub fn withdraw(
+        &mut self,
+        is_denied: impl Fn(&str, Option<&str>) -> bool,
+    ) -> (usize, Vec<Redispatch>) {
         let outbound = self.outbound.as_mut();
         outbound.map_or_else(Default::default, |outbound| outbound.withdraw(is_denied))
     }

@@ -537,11 +537,13 @@ impl Outbound {
     /// take the next message with that ID for a duplicate. It therefore still gets the PUBREL.
     pub(super) fn withdraw(
         &mut self,
-        is_denied: impl Fn(&str) -> bool,
+        is_denied: impl Fn(&str, Option<&str>) -> bool,
     ) -> (usize, Vec<Redispatch>) {
         let is_denied = |outbound: &OutboundMessage| {
             let message = outbound.message.as_ref();
-            message.is_some_and(|message| is_denied(message.topic()))
+            let group = outbound.group.as_ref();
+            let group = group.and_then(|group| group.filter.share_group());
+            message.is_some_and(|message| is_denied(message.topic(), group))
         };
         let unsent = self
             .inflight

@@ -68,13 +68,18 @@ impl Will {
     }
 
     /// Builds the message to publish at `now` for a will stored in the cluster state.
-    pub fn message_from_stored(stored: &StoredWill, now: MonotonicTime) -> Message {
+    /// `publisher` is the hash of the client's ID.
+    pub fn message_from_stored(
+        stored: &StoredWill,
+        now: MonotonicTime,
+        publisher: Option<ClientHash>,
+    ) -> Message {
         let expires = stored.expiry_s.map(|seconds| now.plus_seconds(seconds));
         let meta = MessageMeta {
             qos: stored.message.qos,
             retain: stored.retain,
             expires: expires.unwrap_or(MonotonicTime::NEVER),
-            publisher: None,
+            publisher,
         };
         let message = &stored.message;
         Message::new(

@@ -25,8 +25,9 @@ pub struct Problem {
 /// (`unavailable`), an unexpected failure (`internal`), a timeout or a conflict with a running
 /// operation (`try_again`), an operation that is not permitted for the caller or in the current
 /// state (`not_allowed`), one that the configuration prevents (`configuration`), an unknown object
-/// (`not_found`), a conflict with an existing one (`conflict`), or missing or invalid credentials
-/// (`unauthenticated`). Each maps to one CLI exit code.
+/// (`not_found`), a conflict with an existing one (`conflict`), missing or invalid credentials
+/// (`unauthenticated`), or a request beyond the cluster's health to a node that cannot confirm its
+/// credentials (`no_quorum`). Each maps to one CLI exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Code {
@@ -48,6 +49,8 @@ pub enum Code {
     Conflict,
     /// The credentials are missing or invalid.
     Unauthenticated,
+    /// The node is not in contact with a quorum, so an API key permits only the health reads.
+    NoQuorum,
 }
 
 impl Problem {
@@ -83,7 +86,7 @@ impl IntoResponses for Problem {
 }
 
 impl Code {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Usage,
         Self::Unavailable,
         Self::Internal,
@@ -93,13 +96,14 @@ impl Code {
         Self::NotFound,
         Self::Conflict,
         Self::Unauthenticated,
+        Self::NoQuorum,
     ];
 
     /// Returns the CLI exit code, following BSD's `sysexits.h`.
     pub fn exit_code(self) -> u8 {
         match self {
             Self::Usage | Self::NotFound | Self::Conflict => 64,
-            Self::Unavailable => 69,
+            Self::Unavailable | Self::NoQuorum => 69,
             Self::Internal => 70,
             Self::TryAgain => 75,
             Self::NotAllowed | Self::Unauthenticated => 77,
@@ -111,7 +115,7 @@ impl Code {
         match self {
             Self::Usage => StatusCode::BAD_REQUEST,
             // Clients distinguish these by `Retry-After`, which is only set for `TryAgain`.
-            Self::Unavailable | Self::TryAgain => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Unavailable | Self::NoQuorum | Self::TryAgain => StatusCode::SERVICE_UNAVAILABLE,
             Self::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             Self::NotAllowed => StatusCode::FORBIDDEN,
             Self::Configuration | Self::Conflict => StatusCode::CONFLICT,
@@ -144,8 +148,9 @@ mod tests {
 
     #[test]
     fn each_code_maps_to_a_status_and_back() {
-        // `Conflict` shares its status with `Configuration`.
-        for code in Code::ALL.into_iter().filter(|code| *code != Code::Conflict) {
+        // These share their statuses with `Configuration` and `Unavailable`.
+        let shared = [Code::Conflict, Code::NoQuorum];
+        for code in Code::ALL.into_iter().filter(|code| !shared.contains(code)) {
             let retry_after = code == Code::TryAgain;
             assert_eq!(Code::from_status(code.http_status(), retry_after), code);
         }
@@ -154,7 +159,7 @@ mod tests {
     #[test]
     fn exit_codes_follow_sysexits() {
         let codes = Code::ALL.map(Code::exit_code);
-        assert_eq!(codes, [64, 69, 70, 75, 77, 78, 64, 64, 77]);
+        assert_eq!(codes, [64, 69, 70, 75, 77, 78, 64, 64, 77, 69]);
     }
 
     #[test]
@@ -170,6 +175,7 @@ mod tests {
             "not_found",
             "conflict",
             "unauthenticated",
+            "no_quorum",
         ];
         assert_eq!(names, expected);
     }

@@ -34,13 +34,18 @@ pub enum TlsError {
 pub struct ServerTls {
     cert: PathBuf,
     key: PathBuf,
-    config: watch::Sender<Arc<ServerConfig>>,
+    current: watch::Sender<Loaded>,
+}
+
+struct Loaded {
+    config: Arc<ServerConfig>,
+    chain: Vec<CertificateDer<'static>>,
 }
 
 impl ServerTls {
     pub fn load(cert: &Path, key: &Path) -> Result<Self, TlsError> {
         Ok(Self {
-            config: watch::Sender::new(server_config(cert, key)?),
+            current: watch::Sender::new(load_files(cert, key)?),
             cert: cert.to_owned(),
             key: key.to_owned(),
         })
@@ -54,9 +59,9 @@ impl ServerTls {
             let contents = Some([&self.cert, &self.key].map(|path| std::fs::read(path).ok()));
             // The first round also reloads, in case the files have changed since `load`.
             if contents != previous {
-                match server_config(&self.cert, &self.key) {
-                    Ok(config) => {
-                        self.config.send_replace(config);
+                match load_files(&self.cert, &self.key) {
+                    Ok(loaded) => {
+                        self.current.send_replace(loaded);
                         tracing::info!(cert = %self.cert.display(), "loaded admin certificate");
                     }
                     // The files may be replaced one by one; the next change triggers a retry.
@@ -70,20 +75,26 @@ impl ServerTls {
         }
     }
 
+    /// The certificates that new connections are shown.
+    pub fn chain(&self) -> Vec<CertificateDer<'static>> {
+        self.current.borrow().chain.clone()
+    }
+
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
-        TlsAcceptor::from(Arc::clone(&self.config.borrow()))
+        TlsAcceptor::from(Arc::clone(&self.current.borrow().config))
     }
 }
 
-fn server_config(cert: &Path, key: &Path) -> Result<Arc<ServerConfig>, TlsError> {
+fn load_files(cert: &Path, key: &Path) -> Result<Loaded, TlsError> {
     let chain = read_certificates(cert)?;
     let private_key = PrivateKeyDer::from_pem_file(key);
     let private_key = private_key.map_err(|error| pem_error(error, key, "private key"))?;
     let config = ServerConfig::builder_with_provider(quorate_crypto::provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
-        .with_single_cert(chain, private_key)?;
-    Ok(Arc::new(config))
+        .with_single_cert(chain.clone(), private_key)?;
+    let config = Arc::new(config);
+    Ok(Loaded { config, chain })
 }
 
 /// Trusts the certificates in `ca`, or the system's roots if it is `None`.

@@ -18,7 +18,7 @@ const LIFETIMES = [
 const BAN_KINDS = [
   ['client', 'Client ID'],
   ['user', 'User'],
-  ['address', 'IP address'],
+  ['address', 'IP address or range (CIDR)'],
 ];
 
 const DECISIONS = {
@@ -32,6 +32,7 @@ const DECISION_REASONS = {
   superuser: 'The user is a superuser, to which rules do not apply.',
   reserved: 'Topics under $SYS are reserved.',
   partial_share: 'A shared subscription needs permission for all of its topics.',
+  protected_group: 'Rules name this group, and none of them matches.',
 };
 
 export function roleField() {
@@ -71,6 +72,7 @@ export function ruleConditions(rule) {
     ['Client', rule.client],
     ['Client matches', rule.client_regex],
     ['Address', rule.address],
+    ['Group', rule.group],
     ['QoS', rule.qos?.join(', ')],
     ['Retain', rule.retain?.toString()],
   ]

@@ -81,8 +81,8 @@ export function selectOptions(options, selected) {
   );
 }
 
-export function newPasswordField(label) {
-  const attributes = { type: 'password', required: true, autocomplete: 'new-password' };
+export function newPasswordField(label, hint) {
+  const attributes = { type: 'password', required: true, autocomplete: 'new-password', hint };
   return field('password', label, attributes);
 }
 

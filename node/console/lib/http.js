@@ -10,10 +10,12 @@ let lastStaleResponse = -Infinity;
 
 export class ApiError extends Error {
   /** @param {number} status The HTTP status, or 0 if there was no response. */
-  constructor(status, message, hint) {
+  constructor(status, message, hint, code) {
     super(message);
     this.status = status;
     this.hint = hint;
+    /** Whether the node cannot confirm the key, and so shows only the cluster's health. */
+    this.needsQuorum = code === 'no_quorum';
   }
 }
 
@@ -49,5 +51,5 @@ export async function request(method, path, { key, query, body, signal } = {}) {
   const json = isJson && text ? JSON.parse(text) : null;
   if (response.ok) return json;
   const message = json?.error ?? `the request failed with HTTP status ${response.status}`;
-  throw new ApiError(response.status, message, json?.hint);
+  throw new ApiError(response.status, message, json?.hint, json?.code);
 }

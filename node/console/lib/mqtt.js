@@ -15,10 +15,20 @@ const DISCONNECT_REASONS = new Map([
   ['kicked', ['Kicked', 'info', 'An operator ended the connection.']],
   ['not_authorized', ['Not authorised', 'bad', 'A ban, a rule or its credentials excluded it.']],
   ['protocol_error', ['Protocol error', 'bad', 'The client sent a packet that violates MQTT.']],
+  ['packet_too_large', ['Packet too large', 'bad', 'A packet exceeded mqtt.max_packet_size.']],
   ['quota_exceeded', ['Quota exceeded', 'bad', 'The client exceeded a limit of the broker.']],
   ['server_busy', ['Server busy', 'bad', 'The node was overloaded or cut off from the cluster.']],
   ['redirected', ['Redirected', 'info', 'The node told the client to use another node.']],
   ['shutdown', ['Node shutdown', 'info', 'The node was stopped.']],
+  ['bad_credentials', ['Bad credentials', 'bad', 'Its password or token was refused.']],
+  ['banned', ['Banned', 'bad', 'A ban excludes it.']],
+  ['client_id_invalid', ['Client ID refused', 'bad', 'It may not use this client ID.']],
+  ['tls_handshake', ['TLS failed', 'bad', 'The TLS handshake failed.']],
+  ['handshake', ['Handshake failed', 'bad', 'The PROXY header or WebSocket request was invalid.']],
+  ['connect_timeout', ['Login timeout', 'warn', 'The client did not log in in time.']],
+  ['connection_limit', ['Listener full', 'bad', 'The listener had no room for it.']],
+  ['address_limit', ['Address limit', 'bad', 'Its address had too many connections.']],
+  ['descriptor_limit', ['No descriptors', 'bad', 'The node had no file descriptor for it.']],
 ]);
 
 export function describeDisconnect(reason) {
@@ -26,9 +36,10 @@ export function describeDisconnect(reason) {
   return { label, tone, explanation };
 }
 
-export const reasonColumn = column('Reason', ({ reason }) => {
+export const reasonColumn = column('Reason', ({ reason, refusal }) => {
   const { label, tone, explanation } = describeDisconnect(reason);
-  return h('span.reason', badge(label, tone), muted(explanation));
+  const detail = refusal ? ['Refused: ', untrusted(refusal)] : explanation;
+  return h('span.reason', badge(label, tone), muted(detail));
 });
 
 export function userName(name) {

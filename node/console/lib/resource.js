@@ -1,6 +1,6 @@
 /** Polled data, and the regions of a page that show it. */
 
-import { errorNotice } from './components.js';
+import { errorNotice, link, notice } from './components.js';
 import { h, patch } from './dom.js';
 import { ago } from './format.js';
 
@@ -71,7 +71,7 @@ export class Resource {
     } catch (error) {
       if (signal.aborted) return;
       this.error = error;
-      if (this.isOutdated) this.data = undefined;
+      if (this.isOutdated || error.needsQuorum) this.data = undefined;
     }
     this.isOutdated = false;
     this.#schedule(this.error ? 0 : Date.now() - startedAt);
@@ -103,11 +103,22 @@ export function resourceView(resource, render) {
     const age = error && h('p.stale-note', `Not updating: showing data from ${ago(loadedAt)}.`);
     return [age, render(data)];
   }
+  if (error?.needsQuorum) return h('div.failure', quorumNotice());
   if (error) {
     const retry = h('button.button', { onclick: () => resource.refresh() }, 'Try again');
     return h('div.failure', errorNotice(error), retry);
   }
   return h('div.skeleton', { role: 'status', 'aria-label': 'Loading' }, h('i'), h('i'), h('i'));
+}
+
+function quorumNotice() {
+  return notice(
+    'warn',
+    'Not available without a quorum',
+    "This node cannot confirm that your access is still valid, so it shows only the cluster's ",
+    link('/', {}, 'health'),
+    '. The data appears here when the quorum returns. If other nodes have one, use their console.',
+  );
 }
 
 /** Returns a region that follows `resource`. See `patch` for what `render` may return. */

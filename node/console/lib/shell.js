@@ -126,7 +126,7 @@ function clusterWarning({ data, error, loadedAt }) {
       'bad',
       'No quorum: the data may be stale',
       `Only ${alive} of ${voters} voting cores can be reached; ${needed} are required. `,
-      'You see what this node last knew, and changes fail until the quorum returns. ',
+      "Until it returns, you see only the cluster's health, and changes fail. ",
       prose('If the cores are lost for good, run `quorate cluster recover` on one that is left.'),
     );
   }

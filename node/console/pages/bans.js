@@ -8,7 +8,7 @@ import { actionsColumn, column, list } from '../lib/table.js';
 
 export function bansPage(signal) {
   return {
-    description: 'A banned client ID, user or IP address cannot connect to any node.',
+    description: 'A banned client ID, user, IP address or range cannot connect to any node.',
     actions: addButton('Add ban', () => banDialog()),
     content: list(signal, {
       label: 'Bans',

@@ -69,7 +69,7 @@ const MESSAGES = {
 
 const DISCONNECTS = {
   label: 'Recent disconnects',
-  key: (disconnect) => disconnect.epoch,
+  key: ({ epoch, time }) => `${epoch} ${time}`,
   empty: ['No recent disconnects', null, 'good'],
   columns: [
     column('Time', (disconnect) => absoluteTime(disconnect.time)),

@@ -1,16 +1,23 @@
-import { absoluteTime, clientLink, mono, unreachableNotice, untrusted } from '../lib/components.js';
+import {
+  absoluteTime,
+  clientLink,
+  mono,
+  muted,
+  unreachableNotice,
+  untrusted,
+} from '../lib/components.js';
 import { reasonColumn } from '../lib/mqtt.js';
 import { column, list, searchField } from '../lib/table.js';
 
 export function disconnectsPage(signal) {
   return {
-    description: 'The most recent connections that ended, and why.',
+    description: 'The most recent connections that ended or were refused, and why.',
     content: list(signal, {
       label: 'Disconnects',
       path: 'disconnects',
       items: 'disconnects',
       limit: 100,
-      key: ({ epoch, client }) => `${epoch} ${client}`,
+      key: ({ epoch, client, time, address }) => `${epoch} ${client} ${time} ${address}`,
       filters: [searchField('Exact client ID', 'client', 'Client ID')],
       above: ({ unreachable }) => unreachableNotice(unreachable),
       empty: [
@@ -20,7 +27,7 @@ export function disconnectsPage(signal) {
       ],
       columns: [
         column('Time', (disconnect) => absoluteTime(disconnect.time)),
-        column('Client ID', (disconnect) => clientLink(disconnect.client)),
+        column('Client ID', ({ client }) => (client ? clientLink(client) : muted('Unknown'))),
         reasonColumn,
         column('Node', (disconnect) => untrusted(disconnect.node)),
         column('Address', (disconnect) => mono(disconnect.address)),

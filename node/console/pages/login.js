@@ -36,7 +36,7 @@ export function loginPage(error) {
       h('p.divider', 'or'),
       byKey,
     ),
-    h('p.muted', 'No account yet? Create one on any node:'),
+    h('p.muted', 'No account yet? Create one on a core:'),
     h('code', 'quorate operator add NAME --role admin'),
   );
 }

@@ -6,6 +6,8 @@ import { addButton, button, field, newPasswordField, removeButton } from '../lib
 import { api, identity } from '../lib/session.js';
 import { actionsColumn, column, list } from '../lib/table.js';
 
+const PASSWORD_HINT = 'At least 12 characters.';
+
 export function operatorsPage(signal) {
   return {
     description: 'The accounts that can log in to this console and the admin API.',
@@ -32,7 +34,11 @@ export function operatorsPage(signal) {
 function addOperator() {
   formDialog({
     title: 'Add operator',
-    fields: [field('name', 'Name', { required: true }), newPasswordField('Password'), roleField()],
+    fields: [
+      field('name', 'Name', { required: true }),
+      newPasswordField('Password', PASSWORD_HINT),
+      roleField(),
+    ],
     action: 'Add',
     submit: (operator) => api.post('operators', operator),
     done: 'Operator added',
@@ -43,7 +49,7 @@ function changePassword(name) {
   formDialog({
     title: 'Change password',
     text: ['This ends all logins of ', h('strong', untrusted(name)), '.'],
-    fields: newPasswordField('New password'),
+    fields: newPasswordField('New password', PASSWORD_HINT),
     action: 'Change password',
     submit: (body) => api.post(`operators/${encodeURIComponent(name)}/password`, body),
     done: 'Password changed',

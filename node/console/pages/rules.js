@@ -84,6 +84,7 @@ function tester() {
     fields: [
       filterField('topic', 'Topic', { required: true, placeholder: 'plant/line-1/temperature' }),
       filterField('action', 'Action', { options: REQUESTS }),
+      filterField('group', 'Shared group', { placeholder: 'None' }),
       filterField('user', 'User', { placeholder: 'Anonymous' }),
       filterField('client', 'Client ID', { placeholder: 'Any' }),
       filterField('address', 'IP address', { placeholder: '0.0.0.0' }),
@@ -120,17 +121,22 @@ function addRule() {
         field('address', 'Address range', { placeholder: 'Any, or 10.0.0.0/8' }),
         field('qos', 'QoS', { options: [['', 'Any'], ...QOS_OPTIONS] }),
       ),
+      field('group', 'Shared group', {
+        placeholder: 'Any',
+        hint: 'Once a rule names a group, only such rules can let a client join it.',
+      }),
       field('position', 'Position', { options: POSITIONS }),
       field('anonymous', 'Only anonymous clients', { type: 'checkbox' }),
     ],
     action: 'Add',
-    submit: ({ user, client, address, qos, position, ...rule }) =>
+    submit: ({ user, client, address, qos, group, position, ...rule }) =>
       api.post('acl', {
         ...rule,
         user: user || null,
         client: client || null,
         address: address || null,
         qos: qos ? [Number(qos)] : null,
+        group: group || null,
         first: position === 'first',
       }),
     done({ shadowed_by: earlier, first_rule: isFirst }) {

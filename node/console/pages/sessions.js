@@ -7,7 +7,9 @@ import {
   nodeLink,
   relativeTime,
 } from '../lib/components.js';
-import { removeButton } from '../lib/form.js';
+import { confirmDialog } from '../lib/dialog.js';
+import { button, field, removeButton } from '../lib/form.js';
+import { count } from '../lib/format.js';
 import { backlogSize, confirmDrop, isGroup } from '../lib/mqtt.js';
 import { api } from '../lib/session.js';
 import {
@@ -18,6 +20,7 @@ import {
   list,
   searchField,
 } from '../lib/table.js';
+import { toast } from '../lib/toast.js';
 
 const ORDERS = [
   ['', 'Client ID'],
@@ -37,6 +40,7 @@ export function sessionsPage(signal) {
   return {
     description:
       'Persistent sessions outlive their node, and collect messages while the client is offline.',
+    actions: button('Drop by user', dropByUser, { kind: 'danger', admin: true }),
     content: list(signal, {
       label: 'Sessions',
       load: ({ order, ...query }, request) =>
@@ -70,4 +74,16 @@ export function sessionsPage(signal) {
       ],
     }),
   };
+}
+
+function dropByUser() {
+  confirmDialog({
+    title: 'Drop by user',
+    text: 'Discards all persistent sessions of a user with their messages, and disconnects them.',
+    fields: field('user', 'User', { required: true }),
+    action: 'Drop sessions',
+    submit: ({ user }) => api.delete('sessions', { user }),
+    done: ({ dropped, complete }) =>
+      toast(`Sessions dropped: ${count(dropped)}`, !complete && 'Some are still being deleted.'),
+  });
 }

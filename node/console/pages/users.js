@@ -86,7 +86,11 @@ function toggleSuperuser({ id, superuser }) {
 function removeUser({ id }) {
   confirmDialog({
     title: 'Remove user',
-    text: ['Remove ', h('strong', untrusted(id)), '? Its clients are disconnected.'],
+    text: [
+      'Remove ',
+      h('strong', untrusted(id)),
+      '? Its clients are disconnected, and its sessions and their messages are deleted.',
+    ],
     action: 'Remove',
     submit: () => api.delete('users', { name: id }),
     done: 'User removed',

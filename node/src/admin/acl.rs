@@ -14,8 +14,8 @@ use quorate_admin::{JsonBody, PageRequest, PathParam, QueryParams};
 use quorate_auth::import::{emqx_rules, mosquitto_rules};
 use quorate_model::access::command::Edit;
 use quorate_model::access::{
-    Client, Coverage, ManagedBy, Method, Policy, Principal, Reason, RuleId, RuleQuery, StoredRule,
-    UserName,
+    Client, Coverage, ManagedBy, Method, Policy, Principal, Reason, RuleError, RuleId, RuleQuery,
+    StoredRule, UserName,
 };
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
@@ -68,6 +68,7 @@ fn rule_page(
     let (rules, total) = policy.find_rules(RuleQuery {
         user: filter.user.as_deref(),
         client: filter.client.as_deref(),
+        group: filter.group.as_deref(),
         from: from.transpose()?,
         limit: page.limit as usize + 1,
     });
@@ -117,6 +118,8 @@ async fn add_rule(
     let rule = parse_rule(&request)?;
     let policy = current_policy(&node).await?;
     let first_rule = !policy.settings().denies_by_default;
+    let group = request.group.as_deref();
+    let protects_group = group.is_some_and(|group| !policy.is_group_protected(group));
     let (new, shadowed_by) = blocking(move || {
         let priority = choose_priority(&request, &policy)?;
         let shadowing = policy.shadowing_rule(&rule, priority);
@@ -141,6 +144,7 @@ async fn add_rule(
         id: id.get(),
         priority,
         first_rule,
+        protects_group,
         shadowed_by,
         unconfirmed,
     };
@@ -251,6 +255,16 @@ async fn check_acl(
     blocking(move || check(&policy, &request)).await.map(Json)
 }
 
+fn checked_filter(request: &AclCheck) -> Result<TopicFilter, Problem> {
+    let topic = &request.topic;
+    let text = match &request.group {
+        Some(group) if group.contains('/') => return Err(Problem::usage(RuleError::GroupName)),
+        Some(group) => format!("$share/{group}/{topic}"),
+        None => topic.clone(),
+    };
+    TopicFilter::new(text).map_err(Problem::usage)
+}
+
 fn check(policy: &Policy, request: &AclCheck) -> Result<AclCheckResult, Problem> {
     let name = request.user.as_deref().map(UserName::new).transpose();
     let principal = name.map_err(Problem::usage)?.map(|name| {
@@ -274,14 +288,14 @@ fn check(policy: &Policy, request: &AclCheck) -> Result<AclCheckResult, Problem>
     let permissions = policy.permissions(client);
     let qos = parse_qos(request.qos)?;
     let decision = match request.action {
+        CheckedAction::Publish if request.group.is_some() => {
+            return Err(Problem::usage(RuleError::GroupOfPublish));
+        }
         CheckedAction::Publish => {
             let topic = TopicName::new(request.topic.as_str()).map_err(Problem::usage)?;
             permissions.publish(client, topic.as_str(), qos, request.retain)
         }
-        CheckedAction::Subscribe => {
-            let filter = TopicFilter::new(request.topic.as_str()).map_err(Problem::usage)?;
-            permissions.subscribe(client, &filter, qos)
-        }
+        CheckedAction::Subscribe => permissions.subscribe(client, &checked_filter(request)?, qos),
     };
     let (reason, rule) = match decision.reason {
         Reason::Rule(id) => (AclReason::Rule, policy.rule(id).map(rule_info)),
@@ -290,6 +304,7 @@ fn check(policy: &Policy, request: &AclCheck) -> Result<AclCheckResult, Problem>
         Reason::Superuser => (AclReason::Superuser, None),
         Reason::Reserved => (AclReason::Reserved, None),
         Reason::PartialShare => (AclReason::PartialShare, None),
+        Reason::ProtectedGroup => (AclReason::ProtectedGroup, None),
     };
     Ok(AclCheckResult {
         decision: match decision.coverage {

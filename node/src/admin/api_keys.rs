@@ -7,9 +7,9 @@ use quorate_admin::api::{
     AdminRole, ApiKeyInfo, Code, CreateApiKeyRequest, Identity, NewApiKey, Problem,
 };
 use quorate_admin::{JsonBody, PathParam};
-use quorate_core::{SystemClock, WallClock};
 use quorate_model::admin::{AdminCommand, ApiKey, Role};
-use quorate_model::ids::{ApiKeyId, Timestamp};
+use quorate_model::cluster::clock::ClockOffset;
+use quorate_model::ids::ApiKeyId;
 use utoipa_axum::routes;
 
 use super::caller::Caller;
@@ -41,7 +41,7 @@ async fn create_api_key(
             .with_hint("omit it for a key that does not expire"));
     }
     let lifetime_ms = request.ttl_s.map(|seconds| seconds.saturating_mul(1_000));
-    let expires = lifetime_ms.map(|millis| SystemClock.now().plus_millis(millis));
+    let expires = lifetime_ms.map(|millis| node.cluster.clock().now().plus_millis(millis));
     let (secret, stored) = key_secret::generate()?;
     let command = AdminCommand::CreateKey {
         id: stored.id,
@@ -58,7 +58,7 @@ async fn create_api_key(
         key: secret,
         name: request.name,
         role: request.role,
-        expires: expires.map(Timestamp::rfc3339),
+        expires: expires.map(|time| node.cluster.clock_offset().format(time)),
     };
     Ok((StatusCode::CREATED, Json(created)))
 }
@@ -72,11 +72,14 @@ async fn create_api_key(
 )]
 async fn list_api_keys(State(node): HandlerState) -> Result<Json<Vec<ApiKeyInfo>>, Problem> {
     let mut found = None;
-    let now = SystemClock.now();
+    let now = node.cluster.clock().now();
     node.cluster.view(|view| {
         let keys = view.api_keys();
         let keys = keys.filter(|(_, key)| key.operator.is_none() && !key.has_expired(now));
-        found = Some(keys.map(|(id, key)| key_info(id, key)).collect::<Vec<_>>());
+        found = Some(
+            keys.map(|(id, key)| key_info(id, key, view.clock_offset()))
+                .collect::<Vec<_>>(),
+        );
     });
     let mut keys = found.ok_or_else(not_in_cluster)?;
     keys.sort_by(|a, b| a.created.cmp(&b.created));
@@ -106,18 +109,18 @@ async fn revoke_api_key(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn key_info(id: ApiKeyId, key: &ApiKey) -> ApiKeyInfo {
+fn key_info(id: ApiKeyId, key: &ApiKey, offset: ClockOffset) -> ApiKeyInfo {
     ApiKeyInfo {
         id: id.to_string(),
         name: key.name.clone(),
         role: api_role(key.role),
-        created: key.created.rfc3339(),
-        expires: key.expires.map(Timestamp::rfc3339),
+        created: offset.format(key.created),
+        expires: key.expires.map(|time| offset.format(time)),
     }
 }
 
 /// Describes the holder of a key.
-pub(super) fn identity(id: ApiKeyId, key: &ApiKey) -> Identity {
+pub(super) fn identity(id: ApiKeyId, key: &ApiKey, offset: ClockOffset) -> Identity {
     Identity {
         actor: match (&key.operator, &key.name) {
             (Some(operator), _) => format!("operator:{operator}"),
@@ -127,7 +130,7 @@ pub(super) fn identity(id: ApiKeyId, key: &ApiKey) -> Identity {
         role: api_role(key.role),
         key_id: Some(id.to_string()),
         operator: key.operator.as_ref().map(ToString::to_string),
-        expires: key.expires.map(Timestamp::rfc3339),
+        expires: key.expires.map(|time| offset.format(time)),
     }
 }
 

@@ -5,6 +5,7 @@ use axum::extract::State;
 use quorate_admin::PageRequest;
 use quorate_admin::api::{AuditEntryInfo, AuditPage, Problem};
 use quorate_model::admin::AuditEntry;
+use quorate_model::cluster::clock::ClockOffset;
 use utoipa_axum::routes;
 
 use super::local_node::{Consistency, HandlerState, Router};
@@ -31,7 +32,7 @@ async fn list_audit(
     let limit = page.limit as usize + 1;
     let read = node.read_with(consistency, move |state| {
         let entries = state.audit_log(newest).take(limit);
-        let entries = entries.map(|(id, entry)| entry_info(id, entry));
+        let entries = entries.map(|(id, entry)| entry_info(id, entry, state.view().clock_offset()));
         (
             entries.collect::<Vec<_>>(),
             state.audit_entry_count() as u64,
@@ -46,11 +47,11 @@ async fn list_audit(
     }))
 }
 
-fn entry_info(id: u64, entry: &AuditEntry) -> AuditEntryInfo {
+fn entry_info(id: u64, entry: &AuditEntry, offset: ClockOffset) -> AuditEntryInfo {
     let record = entry.record.clone();
     AuditEntryInfo {
         id,
-        time: entry.time.rfc3339(),
+        time: offset.format(entry.time),
         actor: record.actor,
         address: record.address.map(|address| address.to_string()),
         node: record.node,

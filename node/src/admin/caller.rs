@@ -49,8 +49,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         let extensions = &parts.extensions;
         match (extensions.get::<Peer>(), extensions.get::<Identity>()) {
-            (Some(Peer::Socket), _) => Ok(Self::local(SOCKET_ACTOR)),
             (Some(peer), Some(identity)) => Ok(Self::new(identity.clone(), peer)),
+            (Some(Peer::Socket), None) => Ok(Self::local(SOCKET_ACTOR)),
             _ => Err(Problem::new(
                 Code::Unauthenticated,
                 "this request requires an API key",

@@ -13,6 +13,7 @@ use quorate_admin::{JsonBody, PageRequest, QueryParams};
 use quorate_conf::Config;
 use quorate_core::{ClusterReport, DiskState, NodeReport, Role};
 use quorate_model::cluster::Cluster;
+use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::cluster::event::{Event, EventKind};
 use quorate_model::cluster::member::{Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
@@ -106,7 +107,8 @@ async fn history(
             node.read_with(consistency, copy).await?
         }
     };
-    let mut events = history_events(&events, |id| core.member_name(id));
+    let offset = node.cluster.clock_offset();
+    let mut events = history_events(&events, offset, |id| core.member_name(id));
     let excess = events.len().saturating_sub(limit as usize);
     Ok(Json(events.split_off(excess)))
 }
@@ -277,6 +279,7 @@ pub(super) fn role_names(node_roles: Roles) -> Vec<String> {
 /// members, from the names recorded in other events.
 fn history_events(
     events: &[(Revision, Event)],
+    offset: ClockOffset,
     member_name: impl Fn(NodeId) -> Option<String>,
 ) -> Vec<HistoryEvent> {
     let names: BTreeMap<NodeId, &NodeName> = events
@@ -292,7 +295,7 @@ fn history_events(
         .iter()
         .map(|(revision, event)| HistoryEvent {
             revision: revision.get(),
-            time: event.time.rfc3339(),
+            time: offset.format(event.time),
             event: match &event.kind {
                 EventKind::VotersChanged { voters } => {
                     let mut voters: Vec<String> = voters.iter().map(node_name).collect();

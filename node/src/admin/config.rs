@@ -221,7 +221,8 @@ pub(super) async fn await_locally(node: &LocalNode, revision: u64) -> Result<(),
     Ok(())
 }
 
-/// Make this node read its configuration file again. Nothing changes if the file is invalid.
+/// Make this node read its configuration file again, and then its listeners' certificates and
+/// revocation lists. An invalid file does not take effect.
 #[utoipa::path(
     post, path = "/api/v1/node/reload", tag = "node",
     responses((status = OK, body = ConfigReloaded), Problem)
@@ -230,13 +231,23 @@ async fn reload_config(
     State(node): HandlerState,
     caller: Caller,
 ) -> Result<Json<ConfigReloaded>, Problem> {
-    reload(&node, &caller).await.map(Json)
+    let reloaded = reload(&node, &caller).await?;
+    if let Err(error) = node.broker.reloader.reload().await {
+        let message = format!(
+            "{error}; the configuration was reloaded, but the listeners keep their previous \
+             certificates and revocation lists"
+        );
+        return Err(Problem::new(Code::Configuration, message));
+    }
+    Ok(Json(reloaded))
 }
 
 pub(crate) async fn reload_on_signal(node: &LocalNode) {
     if let Err(problem) = reload(node, &Caller::local("SIGHUP")).await {
         tracing::error!(error = problem.error, "configuration not reloaded");
     }
+    // The reloader logs the outcome.
+    let _ = node.broker.reloader.reload().await;
 }
 
 async fn reload(node: &LocalNode, caller: &Caller) -> Result<ConfigReloaded, Problem> {

@@ -2,8 +2,10 @@
 //!
 //! A key is trusted only if the view is known to include every revocation that has returned. That
 //! holds while the node has a lease, because a revocation waits for the visibility watermark. A
-//! core without a lease makes a linearisable read instead. If neither is possible, the key still
-//! permits reads, so that operators can see what is wrong; `quorum` decides how many.
+//! core without a lease makes a linearisable read instead. If neither is possible, the key may
+//! have been revoked, so it permits only the reads of the cluster's health.
+//!
+//! Without a key, a replicant's socket permits reads, traces and operations on that node only.
 
 use std::sync::Arc;
 
@@ -18,7 +20,6 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_admin::api::{AdminRole, Code, Identity, Problem, RECOVERY_PATH, Secret};
 use quorate_admin::{Backend, LOGIN_PATH, PUBLISH_PATH, Peer, is_open_to_members};
-use quorate_core::{SystemClock, WallClock};
 use quorate_wiring::ClusterHandle;
 use tokio::time::Instant;
 
@@ -26,13 +27,13 @@ use super::api_keys::identity;
 use super::key_secret::{Fingerprint, fingerprint};
 use super::local_node::{LocalNode, OPERATION_TIMEOUT};
 use super::members::Query;
-use super::quorum::Contact;
 use super::tunnel::TunnelClient;
 
 const OPERATION_PATH: &str = "/api/v1/node/operation";
 
-/// The reads that diagnose a lost quorum or lease. Even an isolated node serves them.
-const DIAGNOSTIC_PATHS: [&str; 7] = [
+/// The only reads that a key permits on a node that cannot confirm it. Their responses must hold
+/// nothing about individual clients, topics, users or credentials.
+const HEALTH_PATHS: [&str; 7] = [
     "/api/v1/cluster/alarms",
     "/api/v1/cluster/stats",
     "/api/v1/cluster/topology",
@@ -51,13 +52,8 @@ const CORE_READS: [&str; 5] = [
     "/api/v1/tokens",
 ];
 
-/// The prefixes of the paths on which a replicant can make changes itself.
-const SOCKET_CHANGES: [&str; 4] = [
-    "/api/v1/bans",
-    "/api/v1/client",
-    "/api/v1/retained",
-    "/api/v1/trace",
-];
+/// A trace changes no data, so a replicant runs it for a caller on its socket.
+const TRACE_PATH: &str = "/api/v1/trace";
 
 pub(super) struct Gateway {
     node: Arc<LocalNode>,
@@ -84,35 +80,31 @@ impl Gateway {
         {
             return Ok(identity);
         }
-        let quorum = &self.node.quorum;
-        let contact = if head.method == Method::GET {
-            quorum.check().await
-        } else if quorum.is_current().await {
-            Contact::Current
+        let is_read = head.method == Method::GET;
+        let is_current = if is_read {
+            self.node.quorum.is_current().await
         } else {
-            // No change is accepted without a quorum, whatever the reason. That includes a
-            // recovery, with which a revoked key could take over a minority partition.
-            Contact::Isolated
+            self.node.quorum.wait_until_current().await
         };
+        let is_health_read = is_read && HEALTH_PATHS.contains(&path);
+        // This includes a recovery, with which a revoked key could take over a minority partition.
+        if !is_current && !is_health_read {
+            return Err(health_only());
+        }
         let mut found = None;
         self.node.cluster.view(|view| {
             let stored = view.api_key(presented.id);
             let stored = stored.filter(|stored| stored.hash == presented.hash);
-            let stored = stored.filter(|stored| !stored.has_expired(SystemClock.now()));
-            found = stored.map(|stored| identity(presented.id, stored));
+            let stored =
+                stored.filter(|stored| !stored.has_expired(self.node.cluster.clock().now()));
+            found = stored.map(|stored| identity(presented.id, stored, view.clock_offset()));
         });
-        if found.is_none() && contact == Contact::Outage {
-            found = self.find_outage_login(presented).await;
-        }
-        let is_diagnostic = head.method == Method::GET && DIAGNOSTIC_PATHS.contains(&path);
         let identity = match found {
-            Some(identity) if contact != Contact::Isolated || is_diagnostic => identity,
-            None if contact == Contact::Current => return Err(invalid_key()),
-            _ => {
-                let error = "cannot verify the API key: this node is not in contact with a quorum";
-                return Err(Problem::new(Code::Unavailable, error).with_hint(
-                    "use a node that has a quorum; `quorate cluster alarms` shows what is wrong",
-                ));
+            Some(identity) => identity,
+            None if is_current => return Err(invalid_key()),
+            None => {
+                let login = self.find_outage_login(presented).await;
+                login.ok_or_else(unverifiable_key)?
             }
         };
         let starts_operation = ["/api/v1/node/join", "/api/v1/node/leave"].contains(&path);
@@ -158,6 +150,12 @@ impl Backend for Gateway {
         self.node.quorum.is_lost()
     }
 
+    /// A replicant publishes by itself, so no core would check the key. A publish can replace or
+    /// delete a retained message.
+    fn needs_key_on_socket(&self, head: &Parts) -> bool {
+        matches!(self.node.cluster, ClusterHandle::Replicant(_)) && head.uri.path() == PUBLISH_PATH
+    }
+
     fn should_forward(&self, peer: &Peer, head: &Parts) -> Result<bool, Problem> {
         if matches!(self.node.cluster, ClusterHandle::Core(_)) || !needs_core(peer, head) {
             return Ok(false);
@@ -189,10 +187,24 @@ fn needs_core(peer: &Peer, head: &Parts) -> bool {
     if head.method == Method::GET || head.method == Method::HEAD {
         return CORE_READS.contains(&path);
     }
-    // A replicant needs no core for these. It takes them only from its socket, because it cannot
-    // write an audit entry that names the caller.
-    let is_local = |prefix: &&str| path.starts_with(prefix);
-    !(*peer == Peer::Socket && SOCKET_CHANGES.iter().any(is_local))
+    // Other callers' traces go through a core, which writes the audit entry.
+    !(*peer == Peer::Socket && path.starts_with(TRACE_PATH))
+}
+
+fn health_only() -> Problem {
+    let error = "this node is not in contact with a quorum, so it cannot confirm API keys and \
+                 logins, and shows only the cluster's health";
+    Problem::new(Code::NoQuorum, error).with_hint(
+        "use a node that has a quorum, or the admin socket of a core; `quorate cluster alarms` \
+         shows what is wrong",
+    )
+}
+
+/// The key may be newer than this node's view, so it is not reported as invalid.
+fn unverifiable_key() -> Problem {
+    let error = "cannot verify the API key: this node is not in contact with a quorum";
+    Problem::new(Code::Unavailable, error)
+        .with_hint("use a node that has a quorum, or this node's admin socket")
 }
 
 fn invalid_key() -> Problem {

@@ -218,6 +218,14 @@ pub(crate) async fn apply_access_file(
         return Ok(false);
     }
     let mut edits = blocking(move || Ok(policy.edits_to_declare(users, rules))).await?;
+    let is_removal = |edit: &&Edit| matches!(edit, Edit::RemoveUser { .. });
+    let removed = edits.iter().filter(is_removal).count();
+    if removed > 0 {
+        tracing::warn!(
+            removed,
+            "removing users that the access file lacks, with their sessions"
+        );
+    }
     edits.push(Edit::SetFileDigest(digest));
     let caller = Caller::local(node.config.node.name.as_str());
     draft

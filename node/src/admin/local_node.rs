@@ -12,7 +12,7 @@ use quorate_admin::api::{AdminRole, Code, Problem};
 use quorate_broker::{BrokerAdmin, Committed};
 use quorate_conf::Config;
 use quorate_core::{CoreNode, QueryError};
-use quorate_model::admin::{AdminCommand, AuditRecord};
+use quorate_model::admin::{AdminCommand, AuditRecord, PUBLISH_ACTION};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::state::ClusterState;
@@ -29,8 +29,10 @@ use super::access::{confirm, try_again};
 use super::caller::Caller;
 use super::members::{Members, NodeAction, Query};
 use super::problems;
+use super::publish_tally::PublishTally;
 use super::quorum::QuorumContact;
 use super::stats_history::StatsHistory;
+use crate::certificates::Certificates;
 use crate::discovery::Discovery;
 use crate::live_config::LiveConfig;
 use crate::mqtt::BrokerMetricsHandle;
@@ -54,11 +56,13 @@ pub(crate) struct LocalNode {
     pub(crate) broker: BrokerMetricsHandle,
     /// `None` if the discovery strategy is `manual`.
     pub(crate) discovery: Option<Arc<Discovery>>,
+    pub(super) certificates: Certificates,
     pub(super) live_config: Arc<LiveConfig>,
     /// Held while the cluster-wide configuration is being changed.
     pub(super) config_change: Mutex<()>,
     pub(super) started_at: Instant,
     pub(super) members: Members,
+    pub(super) publishes: PublishTally,
     pub(super) quorum: QuorumContact,
     pub(super) stats: StatsHistory,
 }
@@ -94,6 +98,7 @@ impl LocalNode {
         live_config: Arc<LiveConfig>,
         broker: BrokerMetricsHandle,
         discovery: Option<Arc<Discovery>>,
+        certificates: Certificates,
     ) -> Self {
         Self {
             members: Members::new(cluster.clone()),
@@ -102,9 +107,11 @@ impl LocalNode {
             config: live_config.get().config.clone(),
             broker,
             discovery,
+            certificates,
             live_config,
             config_change: Mutex::default(),
             started_at: Instant::now(),
+            publishes: PublishTally::default(),
             stats: StatsHistory::default(),
         }
     }
@@ -221,7 +228,7 @@ impl LocalNode {
     }
 
     /// Commits `command` together with its audit entry, and waits until this node has applied it.
-    /// A rejected command leaves no entry.
+    /// A rejected command leaves no entry. Needs a core.
     pub(super) async fn commit(
         &self,
         caller: &Caller,
@@ -229,11 +236,10 @@ impl LocalNode {
         target: String,
         command: Command,
     ) -> Result<(Revision, Reply), Problem> {
+        self.core()?;
         let record = self.audit_record(caller, action, target);
-        // The state machine itself audits the few changes that a replicant may propose.
-        let is_core = matches!(self.cluster, ClusterHandle::Core(_));
         // A viewer's logins and logouts are only logged: repeating them would flush the audit log.
-        let is_audited = is_core && caller.identity.role == AdminRole::Admin;
+        let is_audited = caller.identity.role == AdminRole::Admin;
         let commands = command.audited(is_audited.then(|| record.clone()));
         let outcome = self.propose(commands).await?;
         let reply = outcome.replies.into_iter().next().unwrap_or(Reply::Done);
@@ -279,20 +285,35 @@ impl LocalNode {
     pub(super) async fn audit_own(&self, caller: &Caller, action: NodeAction) {
         self.audit(caller, action.name(), self.config.node.name.to_string())
             .await;
-        if let (ClusterHandle::Replicant(_), Some(core)) =
-            (&self.cluster, self.cluster.cores().first())
-        {
-            let actor = caller.identity.actor.clone();
-            let address = caller.address;
-            let query = Query::Audit {
-                action,
-                actor,
-                address,
-            };
-            if let Err(error) = self.members.ask_once::<()>(*core, &query, AUDIT_WAIT).await {
-                let action = action.name();
-                tracing::warn!(action, %error, "audit entry may not have been committed");
-            }
+        let query = Query::Audit {
+            action,
+            actor: caller.identity.actor.clone(),
+            address: caller.address,
+        };
+        self.audit_through_core(action.name(), &query).await;
+    }
+
+    /// Audits messages that were published over HTTP. A replicant asks a core to write the entry.
+    pub(super) async fn audit_publish(&self, caller: &Caller, target: String) {
+        self.audit(caller, PUBLISH_ACTION, target.clone()).await;
+        let query = Query::AuditPublish {
+            actor: caller.identity.actor.clone(),
+            address: caller.address,
+            target,
+        };
+        self.audit_through_core(PUBLISH_ACTION, &query).await;
+    }
+
+    /// Sends `query`, which asks for an audit entry, if this node is a replicant.
+    async fn audit_through_core(&self, action: &'static str, query: &Query) {
+        if matches!(self.cluster, ClusterHandle::Core(_)) {
+            return;
+        }
+        let Some(core) = self.cluster.cores().first().copied() else {
+            return;
+        };
+        if let Err(error) = self.members.ask_once::<()>(core, query, AUDIT_WAIT).await {
+            tracing::warn!(action, %error, "audit entry may not have been committed");
         }
     }
 

@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use quorate_admin::api::{Code, Identity, LoginRequest, NewApiKey, Problem, Secret};
 use quorate_admin::{HttpError, JsonBody, Peer};
 use quorate_auth::password;
-use quorate_core::{SystemClock, WallClock};
 use quorate_model::access::{PasswordHash, UserName};
 use quorate_model::admin::{AdminCommand, ApiKey, Operator, Role};
 use tokio::sync::Semaphore;
@@ -24,7 +23,7 @@ use super::api_keys::identity;
 use super::caller::Caller;
 use super::key_secret;
 use super::local_node::{Consistency, HandlerState, LocalNode, Router};
-use super::quorum::{Contact, LOGIN_LIFETIME};
+use super::quorum::LOGIN_LIFETIME;
 use super::throttle::Throttle;
 
 /// Passwords that are checked at a time. Other logins wait for up to `QUEUE_TIMEOUT`.
@@ -54,7 +53,8 @@ pub(super) fn router(node: Arc<LocalNode>) -> Router {
 
 /// Exchange an operator's name and password for an API key that is valid for one hour.
 ///
-/// Without a quorum, the key has the viewer role and is valid until the quorum returns.
+/// Without a quorum, the key can read only the cluster's health, and is valid until the quorum
+/// returns.
 #[utoipa::path(
     post,
     path = "/api/v1/login",
@@ -72,7 +72,7 @@ async fn login(
     let charged = logins.throttle.lock().charge(&attempt, Instant::now());
     charged.map_err(|wait| HttpError::too_many_requests("too many failed logins", wait))?;
     let node = &logins.node;
-    let is_outage = node.quorum.check().await == Contact::Outage;
+    let is_outage = !node.quorum.is_current().await;
     let operator = match logins
         .check(&name, request.password, Consistency::stale_if(is_outage))
         .await
@@ -94,7 +94,7 @@ async fn login(
         .record_success(&attempt, Instant::now());
 
     let (secret, stored) = key_secret::generate()?;
-    let now = SystemClock.now();
+    let now = node.cluster.clock().now();
     let expires = now.plus_millis(LOGIN_LIFETIME.as_millis() as u64);
     let key = ApiKey {
         hash: stored.hash,
@@ -108,7 +108,10 @@ async fn login(
         created: now,
         expires: Some(expires),
     };
-    let caller = Caller::new(identity(stored.id, &key), &peer);
+    let caller = Caller::new(
+        identity(stored.id, &key, node.cluster.clock_offset()),
+        &peer,
+    );
     let target = name.to_string();
     let command = AdminCommand::LogIn {
         name,

@@ -88,6 +88,12 @@ pub(super) enum Query {
         actor: String,
         address: Option<IpAddr>,
     },
+    /// To a core: `()`. Audits messages that were published through the sender's admin API.
+    AuditPublish {
+        actor: String,
+        address: Option<IpAddr>,
+        target: String,
+    },
     /// To a core: the response of `node` to `query`
     Relay { node: u64, query: Box<Self> },
 }
@@ -270,7 +276,8 @@ impl Members {
     /// Serves `Query::Relay`.
     pub(super) async fn relay(&self, node: NodeId, query: &Query) -> Bytes {
         // The target would take this core for the sender.
-        if query.is_privileged() || matches!(query, Query::Relay { .. } | Query::Audit { .. }) {
+        let is_audit = matches!(query, Query::Audit { .. } | Query::AuditPublish { .. });
+        if query.is_privileged() || is_audit || matches!(query, Query::Relay { .. }) {
             return Bytes::new();
         }
         self.call(node, query, QUERY_TIMEOUT)

@@ -3,12 +3,13 @@
 //!
 //! Before a handler runs, `gateway` checks the caller's key (`key_secret`) and, on a replicant,
 //! sends a request that needs a core through `tunnel`. A handler that changes anything takes a
-//! `caller` for the audit log. `throttle` limits `login`.
+//! `caller` for the audit log. `throttle` limits `login`, and `publish_tally` limits the audit
+//! entries for publishes.
 //!
 //! A handler must enforce its own timeout: the server waits for as long as the client does.
 //!
 //! State that only one node has, such as its sessions, is fetched with a query of `members`, which
-//! `queries` dispatches on that node. `quorum` decides what can be read without a quorum.
+//! `queries` dispatches on that node. `quorum` tells whether the view's keys are current.
 //!
 //! `local_node` is what the handlers act on, and `problems` converts errors for operators. `users`
 //! and `acl` share `access`, `import` and `rule_info`.
@@ -36,6 +37,7 @@ mod monitoring;
 mod node;
 mod operators;
 pub(crate) mod problems;
+mod publish_tally;
 mod queries;
 mod quorum;
 mod rebalance;
@@ -60,6 +62,7 @@ pub(crate) use self::config::reload_on_signal;
 use self::gateway::Gateway;
 pub(crate) use self::import::apply_access_file;
 pub(crate) use self::local_node::LocalNode;
+pub(crate) use self::messaging::publish::{flush_publish_audit, run_publish_audit};
 pub(crate) use self::monitoring::stats::collect as collect_stats;
 pub(crate) use self::rebalance::run as run_rebalances;
 pub(crate) use self::recovery::summary;

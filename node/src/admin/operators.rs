@@ -3,9 +3,9 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use quorate_admin::api::{AdminRole, NewOperator, OperatorInfo, OperatorPassword, Problem};
+use quorate_admin::api::{AdminRole, NewOperator, OperatorInfo, OperatorPassword, Problem, Secret};
 use quorate_admin::{JsonBody, PathParam};
-use quorate_model::access::UserName;
+use quorate_model::access::{PasswordHash, UserName};
 use quorate_model::admin::{AdminCommand, Operator};
 use utoipa_axum::routes;
 
@@ -13,6 +13,8 @@ use super::access::hash;
 use super::api_keys::{api_role, stored_role};
 use super::caller::Caller;
 use super::local_node::{Consistency, HandlerState, Router};
+
+const MIN_PASSWORD_CHARS: usize = 12;
 
 pub(super) fn router() -> Router {
     Router::new()
@@ -38,7 +40,7 @@ async fn add_operator(
     let info = operator_info(&name, request.role);
     let operator = Operator {
         role: stored_role(request.role),
-        password: hash(request.password).await?,
+        password: hash_new_password(request.password).await?,
     };
     let target = format!("{name} ({})", request.role);
     let command = AdminCommand::AddOperator { name, operator };
@@ -83,7 +85,7 @@ async fn set_operator_password(
 ) -> Result<StatusCode, Problem> {
     let name = parse_name(name)?;
     let target = name.to_string();
-    let password = hash(request.password).await?;
+    let password = hash_new_password(request.password).await?;
     let command = AdminCommand::SetPassword { name, password };
     node.change_credentials(&caller, "operator.passwd", target, command)
         .await?;
@@ -109,6 +111,16 @@ async fn remove_operator(
     node.change_credentials(&caller, "operator.remove", target, command)
         .await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+async fn hash_new_password(password: Secret) -> Result<PasswordHash, Problem> {
+    if password.expose().chars().count() < MIN_PASSWORD_CHARS {
+        let error =
+            format!("an operator's password must have at least {MIN_PASSWORD_CHARS} characters");
+        let hint = "choose a longer one, such as the output of `openssl rand -base64 18`";
+        return Err(Problem::usage(error).with_hint(hint));
+    }
+    hash(password).await
 }
 
 fn operator_info(name: &UserName, role: AdminRole) -> OperatorInfo {

@@ -1,6 +1,7 @@
 //! Passes each query of a member to the module that answers it.
 
 use bytes::Bytes;
+use quorate_model::admin::PUBLISH_ACTION;
 use quorate_model::ids::NodeId;
 use quorate_transport::KnownPeer;
 
@@ -63,6 +64,19 @@ pub(super) async fn answer(node: &LocalNode, from: Option<KnownPeer>, query: &[u
             };
             node.audit(&caller, action.name(), via.unwrap_or_default())
                 .await;
+            encode(&Ok(()))
+        }
+        Query::AuditPublish {
+            actor,
+            address,
+            target,
+        } => {
+            let caller = Caller {
+                address,
+                via: from.map(|peer| peer.name.to_string()),
+                ..Caller::local(&actor)
+            };
+            node.audit(&caller, PUBLISH_ACTION, target).await;
             encode(&Ok(()))
         }
         Query::Relay {

@@ -7,6 +7,7 @@ use quorate_admin::api::{
     Code, DataSummary, Problem, RecoveryGroup, RecoveryPlan, RecoveryRequest, RecoveryStatus,
 };
 use quorate_core::{Contents, GroupPlan, RaftGroup, RecoveryError};
+use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::cluster::node_name::NodeName;
 use utoipa_axum::routes;
 
@@ -27,7 +28,10 @@ async fn recovery_status(State(node): HandlerState) -> Result<Json<RecoveryStatu
     let copied_bytes = core.recovery_progress();
     let plan = match copied_bytes {
         Some(_) => None,
-        None => Some(describe(&core.plan_recovery().await.map_err(to_problem)?)),
+        None => {
+            let plan = core.plan_recovery().await.map_err(to_problem)?;
+            Some(describe(&plan, node.cluster.clock_offset()))
+        }
     };
     Ok(Json(RecoveryStatus { plan, copied_bytes }))
 }
@@ -54,7 +58,7 @@ async fn recover(
     Ok(Json(summary(contents)))
 }
 
-fn describe(plan: &quorate_core::RecoveryPlan) -> RecoveryPlan {
+fn describe(plan: &quorate_core::RecoveryPlan, offset: ClockOffset) -> RecoveryPlan {
     let group = |group: &GroupPlan| RecoveryGroup {
         shard: match group.group {
             RaftGroup::Metadata => None,
@@ -67,7 +71,7 @@ fn describe(plan: &quorate_core::RecoveryPlan) -> RecoveryPlan {
         complete_until: group
             .source
             .filter(|(_, time)| time.get() > 0)
-            .map(|(_, time)| time.rfc3339()),
+            .map(|(_, time)| offset.format(time)),
     };
     let [survivors, lost] = [&plan.survivors, &plan.lost].map(|cores| {
         let mut names: Vec<String> = cores.values().map(ToString::to_string).collect();

@@ -42,6 +42,7 @@ pub(super) fn rule_info(stored: &StoredRule) -> RuleInfo {
         address: rule.address.map(|range| range.to_string()),
         qos: (rule.qos != QosSet::ALL).then(|| levels.map(|qos| qos as u8).collect()),
         retain: rule.retain,
+        group: rule.group.clone(),
     }
 }
 
@@ -84,6 +85,10 @@ pub(super) fn parse_rule(request: &NewRule) -> Result<Rule, Problem> {
         return Err(problem.with_hint("omit it, or use the action `publish`"));
     }
     rule.retain = request.retain;
+    if let Some(group) = &request.group {
+        rule.set_group(group)
+            .map_err(|error| invalid("group", error))?;
+    }
     Ok(rule)
 }
 

@@ -9,7 +9,8 @@ use quorate_admin::api::{
     self, CreateTokenRequest, NewToken, Problem, Secret, TokenInfo, TokenState,
 };
 use quorate_admin::{JsonBody, PathParam};
-use quorate_core::{CoreNode, SystemClock, WallClock};
+use quorate_core::CoreNode;
+use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Timestamp, TokenId};
 use quorate_model::state::ClusterState;
@@ -54,7 +55,7 @@ async fn create_token(
         id: token.id.to_string(),
         token: Secret::new(token.reveal()),
         role: request.role,
-        expires: expires.rfc3339(),
+        expires: node.cluster.clock_offset().format(expires),
     };
     Ok((StatusCode::CREATED, Json(token)))
 }
@@ -83,12 +84,16 @@ async fn list_tokens(
                     .map(|(id, token)| (id, token.clone()))
                     .collect()
             };
-            (SystemClock.now(), node.read_with(consistency, copy).await?)
+            (
+                node.cluster.clock().now(),
+                node.read_with(consistency, copy).await?,
+            )
         }
     };
+    let offset = node.cluster.clock_offset();
     let tokens = tokens
         .iter()
-        .map(|(id, token)| token_info(core, now, *id, token));
+        .map(|(id, token)| token_info(core, now, offset, *id, token));
     Ok(Json(tokens.collect()))
 }
 
@@ -118,7 +123,13 @@ async fn revoke_token(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn token_info(core: &CoreNode, now: Timestamp, id: TokenId, token: &Token) -> TokenInfo {
+fn token_info(
+    core: &CoreNode,
+    now: Timestamp,
+    offset: ClockOffset,
+    id: TokenId,
+    token: &Token,
+) -> TokenInfo {
     let node_name = |node: NodeId| core.member_name(node).unwrap_or_else(|| node.to_string());
     TokenInfo {
         id: id.to_string(),
@@ -126,7 +137,7 @@ fn token_info(core: &CoreNode, now: Timestamp, id: TokenId, token: &Token) -> To
             TokenRole::Core => api::TokenRole::Core,
             TokenRole::Replicant => api::TokenRole::Replicant,
         },
-        expires: token.expires.rfc3339(),
+        expires: offset.format(token.expires),
         created_by: node_name(token.created_by),
         used_by: token.used_by.map(node_name),
         state: if token.used_by.is_some() {

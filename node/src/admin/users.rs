@@ -134,7 +134,9 @@ struct NameQuery {
     name: String,
 }
 
-/// Remove an MQTT user, and disconnect its clients. Rules that name the user stay.
+/// Remove an MQTT user, disconnect its clients and delete its persistent sessions.
+///
+/// Rules that name the user stay.
 #[utoipa::path(
     delete,
     path = "/api/v1/users",

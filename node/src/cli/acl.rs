@@ -25,6 +25,9 @@ pub(super) enum AclCommand {
         /// Show only the rules that name this client ID
         #[arg(long, value_name = "ID")]
         client: Option<String>,
+        /// Show only the rules that name this group
+        #[arg(long, value_name = "NAME")]
+        group: Option<String>,
         #[command(flatten)]
         page: PageArgs,
     },
@@ -40,7 +43,7 @@ pub(super) enum AclCommand {
     Import {
         #[command(flatten)]
         source: ImportArgs,
-        /// Remove the existing rules, other than those of the access file
+        /// Remove the existing rules, other than those of the access file and for groups
         #[arg(long)]
         replace: bool,
         /// Do not ask for confirmation
@@ -73,6 +76,9 @@ pub(super) struct AddArgs {
     /// Apply only to this IP address or range, such as 10.0.0.0/8
     #[arg(long, value_name = "CIDR")]
     address: Option<String>,
+    /// Apply only to $share/NAME/ subscriptions; only such rules then admit clients to the group
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
     /// Apply only to these QoS levels, such as 0,1
     #[arg(long, value_name = "LEVELS", value_delimiter = ',')]
     #[arg(value_parser = value_parser!(u8).range(0..=2))]
@@ -104,6 +110,9 @@ pub(super) struct CheckArgs {
     /// Topic to publish to, or filter to subscribe to
     #[arg(long)]
     topic: String,
+    /// Check a shared subscription to the filter, in this group
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
     /// Name of a stored user, or from a certificate, a JWT or the HTTP backend
     #[arg(long, value_name = "NAME", required_unless_present = "anonymous")]
     user: Option<String>,
@@ -156,9 +165,14 @@ pub(super) async fn run(
         AclCommand::List {
             user,
             client,
+            group,
             page: args,
         } => {
-            let filter = RuleFilter { user, client };
+            let filter = RuleFilter {
+                user,
+                client,
+                group,
+            };
             let page = admin.find_rules(&filter, &args.request()).await?;
             let if_empty = match page.no_match {
                 Permission::Allow => "no rules; every client may use every topic",
@@ -184,7 +198,7 @@ pub(super) async fn run(
             let text = source.read()?;
             if replace {
                 confirm(
-                    "Replace all rules, other than those of the access file?",
+                    "Replace all rules, other than those of the access file and for groups?",
                     yes,
                 )?;
             }
@@ -227,6 +241,7 @@ async fn add(admin: &AdminClient, args: AddArgs, output: &Output) -> Result<(), 
         address: args.address,
         qos: args.qos,
         retain: args.retain,
+        group: args.group,
         priority: args.priority,
         first: args.first,
     };
@@ -238,6 +253,9 @@ async fn add(admin: &AdminClient, args: AddArgs, output: &Output) -> Result<(), 
         output.line(&format!("added rule {id}"))?;
     }
     note_first_rule(created.first_rule, output);
+    if created.protects_group {
+        output.note("only clients that a rule naming this group allows may now be its members");
+    }
     if has_percent_placeholder {
         output.warning("%u and %c are not placeholders; use ${username} and ${clientid}");
     }
@@ -261,6 +279,7 @@ async fn check(admin: &AdminClient, args: CheckArgs, output: &Output) -> Result<
             CheckedActionArg::Subscribe => CheckedAction::Subscribe,
         },
         topic: args.topic,
+        group: args.group,
         user: args.user.filter(|_| !args.anonymous),
         client: args.client,
         address: args.address,
@@ -283,6 +302,7 @@ async fn check(admin: &AdminClient, args: CheckArgs, output: &Output) -> Result<
         AclReason::Superuser => "the user is a superuser",
         AclReason::Reserved => "only the broker publishes to $SYS",
         AclReason::PartialShare => "a shared subscription needs access to all of its topics",
+        AclReason::ProtectedGroup => "rules name this group, and none of them matches",
     };
     output.line(&format!("{decision}: {}", one_line(reason)))?;
     if result.external {

@@ -90,7 +90,7 @@ pub(super) enum Command {
     /// Manage and check the rules that say which topics clients may use
     #[command(subcommand, arg_required_else_help = true)]
     Acl(AclCommand),
-    /// Ban client IDs, users and IP addresses
+    /// Ban client IDs, users, IP addresses and address ranges
     #[command(subcommand, arg_required_else_help = true)]
     Ban(BanCommand),
     /// Back up the cluster, and verify and restore backups
@@ -145,7 +145,7 @@ pub(super) enum ConfigCommand {
         /// Key to remove
         key: String,
     },
-    /// Make a node read its configuration file again, as SIGHUP does
+    /// Make a node read its configuration file and listener certificates again, as SIGHUP does
     Reload {
         /// Print JSON
         #[arg(long)]

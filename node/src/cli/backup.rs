@@ -10,7 +10,7 @@ use clap::Subcommand;
 use quorate_admin::AdminClient;
 use quorate_admin::api::{Code, DataSummary, Problem};
 use quorate_conf::NodeConfig;
-use quorate_core::{BackupError, BackupHeader, SystemClock, WallClock};
+use quorate_core::{BackupError, BackupHeader, SystemClock, TimeSource};
 use serde::Serialize;
 
 use super::global::GlobalArgs;

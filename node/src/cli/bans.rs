@@ -14,7 +14,8 @@ pub(super) enum BanCommand {
     List(PageArgs),
     /// Add a cluster-wide ban and disconnect the matching clients
     Add {
-        /// What to ban: client:ID, user:NAME (an authenticated user) or address:IP
+        /// What to ban: client:ID, user:NAME (an authenticated user) or address:IP; IP may be a
+        /// range, such as 10.0.0.0/8
         subject: String,
         /// Duration of the ban, such as 30m, 24h or 7d; at most 366d [default: until removed]
         #[arg(long = "for", value_name = "TIME", allow_hyphen_values = true)]

@@ -41,7 +41,7 @@ pub(super) enum ClientCommand {
         #[arg(long)]
         json: bool,
     },
-    /// List recent disconnects and their reasons, newest first
+    /// List recent disconnects and refused connections with their reasons, newest first
     Disconnects {
         /// Only the disconnects of this MQTT client ID
         #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -135,17 +135,29 @@ pub(super) async fn last_disconnect(client: &AdminClient, id: &str) -> Option<St
     let last = list.disconnects.first()?;
     Some(format!(
         "{} from {} ({})",
-        last.time, last.node, last.reason
+        last.time,
+        last.node,
+        describe_reason(last)
     ))
 }
 
 fn disconnect_table(disconnects: &[DisconnectInfo]) -> Table<'_, DisconnectInfo> {
     Table::new(disconnects)
         .left("TIME", |entry| &entry.time)
-        .left("CLIENT", |entry| &entry.client)
+        .left("CLIENT", |entry| match entry.client.as_str() {
+            "" => "-",
+            client => client,
+        })
         .left("NODE", |entry| &entry.node)
         .left("ADDRESS", |entry| &entry.address)
-        .left("REASON", |entry| &entry.reason)
+        .left("REASON", describe_reason)
+}
+
+fn describe_reason(entry: &DisconnectInfo) -> String {
+    match &entry.refusal {
+        Some(detail) => format!("{} (refused: {detail})", entry.reason),
+        None => entry.reason.clone(),
+    }
 }
 
 fn message_table(messages: &[PendingMessage]) -> Table<'_, PendingMessage> {

@@ -1,6 +1,7 @@
 //! `quorate node`: starts, checks or drains a node, or makes it create, join or leave a cluster.
 
 use std::io::{self, Read};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_admin::AdminClient;
@@ -8,6 +9,7 @@ use quorate_admin::api::{Code, JoinRequest, Problem, Secret};
 use quorate_conf::CoreAddress;
 
 use super::drain::{self, DrainArgs};
+use super::duration::parse_duration;
 use super::global::GlobalArgs;
 use super::progress::wait_for_operation;
 use super::status::name_and_id;
@@ -15,6 +17,7 @@ use crate::process::block_on;
 use crate::start::{self, StartArgs};
 use crate::terminal::{Failure, Output, one_line};
 
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const JOIN_HINT: &str = "use `quorate node join --core NAME@HOST[:PORT]`, where NAME@HOST is a \
                          core listed by `quorate cluster status` on the cluster to join";
 
@@ -46,6 +49,9 @@ pub(super) enum NodeCommand {
         /// Only check that the process responds
         #[arg(long)]
         live: bool,
+        /// Keep checking for this long, such as 30s, until the node has started and is ready
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        wait: Option<Duration>,
     },
 }
 
@@ -76,7 +82,12 @@ pub(super) fn run(
         NodeCommand::Leave => block_on(leave(global.client()?, output)),
         NodeCommand::Drain(args) => block_on(drain::drain(global.client()?, args, output)),
         NodeCommand::Undrain { node } => block_on(drain::undrain(global.client()?, node, output)),
-        NodeCommand::Health { live } => block_on(health(global.client()?, live, output)),
+        NodeCommand::Health { live, wait } => block_on(async {
+            if let Some(limit) = wait {
+                wait_until_healthy(&global, live, limit).await;
+            }
+            health(global.client()?, live, output).await
+        }),
     }
 }
 
@@ -104,6 +115,27 @@ async fn join(client: AdminClient, args: JoinArgs, output: &Output) -> Result<()
 async fn leave(client: AdminClient, output: &Output) -> Result<(), Failure> {
     client.leave().await?;
     wait_for_operation(&client, "leave", output).await
+}
+
+/// Returns after `limit` at the latest. The node need not be running yet.
+async fn wait_until_healthy(global: &GlobalArgs, liveness_only: bool, limit: Duration) {
+    let is_healthy = async || {
+        let Ok(client) = global.client() else {
+            return false;
+        };
+        if liveness_only {
+            matches!(client.is_alive().await, Ok(true))
+        } else {
+            matches!(client.readiness().await, Ok((true, _)))
+        }
+    };
+    let poll = async {
+        while !is_healthy().await {
+            tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
+        }
+    };
+    // The caller checks once more, and reports what is wrong.
+    let _ = tokio::time::timeout(limit, poll).await;
 }
 
 async fn health(client: AdminClient, liveness_only: bool, output: &Output) -> Result<(), Failure> {

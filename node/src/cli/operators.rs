@@ -11,7 +11,7 @@ use crate::terminal::{Failure, Output, Table, one_line};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum OperatorCommand {
-    /// Add an operator account
+    /// Add an operator account, with a password of at least 12 characters
     Add {
         /// Name with which the operator logs in
         name: String,

@@ -6,8 +6,11 @@ use quorate_admin::AdminClient;
 use quorate_admin::api::PersistentSessionInfo;
 use quorate_model::topic::filter::TopicFilter;
 
+use super::access::{count, note_unconfirmed};
 use super::clients::{last_disconnect, subscription_lines};
 use super::page::PageArgs;
+use super::progress::with_spinner;
+use super::prompt::confirm;
 use crate::terminal::{Cell, Failure, Output, Table, Tone, one_line};
 
 #[derive(Debug, Subcommand)]
@@ -32,11 +35,20 @@ pub(super) enum SessionCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Delete a session and its backlog, and disconnect its client
+    /// Delete a session, or all sessions of a user, with the backlog, and disconnect the clients
     Drop {
         /// MQTT client ID
-        #[arg(value_parser = NonEmptyStringValueParser::new())]
-        id: String,
+        #[arg(required_unless_present = "user", value_parser = NonEmptyStringValueParser::new())]
+        id: Option<String>,
+        /// Delete the sessions of this user, or name from a certificate, a JWT or the HTTP backend
+        #[arg(long, value_name = "NAME", conflicts_with = "id")]
+        user: Option<String>,
+        /// With --user, do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// With --user, print JSON
+        #[arg(long, conflicts_with = "id")]
+        json: bool,
     },
 }
 
@@ -70,19 +82,51 @@ pub(super) async fn run(
             }
             output.details(json, &info, &lines)
         }
-        SessionCommand::Drop { id } if names_group(&id) => Err(Failure::usage(
-            format!(
-                "{} is a shared subscription group and cannot be deleted",
-                one_line(&id)
-            ),
-            "delete its members' sessions, or have them unsubscribe",
-        )),
-        SessionCommand::Drop { id } => {
-            // Kicking a client also deletes its session.
-            client.kick_client(&id).await?;
-            output.line(&format!("deleted the session of {}", one_line(&id)))
+        SessionCommand::Drop {
+            user: Some(user),
+            yes,
+            json,
+            ..
+        } => {
+            let question = format!("Delete all sessions of {user} and their messages?");
+            confirm(&question, yes)?;
+            drop_by_user(&client, &user, json, output).await
         }
+        SessionCommand::Drop { id, .. } => drop_one(&client, &id.unwrap_or_default(), output).await,
     }
+}
+
+async fn drop_one(client: &AdminClient, id: &str, output: &Output) -> Result<(), Failure> {
+    let shown = one_line(id);
+    if names_group(id) {
+        return Err(Failure::usage(
+            format!("{shown} is a shared subscription group and cannot be deleted"),
+            "delete its members' sessions, or have them unsubscribe",
+        ));
+    }
+    // Kicking a client also deletes its session.
+    client.kick_client(id).await?;
+    output.line(&format!("deleted the session of {shown}"))
+}
+
+async fn drop_by_user(
+    client: &AdminClient,
+    user: &str,
+    json: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let result = with_spinner("deleting sessions", client.drop_sessions(user), output).await?;
+    if json {
+        output.json(&result)?;
+    } else {
+        let sessions = count(result.dropped, "session");
+        output.line(&format!("deleted {sessions} of {}", one_line(user)))?;
+    }
+    if !result.complete {
+        output.note("none of them can be resumed, but some are listed until the deletion finishes");
+    }
+    note_unconfirmed(&result.unconfirmed, output);
+    Ok(())
 }
 
 fn table(sessions: &[PersistentSessionInfo]) -> Table<'_, PersistentSessionInfo> {

@@ -122,7 +122,12 @@ async fn poll(
             Err(error) => Problem::from(error),
         };
         // A node that dies during a request causes an invalid response, which is `Internal`.
-        let transient = [Code::Unavailable, Code::TryAgain, Code::Internal];
+        let transient = [
+            Code::Unavailable,
+            Code::NoQuorum,
+            Code::TryAgain,
+            Code::Internal,
+        ];
         if !transient.contains(&problem.code) {
             return Err(problem);
         }

@@ -105,7 +105,7 @@ fn nearest_command(error: &clap::Error, args: &[String]) -> Option<String> {
         .into_iter()
         .filter(|path| path.split(' ').count() == 3);
     let scored = two_word_commands.map(|path| (similarity(&path), path));
-    // If both words are right, the mistake is in a later one.
+    // If the first two arguments are right, the mistake is in a later one.
     best_match(scored, MIN_SIMILARITY).filter(|nearest| *nearest != typed)
 }
 

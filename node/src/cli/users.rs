@@ -50,7 +50,7 @@ pub(super) enum UserCommand {
         #[command(flatten)]
         page: PageArgs,
     },
-    /// Remove a user, and disconnect its clients
+    /// Remove a user, disconnect its clients and delete its persistent sessions
     Remove {
         /// MQTT user name
         name: String,
@@ -138,7 +138,8 @@ pub(super) async fn run(
         }
         UserCommand::Remove { name, yes } => {
             let shown = one_line(&name);
-            let question = format!("Remove user {shown} and disconnect its clients?");
+            let question =
+                format!("Remove user {shown}, disconnect its clients and delete its sessions?");
             confirm(&question, yes)?;
             let applied = with_spinner(APPLYING, client.remove_user(&name), output).await?;
             output.line(&format!("removed user {shown}"))?;

@@ -10,6 +10,7 @@ use quorate_broker::{BrokerAdmin, Condition, Metrics};
 use quorate_conf::Config;
 
 use super::drain::Drainer;
+use super::file_reload::Reloader;
 
 /// How long a broker thread must be stuck before only a restart is likely to help.
 const DEAD_AFTER_S: u64 = 60;
@@ -45,6 +46,7 @@ pub(crate) struct BrokerMetricsHandle {
     /// The broker's start was delayed because no access file had been applied.
     has_awaited_file: Arc<AtomicBool>,
     pub(crate) drainer: Arc<Drainer>,
+    pub(crate) reloader: Arc<Reloader>,
 }
 
 impl BrokerMetricsHandle {
@@ -55,6 +57,7 @@ impl BrokerMetricsHandle {
             admin: Arc::default(),
             has_awaited_file: Arc::default(),
             drainer: Arc::default(),
+            reloader: Arc::default(),
         }
     }
 
@@ -196,6 +199,7 @@ mod tests {
             admin: Arc::default(),
             has_awaited_file: Arc::default(),
             drainer: Arc::default(),
+            reloader: Arc::default(),
         };
         assert!(handle(false).health_checks().is_empty());
         let handle = handle(true);

@@ -3,8 +3,10 @@
 //! `file_reload` reloads certificates, and `broker_metrics` exposes the broker's counters to the
 //! admin API. `monitor` watches the broker's health, with the measurements of `memory`.
 //! `statistics` publishes `$SYS/broker/`, and `drain` moves clients to other nodes.
+//! `descriptors` decides how many connections the limit on open files allows.
 
 mod broker_metrics;
+mod descriptors;
 mod drain;
 mod file_reload;
 mod memory;
@@ -45,8 +47,8 @@ pub(crate) async fn serve(
     // Until the declared rules are in force, a client with a token or a certificate would be
     // unrestricted.
     let awaits_file = || config.auth.file.is_some() && !has_access_file(&cluster);
-    while peers.is_fenced() || awaits_file() {
-        if !peers.is_fenced() && metrics.start_awaiting_file() {
+    while peers.is_fenced() || cluster.awaited_cores() > 0 || awaits_file() {
+        if !peers.is_fenced() && awaits_file() && metrics.start_awaiting_file() {
             tracing::info!("waiting for a core to apply auth.file before opening the listeners");
         }
         tokio::select! {
@@ -57,9 +59,15 @@ pub(crate) async fn serve(
     // The first client is already subject to the cluster-wide limits.
     live_config.sync(&cluster);
     let mut changes = live_config.subscribe();
-    let broker_config = BrokerConfig::new(&changes.borrow_and_update().config, random_seed());
+    let max_descriptors = descriptors::for_clients(&live_config.get().config, &cluster);
+    let broker_config = BrokerConfig {
+        max_descriptors: Some(max_descriptors),
+        ..BrokerConfig::new(&changes.borrow_and_update().config, random_seed())
+    };
+    tracing::info!(max_descriptors, "file descriptors available to clients");
     let (control_plane, proposer) = ClusterControlPlane::new(cluster.clone());
     let proposer = tokio::spawn(proposer);
+    let certificate_watcher = metrics.reloader.watch(&config);
     let broker = Broker::start_with_peers(broker_config, control_plane, peers);
     let broker = broker.map_err(|error| start_problem(&error))?;
     let monitor = monitor::start(&broker, config.node.max_memory);
@@ -75,15 +83,18 @@ pub(crate) async fn serve(
             admin.set_limits(&changes.borrow_and_update().config);
         }
     };
+    let descriptors = &admin.metrics().descriptors;
+    let follow_limit = descriptors::follow_limit(&live_config, &cluster, descriptors);
     let statistics = statistics::publish(broker.admin(), &cluster, config.mqtt.sys_interval.get());
     tokio::select! {
-            () = stop => {}
-            never = file_reload::watch(&config, &broker) => match never {},
-            never = metrics.drainer.run(&admin) => match never {},
+        () = stop => {}
+            never = certificate_watcher.run(&broker) => match never {},
+        never = metrics.drainer.run(&admin) => match never {},
         () = follow_config => {}
+        never = follow_limit => match never {},
         never = statistics => match never {},
-    () = wait_for_broker_exit(&broker) => {}
-        }
+        () = wait_for_broker_exit(&broker) => {}
+    }
     drop(monitor);
     let drain_result = tokio::task::spawn_blocking(move || broker.drain()).await;
     // The drain has waited for the last proposals. Peers wait for this node until it deregisters.
@@ -117,7 +128,7 @@ fn start_problem(error: &StartError) -> Problem {
             )),
         StartError::Listener(ListenerError::Certificates { name, .. }) => {
             problem(Code::Configuration).with_hint(format!(
-                "set listeners.{name}.cert, .key and .client_ca to matching PEM files"
+                "set listeners.{name}.cert, .key, .client_ca and .crl to matching PEM files"
             ))
         }
         StartError::Authentication(error) => {

@@ -5,8 +5,8 @@ use std::fmt::Debug;
 
 use quorate_admin::PageRequest;
 use quorate_admin::api::{
-    ClientFilter, NodeState, PayloadEncoding, PublishRequest, SubscriberQuery, TraceEvent,
-    TraceRequest,
+    ClientFilter, NewApiKey, NodeState, PayloadEncoding, PublishRequest, SubscriberQuery,
+    TraceEvent, TraceRequest,
 };
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
@@ -111,6 +111,8 @@ fn trace_covers_all_nodes(cluster: &Cluster) {
 fn retained_commands_work_on_any_node(cluster: &Cluster) {
     let mut publisher = connect_v5(cluster.address(0), "retainer");
     publisher.publish(&retained_message("other", b"x"));
+    let output = cluster.cores[0].cli("api-key create --role admin --json");
+    let created: NewApiKey = serde_json::from_str(output.expect_success()).unwrap();
     for node in observers(cluster) {
         for topic in ["plant/a", "plant/b"] {
             publisher.publish(&retained_message(topic, b"warm"));
@@ -120,8 +122,8 @@ fn retained_commands_work_on_any_node(cluster: &Cluster) {
             ensure(list.contains("plant/b") && !list.contains("other"), &list)
         });
         assert_contains(node.cli("retained show plant/a").expect_success(), "warm");
-        let output = node.cli("retained delete plant/# --yes");
-        assert_contains(output.expect_success(), "deleted 2");
+        let admin = node.admin_client().with_api_key(created.key.clone());
+        assert_eq!(call(admin.delete_retained("plant/#")).deleted, 2);
         node.cli("retained show plant/a").expect_failure(EXIT_USAGE);
         node.cli("retained show other").expect_success();
     }

@@ -12,7 +12,7 @@ use quorate_broker::{
     AssignmentCallback, BRIEF_VISIBILITY_WAIT, Committed, ControlPlane, ProposalCallback,
     ReadCallback, WriteCallback,
 };
-use quorate_model::ids::Revision;
+use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::message_log::{GroupFetch, LogRead, ShardCommand};
 use quorate_model::state::command::Command;
 use quorate_model::state::command_size::command_bytes;
@@ -99,6 +99,10 @@ impl ControlPlane for ClusterControlPlane {
 
     fn view(&self, read: &mut dyn FnMut(&ClusterView)) {
         self.cluster.view(read);
+    }
+
+    fn cluster_time(&self) -> Timestamp {
+        self.cluster.clock().now()
     }
 
     fn watermark(&self) -> Revision {

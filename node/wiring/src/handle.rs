@@ -9,6 +9,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use quorate_broker::{Committed, Unavailable};
 use quorate_core::CoreNode;
+use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{
     Assignment, GroupFetch, LogRead, MessageBatch, ShardCommand, ShardReply,
@@ -18,7 +19,7 @@ use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_model::state::view::ClusterView;
 use quorate_replicant::Replicant;
-use quorate_transport::{Serve, Transport};
+use quorate_transport::{ClusterClock, Serve, Transport};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The most nodes that `diagnose` asks for their status. This many are enough to tell an isolated
@@ -199,6 +200,28 @@ impl ClusterHandle {
             Self::Core(node) => node.set_admin_handler(handler),
             Self::Replicant(node) => node.set_admin_handler(handler),
         }
+    }
+
+    /// The clock of all stored deadlines.
+    pub fn clock(&self) -> &ClusterClock {
+        match self {
+            Self::Core(node) => node.cluster_clock(),
+            Self::Replicant(node) => node.cluster_clock(),
+        }
+    }
+
+    /// Converts stored times for display. Locks the view.
+    pub fn clock_offset(&self) -> ClockOffset {
+        let mut offset = ClockOffset::default();
+        self.view(|view| offset = view.clock_offset());
+        offset
+    }
+
+    /// How many cores must vote before this newly formed cluster serves clients; 0 once they have.
+    pub fn awaited_cores(&self) -> u16 {
+        let mut count = 0;
+        self.view(|view| count = view.cluster().map_or(0, |cluster| cluster.awaited_cores));
+        count
     }
 
     pub fn lease_deadline(&self) -> Option<Instant> {

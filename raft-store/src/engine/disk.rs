@@ -5,6 +5,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use rustix::io::Errno;
+
 use crate::StoreError;
 
 /// Creates `directory` and any missing ancestors, and makes their directory entries durable.
@@ -78,5 +80,15 @@ pub(crate) fn sync_file(path: &Path) -> Result<(), StoreError> {
 }
 
 pub(crate) fn io_error(operation: &'static str, path: &Path, error: &io::Error) -> StoreError {
+    if matches!(
+        Errno::from_io_error(error),
+        Some(Errno::MFILE | Errno::NFILE)
+    ) {
+        let location = path.display().to_string();
+        return StoreError::OutOfDescriptors {
+            operation,
+            location,
+        };
+    }
     StoreError::disk(operation, path.display(), error)
 }

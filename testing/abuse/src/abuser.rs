@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_model::retained::QoS;
+use tokio::io::AsyncReadExt;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::abuses::{Actor, GROUP_MEMBERS, GROUPS_PER_MEMBER, Node, Script};
+use crate::abuses::{Actor, GROUP_MEMBERS, GROUPS_PER_MEMBER, Node, SILENT_CONNECTIONS, Script};
 use crate::client::{Client, Endpoint, Event, Session};
 
 /// The first level of every topic and filter that an abuse uses.
@@ -46,6 +47,8 @@ pub(crate) struct Abuser {
     is_stopping: Cell<bool>,
     /// The topics on which a message may have been retained.
     retained: RefCell<BTreeSet<String>>,
+    /// Whether `Script::RetainOnce` has had its response.
+    is_feed_retained: Cell<bool>,
     groups: RefCell<GroupLedger>,
     problems: RefCell<BTreeSet<String>>,
 }
@@ -75,6 +78,7 @@ impl Abuser {
             counters,
             is_stopping: Cell::new(false),
             retained: RefCell::default(),
+            is_feed_retained: Cell::new(false),
             groups: RefCell::default(),
             problems: RefCell::default(),
         }
@@ -177,10 +181,7 @@ impl Abuser {
                 // At QoS 0, only the socket's buffers limit what the broker sends.
                 let qos = [QoS::AtMostOnce, QoS::AtLeastOnce][actor.number % 2];
                 client.subscribe(&[feed], qos);
-                loop {
-                    client.ping_without_reading().await?;
-                    sleep(10 * RETRY_INTERVAL).await;
-                }
+                Self::stop_reading(client).await
             }
             Script::Read => {
                 client.subscribe(&[feed], QoS::ExactlyOnce);
@@ -230,6 +231,44 @@ impl Abuser {
                 client.subscribe(&[self.topic(actor.number)], QoS::AtLeastOnce);
                 self.settle(client).await.map(drop)
             }
+            Script::StaySilent => {
+                let endpoint = &self.endpoints[actor.node as usize];
+                join_all((0..SILENT_CONNECTIONS).map(|_| self.stay_silent(endpoint))).await;
+                Ok(())
+            }
+            Script::RetainOnce { bytes } => {
+                self.retain(client, feed, &noise(bytes), QoS::AtLeastOnce);
+                self.settle(client).await?;
+                self.is_feed_retained.set(true);
+                self.receive(client).await
+            }
+            Script::StallOnRetained => {
+                while !self.is_feed_retained.get() {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                client.subscribe(&[feed], QoS::AtLeastOnce);
+                Self::stop_reading(client).await
+            }
+        }
+    }
+
+    /// Keeps one connection open without sending anything. Never returns.
+    async fn stay_silent(&self, endpoint: &Endpoint) {
+        loop {
+            if let Ok(mut stream) = endpoint.open().await {
+                self.counters.accepted.fetch_add(1, Relaxed);
+                // The broker sends nothing, so this ends when it closes the connection.
+                let _ = stream.read(&mut [0]).await;
+            }
+            self.counters.disconnects.fetch_add(1, Relaxed);
+            sleep(10 * RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn stop_reading(client: &mut Client) -> io::Result<()> {
+        loop {
+            client.ping_without_reading().await?;
+            sleep(10 * RETRY_INTERVAL).await;
         }
     }
 

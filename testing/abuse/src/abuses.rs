@@ -7,6 +7,9 @@ use crate::client::Session::{self, Clean, Persistent, PersistentV3};
 pub(crate) const GROUP_MEMBERS: usize = 45;
 pub(crate) const GROUPS_PER_MEMBER: usize = 100;
 
+/// More connections than a node with a low limit on open files can hold.
+pub const SILENT_CONNECTIONS: usize = 2_000;
+
 #[derive(Debug)]
 pub struct Abuse {
     pub name: &'static str,
@@ -55,6 +58,12 @@ pub(crate) enum Script {
     ReleaseSlowly,
     /// Subscribes, and resets the connection at once.
     Storm,
+    /// Keeps `SILENT_CONNECTIONS` connections open, and sends nothing on them.
+    StaySilent,
+    /// Retains one message of `bytes` on the feed.
+    RetainOnce { bytes: usize },
+    /// Subscribes to the feed once that message is retained, and stops reading from its socket.
+    StallOnRetained,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -183,6 +192,20 @@ pub const ABUSES: &[Abuse] = &[
         cast: &[
             (50, First, Clean, Script::Storm),
             (50, First, Persistent, Script::Storm),
+        ],
+    },
+    Abuse {
+        name: "silent-connections",
+        help: "hold 2,000 connections that never log in, to use up the node's file descriptors",
+        cast: &[(1, First, Clean, Script::StaySilent)],
+    },
+    Abuse {
+        name: "stalled-retained",
+        help: "subscribe 400 clients that do not read to a retained message of 900 KB",
+        cast: &[
+            (1, Second, Clean, Script::RetainOnce { bytes: 900_000 }),
+            (200, First, Clean, Script::StallOnRetained),
+            (200, First, Persistent, Script::StallOnRetained),
         ],
     },
 ];

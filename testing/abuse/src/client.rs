@@ -32,6 +32,24 @@ pub struct Endpoint {
     pub password: Option<String>,
 }
 
+impl Endpoint {
+    pub(crate) async fn open(&self) -> io::Result<TcpStream> {
+        let socket = if self.address.is_ipv4() {
+            TcpSocket::new_v4()?
+        } else {
+            TcpSocket::new_v6()?
+        };
+        if let Some(source) = self.source {
+            socket.bind(SocketAddr::new(source, 0))?;
+        }
+        // Closing with a reset leaves no port in TIME_WAIT, so a storm cannot run out of ports.
+        socket.set_zero_linger()?;
+        let stream = socket.connect(self.address).await?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Session {
     Clean,
@@ -67,18 +85,7 @@ impl Client {
         client_id: &str,
         session: Session,
     ) -> io::Result<Self> {
-        let socket = if endpoint.address.is_ipv4() {
-            TcpSocket::new_v4()?
-        } else {
-            TcpSocket::new_v6()?
-        };
-        if let Some(source) = endpoint.source {
-            socket.bind(SocketAddr::new(source, 0))?;
-        }
-        // Closing with a reset leaves no port in TIME_WAIT, so a storm cannot run out of ports.
-        socket.set_zero_linger()?;
-        let stream = socket.connect(endpoint.address).await?;
-        stream.set_nodelay(true)?;
+        let stream = endpoint.open().await?;
         let version = match session {
             Session::Clean | Session::Persistent => Version::V5,
             Session::PersistentV3 => Version::V3_1_1,

@@ -15,6 +15,6 @@ mod attack;
 mod client;
 
 pub use self::abuser::TOPIC_ROOT;
-pub use self::abuses::{ABUSES, Abuse};
+pub use self::abuses::{ABUSES, Abuse, SILENT_CONNECTIONS};
 pub use self::attack::{Attack, Counts};
 pub use self::client::{Client, Endpoint, Event, Session};

@@ -6,8 +6,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
+    DnType, IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber, date_time_ymd,
 };
+use ring::digest::{SHA256, digest};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use tempfile::TempDir;
@@ -65,10 +67,36 @@ impl TestCa {
         }
     }
 
+    /// Writes `clients.crl`, a list that revokes the client certificates of `names` and was due
+    /// for an update in 2001. Returns its path.
+    pub fn revoke(&self, names: &[&str]) -> PathBuf {
+        let entry = |name: &&str| RevokedCertParams {
+            serial_number: client_serial_number(name),
+            revocation_time: date_time_ymd(2000, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let params = CertificateRevocationListParams {
+            this_update: date_time_ymd(2000, 1, 1),
+            next_update: date_time_ymd(2001, 1, 1),
+            crl_number: 1_u64.into(),
+            issuing_distribution_point: None,
+            revoked_certs: names.iter().map(entry).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let list = params.signed_by(&self.issuer).unwrap();
+        let path = self.file_path("clients.crl");
+        fs::write(&path, list.pem().unwrap()).unwrap();
+        path
+    }
+
     /// `name` becomes the alternative name, and the subject's only attribute.
     fn issue(&self, name: &str, attribute: DnType) -> (rcgen::Certificate, KeyPair) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
+        if attribute == DnType::CommonName {
+            params.serial_number = Some(client_serial_number(name));
+        }
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(attribute, name);
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
@@ -119,4 +147,8 @@ impl TestCa {
         config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
         Arc::new(config)
     }
+}
+
+fn client_serial_number(name: &str) -> SerialNumber {
+    SerialNumber::from_slice(&digest(&SHA256, name.as_bytes()).as_ref()[..16])
 }

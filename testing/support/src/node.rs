@@ -52,6 +52,8 @@ pub struct Node {
     pub binary: Option<PathBuf>,
     /// Linux network namespace to run in. `None` uses that of the test process.
     pub namespace: Option<String>,
+    /// The soft and the hard limit. `None` uses those of the test process.
+    pub open_file_limit: Option<usize>,
     /// File to which the node's stderr is appended, across restarts.
     pub log_path: PathBuf,
     mqtt_address: Option<SocketAddr>,
@@ -77,6 +79,7 @@ impl Node {
             config_file: None,
             binary: None,
             namespace: None,
+            open_file_limit: None,
             log_path: base_dir.join(format!("{short_name}.log")),
             mqtt_address: None,
             child: None,
@@ -143,6 +146,13 @@ impl Node {
             command
                 .arg(node_command.get_program())
                 .args(node_command.get_args());
+        }
+        if let Some(limit) = self.open_file_limit {
+            let node_command = command;
+            command = Command::new("sh");
+            command.args(["-c", &format!("ulimit -n {limit} && exec \"$@\""), "sh"]);
+            command.arg(node_command.get_program());
+            command.args(node_command.get_args());
         }
         command.arg(&self.dir);
         if let Some(config) = &self.config_file {

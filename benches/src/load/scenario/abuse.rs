@@ -7,10 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser};
-use quorate_abuse::{ABUSES, Attack, Counts, Endpoint};
+use quorate_abuse::{ABUSES, Attack, Counts, Endpoint, SILENT_CONNECTIONS};
 use tokio::time::sleep;
 
 use super::victim::{Outcome, Victim};
+use crate::load::fd_limit::raise_fd_limit;
 use crate::load::options::Target;
 use crate::load::report::{P50, P99, Report};
 
@@ -53,6 +54,7 @@ impl Abuse {
             );
             report.add_text("header", "latencies: p50/p99 in ms", header);
         }
+        raise_fd_limit(SILENT_CONNECTIONS)?;
         let is_selected = |name: &str| {
             self.abuses.is_empty() || self.abuses.iter().any(|selected| selected == name)
         };

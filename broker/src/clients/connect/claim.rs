@@ -31,7 +31,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{ConnectParams, DisconnectReason, Session};
 
-use super::handshake::trace_refusal;
+use super::refusal::Applicant;
 use crate::clients::ownership::{
     LifecycleHandler, Ownership, OwnershipHandler, Releases, claim_command, publish_previous_will,
 };
@@ -51,6 +51,8 @@ use crate::util::ids::{ConnectionKey, SessionKey};
 /// How long a CONNECT waits for a handover: long enough for a silent node to be marked down, even
 /// if the leader changes meanwhile.
 const MAX_HANDOVER_WAIT_MS: u64 = Timing::DEFAULT.failover_timeout.as_millis() as u64;
+
+const NO_LEASE: &str = "the node has no lease";
 
 /// The connections whose claim cannot be proposed yet.
 #[derive(Debug, Default)]
@@ -115,28 +117,30 @@ impl ClaimHandler<'_> {
     /// connection, if it has one on this reactor.
     pub(crate) fn admit(&mut self, key: ConnectionKey) -> Option<ConnectionKey> {
         let pending = self.connections.pending_connect(key)?;
-        let reason = if self.turn.is_fenced() {
+        let (reason, detail) = if self.turn.is_fenced() {
             // The node was fenced while the client was authenticating.
-            ReasonCode::ServerUnavailable
-        } else if let Err(reason) = self.check_identity(pending) {
-            reason
+            (ReasonCode::ServerUnavailable, NO_LEASE)
+        } else if let Err(refusal) = self.check_identity(key, pending) {
+            refusal
         } else if let Err(reason) = self.check_will(pending) {
-            tracing::debug!(%reason, "connect refused: will is not allowed");
-            reason
+            (reason, "the will's topic is not allowed")
         } else if !self.connack_fits(pending) {
-            tracing::debug!("connect refused: CONNACK exceeds client's maximum packet size");
-            ReasonCode::ImplementationSpecificError
+            let detail = "the CONNACK exceeds the client's Maximum Packet Size";
+            (ReasonCode::ImplementationSpecificError, detail)
         } else {
             return self.sessions[self.sessions.find(&pending.params.client_id)?].connection;
         };
-        trace_refusal(self.shared, &pending.params.client_id, &reason);
-        let version = pending.params.negotiated.version;
-        self.connections.refuse(key, version, reason, self.turn);
+        let pending = self.connections.take_pending_connect(key)?;
+        self.refuse(key, &pending, reason, detail);
         None
     }
 
     /// Checks for a ban, and that the credentials have not been revoked since they were verified.
-    fn check_identity(&self, pending: &PendingConnect) -> Result<(), ReasonCode> {
+    fn check_identity(
+        &self,
+        key: ConnectionKey,
+        pending: &PendingConnect,
+    ) -> Result<(), (ReasonCode, &'static str)> {
         let shared = self.shared;
         let identity = &pending.identity;
         if authorization::is_banned(
@@ -145,12 +149,19 @@ impl ClaimHandler<'_> {
             identity.user(),
             identity.address,
         ) {
-            tracing::debug!("connect refused: client is banned");
-            return Err(ReasonCode::Banned);
+            return Err((ReasonCode::Banned, "the client is banned"));
+        }
+        if authorization::is_certificate_revoked(shared, self.connections, key) {
+            return Err((
+                ReasonCode::NotAuthorized,
+                "the certificate has been revoked",
+            ));
         }
         if !authorization::is_authenticated(shared, &shared.policy.get(), identity) {
-            tracing::debug!("connect refused: credentials are no longer valid");
-            return Err(ReasonCode::NotAuthorized);
+            return Err((
+                ReasonCode::NotAuthorized,
+                "the credentials are no longer valid",
+            ));
         }
         Ok(())
     }
@@ -195,7 +206,8 @@ impl ClaimHandler<'_> {
         let outlives_connection = pending.params.session_expiry_s > 0;
         if local_session.is_none() && outlives_connection && self.is_session_limit_reached(&pending)
         {
-            return self.refuse(key, &pending, ReasonCode::QuotaExceeded);
+            let detail = "mqtt.max_sessions is reached, or the principal's share of it";
+            return self.refuse(key, &pending, ReasonCode::QuotaExceeded, detail);
         }
         if self.needs_session_claim(&pending) {
             // From now on, publishing checks for subscriptions that are served from the log.
@@ -371,7 +383,10 @@ impl ClaimHandler<'_> {
         reply: Option<Reply>,
     ) {
         match reply {
-            None => self.refuse(key, &pending, ReasonCode::ServerUnavailable),
+            None => {
+                let detail = "the cluster did not respond to the claim";
+                self.refuse(key, &pending, ReasonCode::ServerUnavailable, detail);
+            }
             Some(Reply::Rejected(Rejection::UserMismatch)) => {
                 self.refuse_user_mismatch(key, &pending);
             }
@@ -385,7 +400,7 @@ impl ClaimHandler<'_> {
                     Reply::Rejected(Rejection::TooLarge { .. }) => ReasonCode::QuotaExceeded,
                     _ => ReasonCode::ServerUnavailable,
                 };
-                self.refuse(key, &pending, reason);
+                self.refuse(key, &pending, reason, "the cluster rejected the claim");
             }
         }
     }
@@ -508,8 +523,8 @@ impl ClaimHandler<'_> {
         let is_superseded =
             local_session.is_some_and(|session| self.sessions[session].epoch > epoch);
         if is_superseded {
-            tracing::debug!("connect refused: superseded by a newer connection");
-            self.refuse(key, &pending, ReasonCode::ServerUnavailable);
+            let detail = "superseded by a newer connection";
+            self.refuse(key, &pending, ReasonCode::ServerUnavailable, detail);
             if let Some(session_grant) = &grant.session_grant {
                 // The claim made other nodes forward the session's messages here; undo that.
                 subscribe::drop_unused_routes(session_grant, self.shared, self.turn);
@@ -521,14 +536,15 @@ impl ClaimHandler<'_> {
         } else if self.belongs_to_other_user(&pending) {
             self.on_unused_grant(client, &grant);
             self.refuse_user_mismatch(key, &pending);
-        } else if let Err(reason) = self.check_identity(&pending) {
+        } else if let Err((reason, detail)) = self.check_identity(key, &pending) {
             // The client was banned or its user removed while the claim was in flight.
             self.on_unused_grant(client, &grant);
-            self.refuse(key, &pending, reason);
+            self.refuse(key, &pending, reason, detail);
         } else if self.local_session_expired(&pending, &grant) {
             // On its next attempt, the client gets the full session from the cluster.
             self.on_unused_grant(client, &grant);
-            self.refuse(key, &pending, ReasonCode::ServerUnavailable);
+            let detail = "the session expired during the claim";
+            self.refuse(key, &pending, ReasonCode::ServerUnavailable, detail);
         } else {
             // End an outdated local session first, so that it is not resumed.
             self.end_session_if_outdated(&client, &grant);
@@ -731,6 +747,10 @@ impl ClaimHandler<'_> {
             self.shared,
             self.turn,
         );
+        let publishes_will = previous_will.is_some() && is_will_due;
+        if publishes_will || self.releases.holds_will_of(&client) {
+            self.connections.set_awaits_will(key, true);
+        }
         if let Some(previous) = &previous_will {
             self.settle_will(&client, previous, is_will_due);
         }
@@ -780,7 +800,7 @@ impl ClaimHandler<'_> {
         let is_claiming = |connection: &Connection| matches!(connection.phase, Phase::Claiming(_));
         for key in self.connections.keys_where(is_claiming) {
             if let Some(pending) = self.connections.take_pending_connect(key) {
-                self.refuse(key, &pending, ReasonCode::ServerUnavailable);
+                self.refuse(key, &pending, ReasonCode::ServerUnavailable, NO_LEASE);
             }
         }
     }
@@ -807,19 +827,19 @@ impl ClaimHandler<'_> {
     }
 
     fn refuse_user_mismatch(&mut self, key: ConnectionKey, pending: &PendingConnect) {
-        trace_refusal(
-            self.shared,
-            &pending.params.client_id,
-            &"the client ID belongs to another user",
-        );
-        tracing::debug!("connect refused: session belongs to another user");
-        self.refuse(key, pending, ReasonCode::NotAuthorized);
+        let detail = "the client ID belongs to another user";
+        self.refuse(key, pending, ReasonCode::NotAuthorized, detail);
     }
 
-    fn refuse(&mut self, key: ConnectionKey, pending: &PendingConnect, reason: ReasonCode) {
-        trace_refusal(self.shared, &pending.params.client_id, &reason);
-        let version = pending.params.negotiated.version;
-        self.connections.refuse(key, version, reason, self.turn);
+    fn refuse(
+        &mut self,
+        key: ConnectionKey,
+        pending: &PendingConnect,
+        reason: ReasonCode,
+        detail: &str,
+    ) {
+        let applicant = Applicant::new(key, pending);
+        applicant.refuse(reason, &detail, self.shared, self.connections, self.turn);
     }
 }
 

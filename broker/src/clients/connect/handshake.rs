@@ -24,6 +24,8 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{ConnectParams, NegotiatedLimits};
 use quorate_mqtt::version::Version;
 
+use super::client_id;
+use super::refusal::Applicant;
 use crate::messaging::authorization::is_banned;
 use crate::shared::Shared;
 use crate::state::connection::{
@@ -32,7 +34,8 @@ use crate::state::connection::{
 use crate::state::mailbox::ReactorEvent;
 use crate::state::session::{Sessions, trace_packet};
 use crate::state::turn::{Effect, Timer, Turn};
-use crate::telemetry::trace::{Subject, TraceKind};
+use crate::telemetry::refusals::{self, RefusalCause};
+use crate::telemetry::trace::TraceKind;
 use crate::util::ids::{ConnectionKey, SessionKey};
 use crate::util::random_bytes;
 
@@ -86,21 +89,16 @@ impl HandshakeHandler<'_> {
                 &Packet::Connect(connect.clone()),
             );
         }
-        let refuse = |handler: &mut Self, reason: ReasonCode| {
-            if let Some(client) = &traced_client {
-                trace_refusal(handler.shared, client, &reason);
-            }
-            handler.refuse(key, connect.version, reason);
+        let applicant = Applicant {
+            key,
+            version: connect.version,
+            client: Some(connect.client_id),
         };
         let max_packet_bytes = connect.maximum_packet_size.map_or(u32::MAX, Into::into);
         if max_packet_bytes < MIN_CONNACK_BYTES {
-            tracing::debug!(
-                max_packet_bytes,
-                "connect refused: maximum packet size is too small for a CONNACK"
-            );
-            if let Some(client) = &traced_client {
-                trace_refusal(self.shared, client, &ReasonCode::PacketTooLarge);
-            }
+            let reason = ReasonCode::PacketTooLarge;
+            let detail = "the client's Maximum Packet Size is too small for a CONNACK";
+            applicant.record(reason, &detail, self.shared, self.connections, self.turn);
             self.connections.close(key, self.turn);
             return;
         }
@@ -108,7 +106,7 @@ impl HandshakeHandler<'_> {
         let reactor = self.turn.reactor();
         // A generated ID must hash to this reactor, which will hold the session.
         let generate_client_id = || loop {
-            let id = format!("auto-{:016x}", u64::from_le_bytes(random_bytes()));
+            let id = client_id::generate();
             if shared.mailboxes.owning_reactor(&id) == reactor {
                 break ClientId::new(id)
                     .unwrap_or_else(|error| panic!("generated client ID is invalid: {error}"));
@@ -122,7 +120,11 @@ impl HandshakeHandler<'_> {
         }
         if self.turn.is_fenced() {
             // This node's lease may have expired, so it cannot own clients. Another node can.
-            return refuse(self, ReasonCode::ServerUnavailable);
+            return self.refuse(
+                applicant,
+                ReasonCode::ServerUnavailable,
+                &"the node has no lease",
+            );
         }
         if self
             .shared
@@ -130,30 +132,48 @@ impl HandshakeHandler<'_> {
             .refuses_new_clients
             .load(Ordering::Relaxed)
         {
-            return refuse(self, ReasonCode::UseAnotherServer);
+            return self.refuse(
+                applicant,
+                ReasonCode::UseAnotherServer,
+                &"the node is being drained",
+            );
         }
         if self.shared.metrics.health.is_refusing() {
-            return refuse(self, ReasonCode::ServerBusy);
+            return self.refuse(
+                applicant,
+                ReasonCode::ServerBusy,
+                &"the node is short of memory",
+            );
         }
         let identity = self
             .connections
             .get(key)
             .map(Connection::anonymous_identity);
-        let Some(address) = identity.map(|identity| identity.address) else {
+        let Some(identity) = identity else {
             return;
         };
+        let address = identity.address;
+        let listener = &shared.listeners[usize::from(identity.listener)];
+        if listener.config.common.proxy_protocol && !self.connections.count_address(key) {
+            let refusal = refusals::Refusal {
+                client: applicant.client,
+                ..refusals::Refusal::at_limit(RefusalCause::AddressLimit)
+            };
+            self.connections
+                .record_refusal(key, refusal, self.turn.now());
+            let reason = ReasonCode::QuotaExceeded;
+            return self
+                .connections
+                .refuse(key, connect.version, reason, self.turn);
+        }
         match ConnectParams::negotiate(&effective_connect, &shared.limits.get(), generate_client_id)
         {
             // The user is not known yet, so the claim checks the bans again.
             Ok(params) if is_banned(shared, &params.client_id, None, address) => {
-                tracing::debug!("connect refused: client is banned");
-                refuse(self, ReasonCode::Banned);
+                self.refuse(applicant, ReasonCode::Banned, &"the client is banned");
             }
             Ok(params) => self.authenticate(key, params, connect, bytes),
-            Err(refusal) => {
-                tracing::debug!(%refusal, "connect refused: negotiation failed");
-                refuse(self, refusal.reason());
-            }
+            Err(refusal) => self.refuse(applicant, refusal.reason(), &refusal),
         }
     }
 
@@ -263,19 +283,16 @@ impl HandshakeHandler<'_> {
         mut pending: Box<PendingConnect>,
         verdict: Verdict,
     ) {
-        match verdict {
+        let connection = self.connections.get(key);
+        match client_id::check(self.shared, connection, &pending.params.client_id, verdict) {
             Ok(principal) => {
                 pending.identity.principal = principal;
                 pending.charge = None;
                 self.start_claim(key, pending);
             }
             Err(refusal) => {
-                let client = &pending.params.client_id;
-                let address = pending.identity.address;
-                tracing::debug!(?client, %address, %refusal, "connect refused: login failed");
-                trace_refusal(self.shared, client, &refusal);
                 let reason = report_refusal(self.shared, refusal);
-                self.refuse(key, pending.params.negotiated.version, reason);
+                self.refuse(Applicant::new(key, &pending), reason, &refusal);
             }
         }
     }
@@ -287,9 +304,8 @@ impl HandshakeHandler<'_> {
             // The client aborted authentication. Close the connection without a response.
             Ok(Packet::Disconnect(_)) => _ = self.connections.remove(key),
             Ok(packet) => {
-                let packet = packet.name();
-                tracing::debug!(packet, "connect refused: unexpected packet before CONNACK");
-                self.refuse(key, Version::V5, ReasonCode::ProtocolError);
+                let detail = format!("unexpected {} before CONNACK", packet.name());
+                self.refuse_login(key, ReasonCode::ProtocolError, &detail);
             }
             Err(error) => self.on_decode_error(key, error),
         }
@@ -306,8 +322,9 @@ impl HandshakeHandler<'_> {
         };
         let is_same_method = auth.method == pending.params.auth_method.as_deref();
         if auth.reason != ReasonCode::ContinueAuthentication || !is_same_method {
-            tracing::debug!("connect refused: AUTH has the wrong method or reason code");
-            return self.refuse(key, Version::V5, ReasonCode::ProtocolError);
+            let applicant = Applicant::new(key, &pending);
+            let detail = "AUTH has the wrong method or reason code";
+            return self.refuse(applicant, ReasonCode::ProtocolError, &detail);
         }
         let step = exchange.advance(auth.data.unwrap_or_default());
         self.on_auth_step(key, pending, step);
@@ -323,8 +340,9 @@ impl HandshakeHandler<'_> {
                 if self.try_send(key, params.negotiated, &challenge) {
                     return self.set_authenticating(key, pending, AuthStage::Exchange(next));
                 }
-                tracing::debug!("connect refused: challenge exceeds client's maximum packet size");
-                self.refuse(key, Version::V5, ReasonCode::ImplementationSpecificError);
+                let reason = ReasonCode::ImplementationSpecificError;
+                let detail = "the challenge exceeds the client's Maximum Packet Size";
+                self.refuse(Applicant::new(key, &pending), reason, &detail);
             }
             Step::Granted { data, user } => {
                 // The method's last message to the client is sent in the CONNACK.
@@ -370,26 +388,39 @@ impl HandshakeHandler<'_> {
         let Some(connection) = self.connections.get(key) else {
             return;
         };
-        let version = |pending: &PendingConnect| pending.params.negotiated.version;
+        let now = self.turn.now();
         // A client is told if the delay is the broker's fault, and otherwise just dropped.
-        let (deadline, refusal) = match &connection.phase {
-            Phase::AwaitingConnect { deadline } => (*deadline, None),
-            Phase::Authenticating(authenticating) => {
-                let Authenticating { pending, stage } = &**authenticating;
-                let refusal = (version(pending), ReasonCode::ServerBusy);
-                (pending.deadline, stage.is_check().then_some(refusal))
+        let (deadline, reason, detail) = match &connection.phase {
+            Phase::AwaitingConnect { deadline } => {
+                (*deadline, None, "no CONNECT within first_packet_timeout")
             }
-            Phase::Claiming(pending) => (
-                pending.deadline,
-                Some((version(pending), ReasonCode::ServerUnavailable)),
-            ),
+            Phase::Authenticating(login) => {
+                let reason = login.stage.is_check().then_some(ReasonCode::ServerBusy);
+                (
+                    login.pending.deadline,
+                    reason,
+                    "no login within auth.timeout",
+                )
+            }
+            Phase::Claiming(pending) => {
+                let reason = Some(ReasonCode::ServerUnavailable);
+                (
+                    pending.deadline,
+                    reason,
+                    "the cluster did not grant the client ID in time",
+                )
+            }
             Phase::Migrating { .. } | Phase::Connected(_) | Phase::Closing { .. } => return,
         };
-        match refusal {
-            _ if deadline > self.turn.now() => {}
-            Some((version, reason)) => self.refuse(key, version, reason),
-            None => _ = self.connections.remove(key),
+        if deadline > now {
+            return;
         }
+        if let Some(reason) = reason {
+            return self.refuse_login(key, reason, &detail);
+        }
+        let refusal = refusals::Refusal::before_connect(RefusalCause::ConnectTimeout, &detail);
+        self.connections.record_refusal(key, refusal, now);
+        self.connections.remove(key);
     }
 
     /// Closes a connection that sent a malformed packet, with a reason code where possible.
@@ -407,16 +438,27 @@ impl HandshakeHandler<'_> {
             Phase::Connected(session) => self.disconnect(session, error.reason()),
             // Clients rely on an MQTT 3.1.1 CONNACK to retry with another protocol level.
             Phase::AwaitingConnect { .. } if is_unknown_version => {
-                self.refuse(key, Version::V3_1_1, error.reason());
+                let applicant = Applicant {
+                    key,
+                    version: Version::V3_1_1,
+                    client: None,
+                };
+                self.refuse(applicant, error.reason(), &error);
             }
-            Phase::AwaitingConnect { .. } => _ = self.connections.close(key, self.turn),
+            Phase::AwaitingConnect { .. } => {
+                let cause = RefusalCause::of(error.reason());
+                let refusal = refusals::Refusal::before_connect(cause, &error);
+                self.connections
+                    .record_refusal(key, refusal, self.turn.now());
+                self.connections.close(key, self.turn);
+            }
             Phase::Authenticating(_) => {
                 // A CONNACK cannot carry every decoding error's reason code.
                 let reason = match error.reason() {
                     reason @ (ReasonCode::ProtocolError | ReasonCode::PacketTooLarge) => reason,
                     _ => ReasonCode::MalformedPacket,
                 };
-                self.refuse(key, Version::V5, reason);
+                self.refuse_login(key, reason, &error);
             }
             Phase::Migrating { .. } | Phase::Claiming(_) | Phase::Closing { .. } => {
                 self.connections.remove(key);
@@ -424,8 +466,19 @@ impl HandshakeHandler<'_> {
         }
     }
 
-    fn refuse(&mut self, key: ConnectionKey, version: Version, reason: ReasonCode) {
-        self.connections.refuse(key, version, reason, self.turn);
+    fn refuse(&mut self, applicant: Applicant<'_>, reason: ReasonCode, detail: &dyn Display) {
+        applicant.refuse(reason, detail, self.shared, self.connections, self.turn);
+    }
+
+    /// Refuses a client that is being authenticated, or awaits its claim.
+    fn refuse_login(&mut self, key: ConnectionKey, reason: ReasonCode, detail: &dyn Display) {
+        let pending = match self.connections.take_authenticating(key) {
+            Some(authenticating) => Some(authenticating.pending),
+            None => self.connections.take_pending_connect(key),
+        };
+        if let Some(pending) = pending {
+            self.refuse(Applicant::new(key, &pending), reason, detail);
+        }
     }
 
     /// Handles an AUTH packet from a connected client. The session has checked that its method
@@ -492,14 +545,6 @@ fn begin_exchange(shared: &Shared, listener: usize, method: &str, data: &[u8]) -
     })
 }
 
-pub(super) fn trace_refusal(shared: &Shared, client: &ClientId, reason: &dyn Display) {
-    shared
-        .tracer
-        .record(TraceKind::Refused, Subject::client(client), || {
-            reason.to_string()
-        });
-}
-
 /// Counts the refusal, and returns the reason code for the client.
 fn report_refusal(shared: &Shared, refusal: Refusal) -> ReasonCode {
     if refusal.is_clients_fault() {
@@ -511,6 +556,7 @@ fn report_refusal(shared: &Shared, refusal: Refusal) -> ReasonCode {
         Refusal::Busy => ReasonCode::ServerBusy,
         Refusal::Unavailable => ReasonCode::ServerUnavailable,
         Refusal::UnknownMethod => ReasonCode::BadAuthenticationMethod,
+        Refusal::ClientIdNotAllowed => ReasonCode::ClientIdentifierNotValid,
         Refusal::MissingCredentials
         | Refusal::Malformed(_)
         | Refusal::Unsupported(_)

@@ -1,5 +1,8 @@
 //! Accepts TCP connections within each listener's rate and connection limits, and takes on the
 //! connections that QUIC listeners have accepted.
+//!
+//! Once connections have used up their file descriptors, a new one replaces the oldest that has not
+//! authenticated. If there is none, the new one is refused.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,6 +18,7 @@ use crate::shared::Shared;
 use crate::state::connection::{Connection, Connections};
 use crate::state::mailbox::{AcceptedSocket, ReactorEvent};
 use crate::state::turn::{Timer, Turn};
+use crate::telemetry::refusals::{Refusal, RefusalCause};
 use crate::util::LogThrottle;
 
 /// A listening TCP socket polled by one reactor.
@@ -25,6 +29,8 @@ pub(crate) struct ListenerSocket {
     config_index: usize,
     /// `None` if the accept rate is unlimited.
     rate_limiter: Option<TokenBucket>,
+    /// An accepted connection that waits for another to be shed.
+    waiting: Option<(TcpStream, SocketAddr)>,
     /// A timer is set to resume accepting.
     is_retry_scheduled: bool,
 }
@@ -32,6 +38,23 @@ pub(crate) struct ListenerSocket {
 /// Delay after a failed `accept`. A timer is needed because polling is edge-triggered and does not
 /// report the queued connections again.
 const ACCEPT_RETRY_DELAY_MS: u64 = 100;
+/// Delay while a connection waits for another to be shed.
+const SHED_RETRY_DELAY_MS: u64 = 10;
+/// Bounds the time for which a flood of connections keeps the reactor from its clients.
+const MAX_ACCEPTS_PER_CALL: usize = 1_024;
+/// The most connections that a reactor closes for one `ReactorEvent::ShedUnauthenticated`.
+const SHED_BATCH: usize = 32;
+
+/// Asks all reactors to close connections that have not authenticated. Returns false if there are
+/// none.
+pub(crate) fn request_shedding(shared: &Shared) -> bool {
+    let has_sheddable = shared.metrics.descriptors.has_sheddable();
+    if has_sheddable {
+        let mailboxes = &shared.mailboxes;
+        mailboxes.broadcast(|| ReactorEvent::ShedUnauthenticated);
+    }
+    has_sheddable
+}
 
 impl ListenerSocket {
     pub(crate) fn new(
@@ -45,6 +68,7 @@ impl ListenerSocket {
             socket,
             config_index,
             rate_limiter,
+            waiting: None,
             is_retry_scheduled: false,
         }
     }
@@ -108,47 +132,109 @@ impl AcceptHandler<'_> {
         }
     }
 
-    /// Accepts connections until the queue is empty, the rate limit is reached or `accept` fails.
+    /// Accepts connections until the queue is empty or accepting has to pause.
     pub(crate) fn accept(&mut self, listener: usize) {
-        loop {
-            let now = self.turn.now();
-            let Some(socket) = self.acceptor.listeners.get_mut(listener) else {
+        let now = self.turn.now();
+        for _ in 0..MAX_ACCEPTS_PER_CALL {
+            let Some((socket, peer)) = self.next_connection(listener) else {
                 return;
             };
-            if let Some(ready_at) = socket.throttled_until(now) {
-                return self.schedule_accept(listener, ready_at);
+            // A connection that its listener refuses must not displace another.
+            if let Some(cause) = self.exceeded_limit(listener, peer) {
+                self.record_refusal(peer, cause);
+            } else if self.acquire_descriptor() {
+                self.on_tcp_accepted(listener, socket, peer);
+            } else if request_shedding(self.shared) {
+                self.acceptor.listeners[listener].waiting = Some((socket, peer));
+                return self.schedule_accept(listener, now.plus_millis(SHED_RETRY_DELAY_MS));
+            } else {
+                self.record_refusal(peer, RefusalCause::DescriptorLimit);
             }
-            let accepted = socket.socket.accept();
-            if let (Ok(_), Some(rate_limiter)) = (&accepted, &mut socket.rate_limiter) {
-                rate_limiter.take(1);
-            }
-            match accepted {
-                Ok((socket, peer)) => self.on_tcp_accepted(listener, socket, peer),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // The client aborted or the process is out of file descriptors. Neither is fatal to
-                // the existing connections.
-                Err(error) => {
-                    if self.acceptor.error_warning.should_log(now) {
-                        tracing::warn!(%error, "failed to accept connection");
-                    }
-                    return self.schedule_accept(listener, now.plus_millis(ACCEPT_RETRY_DELAY_MS));
+        }
+        self.schedule_accept(listener, now.plus_millis(1));
+    }
+
+    /// Returns `None` if the queue is empty, or a timer has been set to try again.
+    fn next_connection(&mut self, listener: usize) -> Option<(TcpStream, SocketAddr)> {
+        let now = self.turn.now();
+        let socket = self.acceptor.listeners.get_mut(listener)?;
+        if socket.waiting.is_some() {
+            // Until the timer fires, so that a flood cannot multiply the requests to shed.
+            return socket.waiting.take_if(|_| !socket.is_retry_scheduled);
+        }
+        if let Some(ready_at) = socket.throttled_until(now) {
+            self.schedule_accept(listener, ready_at);
+            return None;
+        }
+        match socket.socket.accept() {
+            Ok(accepted) => {
+                if let Some(rate_limiter) = &mut socket.rate_limiter {
+                    rate_limiter.take(1);
                 }
+                Some(accepted)
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
+            // The client aborted or the system is out of resources. Neither is fatal to the
+            // existing connections.
+            Err(error) => {
+                if self.acceptor.error_warning.should_log(now) {
+                    tracing::warn!(%error, "failed to accept connection");
+                }
+                self.schedule_accept(listener, now.plus_millis(ACCEPT_RETRY_DELAY_MS));
+                None
             }
         }
     }
 
+    fn exceeded_limit(&self, listener: usize, peer: SocketAddr) -> Option<RefusalCause> {
+        let listener = &self.shared.listeners[self.acceptor.listeners[listener].config_index];
+        if listener.is_full() {
+            return Some(RefusalCause::ConnectionLimit);
+        }
+        let is_client_address = !listener.config.common.proxy_protocol;
+        let is_address_full = is_client_address && listener.addresses().is_full(peer.ip());
+        is_address_full.then_some(RefusalCause::AddressLimit)
+    }
+
+    /// Sheds one of this reactor's connections if no descriptor is left.
+    fn acquire_descriptor(&mut self) -> bool {
+        let descriptors = &self.shared.metrics.descriptors;
+        if descriptors.try_acquire(1) {
+            return true;
+        }
+        self.connections.shed_unauthenticated(self.turn.now()) && descriptors.try_acquire(1)
+    }
+
+    pub(crate) fn on_shed_request(&mut self) {
+        let descriptors = &self.shared.metrics.descriptors;
+        for _ in 0..SHED_BATCH {
+            if !descriptors.is_short() || !self.connections.shed_unauthenticated(self.turn.now()) {
+                break;
+            }
+        }
+    }
+
+    fn record_refusal(&self, peer: SocketAddr, cause: RefusalCause) {
+        let refusal = Refusal::at_limit(cause);
+        let refusals = &self.shared.metrics.refusals;
+        refusals.record(peer.ip(), refusal, self.turn.now());
+    }
+
+    /// The connection's descriptor has been acquired.
     fn on_tcp_accepted(&mut self, listener: usize, socket: TcpStream, peer: SocketAddr) {
+        let shared = self.shared;
         let config_index = self.acceptor.listeners[listener].config_index;
-        let listener = &self.shared.listeners[config_index];
+        let listener = &shared.listeners[config_index];
         if !listener.try_add_connection() {
-            tracing::debug!(%peer, "connection refused: listener is at its connection limit");
-            return;
+            self.record_refusal(peer, RefusalCause::ConnectionLimit);
+            return shared.metrics.descriptors.release(1);
         }
         let timeout = listener.config.common.first_packet_timeout.get();
         let timeout_ms = timeout.as_millis() as u64;
         let connect_deadline = self.turn.now().plus_millis(timeout_ms);
         if !self.add_connection(config_index, Socket::Tcp(socket), peer, connect_deadline) {
-            self.shared.listeners[config_index].remove_connection();
+            listener.remove_connection();
+            shared.metrics.descriptors.release(1);
         }
     }
 
@@ -167,7 +253,7 @@ impl AcceptHandler<'_> {
     }
 
     /// Sets up a connection and assigns it to a reactor. The client must send its CONNECT by
-    /// `connect_deadline`. Returns false if TLS setup fails.
+    /// `connect_deadline`. Returns false if its address has too many, or TLS setup fails.
     fn add_connection(
         &mut self,
         config_index: usize,
@@ -187,9 +273,17 @@ impl AcceptHandler<'_> {
             }
         };
         socket.set_nodelay();
+        let listener = &shared.listeners[config_index];
+        let mut connection = Connection::new(config_index, socket, peer, layers, connect_deadline);
+        // Behind a proxy, the client's address is counted when its CONNECT arrives.
+        if !listener.config.common.proxy_protocol && !connection.count_address(listener) {
+            self.record_refusal(peer, RefusalCause::AddressLimit);
+            return false;
+        }
         shared.metrics.connections.fetch_add(1, Ordering::Relaxed);
-        let needs_tls_handshake = shared.listeners[config_index].needs_tls_handshake();
-        let connection = Connection::new(config_index, socket, peer, layers, connect_deadline);
+        let sheddable = &shared.metrics.descriptors.sheddable;
+        sheddable.fetch_add(1, Ordering::Relaxed);
+        let needs_tls_handshake = listener.needs_tls_handshake();
         // Handshakes are CPU-intensive, so spread them over the reactors. Other connections are
         // cheap to keep here until the client ID in their CONNECT determines their reactor.
         let mut reactor = self.turn.reactor().index();

@@ -4,5 +4,5 @@
 mod acceptor;
 mod packets;
 
-pub(crate) use acceptor::{AcceptHandler, Acceptor, ListenerSocket};
+pub(crate) use acceptor::{AcceptHandler, Acceptor, ListenerSocket, request_shedding};
 pub(crate) use packets::{Next, PacketHandler, is_congested};

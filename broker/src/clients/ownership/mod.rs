@@ -62,6 +62,7 @@ struct ClaimsInFlight {
     count: usize,
     handover_requested: Option<Epoch>,
     handover_completed: Option<Revision>,
+    kicked: Option<Epoch>,
 }
 
 /// A command that was rejected or got no reply. Its guard keeps the resync unfinished.
@@ -78,6 +79,11 @@ enum Retry {
 impl Ownership {
     pub(crate) fn begin_claim(&mut self, client: &ClientId) {
         self.claims.entry(client.clone()).or_default().count += 1;
+    }
+
+    /// The epoch of a kick that arrived while a claim was in flight, and may concern that claim.
+    pub(crate) fn take_kick(&mut self, client: &ClientId) -> Option<Epoch> {
+        self.claims.get_mut(client)?.kicked.take()
     }
 
     /// Records that the reply to a claim has been handled. Returns the epoch of a handover request
@@ -168,6 +174,9 @@ impl OwnershipHandler<'_> {
     /// client has reconnected since the kick was issued. `epoch` identifies the connection that was
     /// kicked; each later connection of the client has a higher epoch.
     pub(crate) fn on_kicked(&mut self, client: &ClientId, epoch: Epoch) {
+        if let Some(claims) = self.ownership.claims.get_mut(client) {
+            claims.kicked = claims.kicked.max(Some(epoch));
+        }
         if let Some(session) = self.sessions.find(client)
             && self.sessions[session].epoch <= epoch
         {
@@ -459,9 +468,22 @@ impl OwnershipHandler<'_> {
             Some(Reply::Rejected(rejection)) => {
                 let client = &will.will.client;
                 tracing::debug!(%client, %rejection, "will not published: request rejected");
+                if !self.releases.is_will_active(&will.id()) {
+                    self.end_will(&will.id());
+                }
             }
             Some(_) => self.turn.emit(Effect::PublishWill(will)),
-            None => self.retry_later(Retry::Will(will)),
+            None => {
+                self.releases.expect_will(will.id());
+                self.retry_later(Retry::Will(will));
+            }
+        }
+    }
+
+    /// Requests the will again. Another node may have taken it if this one was marked down.
+    pub(crate) fn on_will_failed(&mut self, id: &WillId) {
+        if let Some(will) = self.releases.suspend_will(id) {
+            self.retry_later(Retry::Will(will));
         }
     }
 
@@ -473,13 +495,26 @@ impl OwnershipHandler<'_> {
         }
     }
 
-    /// Closes the connection, if any, that waited for a will's removal. `reply` is `None` if the
-    /// outcome is unknown, and the removal is then retried later.
+    /// `reply` is `None` if the outcome is unknown, and the removal is then retried later.
     pub(crate) fn on_will_removed(&mut self, id: WillId, reply: Option<&Reply>) {
         if reply.is_none() {
             self.retry_later(Retry::WillRemoval(id));
-        } else if let Some(connection) = self.releases.end_will(&id) {
+        } else {
+            self.end_will(&id);
+        }
+    }
+
+    /// Resumes what waited for a will: the close of its connection, and the publishes of the
+    /// client's next one.
+    fn end_will(&mut self, id: &WillId) {
+        if let Some(connection) = self.releases.end_will(id) {
             self.connections.close(connection, self.turn);
+        }
+        if !self.releases.holds_will_of(&id.client)
+            && let Some(session) = self.sessions.find(&id.client)
+            && let Some(connection) = self.sessions[session].connection
+        {
+            self.connections.set_awaits_will(connection, false);
         }
     }
 
@@ -508,7 +543,7 @@ impl OwnershipHandler<'_> {
                 Retry::PostponedWill(_) if self.turn.is_fenced() => self.retry_later(retry),
                 Retry::PostponedWill(will) => {
                     // Another node may have taken the will while this one was marked down.
-                    self.releases.end_will(&will.id());
+                    self.releases.suspend_will(&will.id());
                     request_will(will, self.turn);
                 }
                 Retry::WillRemoval(id) => self.turn.remove_will(id),
@@ -641,6 +676,18 @@ mod tests {
             expiry_s: None,
         };
         assert_eq!(fixture.proposed(), [leave]);
+    }
+
+    #[test]
+    fn kick_is_kept_for_the_reply_that_it_overtook() {
+        let mut fixture = Fixture::new();
+        let mut ownership = Ownership::default();
+        let client = ClientId::new("a").unwrap();
+        ownership.begin_claim(&client);
+        run(&mut fixture, &mut ownership, |handler| {
+            handler.on_kicked(&client, epoch(2));
+        });
+        assert_eq!(ownership.take_kick(&client), Some(epoch(2)));
     }
 
     #[test]

@@ -5,11 +5,13 @@
 //! cluster lets one live node take each will, and offers it again until that node has removed it.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
 
-use quorate_model::ids::Epoch;
+use quorate_model::ids::{Epoch, Revision};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::{PreviousWill, Will as StoredWill, WillId, WillKind};
+use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
 use quorate_mqtt::message::{Message, SessionNumber};
 use quorate_mqtt::session::Will;
@@ -24,10 +26,20 @@ pub(crate) struct Releases {
     /// The releases that are held back during a reclaim (a repeated claim of a session's client
     /// ID), because they must carry the new claim's epoch.
     deferred: Vec<Release>,
-    /// The wills that are being published or removed, each with the connection whose close waits
-    /// for the removal. If the cluster grants such a will again, the grant is ignored. No grant can
-    /// follow the removal, because replies arrive in commit order.
-    active_wills: BTreeMap<WillId, Option<ConnectionKey>>,
+    /// The wills that this node has taken or cancelled, until their removal has committed.
+    wills: BTreeMap<WillId, HeldWill>,
+}
+
+#[derive(Debug, Default)]
+struct HeldWill {
+    /// The will is being published or removed, so another grant of it is ignored. No grant can
+    /// follow the removal, because replies arrive in commit order. False after a failure, until the
+    /// cluster grants the will again.
+    is_active: bool,
+    /// Kept while it is being published, to request it again after a failure.
+    publishing: Option<DueWill>,
+    /// The connection whose close waits for the removal.
+    closing: Option<ConnectionKey>,
 }
 
 /// A will to publish, a claim to give up, or both.
@@ -44,27 +56,57 @@ struct Release {
 impl Releases {
     /// Records that a will is being published or removed. Returns false if it already was.
     pub(crate) fn begin_will(&mut self, id: WillId) -> bool {
-        let is_new = !self.is_will_active(&id);
-        self.active_wills.entry(id).or_default();
-        is_new
+        let will = self.wills.entry(id).or_default();
+        !mem::replace(&mut will.is_active, true)
     }
 
-    /// Forgets a will that has been removed, or whose publication has failed or was postponed.
-    /// Returns the connection whose close was waiting for the removal.
-    pub(crate) fn end_will(&mut self, id: &WillId) -> Option<ConnectionKey> {
-        self.active_wills.remove(id).flatten()
+    pub(crate) fn keep_for_retry(&mut self, will: DueWill) {
+        if let Some(held) = self.wills.get_mut(&will.id()) {
+            held.publishing = Some(will);
+        }
+    }
+
+    /// Records that a will's publication has failed or was postponed, and returns the will if it
+    /// was kept. The caller must request it again, because the reply ends the suspension.
+    pub(super) fn suspend_will(&mut self, id: &WillId) -> Option<DueWill> {
+        let held = self.wills.get_mut(id)?;
+        held.is_active = false;
+        held.publishing.take()
+    }
+
+    /// Records that this node may have taken a will. The caller must request it again.
+    pub(super) fn expect_will(&mut self, id: WillId) {
+        self.wills.entry(id).or_default();
+    }
+
+    /// Forgets a will that is no longer this node's. Returns the connection whose close was waiting
+    /// for the removal.
+    pub(super) fn end_will(&mut self, id: &WillId) -> Option<ConnectionKey> {
+        self.wills.remove(id)?.closing
     }
 
     pub(super) fn close_after_removal(&mut self, id: WillId, connection: ConnectionKey) {
-        self.active_wills.insert(id, Some(connection));
+        let will = HeldWill {
+            is_active: true,
+            publishing: None,
+            closing: Some(connection),
+        };
+        self.wills.insert(id, will);
     }
 
     pub(super) fn is_will_active(&self, id: &WillId) -> bool {
-        self.active_wills.contains_key(id)
+        self.wills.get(id).is_some_and(|will| will.is_active)
     }
 
     pub(crate) fn has_active_wills(&self) -> bool {
-        !self.active_wills.is_empty()
+        self.wills.values().any(|will| will.is_active)
+    }
+
+    /// Whether this node may yet publish the will of an earlier connection of `client`.
+    pub(crate) fn holds_will_of(&self, client: &ClientId) -> bool {
+        let first = WillId::of_client(client.clone(), Epoch::new(Revision::default()));
+        let next = self.wills.range(first..).next();
+        next.is_some_and(|(id, _)| id.client == *client && id.kind == WillKind::Client)
     }
 
     /// Requests the right to publish `will` and, if `release_cost` is set, gives up the claim.
@@ -145,13 +187,15 @@ pub(crate) fn publish_previous_will(client: &ClientId, previous: &PreviousWill, 
 }
 
 fn from_stored(id: WillId, will: &StoredWill, turn: &Turn) -> DueWill {
+    // The hash puts the will into the same shard of the log as the client's other messages.
+    let publisher = (id.kind == WillKind::Client).then(|| ClientHash::from_client(&id.client));
     DueWill {
         epoch: id.epoch,
         will: ClientWill {
             client: id.client,
             kind: id.kind,
             author: will.author.clone(),
-            message: Arc::new(Will::message_from_stored(will, turn.now())),
+            message: Arc::new(Will::message_from_stored(will, turn.now(), publisher)),
         },
     }
 }

@@ -4,6 +4,7 @@
 //! it to another reactor. Every message for a session, whether live, retained or from the log, goes
 //! through [`DeliveryHandler::deliver_to_session`].
 
+mod copies;
 mod dispatch;
 mod members;
 
@@ -12,6 +13,8 @@ use std::mem;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+pub(crate) use copies::StoredAt;
+use copies::StoredCopies;
 use dispatch::DispatchBuffers;
 pub(crate) use members::{report_queue, set_connection};
 use quorate_model::retained::QoS;
@@ -46,6 +49,7 @@ pub(crate) struct LocalDelivery {
     /// The result of the latest routing, until it is delivered.
     recipients: Recipients,
     dispatches: DispatchBuffers,
+    copies: StoredCopies,
     /// Sessions that dropped a QoS 1 or 2 message because their queue was full. Their clients are
     /// disconnected, so that they notice the loss.
     overflowed: Vec<SessionHandle>,
@@ -60,6 +64,7 @@ impl LocalDelivery {
             router_cache: Router::new_cache(),
             recipients: Recipients::default(),
             dispatches: DispatchBuffers::new(reactor_count),
+            copies: StoredCopies::default(),
             overflowed: Vec::new(),
             overflowed_groups: BTreeSet::new(),
         }
@@ -67,6 +72,10 @@ impl LocalDelivery {
 
     pub(crate) const fn router_cache(&mut self) -> &mut RouterCache {
         &mut self.router_cache
+    }
+
+    pub(crate) const fn copies(&mut self) -> &mut StoredCopies {
+        &mut self.copies
     }
 
     pub(crate) const fn dispatches(&mut self) -> &mut DispatchBuffers {

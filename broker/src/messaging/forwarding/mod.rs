@@ -387,7 +387,7 @@ impl ForwardHandler<'_> {
         let meta = MessageMeta {
             qos,
             retain: true,
-            expires: shared.clock.monotonic_expiry(expires, self.turn.now()),
+            expires: shared.monotonic_expiry(expires, self.turn.now()),
             publisher: None,
         };
         let (properties, payload) = message.as_ref().map_or((&[][..], &[][..]), |message| {

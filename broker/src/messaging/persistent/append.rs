@@ -282,8 +282,7 @@ impl AppendHandler<'_> {
     ) -> bool {
         let expires = self
             .shared
-            .clock
-            .wall_expiry(message.meta.expires, self.turn.now());
+            .stored_expiry(message.meta.expires, self.turn.now());
         let body = Record {
             qos: message.meta.qos,
             retain: message.meta.retain,

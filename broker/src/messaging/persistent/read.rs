@@ -33,7 +33,7 @@ use super::checkpoint::{self, Checkpoints};
 use super::echoes::Echoes;
 use super::record::{self, LoggedMessage};
 use crate::internode::message_log::{CatchUpCursor, CatchUpQueue, TailBatch};
-use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
+use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::routing::Recipients;
@@ -506,6 +506,13 @@ impl ReadHandler<'_> {
     ) -> bool {
         let session = target.session;
         let position = stamp.position;
+        let stored_at = || StoredAt::Log {
+            shard: position.shard,
+            offset: position.offset,
+        };
+        let copy = self.delivery.copies().share(message, stored_at);
+        let shared_message = copy.as_ref().map(MessageRef::from_shared);
+        let message = shared_message.as_ref().unwrap_or(message);
         let mut delivery = handler!(self => DeliveryHandler {
             shared, turn, connections, sessions, delivery
         });

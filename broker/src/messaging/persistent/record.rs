@@ -32,7 +32,7 @@ pub(super) fn decode<'a>(
     let meta = MessageMeta {
         qos: record.qos,
         retain: record.retain,
-        expires: shared.clock.monotonic_expiry(record.expires, now),
+        expires: shared.monotonic_expiry(record.expires, now),
         publisher: record.publisher,
     };
     let shard_count = shared.log.shards().len() as u8;

@@ -2,8 +2,7 @@
 //! client events, and requests of the admin API.
 //!
 //! At any QoS, they need the same confirmations as a QoS 1 publish. A will is then removed from the
-//! cluster state in place of the PUBACK. A will that fails is forgotten, because the leader offers
-//! it again.
+//! cluster state in place of the PUBACK. A will that fails is requested from the cluster again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -100,7 +100,8 @@ pub(crate) fn admit(
     is_authorized: bool,
     turn: &Turn,
 ) -> Result<(), ReasonCode> {
-    if limits.has_too_many_levels(topic) {
+    let is_reserved = authorization::refuses_prefix(shared, client, topic, turn.now());
+    if is_reserved || limits.has_too_many_levels(topic) {
         return Err(ReasonCode::TopicNameInvalid);
     }
     if !is_authorized {

@@ -54,7 +54,7 @@ pub(crate) fn retain_command(
                 qos: message.meta.qos,
                 payload: payload.to_vec(),
                 properties: message.properties.to_vec(),
-                expires: shared.clock.wall_expiry(message.meta.expires, now),
+                expires: shared.stored_expiry(message.meta.expires, now),
             },
             owner,
         },
@@ -82,8 +82,8 @@ pub(crate) fn exceeds_quota(shared: &Shared, command: &Command, is_retransmissio
             // delete those that expired before this time. That frees quota, so rejection is not
             // certain while any such message exists.
             let expiry_cutoff = shared
-                .clock
-                .wall_now()
+                .control
+                .cluster_time()
                 .minus_millis(RETAINED_EXPIRY_GRACE_MS);
             let has_expired_messages = view.retained_expired_before(expiry_cutoff).next().is_some();
             if !has_expired_messages

@@ -37,7 +37,7 @@ use quorate_mqtt::message::{MessageMeta, MessageRef};
 use quorate_mqtt::session::{DeliveryOutcome, Input};
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
+use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
 use crate::shared::Shared;
 use crate::state::connection::{Connection, Connections};
 use crate::state::session::{
@@ -304,32 +304,31 @@ impl ReplayHandler<'_> {
             && let Some((position, message)) = window.next_message()
         {
             let topic = &message.topic;
-            let mut current = None;
-            control.view(&mut |view| current = Some(view.retained(topic).cloned()));
-            let Some(current) = current else {
-                // This node briefly has no view.
-                break;
-            };
             // A message that has been replaced, or is about to be, must not follow its successor,
             // which the session gets as it is published.
             let pending = &shared.pending_retained;
-            let now = self.turn.now();
-            let retained = current.filter(|retained| {
-                retained.revision == message.revision
-                    && !shared.proposals.is_retain_pending(topic)
-                    && !pending.has_newer_pending(topic, 0, control, now)
-            });
+            let is_being_replaced = shared.proposals.is_retain_pending(topic)
+                || pending.has_newer_pending(topic, 0, control, self.turn.now());
             let time = Timestamp::default();
-            if let Some(retained) = retained {
-                let subscription_id = NonZeroU32::new(message.subscription_id);
-                let target = Target::new(session, message.qos, true, subscription_id);
-                let stamp = LogStamp { position, time };
-                let wall_now = shared.clock.wall_now();
-                let outcome = self.deliver(target, topic, &retained, wall_now, Some(stamp));
-                if outcome == DeliveryOutcome::Deferred {
-                    break;
+            let mut has_view = false;
+            let mut outcome = None;
+            control.view(&mut |view| {
+                has_view = true;
+                if let Some(retained) = view.retained(topic)
+                    && retained.revision == message.revision
+                    && !is_being_replaced
+                {
+                    let subscription_id = NonZeroU32::new(message.subscription_id);
+                    let target = Target::new(session, message.qos, true, subscription_id);
+                    let stamp = LogStamp { position, time };
+                    outcome = Some(self.deliver(target, topic, retained, Some(stamp)));
                 }
-            } else if message.qos == QoS::ExactlyOnce
+            });
+            if !has_view || outcome == Some(DeliveryOutcome::Deferred) {
+                break;
+            }
+            if outcome.is_none()
+                && message.qos == QoS::ExactlyOnce
                 && let Some(persistent) = &self.sessions[session].persistent
                 && persistent.may_have_been_sent(position, time)
             {
@@ -395,7 +394,6 @@ impl ReplayHandler<'_> {
             return self.replay_deferred_topics(session, cursor, delivered_live);
         }
         let control = &*self.shared.control;
-        let wall_now = self.shared.clock.wall_now();
         let after = cursor.last_topic.take();
         // If this node has no view at present, the closure is not called and the scan ends here.
         let mut scan = ScanResult {
@@ -426,7 +424,7 @@ impl ReplayHandler<'_> {
                     // Defer the topic so that this older message does not follow it.
                     cursor.deferred_topics.push(topic.clone());
                 } else if !delivered_live.covers(topic, retained, cursor) {
-                    self.send_retained(session, cursor, topic, retained, wall_now);
+                    self.send_retained(session, cursor, topic, retained);
                 }
                 self.can_scan(session)
             });
@@ -451,7 +449,6 @@ impl ReplayHandler<'_> {
         delivered_live: &DeliveredLive,
     ) -> bool {
         let control = &*self.shared.control;
-        let wall_now = self.shared.clock.wall_now();
         while self.can_scan(session)
             && let Some(topic) = cursor.deferred_topics.pop()
         {
@@ -472,14 +469,14 @@ impl ReplayHandler<'_> {
                 }
                 continue;
             }
-            let mut retained = None;
-            control.view(&mut |view| retained = view.retained(&topic).cloned());
-            if let Some(retained) = retained
-                && !cursor.is_delivered_by_log(&retained)
-                && !delivered_live.covers(&topic, &retained, cursor)
-            {
-                self.send_retained(session, cursor, &topic, &retained, wall_now);
-            }
+            control.view(&mut |view| {
+                if let Some(retained) = view.retained(&topic)
+                    && !cursor.is_delivered_by_log(retained)
+                    && !delivered_live.covers(&topic, retained, cursor)
+                {
+                    self.send_retained(session, cursor, &topic, retained);
+                }
+            });
             self.replays.charge(1);
         }
         cursor.deferred_topics.is_empty()
@@ -507,7 +504,6 @@ impl ReplayHandler<'_> {
         cursor: &RetainedCursor,
         topic: &TopicName,
         retained: &Retained,
-        wall_now: Timestamp,
     ) {
         let qos = cursor.qos.min(retained.message.qos);
         match &mut self.sessions[session].persistent {
@@ -522,7 +518,7 @@ impl ReplayHandler<'_> {
             }
             _ => {
                 let target = Target::new(session, qos, true, cursor.subscription_id);
-                self.deliver(target, topic, retained, wall_now, None);
+                self.deliver(target, topic, retained, None);
             }
         }
     }
@@ -532,23 +528,21 @@ impl ReplayHandler<'_> {
         mut target: Target,
         topic: &TopicName,
         retained: &Retained,
-        wall_now: Timestamp,
         stamp: Option<LogStamp>,
     ) -> DeliveryOutcome {
         let message = &retained.message;
-        // The view stores the expiry as wall-clock time, but sessions use the monotonic clock.
-        let expires = match message.expires {
-            None => MonotonicTime::NEVER,
-            Some(expires) => self.turn.now().plus_millis(expires.millis_since(wall_now)),
-        };
         let meta = MessageMeta {
             qos: message.qos,
             retain: true,
-            expires,
+            expires: self
+                .shared
+                .monotonic_expiry(message.expires, self.turn.now()),
             publisher: None,
         };
-        let topic = topic.as_str();
-        let message_ref = MessageRef::new(meta, topic, &message.properties, &message.payload);
+        let borrowed = MessageRef::new(meta, topic.as_str(), &message.properties, &message.payload);
+        let stored_at = || StoredAt::Retained(retained.revision, topic.clone());
+        let copy = self.delivery.copies().share(&borrowed, stored_at);
+        let message_ref = copy.as_ref().map_or(borrowed, MessageRef::from_shared);
         let mut delivery = handler!(self => DeliveryHandler {
             shared, turn, connections, sessions, delivery
         });

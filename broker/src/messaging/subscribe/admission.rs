@@ -10,6 +10,7 @@ use quorate_mqtt::limits::Limits;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::time::MonotonicTime;
 
+use crate::messaging::authorization::refuses_prefix;
 use crate::shared::Shared;
 use crate::state::session::{FilterSet, SessionEntry, group_cost};
 
@@ -40,6 +41,9 @@ pub(super) fn admit(
         return Err(ReasonCode::WildcardSubscriptionsNotSupported);
     }
     let client = entry.session.client_id();
+    if refuses_prefix(shared, client, filter.pattern(), now) {
+        return Err(ReasonCode::TopicFilterInvalid);
+    }
     let filters = &entry.filters;
     let refuse = |(reason, limit): ClientLimit| {
         shared.quotas.report_filter(client, limit, now);

@@ -25,7 +25,7 @@ pub(crate) use identity::Identity;
 pub(crate) use outbox::{ConnectionOutbox, NullOutbox, OutputPool};
 pub(crate) use partial_packets::PartialPacketTotals;
 pub(crate) use pending_connect::{AuthStage, Authenticating, LoginBudget, PendingConnect};
-use quorate_listener::{ClientNames, Layers, Output, Peeked, Socket};
+use quorate_listener::{ClientNames, Layers, Listener, Output, Peeked, Socket};
 use quorate_mqtt::time::MonotonicTime;
 use sequencer::Sequencer;
 pub(crate) use sequencer::{Barriers, QueuedPacket};
@@ -72,6 +72,10 @@ pub(crate) struct Connection {
     has_failed: bool,
     /// The connection is closing, but the client must not see that yet.
     is_close_held: bool,
+    /// While false, the connection can be shed to free its descriptor.
+    is_authenticated: bool,
+    /// The connection counts towards its listener's limit for the address in `peer`.
+    is_address_counted: bool,
 }
 
 /// Why a connection is not read. The first reason holds until it ends; any other that applies by
@@ -154,6 +158,8 @@ impl Connection {
             is_half_closed: false,
             has_failed: false,
             is_close_held: false,
+            is_authenticated: false,
+            is_address_counted: false,
         }
     }
 
@@ -168,6 +174,22 @@ impl Connection {
 
     pub(crate) const fn is_closing(&self) -> bool {
         matches!(self.phase, Phase::Closing { .. })
+    }
+
+    /// Like `is_closing`, but false while the phase has only been taken out to be handled.
+    fn is_lingering(&self) -> bool {
+        matches!(self.phase, Phase::Closing { deadline, .. } if deadline != MonotonicTime::NEVER)
+    }
+
+    /// Returns false if the connection exceeds the listener's limit per address.
+    pub(crate) fn count_address(&mut self, listener: &Listener) -> bool {
+        let addresses = listener.addresses();
+        let Some(limit) = addresses.limit() else {
+            return true;
+        };
+        assert!(!self.is_address_counted, "the address is counted twice");
+        self.is_address_counted = addresses.try_add(self.peer.ip(), limit);
+        self.is_address_counted
     }
 
     /// Whether input is held up by the handling of CONNECT or DISCONNECT, or by backpressure.

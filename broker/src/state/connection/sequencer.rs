@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | PINGREQ, PUBACK, PUBREC, PUBCOMP | nothing |
 //! | PUBLISH | the queue; earlier SUBACKs and UNSUBACKs; at QoS 2 or under rules, the lease |
+//! | PUBLISH | also the will of the client's previous connection |
 //! | SUBSCRIBE, UNSUBSCRIBE | the queue; in a persistent session, earlier PUBACKs and PUBRECs |
 //! | SUBSCRIBE | also earlier SUBACKs, while `MAX_SUBSCRIBE_BYTES` await theirs |
 //! | UNSUBSCRIBE | also the delivery of what the session published to itself |
@@ -91,6 +92,8 @@ pub(crate) struct Sequencer {
     /// How many of `pending_changes` are UNSUBSCRIBEs. These have already taken effect on this
     /// node, and wait only for their commit.
     pending_removals: u32,
+    /// The will of the client's previous connection has yet to be published and removed.
+    pub(super) awaits_will: bool,
     /// A `Timer::QueuedChanges` is set. One per connection bounds the number of timers.
     has_timer: bool,
     /// The client has disconnected. The connection ends once the queue has drained.
@@ -119,6 +122,7 @@ impl Sequencer {
     pub(crate) const fn may_delay(&self, frame: Frame<'_>, is_fenced: bool) -> bool {
         self.has_queued_packets()
             || self.pending_changes > 0
+            || self.awaits_will
             || is_fenced
             || frame.is_subscription_change()
     }
@@ -138,7 +142,8 @@ impl Sequencer {
             } else {
                 0
             };
-            (self.pending_changes > ignored && !self.is_flushing) || barriers.refuses(frame)
+            let follows_other = self.pending_changes > ignored || self.awaits_will;
+            (follows_other && !self.is_flushing) || barriers.refuses(frame)
         } else {
             let follows_publish = (frame.is_subscription_change()
                 && barriers.has_unlogged_publishes)
@@ -156,6 +161,7 @@ impl Sequencer {
         self.queue.as_ref().is_some_and(|queue| {
             let front = queue.packets.front().map(QueuedPacket::frame);
             self.pending_changes == self.pending_removals
+                && !self.awaits_will
                 && queue.changes == 0
                 && front.is_some_and(|frame| {
                     frame.is_qos2_publish()

@@ -11,6 +11,7 @@
 //! packet queue cannot take it.
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::mem;
 use std::net::Shutdown;
@@ -19,7 +20,7 @@ use std::sync::atomic::Ordering;
 
 use mio::event::Event;
 use mio::{Interest, Registry, Token};
-use quorate_listener::{Listener, Peeked, WriteStatus};
+use quorate_listener::{LayerCloseReason, Listener, Peeked, WriteStatus};
 use quorate_mqtt::codec::frame::Frame;
 use quorate_mqtt::packet::{ConnAck, Packet};
 use quorate_mqtt::reason::ReasonCode;
@@ -37,6 +38,7 @@ use super::{
 use crate::config::BrokerConfig;
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::refusals::{Refusal, RefusalCause};
 use crate::util::ids::{ConnectionKey, ReactorNumber, SessionKey};
 use crate::util::{LogThrottle, Slab};
 
@@ -62,6 +64,8 @@ const FAILED_SOCKET_GRACE_MS: u64 = 2_000;
 /// How long a packet queue, or input that backpressure delays, may outlive its client. Longer than
 /// a SUBACK takes.
 const CLOSE_TIMEOUT_MS: u64 = 20_000;
+/// A new connection has this long to log in before it can be closed to make room for another.
+const SHED_GRACE_MS: u64 = 100;
 
 pub(crate) struct Connections {
     slots: Slab<Connection>,
@@ -87,6 +91,9 @@ pub(crate) struct Connections {
     woken: Vec<ConnectionKey>,
     /// Connections to move, at the end of the turn, to the reactor that their client ID hashes to.
     migrating: Vec<(ConnectionKey, ReactorNumber)>,
+    /// The connections in the order of their arrival, from the oldest that has not authenticated.
+    /// The time allowed for a login bounds its length.
+    arrivals: VecDeque<(ConnectionKey, MonotonicTime)>,
     queue_budget: PacketQueueBudget,
     /// Clients that have not completed CONNECT have a budget of their own for partial packets, so
     /// that they cannot cause connected clients to be evicted.
@@ -176,6 +183,7 @@ impl Connections {
             waiters: Waiters::default(),
             woken: Vec::new(),
             migrating: Vec::new(),
+            arrivals: VecDeque::new(),
             queue_budget: PacketQueueBudget::default(),
             pre_connect_budget: budget(PRE_CONNECT_LIMIT_BYTES, &totals.pre_connect),
             connected_budget: budget(connected_limit, &totals.connected),
@@ -245,6 +253,8 @@ impl Connections {
         connection.is_dirty = false;
         let has_input = !connection.input.is_empty();
         self.slots.insert(connection);
+        self.trim_arrivals();
+        self.arrivals.push_back((key, turn.now()));
         turn.set_timer(deadline, Timer::Connect(key));
         self.mark_dirty(key);
         has_input.then_some(key)
@@ -277,7 +287,59 @@ impl Connections {
 
     pub(crate) fn set_phase(&mut self, key: ConnectionKey, phase: Phase) {
         if let Some(connection) = lookup(&mut self.slots, key) {
+            let is_authenticated = matches!(phase, Phase::Claiming(_) | Phase::Connected(_));
+            if is_authenticated && !mem::replace(&mut connection.is_authenticated, true) {
+                let sheddable = &self.metrics.descriptors.sheddable;
+                sheddable.fetch_sub(1, Ordering::Relaxed);
+            }
             connection.phase = phase;
+        }
+    }
+
+    fn trim_arrivals(&mut self) {
+        while let Some(&(key, _)) = self.arrivals.front()
+            && self.get(key).is_none_or(|oldest| oldest.is_authenticated)
+        {
+            self.arrivals.pop_front();
+        }
+    }
+
+    /// Closes the oldest connection that has not authenticated, unless it is very new. Returns
+    /// whether there was one.
+    pub(crate) fn shed_unauthenticated(&mut self, now: MonotonicTime) -> bool {
+        self.trim_arrivals();
+        let Some(&(key, arrived_at)) = self.arrivals.front() else {
+            return false;
+        };
+        if now < arrived_at.plus_millis(SHED_GRACE_MS) {
+            return false;
+        }
+        let detail = "closed before it had logged in, to free a file descriptor";
+        let refusal = Refusal::before_connect(RefusalCause::DescriptorLimit, &detail);
+        self.record_refusal(key, refusal, now);
+        self.remove(key);
+        true
+    }
+
+    /// Counts the connection towards the limit for its address, if its listener has one. Returns
+    /// false if that is reached.
+    pub(crate) fn count_address(&mut self, key: ConnectionKey) -> bool {
+        let Some(connection) = lookup(&mut self.slots, key) else {
+            return true;
+        };
+        connection.count_address(&self.listeners[usize::from(connection.listener)])
+    }
+
+    /// Does nothing if the connection is closing, so that it is recorded only once.
+    pub(crate) fn record_refusal(
+        &self,
+        key: ConnectionKey,
+        refusal: Refusal<'_>,
+        now: MonotonicTime,
+    ) {
+        if let Some(connection) = self.get(key).filter(|other| !other.is_lingering()) {
+            let address = connection.peer.ip();
+            self.metrics.refusals.record(address, refusal, now);
         }
     }
 
@@ -428,9 +490,18 @@ impl Connections {
     }
 
     fn uncount(&self, connection: &Connection) {
-        // A QUIC connection's own task decrements the listener's count.
+        let listener = &self.listeners[usize::from(connection.listener)];
+        let descriptors = &self.metrics.descriptors;
+        // A QUIC connection's own task counts it and its descriptors.
         if !connection.is_quic() {
-            self.listeners[usize::from(connection.listener)].remove_connection();
+            listener.remove_connection();
+            descriptors.release(1);
+        }
+        if connection.is_address_counted {
+            listener.addresses().remove(connection.peer.ip());
+        }
+        if !connection.is_authenticated {
+            descriptors.sheddable.fetch_sub(1, Ordering::Relaxed);
         }
         self.metrics.connections.fetch_sub(1, Ordering::Relaxed);
     }
@@ -719,6 +790,7 @@ impl Connections {
         };
         let peer = connection.peer;
         let is_blocked = connection.is_input_blocked();
+        let is_authenticated = connection.is_authenticated;
         let Some(layers) = &mut connection.layers else {
             return false;
         };
@@ -726,6 +798,10 @@ impl Connections {
         let has_unhandled_input = is_blocked || layers.has_delayed_packets();
         if !has_unhandled_input && let Some(reason) = layers.close_reason() {
             tracing::debug!(%peer, %reason, "closing connection: transport layer ended");
+            if let Some(cause) = refusal_cause(reason).filter(|_| !is_authenticated) {
+                let refusal = Refusal::before_connect(cause, reason);
+                self.metrics.refusals.record(peer.ip(), refusal, turn.now());
+            }
             return true;
         }
         if let Some(resume_at) = throttled_until {
@@ -861,6 +937,14 @@ impl Connections {
 
     pub(crate) fn sequencer(&mut self, key: ConnectionKey) -> Option<&mut Sequencer> {
         lookup(&mut self.slots, key).map(|connection| &mut connection.sequencer)
+    }
+
+    /// Holds back the connection's publishes, or releases them.
+    pub(crate) fn set_awaits_will(&mut self, key: ConnectionKey, awaits_will: bool) {
+        if let Some(connection) = lookup(&mut self.slots, key) {
+            connection.sequencer.awaits_will = awaits_will;
+            self.wake(key);
+        }
     }
 
     /// Holds back the connection's later publishes until `end_subscription_change` is called.
@@ -1099,6 +1183,16 @@ fn is_transient(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
     )
+}
+
+const fn refusal_cause(reason: &LayerCloseReason) -> Option<RefusalCause> {
+    match reason {
+        LayerCloseReason::Closed => None,
+        LayerCloseReason::Tls(_) | LayerCloseReason::TlsTooLong => Some(RefusalCause::TlsHandshake),
+        LayerCloseReason::Proxy(_)
+        | LayerCloseReason::Handshake(_)
+        | LayerCloseReason::Frame(_) => Some(RefusalCause::Handshake),
+    }
 }
 
 /// Packs the key's generation into the high 32 bits and its slot, offset past the listeners'

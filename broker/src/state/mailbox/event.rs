@@ -100,7 +100,7 @@ pub(crate) enum ReactorEvent {
     Publish(PublishRequest),
     /// Changed statistics under `$SYS/broker/`, for this node's subscribers only.
     Statistics(Vec<Arc<Message>>),
-    /// Users, rules or bans have changed.
+    /// Users, rules, bans or certificate revocation lists have changed.
     AccessChanged,
     /// Register all of this reactor's clients and their topic filters with the cluster again, for
     /// example after the node has rejoined. The guard is dropped when that is done.
@@ -116,6 +116,8 @@ pub(crate) enum ReactorEvent {
         count: usize,
         reply: oneshot::Sender<usize>,
     },
+    /// New connections lack file descriptors: close some that have not authenticated.
+    ShedUnauthenticated,
     /// `Shared::limits` has changed.
     LimitsChanged,
     /// Shut down: accept no new clients and disconnect the existing ones.

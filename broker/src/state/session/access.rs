@@ -150,14 +150,21 @@ impl SessionAccess {
     }
 
     /// Which of the messages on a topic, or on the topics of a filter, the client may receive.
-    pub(crate) fn coverage(&self, id: &ClientId, topics: &str, qos: QoS) -> Coverage {
+    /// `group` is set for a shared subscription.
+    pub(crate) fn coverage(
+        &self,
+        id: &ClientId,
+        topics: &str,
+        group: Option<&str>,
+        qos: QoS,
+    ) -> Coverage {
         self.restrictions
             .as_ref()
             .map_or(Coverage::All, |restrictions| {
                 let client = self.identity.client(id);
                 restrictions
                     .permissions
-                    .receive(client, topics, qos)
+                    .receive(client, topics, group, qos)
                     .coverage
             })
     }
@@ -168,7 +175,12 @@ impl SessionAccess {
     #[inline]
     pub(crate) fn may_receive(&self, id: &ClientId, topic: &str, target: &Target) -> bool {
         let must_check = self.checks_deliveries || target.group.is_some();
-        !must_check || self.coverage(id, topic, target.qos) == Coverage::All
+        if !must_check || self.restrictions.is_none() {
+            return true;
+        }
+        let group = target.group.as_ref();
+        let group = group.and_then(|group| group.filter.share_group());
+        self.coverage(id, topic, group, target.qos) == Coverage::All
     }
 
     /// Whether the rules can deny a non-shared subscription whose messages the client may receive.
@@ -181,7 +193,8 @@ impl SessionAccess {
 
     /// Must be called for every subscription that is granted.
     pub(crate) fn on_subscribed(&mut self, id: &ClientId, filter: &TopicFilter, qos: QoS) {
-        self.checks_deliveries |= self.coverage(id, filter.pattern(), qos) != Coverage::All;
+        let coverage = self.coverage(id, filter.pattern(), filter.share_group(), qos);
+        self.checks_deliveries |= coverage != Coverage::All;
         self.forget_suspended(filter);
     }
 

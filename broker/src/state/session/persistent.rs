@@ -22,7 +22,7 @@ use super::replay_window::ReplayWindow;
 use super::resume_merge::ResumeMerge;
 use crate::internode::proposals::Continuation;
 
-/// The assumed maximum difference between the clocks of two core nodes, which timestamp the log.
+/// The assumed maximum difference between two cores' estimates of cluster time.
 const MAX_CLOCK_SKEW_MS: u64 = 10_000;
 
 #[derive(Debug)]

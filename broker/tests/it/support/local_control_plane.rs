@@ -7,9 +7,9 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_broker::{
     AssignmentCallback, Committed, ControlPlane, Peers, ProposalCallback, ReadCallback,
@@ -352,6 +352,12 @@ impl ControlPlane for LocalControlPlane {
         if !self.is_view_hidden.load(Ordering::SeqCst) {
             inspect(self.state.lock().unwrap().0.view());
         }
+    }
+
+    /// Unrelated to the time of day, as cluster time can be.
+    fn cluster_time(&self) -> Timestamp {
+        static STARTED_AT: LazyLock<Instant> = LazyLock::new(Instant::now);
+        Timestamp::new(1_000).plus_millis(STARTED_AT.elapsed().as_millis() as u64)
     }
 
     fn watermark(&self) -> Revision {

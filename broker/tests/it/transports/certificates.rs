@@ -255,6 +255,56 @@ fn certificate_reload_affects_only_new_connections() {
 }
 
 #[test]
+fn revoked_certificate_is_disconnected_and_refused_on_every_transport() {
+    let ca = TestCa::generate();
+    let crl = ca.revoke(&[]);
+    let config = ListenerTls {
+        crl: Some(crl.clone()),
+        ..requiring_certificates(&ca)
+    };
+    let broker = TestBroker::with_listeners(vec![
+        stream_listener(Some(config.clone()), None),
+        stream_listener(Some(config.clone()), Some(websocket_config())),
+        quic_listener(config),
+    ]);
+    let [tls, wss, quic] = [0, 1, 2].map(|index: usize| broker.broker().addresses()[index]);
+    let alice = certified(&ca, "alice");
+    let mallory = certified(&ca, "mallory");
+    let over_websocket = Connector {
+        has_websocket: true,
+        ..certified(&ca, "mallory")
+    };
+    let identity = Some(ca.issue_client_identity("mallory"));
+    let quic_config = ca.client_config_with(&[&TLS13], identity, &["mqtt"]);
+    let over_quic = QuicClient::open(quic, &quic_config, TransportConfig::default()).unwrap();
+    let mut spared = alice.client(tls, "spared");
+    let revoked = [
+        mallory.client(tls, "tls"),
+        over_websocket.client(wss, "wss"),
+        over_quic.connect(&Connect::new(Version::V5, "quic")),
+    ];
+    // The WebSocket upgrade shows that the broker has completed the TLS handshake.
+    let mut before_connect = Client::from_stream(over_websocket.open(wss), Version::V5);
+
+    ca.revoke(&["mallory"]);
+    broker.broker().reload_certificates().unwrap();
+    for mut client in revoked {
+        client.expect_disconnect(ReasonCode::NotAuthorized);
+    }
+    let code = before_connect.try_connect(&Connect::new(Version::V5, "late"));
+    assert_eq!(code, ReasonCode::NotAuthorized.byte());
+    spared.expect_nothing_pending();
+
+    fs::write(&crl, "").unwrap();
+    let error = broker.broker().reload_certificates().unwrap_err();
+    assert!(error.to_string().contains("clients.crl"), "{error}");
+    // The previous list holds. This connector would resume its TLS session if it could.
+    let error = handshake_error(&broker, &mallory);
+    assert!(error.contains("CertificateRevoked"), "{error}");
+    expect_served(&broker, &alice);
+}
+
+#[test]
 fn connection_closed_without_close_notify_is_removed() {
     let ca = TestCa::generate();
     let broker = tls_broker(server_config(&ca));

@@ -150,3 +150,22 @@ fn finish_connect(client: &mut Client) -> bool {
     let bytes = encode_packet(Version::V5, &connect);
     client.stream.write_all(&bytes[1..]).is_ok() && client.try_receive().is_some()
 }
+
+#[test]
+fn address_at_its_limit_is_refused_until_one_of_its_connections_closes() {
+    let ca = TestCa::generate();
+    // Plain TCP, and TCP with a PROXY header.
+    for (mut listener, connector) in Connector::all(&ca).into_iter().step_by(4).take(2) {
+        listener.common.max_connections_per_address = Some(NonZeroU32::MIN);
+        let broker = TestBroker::with_listeners(vec![listener]);
+        let first = connector.client(broker.address, "first");
+        let mut second = Client::from_stream(connector.open(broker.address), Version::V5);
+        let _ = second.try_send(&Packet::Connect(Connect::new(Version::V5, "second")));
+        let refusals = &broker.broker().metrics().refusals;
+        wait_until(|| refusals.totals().contains(&("address_limit", 1)));
+
+        drop((first, second));
+        wait_until(|| broker.connection_count() == 0);
+        connector.client(broker.address, "third");
+    }
+}

@@ -71,6 +71,15 @@ fn check_listener(config: &Config, listener: &Listener, findings: &mut Findings<
         if let Some(ca) = tls.verifying_ca() {
             findings.require_readable(&format!("{section}.client_ca"), ca);
         }
+        if let Some(crl) = &tls.crl {
+            let key = format!("{section}.crl");
+            if tls.verify == Verify::None {
+                let hint = format!("set {section}.client_ca, and do not set verify to none");
+                findings.reject(&key, "the listener verifies no client certificates", &hint);
+            } else {
+                findings.require_readable(&key, crl);
+            }
+        }
     }
     let packet_size = config.mqtt.max_packet_size;
     if let Some(websocket) = &listener.websocket

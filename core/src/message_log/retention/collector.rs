@@ -44,8 +44,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Bounds the time spent counting the backlogs of expired sessions, because trimming waits for it.
 const EXPIRY_COUNT_TIME_LIMIT: Duration = Duration::from_secs(1);
-/// A message is kept this long beyond its Message Expiry Interval, because brokers judge that by
-/// their own clocks.
+/// A message is kept this long beyond its Message Expiry Interval, because a broker's
+/// estimate of cluster time can be behind.
 const MESSAGE_EXPIRY_GRACE_MS: u64 = 60_000;
 /// A run is closed once it holds this much, or has replaced `MAX_REPLACED_BYTES`.
 const RUN_BYTES: usize = 256 * 1024;

@@ -28,7 +28,7 @@ use quorate_transport::{
 use rustls_pki_types::PrivatePkcs8KeyDer;
 
 use super::support::*;
-use crate::clock::{SystemClock, WallClock};
+use crate::clock::{SystemClock, TimeSource};
 use crate::{JoinError, JoinOptions, OperationError, Phase};
 
 const CLUSTER: ClusterId = ClusterId::new(77);

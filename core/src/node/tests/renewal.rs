@@ -10,7 +10,7 @@ use quorate_model::ids::Timestamp;
 use quorate_model::state::command::Command;
 
 use super::support::*;
-use crate::clock::{SystemClock, WallClock};
+use crate::clock::{SystemClock, TimeSource};
 use crate::{FaultPoint, Phase, QueryError};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,22 +111,25 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
     stop_all([node, member]).await;
 }
 
-/// Expiry is decided by cluster time, which must therefore keep advancing when a fast clock is set
-/// back.
+/// Otherwise a clock that is briefly ahead would expire whatever the node has stored.
 #[tokio::test]
-async fn cluster_time_advances_after_clock_is_set_back() {
+async fn cluster_time_does_not_follow_a_wall_clock_that_is_set() {
+    const DAY_MS: i64 = 24 * 3_600_000;
     let machine = TestMachine::new("fast-clock");
     let member = start_single_node(&machine).await;
     machine.advance_days(2);
-    let future_time = time_of_next_entry(&member).await;
-    machine.advance_days(-2);
-    let mut times = vec![future_time];
-    for _ in 0..2 {
-        times.push(time_of_next_entry(&member).await);
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    times.push(time_of_next_entry(&member).await);
-    assert!(times.is_sorted() && times[3] > times[1], "{times:?}");
+    let core = member.core().unwrap();
+    wait_until("the step has been recorded", || {
+        core.read_local(|state| state.view().clock_offset().step_ms) > DAY_MS
+    })
+    .await;
+    let in_one_hour = SystemClock.now().plus_millis(3_600_000);
+    assert!(time_of_next_entry(&member).await < in_one_hour);
+
+    // The step must not pass for an outage either.
+    drop(core);
+    let member = restart(member, &machine).await;
+    assert!(time_of_next_entry(&member).await < in_one_hour);
     member.shutdown().await;
 }
 

@@ -12,7 +12,7 @@ use quorate_transport::admission::{
 use quorate_transport::{CookieKey, Environment, NodeKey, TransportConfig};
 
 use super::support::*;
-use crate::clock::{SystemClock, WallClock};
+use crate::clock::{SystemClock, TimeSource};
 
 /// Asks `seed` to admit `candidate`, and returns the refusal, if any.
 async fn refusal_of(

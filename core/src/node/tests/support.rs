@@ -39,7 +39,7 @@ use rustls_pki_types::UnixTime;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::clock::{SystemClock, WallClock};
+use crate::clock::{SystemClock, TimeSource};
 use crate::config::CoreConfig;
 use crate::raft::io_mode::IoMode;
 use crate::state::observer::ApplyObserver;
@@ -90,7 +90,7 @@ struct OffsetClock {
     offset_days: AtomicI64,
 }
 
-impl WallClock for OffsetClock {
+impl TimeSource for OffsetClock {
     fn now(&self) -> Timestamp {
         let offset_ms = self.offset_days.load(Ordering::Relaxed) * 24 * 3_600 * 1_000;
         Timestamp::new(SystemClock.now().get().saturating_add_signed(offset_ms))

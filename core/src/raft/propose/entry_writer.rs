@@ -20,10 +20,10 @@ use quorate_model::state::command::{Batch, Request};
 use quorate_raft_store::Payload;
 use tokio::time::Instant;
 
+use crate::clock::TimeSource;
 use crate::metrics::ProposalCounters;
 use crate::raft::group::Group;
 use crate::raft::propose::batch_cache::BatchCache;
-use crate::raft::propose::entry_time::EntryTime;
 use crate::raft::propose::leader_queue::{LeaderQueue, RequestKey};
 use crate::raft::types::{Outcomes, ServerMetricsWatch, current_leader, leader_term};
 use crate::raft::wire::message::Refusal;
@@ -32,7 +32,7 @@ pub(crate) struct EntryWriter<C: RaftCommand> {
     group: Arc<Group>,
     leader_queue: Arc<LeaderQueue<C>>,
     batch_cache: Arc<BatchCache<C>>,
-    entry_time: Arc<EntryTime>,
+    clock: Arc<dyn TimeSource>,
     counters: Arc<ProposalCounters>,
     server_metrics: ServerMetricsWatch,
     /// Entries that were submitted to openraft and whose results have not arrived yet.
@@ -51,7 +51,7 @@ impl<C: RaftCommand> EntryWriter<C> {
         group: Arc<Group>,
         leader_queue: Arc<LeaderQueue<C>>,
         batch_cache: Arc<BatchCache<C>>,
-        entry_time: Arc<EntryTime>,
+        clock: Arc<dyn TimeSource>,
         counters: Arc<ProposalCounters>,
     ) -> Self {
         Self {
@@ -59,7 +59,7 @@ impl<C: RaftCommand> EntryWriter<C> {
             group,
             leader_queue,
             batch_cache,
-            entry_time,
+            clock,
             counters,
             in_flight: FuturesUnordered::new(),
         }
@@ -69,8 +69,8 @@ impl<C: RaftCommand> EntryWriter<C> {
         let stop = self.group.stop.clone();
         let mut last_term = leader_term(&self.server_metrics.borrow_and_update());
         let max_in_flight = self.group.config.limits.entries_in_flight.max(1);
-        let entry_time = Arc::clone(&self.entry_time);
-        let mut clock_ready = pin!(entry_time.ready().fuse());
+        // An entry with a wrong time would make expiries fire too early or too late.
+        let mut clock_ready = pin!(self.clock.ready().fuse());
         let mut is_clock_ready = false;
         loop {
             tokio::select! {
@@ -109,7 +109,7 @@ impl<C: RaftCommand> EntryWriter<C> {
     async fn write(&mut self, requests: Vec<Request<C>>) {
         let keys: Vec<_> = requests.iter().map(RequestKey::from_request).collect();
         let batch = Batch {
-            time: self.entry_time.now(),
+            time: self.clock.now(),
             requests,
         };
         let encoded = wire::encode_batch(&batch);

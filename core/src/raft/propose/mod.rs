@@ -11,11 +11,9 @@
 //! - `relay`: forwards requests that were built elsewhere to the leader.
 //! - `leader_queue`: requests waiting on the leader.
 //! - `entry_writer`: writes batches to the log and returns the outcomes.
-//! - `entry_time`: monotonic timestamps for entries, derived from a wall clock.
 //! - `batch_cache`: lets the leader apply its own batches without decoding them.
 
 pub(crate) mod batch_cache;
-pub(crate) mod entry_time;
 pub(crate) mod entry_writer;
 pub(crate) mod leader_queue;
 pub(crate) mod proposer;

@@ -62,7 +62,7 @@ impl Drop for RuntimeThread {
     fn drop(&mut self) {
         self.stop.notify_one();
         if let Some(thread) = self.thread.take() {
-            // The thread has already printed a panic.
+            // `join` fails only after a panic, which has been printed.
             let _ = thread.join();
         }
     }

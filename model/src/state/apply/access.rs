@@ -9,9 +9,11 @@ use crate::limits::{
     MAX_PASSWORD_HASH_BYTES, MAX_RULE_TEXT_BYTES, MAX_RULES, MAX_RULES_PER_SCOPE, MAX_STAGED_EDITS,
     MAX_USERS,
 };
+use crate::state::apply::session_drops;
 use crate::state::apply::transaction::Transaction;
 use crate::state::change::Change;
 use crate::state::reply::Reply;
+use crate::table::Table;
 
 pub(super) fn execute(
     tx: &mut Transaction<'_>,
@@ -29,6 +31,10 @@ pub(super) fn execute(
             return Ok(reply);
         }
         AccessCommand::BeginImport { id, source } => {
+            // Its removals would be confused with those of the previous import.
+            if session_drops::has_removed_users(tx.view, tx.core) {
+                return Err(AccessRejection::ImportInProgress);
+            }
             if let Some((active, _)) = &tx.view.tables.access.draft {
                 if tx.time < active.last_active.plus_millis(IMPORT_IDLE_TIMEOUT_MS) {
                     return Err(AccessRejection::ImportInProgress);
@@ -56,7 +62,18 @@ pub(super) fn execute(
     Ok(Reply::Done)
 }
 
+/// Emits `change`, and arranges that a user's sessions end together with the user.
 fn emit(tx: &mut Transaction<'_>, change: AccessChange) {
+    match &change {
+        AccessChange::Live(PolicyChange::UserRemoved(name)) => {
+            session_drops::drop_sessions(tx, name);
+        }
+        AccessChange::Staged(PolicyChange::UserRemoved(name)) => {
+            tx.core.rows.removed_users.insert(name.clone(), ());
+        }
+        AccessChange::ImportAborted => tx.core.rows.removed_users = Table::default(),
+        _ => {}
+    }
     tx.emit(Change::Access(Box::new(change)));
 }
 

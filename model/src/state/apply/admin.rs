@@ -2,16 +2,15 @@
 
 use crate::access::UserName;
 use crate::admin::{
-    AdminCommand, AdminRejection, ApiKey, AuditEntry, AuditRecord, Operator, SOCKET_ACTOR,
+    AdminCommand, AdminRejection, ApiKey, AuditEntry, AuditRecord, Operator, PUBLISH_ACTION,
 };
 use crate::ids::ApiKeyId;
 use crate::limits::{
     MAX_API_KEY_NAME_BYTES, MAX_API_KEYS, MAX_AUDIT_ENTRIES, MAX_AUDIT_TEXT_BYTES,
-    MAX_LOGINS_PER_OPERATOR, MAX_OPERATORS, MAX_PASSWORD_HASH_BYTES,
+    MAX_LOGINS_PER_OPERATOR, MAX_OPERATORS, MAX_PASSWORD_HASH_BYTES, MAX_PUBLISH_AUDIT_ENTRIES,
 };
 use crate::state::apply::transaction::Transaction;
 use crate::state::change::Change;
-use crate::state::command::Command;
 use crate::state::reply::Reply;
 
 /// Each new key removes up to this many expired ones, so that they cannot accumulate.
@@ -143,7 +142,7 @@ fn trim_logins(tx: &mut Transaction<'_>, name: &UserName, keep: usize) {
     }
 }
 
-/// Appends to the audit log, dropping the oldest entry if it is full.
+/// Appends to the audit log, dropping the oldest entry of the same table if that is full.
 pub(in crate::state) fn audit(tx: &mut Transaction<'_>, record: &AuditRecord) {
     let record = AuditRecord {
         actor: truncated(&record.actor),
@@ -152,34 +151,21 @@ pub(in crate::state) fn audit(tx: &mut Transaction<'_>, record: &AuditRecord) {
         action: truncated(&record.action),
         target: truncated(&record.target),
     };
-    let log = &mut tx.core.rows.audit_log;
     let time = tx.time;
-    let id = log.last().map_or(1, |(last, _)| last + 1);
-    log.insert(id, AuditEntry { time, record });
-    if let Some(oldest) = id.checked_sub(MAX_AUDIT_ENTRIES as u64) {
-        log.remove(&oldest);
-    }
-}
-
-/// Audits an accepted kick or ban if a replicant proposed it. A replicant cannot propose audit
-/// records, so it can neither omit nor forge one.
-pub(super) fn audit_replicant(tx: &mut Transaction<'_>, command: &Command) {
-    let (action, target) = match command {
-        Command::Kick { client } => ("client.kick", client.to_string()),
-        Command::Ban { subject, .. } => ("ban.add", subject.to_string()),
-        Command::Unban { subject } => ("ban.remove", subject.to_string()),
-        _ => return,
-    };
-    let member = tx.view.member(tx.origin.node);
-    if let Some(replicant) = member.filter(|member| !member.roles.is_core()) {
-        let record = AuditRecord {
-            actor: SOCKET_ACTOR.to_owned(),
-            address: None,
-            node: replicant.name.to_string(),
-            action: action.to_owned(),
-            target,
-        };
-        audit(tx, &record);
+    let entry = AuditEntry { time, record };
+    let rows = &mut tx.core.rows;
+    let newest = rows.audit_entry_up_to(u64::MAX);
+    let id = newest.map_or(1, |(newest, _)| newest + 1);
+    if entry.record.action == PUBLISH_ACTION {
+        rows.publish_audit_log.insert(id, entry);
+        if rows.publish_audit_log.len() > MAX_PUBLISH_AUDIT_ENTRIES {
+            rows.publish_audit_log.pop_first();
+        }
+    } else {
+        rows.audit_log.insert(id, entry);
+        if rows.audit_log.len() > MAX_AUDIT_ENTRIES {
+            rows.audit_log.pop_first();
+        }
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) fn check_user(
         Some(session) => {
             let is_abandoned = session.user.is_none() && session.expires.is_some();
             session.user.as_ref() == user
-                || session.has_expired(tx.time)
+                || tx.core.has_session_ended(session, tx.time)
                 || is_abandoned && adopts_anonymous
         }
         None => (tx.core.owner(client)).is_none_or(|owner| owner.user.as_ref() == user),

@@ -4,8 +4,9 @@
 use crate::session::will::WillId;
 use crate::state::apply::transaction::Transaction;
 use crate::state::apply::{
-    access, admin, alarms, authorities, bans_and_settings, clients, groups, hints, membership,
-    placement, quotas, rebalance, routes_and_retained, sessions, tokens, upgrade,
+    access, admin, alarms, authorities, bans_and_settings, clients, clock, groups, hints,
+    membership, placement, quotas, rebalance, routes_and_retained, session_drops, sessions, tokens,
+    upgrade,
 };
 use crate::state::change::Change;
 use crate::state::command::Command;
@@ -118,6 +119,8 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             rebalance::report(tx, *started, *progress)
         }
         Command::CancelRebalance => rebalance::cancel(tx),
+        Command::AwaitCores { count } => membership::await_cores(tx, *count),
+        Command::SetClockOffset { millis } => clock::set_offset(tx, *millis),
         Command::SetSetting { key, value } => bans_and_settings::set_setting(tx, key, value),
         Command::Configure { expected, values } => {
             bans_and_settings::configure(tx, *expected, values)
@@ -149,6 +152,10 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         }
         Command::UpdatePlacement { shard, event } => placement::update(tx, *shard, *event),
         Command::ExpireSessions => sessions::expire_sessions(tx),
+        Command::DropSessions { user } => {
+            session_drops::drop_sessions(tx, user);
+            Ok(Reply::Done)
+        }
         Command::AdvanceCursors {
             shard,
             readers,
@@ -168,7 +175,6 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
     };
     tx.was_previous_accepted = result.is_ok();
     if result.is_ok() {
-        admin::audit_replicant(tx, command);
         placement::review(tx, command);
     }
     result.unwrap_or_else(Reply::Rejected)

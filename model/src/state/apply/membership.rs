@@ -34,11 +34,25 @@ pub(super) fn form(
         name: name.clone(),
         formed_at: tx.time,
         version: version.ok_or(Rejection::InvalidFounders)?,
+        awaited_cores: 0,
     }));
     for founder in founders {
         tx.emit(Change::MemberSet(founder.clone()));
     }
     tx.record_event(EventKind::Formed { name: name.clone() });
+    Ok(Reply::Done)
+}
+
+/// Only the entry that forms the cluster can begin the wait, so that a founder that repeats its
+/// commands cannot interrupt a cluster that is serving.
+pub(super) fn await_cores(tx: &mut Transaction<'_>, count: u16) -> CommandResult {
+    let may_change = count == 0 || tx.was_previous_accepted;
+    if let Some(cluster) = tx.view.cluster().filter(|_| may_change) {
+        tx.emit(Change::ClusterSet(Cluster {
+            awaited_cores: count,
+            ..cluster.clone()
+        }));
+    }
     Ok(Reply::Done)
 }
 

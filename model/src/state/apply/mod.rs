@@ -4,9 +4,10 @@
 //! modules hold the handlers, which are functions over a `transaction`, by subject:
 //!
 //! - `membership`, `tokens`, `authorities`: members, join tokens and certificate authorities.
-//! - `upgrade`: the cluster version.
+//! - `upgrade`, `clock`: the cluster version, and the offset of cluster time.
 //! - `clients`: client ID ownership and wills.
 //! - `sessions`, `groups`: persistent sessions and their shared subscriptions.
+//! - `session_drops`: deleting all sessions of a principal.
 //! - `routes_and_retained`: routes and retained messages.
 //! - `quotas`: the checks that precede claims and subscriptions.
 //! - `placement`, `alarms`: the cores that store the message log's shards, and whether it is full.
@@ -22,6 +23,7 @@ mod alarms;
 pub(crate) mod authorities;
 pub(crate) mod bans_and_settings;
 pub(crate) mod clients;
+mod clock;
 pub(crate) mod execute;
 pub(crate) mod groups;
 mod hints;
@@ -30,6 +32,7 @@ pub(crate) mod placement;
 mod quotas;
 mod rebalance;
 pub(crate) mod routes_and_retained;
+pub(crate) mod session_drops;
 pub(crate) mod sessions;
 pub(crate) mod tokens;
 pub(crate) mod transaction;

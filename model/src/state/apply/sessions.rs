@@ -28,7 +28,7 @@ use crate::session::{
     is_logged_for_group,
 };
 use crate::state::apply::transaction::{CommandResult, Transaction};
-use crate::state::apply::{clients, groups, routes_and_retained};
+use crate::state::apply::{clients, groups, routes_and_retained, session_drops};
 use crate::state::change::Change;
 use crate::state::notice::Notice;
 use crate::state::reply::{Rejection, Reply};
@@ -51,12 +51,17 @@ pub(super) fn claim_session(
 ) -> CommandResult {
     let user = request.user.as_ref();
     let will = request.will.as_ref();
+    if let Some(user) = user {
+        session_drops::drop_if_removed(tx, user);
+    }
     clients::check_user(tx, client, user, request.adopts_anonymous)?;
     if let Some(holder) = clients::request_handover(tx, client, request.expected) {
         return Ok(Reply::HandoverPending { holder });
     }
     let existing = tx.core.rows.sessions.get(client);
-    let existing = existing.filter(|s| !s.has_expired(tx.time)).cloned();
+    let existing = existing
+        .filter(|session| !tx.core.has_session_ended(session, tx.time))
+        .cloned();
     let existing_epoch = existing.as_ref().map(|existing| existing.epoch);
     // The sender's copy in memory is valid only if the epoch has not changed since.
     let origin_has_session =
@@ -99,7 +104,10 @@ pub(super) fn claim_session(
     let (epoch, previous_will) = clients::transfer_ownership(tx, client, user, will);
     let mut session = resumed.unwrap_or_else(|| new_session(tx, &request.cursors));
     tx.core.rows.reactor_cursors.detach(&mut session);
-    session.user = user.cloned();
+    if session.user.as_ref() != user {
+        session.user = user.cloned();
+        session.user_since = tx.revision;
+    }
     session.epoch = epoch;
     session.expiry_s = request.expiry_s;
     session.expires = None;
@@ -129,6 +137,7 @@ fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSessio
         id: SessionId::from_revision(tx.revision, *tx.sessions_created),
         epoch: Epoch::new(tx.revision),
         user: None,
+        user_since: tx.revision,
         expiry_s: NEVER_EXPIRES_S,
         expires: Some(Timestamp::NEVER),
         cursors: CompactCursors::new(cursors),

@@ -14,6 +14,7 @@ use crate::cluster::Cluster;
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::ban::{Ban, BanSubject};
+use crate::cluster::clock::ClockOffset;
 use crate::cluster::config::ConfigOverrides;
 use crate::cluster::event::Event;
 use crate::cluster::hints::Hints;
@@ -57,6 +58,7 @@ pub(in crate::state) enum Chunk<H> {
     Alarms(Vec<(LogAlarm, ())>),
     Quotas(Quotas),
     Rebalance(Rebalance),
+    ClockOffset(ClockOffset),
     Settings(Vec<(String, String)>),
     Owners(Vec<(ClientId, Owner)>),
     Tombstones(Vec<(NodeId, Revision)>),
@@ -87,6 +89,9 @@ pub(in crate::state) enum Chunk<H> {
     Operators(Vec<(UserName, Operator)>),
     AuditLog(Vec<(u64, AuditEntry)>),
     ReactorCursors(Vec<(ReactorId, Vec<Offset>)>),
+    SessionDrops(Vec<(UserName, Revision)>),
+    RemovedUsers(Vec<(UserName, ())>),
+    PublishAuditLog(Vec<(u64, AuditEntry)>),
 }
 
 /// The parts of the state that are not tables.

@@ -151,6 +151,7 @@ impl Restorer {
             Chunk::LogLayout(layout) => self.view.log_layout.set(Some(layout)),
             Chunk::Alarms(rows) => self.view.alarms.extend(rows),
             Chunk::Quotas(quotas) => self.view.quotas.set(Some(quotas)),
+            Chunk::ClockOffset(offset) => self.view.clock_offset.set(Some(offset)),
             Chunk::Rebalance(rebalance) => self.view.rebalance.set(Some(rebalance)),
             Chunk::Settings(rows) => self.view.settings.extend(rows),
             Chunk::Owners(rows) => self.core.owners.extend(rows),
@@ -168,6 +169,8 @@ impl Restorer {
                     self.core.subscriptions.insert(key, subscription);
                 }
             }
+            Chunk::SessionDrops(rows) => self.core.session_drops.extend(rows),
+            Chunk::RemovedUsers(rows) => self.core.removed_users.extend(rows),
             Chunk::Groups(rows) => self.core.groups.extend(rows),
             Chunk::Access(header) => self.view.access = AccessTables::from_header(&header),
             Chunk::Users { is_draft, rows } => {
@@ -183,6 +186,7 @@ impl Restorer {
             Chunk::ReactorCursors(rows) => self.core.reactor_cursors.extend(rows),
             Chunk::Operators(rows) => self.core.operators.extend(rows),
             Chunk::AuditLog(rows) => self.core.audit_log.extend(rows),
+            Chunk::PublishAuditLog(rows) => self.core.publish_audit_log.extend(rows),
             Chunk::End { digest } => self.digest = digest,
         }
         Ok(())

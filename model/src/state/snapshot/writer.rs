@@ -109,6 +109,7 @@ fn chunks<H>(
         .chain(pages(&view.alarms).map(Chunk::Alarms))
         .chain(view.quotas.get().copied().map(Chunk::Quotas))
         .chain(view.rebalance.get().copied().map(Chunk::Rebalance))
+        .chain(view.clock_offset.get().copied().map(Chunk::ClockOffset))
         .chain(pages(&view.settings).map(Chunk::Settings))
         .chain(view.access.header().map(Chunk::Access))
         .chain(policy_chunks(&view.access.policy, false))
@@ -130,10 +131,13 @@ fn chunks<H>(
         .chain(pages(&core.taken_wills).map(Chunk::TakenWills))
         .chain(pages(&core.sessions).map(Chunk::Sessions))
         .chain(pages(&core.subscriptions).map(Chunk::Subscriptions))
+        .chain(pages(&core.session_drops).map(Chunk::SessionDrops))
+        .chain(pages(&core.removed_users).map(Chunk::RemovedUsers))
         .chain(pages(&core.groups).map(Chunk::Groups))
         .chain(pages(&core.reactor_cursors).map(Chunk::ReactorCursors))
         .chain(pages(&core.operators).map(Chunk::Operators))
         .chain(pages(&core.audit_log).map(Chunk::AuditLog))
+        .chain(pages(&core.publish_audit_log).map(Chunk::PublishAuditLog))
         .chain([Chunk::End { digest }])
 }
 

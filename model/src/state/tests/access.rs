@@ -379,3 +379,101 @@ fn only_an_offline_anonymous_session_is_adopted() {
     let fresh = cluster.grant(1, "a", session_as("bob", Some(adopted.epoch)));
     assert_ne!(fresh.session, first.session);
 }
+
+fn drop_sessions(user: &str) -> Command {
+    Command::DropSessions { user: name(user) }
+}
+
+impl TestCluster {
+    /// Creates offline sessions without an owner, whose client IDs are `user` and a number.
+    fn park_sessions(&mut self, user: &str, count: usize) {
+        let epoch = Epoch::new(self.state.revision().next());
+        let ids = (0..count).map(|number| format!("{user}{number:04}"));
+        let commands = ids.flat_map(|id| {
+            let claim = claim_session(&id, session_as(user, None));
+            [claim, leave_session(&id, epoch, None)]
+        });
+        self.submit(1, 1, commands.collect()).unwrap();
+    }
+
+    fn sessions_of(&self, user: &str) -> usize {
+        self.state.sessions_snapshot().count_of(&name(user))
+    }
+}
+
+#[test]
+fn dropping_sessions_notifies_their_owners_and_spares_other_users() {
+    let mut cluster = TestCluster::formed();
+    let connected = cluster.grant(1, "a", session_as("ann", None)).epoch;
+    cluster.run(subscribe("a", connected, "t", QoS::AtLeastOnce));
+    let offline = cluster.grant(1, "b", session_as("ann", None)).epoch;
+    cluster.accepts(leave_session("b", offline, Some(60)));
+    cluster.grant(1, "c", session_as("anna", None));
+
+    let applied = cluster.effects(2, drop_sessions("ann"));
+    let kicked = [("a", connected), ("b", offline)].map(|(id, epoch)| {
+        let client = client(id);
+        (NodeId::new(1), Notice::Kicked { client, epoch })
+    });
+    assert_eq!(applied.notices, kicked);
+    assert_eq!(cluster.state.session_count(), 1);
+    assert_eq!(cluster.state.view().route_count(), 0);
+    assert!(!cluster.state.has_dropped_sessions());
+    // Only the owner can tell that a connection has been closed.
+    assert_eq!(cluster.epoch_of("a"), Some(connected));
+    cluster.grant(2, "b", session_as("bob", None));
+}
+
+#[test]
+fn removed_users_sessions_end_at_once_and_are_deleted_in_bounded_steps() {
+    let mut cluster = TestCluster::formed();
+    cluster.accepts(edit(add_user("ann")));
+    cluster.park_sessions("ann", 7_000);
+    cluster.accepts(edit(set_user("ann", "another password", true)));
+    assert_eq!(cluster.sessions_of("ann"), 7_000);
+    let commands = vec![edit(remove_user("ann")), edit(add_user("ann"))];
+    cluster.submit(1, 1, commands).unwrap();
+    assert_eq!(cluster.sessions_of("ann"), 5_000);
+    cluster.state = cluster.snapshot_round_trip();
+
+    // The deletion has reached neither of these.
+    let namesake = cluster.grant(1, "ann6999", session_as("ann", None));
+    assert_eq!(namesake.previous_epoch, None);
+    let other = cluster.grant(1, "ann6998", session_as("bob", None));
+    assert_eq!(other.previous_epoch, None);
+    assert!(cluster.state.has_dropped_sessions());
+    cluster.accepts(Command::Barrier);
+    assert!(!cluster.state.has_dropped_sessions());
+    assert_eq!(cluster.sessions_of("ann"), 1);
+}
+
+#[test]
+fn import_drops_the_sessions_of_its_removed_users_only_when_it_commits() {
+    let mut cluster = TestCluster::formed();
+    cluster.imports(ManagedBy::File, vec![add_user("ann")]);
+    cluster.park_sessions("ann", 1);
+    let id = ImportId::new(1);
+    cluster.accepts(begin(1, ManagedBy::File));
+    cluster.accepts(stage(1, vec![remove_user("ann")]));
+    cluster.accepts(access(AccessCommand::AbortImport { id }));
+    cluster.imports(ManagedBy::File, Vec::new());
+    assert_eq!(cluster.sessions_of("ann"), 1);
+
+    cluster.accepts(begin(2, ManagedBy::File));
+    cluster.accepts(stage(2, vec![remove_user("ann")]));
+    cluster.grant(1, "late", session_as("ann", None));
+    cluster.state = cluster.snapshot_round_trip();
+    assert_eq!(cluster.sessions_of("ann"), 2);
+    // The last two commands precede the entry's share of the deletion.
+    let resume = claim_session("ann0000", session_as("ann", None));
+    let commands = vec![commit(2), begin(3, ManagedBy::Api), resume];
+    let replies = cluster.submit(1, 1, commands).unwrap().replies;
+    let busy = Rejection::Access(AccessRejection::ImportInProgress);
+    assert_eq!(replies[1], Reply::Rejected(busy));
+    let Reply::SessionClaimed(grant) = &replies[2] else {
+        panic!("{replies:?}");
+    };
+    assert_eq!(grant.previous_epoch, None);
+    assert_eq!(cluster.sessions_of("ann"), 1);
+    cluster.accepts(begin(3, ManagedBy::Api));
+}

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::access::PasswordHash;
-use crate::admin::{AdminCommand, AdminRejection, AuditRecord, Role};
-use crate::cluster::ban::BanSubject;
+use crate::admin::{AdminCommand, AdminRejection, AuditRecord, PUBLISH_ACTION, Role};
+use crate::cluster::ban::{Ban, BanSubject};
 use crate::ids::ApiKeyId;
 use crate::state::permissions::may_replicant_propose;
 
@@ -137,22 +137,49 @@ fn audit_log_is_bounded() {
 }
 
 #[test]
-fn replicant_is_audited_only_as_itself() {
-    for command in [create_key(1, None), add_alice(), unconditional_audit("t")] {
-        assert!(!may_replicant_propose(NodeId::new(3), &command));
-    }
-    let mut cluster = TestCluster::formed();
-    cluster.accepts(join(replicant(3)));
-    assert_eq!(cluster.start(3, 2), Reply::Done);
-    let subject = BanSubject::Client(client("c"));
-    let commands = vec![kick("unknown"), Command::Unban { subject }];
-    cluster.submit(3, 2, commands).unwrap();
-    let expected = AuditRecord {
-        actor: "admin.sock".to_owned(),
-        address: None,
-        node: cluster.member(3).name.to_string(),
-        action: "ban.remove".to_owned(),
-        target: "client:c".to_owned(),
+fn publishes_do_not_displace_other_audit_entries() {
+    let publish = Command::Audit {
+        record: Box::new(AuditRecord {
+            action: PUBLISH_ACTION.to_owned(),
+            ..record("topic")
+        }),
+        describes_previous: false,
     };
-    assert_eq!(audit_records(&cluster), [expected]);
+    let mut cluster = TestCluster::formed();
+    cluster.accepts(unconditional_audit("before"));
+    let commands = vec![publish; limits::MAX_AUDIT_ENTRIES];
+    cluster.submit(1, 1, commands).unwrap();
+    cluster.accepts(unconditional_audit("after"));
+    cluster.snapshot_round_trip();
+
+    let records = audit_records(&cluster);
+    assert_eq!(records.len(), limits::MAX_PUBLISH_AUDIT_ENTRIES + 2);
+    assert_eq!(records.len(), cluster.state.audit_entry_count());
+    assert_eq!(records.first(), Some(&record("after")));
+    assert_eq!(records.last(), Some(&record("before")));
+    let page = cluster.state.audit_log(5).map(|(id, _)| id);
+    assert_eq!(page.collect::<Vec<_>>(), [1]);
+}
+
+#[test]
+fn replicant_may_not_propose_the_changes_of_operators() {
+    let subject = BanSubject::Client(client("c"));
+    let ban = Command::Ban {
+        subject: subject.clone(),
+        ban: Ban {
+            reason: String::new(),
+            until: None,
+        },
+    };
+    for command in [
+        create_key(1, None),
+        add_alice(),
+        unconditional_audit("t"),
+        kick("c"),
+        ban,
+        Command::Unban { subject },
+    ] {
+        let is_allowed = may_replicant_propose(NodeId::new(3), &command);
+        assert!(!is_allowed, "{command:?}");
+    }
 }

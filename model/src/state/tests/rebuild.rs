@@ -34,6 +34,7 @@ fn rebuild(kind: RebuildKind, time: u64) -> ClusterState {
         node: NodeId::new(1),
         kind,
         time: Timestamp::new(time),
+        cluster_time: None,
         audit: AuditRecord {
             actor: "admin.sock".to_owned(),
             address: None,

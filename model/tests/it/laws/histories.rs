@@ -260,6 +260,7 @@ fn command() -> impl Strategy<Value = Command> {
             expiry_s: Some(3),
         }),
         1 => Just(Command::ExpireSessions),
+        1 => user().prop_map(|user| Command::DropSessions { user }),
         1 => (reader(), any::<bool>()).prop_map(|(reader, drops_messages)| Command::AdvanceCursors {
             shard: 0,
             readers: vec![(reader, Offset::new(9))],
@@ -275,6 +276,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => alarm().prop_map(Command::RaiseAlarm),
         1 => alarm().prop_map(Command::ClearAlarm),
         1 => (1..9_u32).prop_map(|rate| Command::StartRebalance { rate }),
+        1 => (-2..2_i64).prop_map(|millis| Command::SetClockOffset { millis }),
         2 => topic().prop_map(|topic| Command::ClearRetained { topic }),
         4 => ("[abc]", "[a-z]{0,40}").prop_map(|(key, value)| Command::SetSetting { key, value }),
         1 => "[abc]".prop_map(|key| Command::RemoveSetting { key }),
@@ -393,6 +395,7 @@ fn rule() -> impl Strategy<Value = Rule> {
             user,
             client,
             address: address.parse().ok(),
+            group: filter.share_group().map(str::to_owned),
             ..Rule::new(permission, Action::All, topic)
         }
     })
@@ -434,7 +437,7 @@ fn subject() -> impl Strategy<Value = BanSubject> {
     prop_oneof![
         client().prop_map(BanSubject::Client),
         "[ab]".prop_map(BanSubject::User),
-        "[ab]".prop_map(BanSubject::Address),
+        r"10\.0\.0\.[01](/24)?".prop_map(|text| BanSubject::Address(text.parse().unwrap())),
     ]
 }
 

@@ -8,7 +8,7 @@ use crate::time::MonotonicTime;
 impl Client {
     /// Withdraws the messages on topic `t`. Returns their number, and how many are redispatched.
     fn withdraw(&mut self) -> (usize, usize) {
-        let (count, redispatch) = self.session_mut().withdraw(|topic| topic == "t");
+        let (count, redispatch) = self.session_mut().withdraw(|topic, _| topic == "t");
         self.session().validate();
         (count, redispatch.len())
     }

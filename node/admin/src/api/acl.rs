@@ -89,6 +89,8 @@ pub struct RuleInfo {
     pub qos: Option<Vec<u8>>,
     /// RETAIN flag of the PUBLISH.
     pub retain: Option<bool>,
+    /// Group of the shared subscription.
+    pub group: Option<String>,
 }
 
 impl RuleInfo {
@@ -113,6 +115,7 @@ impl RuleInfo {
             ("client=", self.client.clone()),
             ("client~", self.client_regex.clone()),
             ("address=", self.address.clone()),
+            ("group=", self.group.clone()),
             ("qos=", qos),
             ("retain=", self.retain.map(|flag| flag.to_string())),
         ];
@@ -143,6 +146,8 @@ pub struct RuleFilter {
     pub user: Option<String>,
     /// Only the rules that name this client ID
     pub client: Option<String>,
+    /// Only the rules that name this group
+    pub group: Option<String>,
 }
 
 /// Request to add an ACL rule. An omitted condition always holds.
@@ -168,6 +173,9 @@ pub struct NewRule {
     pub qos: Option<Vec<u8>>,
     /// RETAIN flag of the PUBLISH.
     pub retain: Option<bool>,
+    /// Group of the shared subscription. Once any rule names a group, only a rule that names it can
+    /// allow a client to join it.
+    pub group: Option<String>,
     /// Rules with a lower priority are checked first. The default is 0.
     #[serde(default)]
     pub priority: i32,
@@ -189,6 +197,7 @@ impl NewRule {
             address: None,
             qos: None,
             retain: None,
+            group: None,
             priority: 0,
             first: false,
         }
@@ -204,6 +213,8 @@ pub struct RuleCreated {
     pub priority: i32,
     /// Whether this is the first rule that the cluster has had, which makes the default deny.
     pub first_rule: bool,
+    /// Whether this is the only rule that names its group, which it has closed to other clients.
+    pub protects_group: bool,
     /// An earlier rule that decides the same requests, so that the new one never matches.
     pub shadowed_by: Option<RuleInfo>,
     /// Nodes that are down, and get the change when they rejoin.
@@ -218,7 +229,7 @@ pub struct RuleImport {
     /// `mosquitto` for an ACL file, or `emqx` for an `acl.conf`
     #[param(inline)]
     pub format: ImportFormat,
-    /// Whether to remove the existing rules, other than those of the access file
+    /// Whether to remove the existing rules, other than those of the access file and for groups
     #[serde(default)]
     pub replace: bool,
 }
@@ -254,6 +265,8 @@ pub struct AclCheck {
     pub action: CheckedAction,
     /// Topic name of the PUBLISH, or topic filter of the SUBSCRIBE
     pub topic: String,
+    /// Group to join with the topic filter (default: the subscription is not shared)
+    pub group: Option<String>,
     /// User name (default: an anonymous client)
     pub user: Option<String>,
     /// Client ID (default: one that no rule names)
@@ -279,8 +292,9 @@ pub enum AclDecision {
 }
 
 /// What made a decision: a rule (`rule`), the lack of a matching one (`no_match`), the user's
-/// `superuser` flag, a topic under `$SYS` (`reserved`), or a shared subscription of which only some
-/// topics are allowed (`partial_share`).
+/// `superuser` flag, a topic under `$SYS` (`reserved`), a shared subscription of which only some
+/// topics are allowed (`partial_share`), or a group that rules name, none of which matches
+/// (`protected_group`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum AclReason {
@@ -289,6 +303,7 @@ pub enum AclReason {
     Superuser,
     Reserved,
     PartialShare,
+    ProtectedGroup,
 }
 
 /// The result of checking a request against the rules.

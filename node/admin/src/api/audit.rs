@@ -17,7 +17,7 @@ pub struct AuditPage {
 /// One change made through the admin API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditEntryInfo {
-    /// Position in the log. Entries are numbered consecutively from 1.
+    /// Position in the log, counted from 1. Dropped entries can leave gaps.
     pub id: u64,
     /// Time in RFC 3339 format, according to the leader that committed the entry.
     pub time: String,

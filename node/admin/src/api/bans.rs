@@ -17,7 +17,7 @@ pub struct BanPage {
 /// A ban that prevents matching clients from connecting to any node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BanInfo {
-    /// What is banned: `client:ID`, `user:NAME` or `address:IP`.
+    /// What is banned: `client:ID`, `user:NAME`, `address:IP` or `address:IP/PREFIX`.
     pub subject: String,
     /// Reason given by the operator; may be empty.
     pub reason: String,
@@ -29,7 +29,7 @@ pub struct BanInfo {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BanRequest {
-    /// What to ban: `client:ID`, `user:NAME` or `address:IP`.
+    /// What to ban: `client:ID`, `user:NAME`, `address:IP` or `address:IP/PREFIX`.
     pub subject: String,
     /// Free-form reason, shown when bans are listed.
     #[serde(default)]

@@ -100,10 +100,10 @@ pub struct DisconnectList {
     pub unreachable: Vec<String>,
 }
 
-/// The end of a client's connection.
+/// The end of a client's connection, or its refusal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DisconnectInfo {
-    /// MQTT client ID.
+    /// MQTT client ID; empty if the connection was refused before its CONNECT.
     pub client: String,
     /// Name of the node that served the connection.
     pub node: String,
@@ -111,9 +111,14 @@ pub struct DisconnectInfo {
     pub address: String,
     /// Time in RFC 3339 format.
     pub time: String,
-    /// Ownership epoch of the connection.
+    /// Ownership epoch of the connection; 0 if it was refused.
     pub epoch: u64,
     /// One of `normal`, `tcp_closed`, `keepalive_timeout`, `takenover`, `kicked`, `not_authorized`,
-    /// `protocol_error`, `quota_exceeded`, `server_busy`, `redirected` and `shutdown`.
+    /// `protocol_error`, `packet_too_large`, `quota_exceeded`, `server_busy`, `redirected` and
+    /// `shutdown`. For a refusal also `bad_credentials`, `banned`, `client_id_invalid`,
+    /// `tls_handshake`, `handshake`, `connect_timeout`, `connection_limit`, `address_limit` and
+    /// `descriptor_limit`.
     pub reason: String,
+    /// Why the connection was refused, in words; null if it had been accepted.
+    pub refusal: Option<String>,
 }

@@ -24,7 +24,7 @@ pub struct NewOperator {
     pub name: String,
     /// What the operator may do.
     pub role: AdminRole,
-    /// Password of 1 to 1024 bytes.
+    /// Password of at least 12 characters and at most 1024 bytes.
     #[schema(value_type = String)]
     pub password: Secret,
 }
@@ -33,7 +33,7 @@ pub struct NewOperator {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OperatorPassword {
-    /// New password of 1 to 1024 bytes.
+    /// New password of at least 12 characters and at most 1024 bytes.
     #[schema(value_type = String)]
     pub password: Secret,
 }

@@ -44,6 +44,19 @@ pub struct PersistentSessionInfo {
     pub node_down_at: Option<String>,
 }
 
+/// The outcome of dropping the persistent sessions of a principal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SessionsDropped {
+    /// Name of the principal.
+    pub user: String,
+    /// Number of sessions that it had when the request arrived.
+    pub dropped: u64,
+    /// False if the cluster is still deleting them. None of them can be resumed meanwhile.
+    pub complete: bool,
+    /// Nodes that are down, and get the change when they rejoin.
+    pub unconfirmed: Vec<String>,
+}
+
 /// Messages that are undelivered to, or unacknowledged by, a persistent session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BacklogInfo {

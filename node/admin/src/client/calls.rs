@@ -48,6 +48,7 @@ impl AdminClient {
         let parameters = [
             ("user", filter.user.as_deref()),
             ("client", filter.client.as_deref()),
+            ("group", filter.group.as_deref()),
         ];
         let path = with_parameters(paged("/api/v1/acl", page), &parameters);
         self.get(&path).await
@@ -84,6 +85,7 @@ impl AdminClient {
             format!("/api/v1/acl/check?action={action}&qos={qos}&retain={retain}"),
             &[
                 ("topic", Some(check.topic.as_str())),
+                ("group", check.group.as_deref()),
                 ("user", check.user.as_deref()),
                 ("client", check.client.as_deref()),
                 ("address", check.address.as_deref()),
@@ -358,6 +360,12 @@ impl AdminClient {
 
     pub async fn show_session(&self, client: &str) -> Result<PersistentSessionInfo, ClientError> {
         self.get(&format!("/api/v1/sessions/by-client/{}", escape(client)))
+            .await
+    }
+
+    /// Deletes all persistent sessions of a principal.
+    pub async fn drop_sessions(&self, user: &str) -> Result<SessionsDropped, ClientError> {
+        self.delete(&format!("/api/v1/sessions?user={}", escape(user)))
             .await
     }
 

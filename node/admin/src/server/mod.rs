@@ -43,8 +43,8 @@ pub use self::socket::AdminSocket;
 use crate::socket_path::PathTooLong;
 use crate::tls::ServerTls;
 
-/// Limit on open connections per server.
-const MAX_CONNECTIONS: usize = 256;
+/// The limit on open connections per server, if file descriptors are plentiful.
+pub const MAX_CONNECTIONS: usize = 256;
 
 /// On shutdown, each connection has `DRAIN_TIMEOUT` to finish its request. Its task is aborted if
 /// it has still not exited this much later.
@@ -70,11 +70,12 @@ pub enum BindError {
 pub async fn serve_unix(
     socket: AdminSocket,
     service: AdminService,
+    max_connections: usize,
     shutdown: impl Future<Output = ()> + Send,
 ) {
     let listener = socket.listener;
     let file = socket.path;
-    let mut connections = Connections::new(service, None);
+    let mut connections = Connections::new(service, None, max_connections);
     connections.accept_until(&listener, shutdown).await;
     // Remove the file before draining, so that clients find a working socket or none.
     drop(listener);
@@ -89,9 +90,10 @@ pub async fn serve_tcp(
     listener: TcpListener,
     tls: Option<ServerTls>,
     service: AdminService,
+    max_connections: usize,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let mut connections = Connections::new(service, tls);
+    let mut connections = Connections::new(service, tls, max_connections);
     connections.accept_until(&listener, shutdown).await;
     drop(listener);
     connections.drain().await;
@@ -101,6 +103,7 @@ pub async fn serve_tcp(
 struct Connections {
     service: AdminService,
     tls: Option<ServerTls>,
+    max_connections: usize,
     tasks: JoinSet<()>,
     /// One per task that has not been evicted, oldest first.
     slots: Vec<Slot>,
@@ -115,10 +118,11 @@ struct Slot {
 }
 
 impl Connections {
-    fn new(service: AdminService, tls: Option<ServerTls>) -> Self {
+    fn new(service: AdminService, tls: Option<ServerTls>, max_connections: usize) -> Self {
         Self {
             service,
             tls,
+            max_connections,
             tasks: JoinSet::new(),
             slots: Vec::new(),
             draining: watch::Sender::new(false),
@@ -133,7 +137,7 @@ impl Connections {
         let mut shutdown = pin!(shutdown);
         loop {
             // An evicted connection counts until its task has ended.
-            let has_capacity = self.tasks.len() < MAX_CONNECTIONS + usize::from(L::EVICTS);
+            let has_capacity = self.tasks.len() < self.max_connections + usize::from(L::EVICTS);
             tokio::select! {
                 biased;
                 () = &mut shutdown => return,
@@ -158,7 +162,7 @@ impl Connections {
 
     fn make_room(&mut self) {
         self.slots.retain(|slot| !slot.task.is_finished());
-        if self.slots.len() < MAX_CONNECTIONS {
+        if self.slots.len() < self.max_connections {
             return;
         }
         let slots = self.slots.iter();

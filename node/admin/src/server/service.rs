@@ -46,7 +46,8 @@ const MAX_PUBLISH_BYTES: usize = 1536 * 1024;
 /// [`Identity`] if a key was checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Peer {
-    /// `admin.sock`, which file permissions protect. It needs no key.
+    /// `admin.sock`, which file permissions protect. It needs no key, unless the [`Backend`] asks
+    /// for one.
     Socket,
     Tcp(IpAddr),
     /// The member `node` received the request, over TCP from `address` or else on its socket.
@@ -86,6 +87,11 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Whether the node is out of contact with a quorum, so that its state may be outdated.
     fn is_stale(&self) -> bool {
+        false
+    }
+
+    /// Whether this node checks a key for the request even if it arrives on `admin.sock`.
+    fn needs_key_on_socket(&self, _head: &Parts) -> bool {
         false
     }
 
@@ -208,7 +214,7 @@ impl AdminService {
         if head.method == Method::OPTIONS && PROBE_PATHS.contains(&head.uri.path()) {
             head.method = Method::GET;
         }
-        if needs_key(peer, head) {
+        if self.needs_key(peer, head) {
             let key = bearer_token(&head.headers).ok_or_else(missing_key)?;
             let identity = self.backend.authenticate(key, head).await?;
             if let Some(trust) = head.extensions.get::<Trust>() {
@@ -228,6 +234,18 @@ impl AdminService {
         check_body_headers(head)?;
         Ok(self.backend.should_forward(peer, head)?)
     }
+
+    fn needs_key(&self, peer: &Peer, head: &Parts) -> bool {
+        let path = head.uri.path();
+        // The console's files hold no data. It logs in and calls the API like any other client.
+        let is_console = is_read(head) && (path == "/" || path.starts_with("/console/"));
+        let is_public = PROBE_PATHS.contains(&path) || path == LOGIN_PATH || is_console;
+        match peer {
+            Peer::Socket => self.backend.needs_key_on_socket(head),
+            Peer::Tcp(_) => !is_public,
+            Peer::Forwarded { .. } => !is_public && !is_open_to_members(head),
+        }
+    }
 }
 
 fn is_read(head: &Parts) -> bool {
@@ -238,18 +256,6 @@ fn is_read(head: &Parts) -> bool {
 /// secrets nor anything about operators.
 pub fn is_open_to_members(head: &Parts) -> bool {
     is_read(head) && ["/api/v1/cluster/history", "/api/v1/tokens"].contains(&head.uri.path())
-}
-
-fn needs_key(peer: &Peer, head: &Parts) -> bool {
-    let path = head.uri.path();
-    // The console's files hold no data. It logs in and calls the API like any other client.
-    let is_console = is_read(head) && (path == "/" || path.starts_with("/console/"));
-    let is_public = PROBE_PATHS.contains(&path) || path == LOGIN_PATH || is_console;
-    match peer {
-        Peer::Socket => false,
-        Peer::Tcp(_) => !is_public,
-        Peer::Forwarded { .. } => !is_public && !is_open_to_members(head),
-    }
 }
 
 fn needs_admin(head: &Parts) -> bool {

@@ -5,8 +5,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use quorate_admin::api::{BanInfo, BanPage, BanRequest, Code, Problem};
 use quorate_admin::{JsonBody, PageRequest, PathParam};
-use quorate_core::{SystemClock, WallClock};
 use quorate_model::cluster::ban::{Ban, BanSubject};
+use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::state::command::Command;
 use utoipa_axum::routes;
 
@@ -32,14 +32,14 @@ async fn list_bans(State(node): HandlerState, page: PageRequest) -> Result<Json<
     let mut bans = Vec::new();
     let mut total = 0;
     node.cluster.view(|view| {
-        let now = SystemClock.now();
+        let now = node.cluster.clock().now();
         let active_bans = |from| {
             view.bans_from(from)
                 .filter(|(_, ban)| !ban.has_expired(now))
         };
         let entries = active_bans(from.as_ref()).take(page.limit as usize + 1);
         bans = entries
-            .map(|(subject, ban)| ban_info(subject, ban))
+            .map(|(subject, ban)| ban_info(subject, ban, view.clock_offset()))
             .collect();
         total = active_bans(None).count() as u64;
     });
@@ -47,7 +47,7 @@ async fn list_bans(State(node): HandlerState, page: PageRequest) -> Result<Json<
     Ok(Json(BanPage { bans, total, next }))
 }
 
-/// Ban a client ID, user or IP address, and disconnect the matching clients.
+/// Ban a client ID, user, IP address or address range, and disconnect the matching clients.
 #[utoipa::path(
     post,
     path = "/api/v1/bans",
@@ -61,7 +61,7 @@ async fn ban(
     JsonBody(request): JsonBody<BanRequest>,
 ) -> Result<StatusCode, Problem> {
     let subject = parse_subject(&request.subject)?;
-    let now = SystemClock.now();
+    let now = node.cluster.clock().now();
     let until = request
         .ttl_s
         .map(|seconds| now.plus_millis(seconds.saturating_mul(1_000)));
@@ -78,7 +78,7 @@ async fn ban(
     delete,
     path = "/api/v1/bans/{subject}",
     tag = "clients",
-    params(("subject" = String, Path, description = "`client:ID`, `user:NAME` or `address:IP`")),
+    params(("subject" = String, Path, description = "As shown in the list of bans")),
     responses((status = NO_CONTENT, description = "Ban removed"), Problem)
 )]
 async fn unban(
@@ -102,11 +102,11 @@ async fn unban(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn ban_info(subject: &BanSubject, ban: &Ban) -> BanInfo {
+fn ban_info(subject: &BanSubject, ban: &Ban, offset: ClockOffset) -> BanInfo {
     BanInfo {
         subject: subject.to_string(),
         reason: ban.reason.clone(),
-        until: ban.until.map(|until| until.rfc3339()),
+        until: ban.until.map(|until| offset.format(until)),
     }
 }
 

@@ -166,7 +166,7 @@ struct DisconnectQuery {
     limit: Option<u32>,
 }
 
-/// List the most recent disconnects, newest first. Each node remembers its last 10,000.
+/// List recent disconnects and refused connections, newest first. Each node keeps 10,000 of each.
 #[utoipa::path(
     get, path = "/api/v1/disconnects", tag = "clients",
     params(DisconnectQuery),
@@ -285,7 +285,9 @@ pub(in crate::admin) fn local_disconnects(
         .map(ClientId::new)
         .transpose()
         .map_err(Problem::usage)?;
-    let disconnects = node.broker()?.disconnects(client.as_ref(), limit as usize);
+    let broker = node.broker()?;
+    let disconnects = broker.disconnects(client.as_ref(), limit as usize);
+    let refusals = broker.refusals(client.as_ref(), limit as usize);
     let to_info = |disconnect: Disconnect| DisconnectInfo {
         client: disconnect.client.to_string(),
         node: node.config.node.name.to_string(),
@@ -293,8 +295,21 @@ pub(in crate::admin) fn local_disconnects(
         time: disconnect.time.rfc3339(),
         epoch: disconnect.epoch.revision().get(),
         reason: disconnect.cause.name().to_owned(),
+        refusal: None,
     };
-    Ok(disconnects.into_iter().map(to_info).collect())
+    let mut entries: Vec<_> = disconnects.into_iter().map(to_info).collect();
+    for (time, refused) in refusals {
+        entries.push(DisconnectInfo {
+            client: refused.client.unwrap_or_default(),
+            node: node.config.node.name.to_string(),
+            address: refused.address.to_string(),
+            time: time.rfc3339(),
+            epoch: 0,
+            reason: refused.cause.name().to_owned(),
+            refusal: Some(refused.detail),
+        });
+    }
+    Ok(entries)
 }
 
 fn session_info(report: &ClientReport) -> SessionInfo {

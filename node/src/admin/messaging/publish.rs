@@ -1,23 +1,28 @@
 //! Publishing over HTTP: `/api/v1/publish`. A node without a broker passes the message to one that
 //! has one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
+use futures::future::join_all;
 use quorate_admin::JsonBody;
 use quorate_admin::api::{Code, Problem, PublishRequest, Published};
 use quorate_model::retained::QoS;
 use quorate_model::text;
 use quorate_model::topic::name::TopicName;
+use quorate_model::topic::reserved::reserved_prefix;
 use quorate_mqtt::codec::UserProperties;
 use quorate_mqtt::packet::PublishProperties;
 use quorate_mqtt::reason::ReasonCode;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use utoipa_axum::routes;
 
+use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::members::Query;
+use crate::admin::publish_tally::{AuditedMessage, PERIOD};
 
 /// Long enough for a failed node to be marked down.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -26,7 +31,7 @@ pub(super) fn router() -> Router {
     Router::new().routes(routes!(publish))
 }
 
-/// Publish a message. It is not recorded in the audit log.
+/// Publish a message. The audit log records its topic, QoS, retain flag and size.
 #[utoipa::path(
     post, path = "/api/v1/publish", tag = "tools",
     request_body = PublishRequest,
@@ -34,10 +39,47 @@ pub(super) fn router() -> Router {
 )]
 async fn publish(
     State(node): HandlerState,
+    caller: Caller,
     JsonBody(request): JsonBody<PublishRequest>,
 ) -> Result<Json<Published>, Problem> {
+    let size = request.payload_encoding.decode(&request.payload)?.len();
+    let result = publish_on_any_node(&node, &request).await;
+    // After any other error, the message may still have reached subscribers.
+    let is_refused = |problem: &Problem| matches!(problem.code, Code::Usage | Code::Conflict);
+    if !result.as_ref().is_err_and(is_refused) {
+        let message = AuditedMessage::new(&request, size, result.is_ok());
+        if let Some(target) = node.publishes.add(&caller, message) {
+            node.audit_publish(&caller, target).await;
+        }
+    }
+    result.map(Json)
+}
+
+/// Audits the summaries of publishes at the end of each period. Never returns.
+pub(crate) async fn run_publish_audit(node: Arc<LocalNode>) {
+    loop {
+        sleep(PERIOD).await;
+        flush_publish_audit(&node).await;
+    }
+}
+
+/// Audits the publishes that have no entry yet, with one entry per actor. The entries are written
+/// concurrently, so they share Raft entries and one timeout.
+pub(crate) async fn flush_publish_audit(node: &LocalNode) {
+    let summaries = node.publishes.end_period();
+    let mut audits = Vec::new();
+    for (caller, target) in &summaries {
+        audits.push(node.audit_publish(caller, target.clone()));
+    }
+    join_all(audits).await;
+}
+
+async fn publish_on_any_node(
+    node: &LocalNode,
+    request: &PublishRequest,
+) -> Result<Published, Problem> {
     if node.broker().is_ok() {
-        return publish_locally(&node, &request).await.map(Json);
+        return publish_locally(node, request).await;
     }
     // The message is sent only once, so first find a node that responds.
     for member in node.members.serving() {
@@ -48,12 +90,11 @@ async fn publish(
             .await
             .is_ok()
         {
-            let query = Query::Publish(request);
+            let query = Query::Publish(request.clone());
             return node
                 .members
                 .ask_once(member.id, &query, PUBLISH_TIMEOUT)
-                .await
-                .map(Json);
+                .await;
         }
     }
     Err(
@@ -67,6 +108,10 @@ pub(in crate::admin) async fn publish_locally(
     request: &PublishRequest,
 ) -> Result<Published, Problem> {
     let topic = TopicName::new(request.topic.as_str()).map_err(Problem::usage)?;
+    if let Some(prefix) = reserved_prefix(topic.as_str()) {
+        let error = format!("topics that start with {prefix} are not supported");
+        return Err(Problem::usage(error));
+    }
     let payload = request.payload_encoding.decode(&request.payload)?;
     let qos = match request.qos {
         0 => QoS::AtMostOnce,

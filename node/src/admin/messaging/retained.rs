@@ -10,6 +10,7 @@ use quorate_admin::api::{
     RetainedPage, UserProperty,
 };
 use quorate_admin::{PageRequest, QueryParams};
+use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::retained::Retained;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
@@ -22,7 +23,7 @@ use utoipa_axum::routes;
 
 use crate::admin::access::blocking;
 use crate::admin::caller::Caller;
-use crate::admin::local_node::{HandlerState, Router};
+use crate::admin::local_node::{HandlerState, Router, log_change};
 use crate::admin::search::Search;
 
 const PREVIEW_BYTES: usize = 128;
@@ -53,6 +54,7 @@ async fn list_retained(
 ) -> Result<Json<RetainedPage>, Problem> {
     let filter = query.filter.as_deref().map(parse_filter).transpose()?;
     let list = node.view(ClusterView::retained_list)?;
+    let offset = node.cluster.clock_offset();
     blocking(move || {
         let from = page.from.as_deref().unwrap_or_default();
         let limit = page.limit as usize + 1;
@@ -60,7 +62,7 @@ async fn list_retained(
         let next = page.truncate(&mut topics, ToString::to_string);
         let next = next.zip(topics.last());
         let next = next.map(|(next, last)| shortest_cursor(last.as_str(), &next).to_owned());
-        let preview = |topic| Some(message_info(topic, list.get(topic)?, PREVIEW_BYTES));
+        let preview = |topic| Some(message_info(topic, list.get(topic)?, PREVIEW_BYTES, offset));
         let messages = topics.iter().filter_map(preview).collect();
         Ok(Json(RetainedPage {
             messages,
@@ -111,7 +113,7 @@ async fn show_retained(
     })?;
     Ok(Json(RetainedMessage {
         properties: properties(&retained.message.properties),
-        ..message_info(&topic, retained, usize::MAX)
+        ..message_info(&topic, retained, usize::MAX, node.cluster.clock_offset())
     }))
 }
 
@@ -133,10 +135,12 @@ async fn delete_retained(
     caller: Caller,
     QueryParams(query): QueryParams<FilterQuery>,
 ) -> Result<Json<RetainedDeleted>, Problem> {
+    // Only a core may propose the audit entry.
+    node.core()?;
     let filter = parse_filter(&query.filter)?;
     // Afterwards, the view includes every message that was acknowledged before this request.
-    node.commit(&caller, "retained.delete", query.filter, Command::Barrier)
-        .await?;
+    node.propose(vec![Command::Barrier]).await?;
+    let record = node.audit_record(&caller, "retained.delete", query.filter);
     let list = node.view(ClusterView::retained_list)?;
     let scan = blocking(move || Ok(list.page((Some(&filter), ""), "", MAX_DELETED)));
     let (topics, total) = scan.await?;
@@ -151,12 +155,22 @@ async fn delete_retained(
                 bytes += topic.as_str().len();
                 bytes <= MAX_BATCH_BYTES
             });
-        let commands: Vec<_> = batch
+        let mut commands: Vec<_> = batch
             .cloned()
             .map(|topic| Command::ClearRetained { topic })
             .collect();
+        let is_first_batch = deleted == 0;
         deleted += commands.len();
+        if is_first_batch {
+            commands.push(Command::Audit {
+                record: Box::new(record.clone()),
+                describes_previous: false,
+            });
+        }
         node.propose(commands).await?;
+        if is_first_batch {
+            log_change(&record);
+        }
     }
     Ok(Json(RetainedDeleted {
         deleted: deleted as u64,
@@ -174,7 +188,12 @@ fn parse_filter(text: &str) -> Result<TopicFilter, Problem> {
     }
 }
 
-fn message_info(topic: &TopicName, retained: &Retained, max_bytes: usize) -> RetainedMessage {
+fn message_info(
+    topic: &TopicName,
+    retained: &Retained,
+    max_bytes: usize,
+    offset: ClockOffset,
+) -> RetainedMessage {
     let payload = &retained.message.payload;
     RetainedMessage {
         topic: topic.to_string(),
@@ -183,7 +202,7 @@ fn message_info(topic: &TopicName, retained: &Retained, max_bytes: usize) -> Ret
         properties: MessageProperties::default(),
         user: retained.owner.user().map(str::to_owned),
         revision: retained.revision.get(),
-        expires: retained.message.expires.map(|time| time.rfc3339()),
+        expires: retained.message.expires.map(|time| offset.format(time)),
     }
 }
 

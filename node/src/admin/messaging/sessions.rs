@@ -1,26 +1,40 @@
 //! Persistent sessions: `/api/v1/sessions`. They are fetched from a core.
 //!
-//! There is no delete endpoint here: `DELETE /api/v1/clients/{id}` discards a session.
+//! `DELETE /api/v1/clients/{id}` discards a single session.
+
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use quorate_admin::api::{
-    BacklogInfo, Code, PersistentSessionInfo, PersistentSessionPage, Problem,
+    BacklogInfo, Code, PersistentSessionInfo, PersistentSessionPage, Problem, SessionsDropped,
 };
 use quorate_admin::{PageRequest, PathParam, QueryParams};
-use quorate_model::ids::NodeId;
+use quorate_model::access::UserName;
+use quorate_model::cluster::clock::ClockOffset;
+use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, SessionReport};
+use quorate_model::state::ClusterState;
+use quorate_model::state::command::Command;
 use serde::Deserialize;
+use tokio::time::{Instant, sleep};
 use utoipa_axum::routes;
 
 use super::subscribers::stored_subscription_info;
+use crate::admin::access::{blocking, confirm};
+use crate::admin::caller::Caller;
 use crate::admin::local_node::{HandlerState, LocalNode, Router};
 use crate::admin::problems::unexpected_response;
 use crate::admin::search::Search;
 
+/// How long a request waits for dropped sessions to be deleted. With the wait for the confirmation
+/// that follows, it ends before the client's timeout.
+const DELETION_WAIT: Duration = Duration::from_secs(10);
+const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 pub(super) fn router() -> Router {
     Router::new()
-        .routes(routes!(list_sessions))
+        .routes(routes!(list_sessions, drop_sessions))
         .routes(routes!(list_sessions_by_backlog))
         .routes(routes!(show_session))
         .routes(routes!(show_session_by_query))
@@ -54,6 +68,58 @@ async fn list_sessions(
     .await?;
     found.next = page.truncate(&mut found.sessions, |session| session.client.clone());
     Ok(Json(found))
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DropQuery {
+    /// Name of a stored user, or from a certificate, a JWT or the HTTP backend
+    user: String,
+}
+
+/// Delete all persistent sessions of a principal, and disconnect their clients.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/sessions",
+    tag = "sessions",
+    params(DropQuery),
+    responses((status = OK, body = SessionsDropped), Problem)
+)]
+async fn drop_sessions(
+    State(node): HandlerState,
+    caller: Caller,
+    QueryParams(query): QueryParams<DropQuery>,
+) -> Result<Json<SessionsDropped>, Problem> {
+    let user = UserName::new(query.user.as_str()).map_err(Problem::usage)?;
+    let sessions = node.read(ClusterState::sessions_snapshot).await?;
+    let counted = user.clone();
+    let dropped = blocking(move || Ok(sessions.count_of(&counted))).await?;
+    let target = format!("user {user} (sessions: {dropped})");
+    let command = Command::DropSessions { user: user.clone() };
+    let (committed, _) = node
+        .commit(&caller, "session.drop", target, command)
+        .await?;
+    let deleted = await_deletion(&node, &user).await?;
+    Ok(Json(SessionsDropped {
+        user: query.user,
+        dropped: dropped as u64,
+        complete: deleted.is_some(),
+        unconfirmed: confirm(&node, deleted.unwrap_or(committed)).await?,
+    }))
+}
+
+/// Returns a revision at which the user's dropped sessions are gone, or `None` on timeout.
+async fn await_deletion(node: &LocalNode, user: &UserName) -> Result<Option<Revision>, Problem> {
+    let deadline = Instant::now() + DELETION_WAIT;
+    loop {
+        let deleted = node
+            .read(|state| (!state.is_dropping_sessions_of(user)).then(|| state.revision()))
+            .await?;
+        if deleted.is_some() || Instant::now() >= deadline {
+            return Ok(deleted);
+        }
+        sleep(DELETION_POLL_INTERVAL).await;
+    }
 }
 
 /// List the persistent sessions that lag furthest behind, those with a backlog first.
@@ -143,7 +209,8 @@ async fn fetch(
         other => return Err(unexpected_response(&other)),
     };
     let node_name = node.node_names();
-    let to_info = |report| session_info(report, &node_name);
+    let offset = node.cluster.clock_offset();
+    let to_info = |report| session_info(report, offset, &node_name);
     Ok(PersistentSessionPage {
         sessions: reports.sessions.into_iter().map(to_info).collect(),
         total: reports.total,
@@ -153,6 +220,7 @@ async fn fetch(
 
 fn session_info(
     report: SessionReport,
+    offset: ClockOffset,
     node_name: impl Fn(NodeId) -> String,
 ) -> PersistentSessionInfo {
     // `u64::MAX` means that the session never expires.
@@ -160,7 +228,7 @@ fn session_info(
     PersistentSessionInfo {
         client: report.reader.name().to_owned(),
         node: report.node.map(node_name),
-        expires: expires.map(|expires| expires.rfc3339()),
+        expires: expires.map(|time| offset.format(time)),
         lag: report.lag,
         backlog: report.backlog.map(|backlog| BacklogInfo {
             messages: backlog.messages,
@@ -179,6 +247,6 @@ fn session_info(
             .map(stored_subscription_info)
             .collect(),
         user: report.user.map(|user| user.to_string()),
-        node_down_at: report.node_down_at.map(|time| time.rfc3339()),
+        node_down_at: report.node_down_at.map(|time| offset.format(time)),
     }
 }

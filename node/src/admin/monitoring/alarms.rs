@@ -4,10 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_admin::api::Severity::{Critical, Warning};
-use quorate_admin::api::{
-    Alarm, DiskAlarm, LinkState, NodeState, Quorum, Severity, Topology, TopologyNode,
-};
+use quorate_admin::api::{Alarm, DiskAlarm, LinkState, NodeState, Quorum, Topology, TopologyNode};
 
+use super::alarm::alarm;
 use super::report::Report;
 
 /// In revisions. Reports are not taken at the same instant, so some lag is normal under load.
@@ -36,6 +35,9 @@ pub(super) fn evaluate(topology: &Topology, reports: &BTreeMap<String, &Report>)
                  replicants, or raise `node.max_memory`.",
             ));
         }
+        if let Some(report) = reports.get(&node.name) {
+            found.extend(report.alarms.iter().cloned());
+        }
         if overflowing.contains(&node.name) {
             found.push(alarm(
                 "messages_dropped",
@@ -53,21 +55,6 @@ pub(super) fn evaluate(topology: &Topology, reports: &BTreeMap<String, &Report>)
     }
     alarms.sort_by_key(|alarm| alarm.severity);
     alarms
-}
-
-fn alarm(
-    name: &str,
-    severity: Severity,
-    summary: impl Into<String>,
-    action: impl Into<String>,
-) -> Alarm {
-    Alarm {
-        name: name.to_owned(),
-        severity,
-        node: None,
-        summary: summary.into(),
-        action: action.into(),
-    }
 }
 
 fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> Vec<Alarm> {
@@ -109,6 +96,17 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
                  `quorate cluster recover`.",
             ));
         }
+    }
+    let cores = reports.values().filter_map(|report| report.core.as_ref());
+    // A core that has just joined may not have applied the end of the wait.
+    if let Some(expected @ 1..) = cores.map(|core| core.awaited_cores).min() {
+        alarms.push(alarm(
+            "bootstrap_incomplete",
+            Critical,
+            format!("The new cluster serves no clients until {expected} cores vote"),
+            "Start the missing cores, or replacements for them. To do without them, lower \
+             `cluster.bootstrap_expect` on the cores and restart them.",
+        ));
     }
     let core = reports.values().find_map(|report| report.core.as_ref());
     for (quota, percent) in core.iter().flat_map(|core| &core.quotas) {

@@ -28,6 +28,7 @@ use utoipa_axum::routes;
 
 use super::report::quota_usage;
 use super::scrape::{self, NO_LABELS, Scrape};
+use super::{expiry, local_alarms};
 use crate::admin::access::blocking;
 use crate::admin::local_node::{LocalNode, Router};
 use crate::process::{ResourceUsage, open_file_count};
@@ -36,6 +37,14 @@ pub(super) fn router(node: Arc<LocalNode>) -> Router {
     let started_at = SystemTime::now();
     let registry = scrape::registry(move |scrape| {
         node_metrics(scrape, &node);
+        expiry::metrics(scrape, &node);
+        if let Some(skew_ms) = local_alarms::clock_skew_ms(&node.cluster) {
+            scrape.family(
+                "quorate_clock_skew_seconds",
+                "How far this node's wall clock is ahead of those of most cores, in seconds.",
+                [(NO_LABELS, ConstGauge::new(skew_ms as f64 / 1_000.0))],
+            );
+        }
         process_metrics(scrape, started_at);
     });
     OpenApiRouter::<Arc<Registry>>::new()
@@ -378,6 +387,21 @@ fn broker_metrics(scrape: &mut Scrape<'_>, admin: &BrokerAdmin) {
         "quorate_disconnects_total",
         "Total accepted MQTT connections that have ended, by reason.",
         broker.disconnects_by_reason().map(by_reason),
+    );
+    scrape.family(
+        "quorate_connections_refused_total",
+        "Total MQTT connections that were refused before or at CONNECT, by reason.",
+        broker.refusals.totals().map(by_reason),
+    );
+    scrape.gauge(
+        "quorate_client_descriptors",
+        "Number of file descriptors that MQTT connections use.",
+        broker.descriptors.used(),
+    );
+    scrape.gauge(
+        "quorate_client_descriptors_limit",
+        "Number of file descriptors that MQTT connections may use.",
+        broker.descriptors.limit(),
     );
     scrape.counter(
         "quorate_client_events_dropped_total",

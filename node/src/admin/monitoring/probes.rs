@@ -62,6 +62,10 @@ async fn readyz(
             (replicant_checks(&node, replicant, is_member), is_member)
         }
     };
+    if let expected @ 1.. = node.cluster.awaited_cores() {
+        let detail = format!("waiting until {expected} cores vote (cluster.bootstrap_expect)");
+        checks.push(check("bootstrap", false, Some(detail)));
+    }
     let discovery = node.discovery.as_ref();
     checks.extend(discovery.map(|discovery| discovery.health_check(is_member)));
     checks.extend(node.broker.health_checks());

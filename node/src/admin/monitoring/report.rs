@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_admin::api::{
-    BrokerDetails, DegradedLink, LinkState, ListenerInfo, NodeDetails, NodeState, Problem,
+    Alarm, BrokerDetails, DegradedLink, LinkState, ListenerInfo, NodeDetails, NodeState, Problem,
     ShardReplica,
 };
 use quorate_broker::{BrokerAdmin, LinkFault};
@@ -15,6 +15,7 @@ use quorate_model::state::ClusterState;
 use quorate_wiring::ClusterHandle;
 use serde::{Deserialize, Serialize};
 
+use super::{expiry, local_alarms};
 use crate::admin::cluster::{disk_alarm, node_state};
 use crate::admin::local_node::LocalNode;
 use crate::admin::problems::not_in_cluster;
@@ -28,6 +29,8 @@ pub(in crate::admin) struct Report {
     pub(super) activity: Activity,
     /// The percentage of `node.max_memory` that is in use.
     pub(super) memory_percent: Option<u64>,
+    /// The alarms that only this node can detect.
+    pub(super) alarms: Vec<Alarm>,
     pub(super) core: Option<CoreReport>,
 }
 
@@ -63,6 +66,8 @@ pub(super) struct CoreReport {
     pub(super) shards: BTreeMap<u8, ShardReplica>,
     pub(super) persistent_sessions: u64,
     pub(super) retained: u64,
+    /// See `Cluster::awaited_cores`.
+    pub(super) awaited_cores: u16,
     /// The percentage in use of each quota, by name.
     pub(super) quotas: BTreeMap<String, u64>,
     pub(super) findings: Findings,
@@ -89,6 +94,10 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
     };
     // Draining is deliberate, so it is reported in `NodeDetails::drain` and not as a problem.
     let problems = node.broker.faults();
+    let mut alarms = expiry::local_alarms(node);
+    let is_leader = status.leader == Some(status.node);
+    alarms.extend(local_alarms::clock(&node.cluster, is_leader));
+    alarms.extend(broker.into_iter().flat_map(local_alarms::connections));
     let mut report = Report {
         state: node_state(status.role),
         details: NodeDetails {
@@ -110,6 +119,7 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
         },
         activity: broker.map(broker_activity).unwrap_or_default(),
         memory_percent: memory.map(|memory| memory.percent()),
+        alarms,
         core: None,
     };
     report.activity.uptime_ms = uptime.as_millis() as u64;
@@ -180,6 +190,7 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
         (metrics.shard, replica)
     });
     let shards = shards.collect();
+    let awaited_cores = node.cluster.awaited_cores();
     let findings = node.stats.findings.lock().clone();
     let report = core.core()?.read_stale(|state| {
         let percent = |(resource, used): (Resource, u64)| {
@@ -191,6 +202,7 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
         };
         CoreReport {
             shards,
+            awaited_cores,
             persistent_sessions: state.session_count() as u64,
             retained: state.view().retained_count() as u64,
             quotas: quota_usage(state).map(percent).into(),

@@ -9,7 +9,7 @@ use axum::Json;
 use axum::extract::State;
 use quorate_admin::QueryParams;
 use quorate_admin::api::{Latency, Problem, Sample, Stats};
-use quorate_core::{SystemClock, WallClock};
+use quorate_core::{SystemClock, TimeSource};
 use quorate_model::cluster::member::Member;
 use quorate_model::histogram::Distribution;
 use serde::Deserialize;

@@ -7,11 +7,13 @@
 //! a few times the measured growth, unless the broker's own limits imply a tighter bound.
 
 mod connect_packets;
+mod descriptors;
 mod half_open;
 mod handshakes;
 mod offline_sessions;
 mod partial_packets;
 mod retained;
 mod slow_readers;
+mod stalled_links;
 mod target_node;
 mod topic_levels;

@@ -18,6 +18,7 @@ mod lan;
 mod leaving;
 mod multicast;
 
+use std::net::TcpStream;
 use std::path::Path;
 
 use concurrent_start::{ConcurrentStart, NodeLocation};
@@ -29,8 +30,8 @@ use quorate_test_support::servers::name_server::NameServer;
 use crate::support::assertions::assert_contains;
 use crate::support::ca::TestCa;
 use crate::support::command::words;
-use crate::support::node::Node;
-use crate::support::wait::{ensure, wait_for_text, wait_until};
+use crate::support::node::{FAST_TIMING, Node};
+use crate::support::wait::{ensure, wait_for_listener, wait_for_text, wait_until};
 
 const COOKIE_SETTING: &str = "node.cookie=a secret of all these nodes";
 const REPLICANT_SECRET_SETTING: &str = "node.replicant_secret=a secret of the replicants";
@@ -208,4 +209,34 @@ fn cluster_forms_by_multicast() {
     let lan = Lan::new(6);
     let fixture = ConcurrentStart::on_lan(&lan, "mcast");
     fixture.run(&["cluster.mcast.ttl=1".to_owned()]);
+}
+
+#[test]
+fn new_cluster_serves_no_clients_until_the_expected_cores_vote() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cores = ["core1", "core2"].map(|name| new_core(dir.path(), name));
+    let seeds = cores.each_ref().map(Node::core_address);
+    cores[0]
+        .settings
+        .push("node.roles=core,replicant".to_owned());
+    cores[0].listen_mqtt();
+    cores[1].crash_at = Some("JoinIntentPersisted");
+    for core in &mut cores {
+        let settings = [FAST_TIMING, "cluster.bootstrap_expect=2"];
+        core.settings.extend(settings.map(String::from));
+        core.settings.extend(static_discovery(&seeds));
+        core.start();
+    }
+    let [founder, joiner] = &mut cores;
+    joiner.wait_for_exit();
+    // The lease is the last thing that a single node waits for.
+    founder.wait_for_http("/readyz?verbose", &["[+] lease", "[-] bootstrap"]);
+    let alarms = founder.cli("cluster alarms").stdout;
+    assert_contains(&alarms, "serves no clients until 2 cores vote");
+    assert!(TcpStream::connect(founder.mqtt_address()).is_err());
+
+    joiner.crash_at = None;
+    joiner.start();
+    wait_for_listener(founder.mqtt_address());
+    assert_eq!(founder.status().unwrap().quorum.voters, 2);
 }

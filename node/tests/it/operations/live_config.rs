@@ -39,11 +39,14 @@ fn cluster_values_reach_running_and_restarted_nodes() {
     wait_for_value("the limit", Some(5), || {
         receive_maximum(&cluster.replicants[0])
     });
-    // A persistent MQTT 3.1.1 session needs a client ID. The refusal is logged at debug level.
+    // A persistent MQTT 3.1.1 session needs a client ID. A repeated refusal is logged at debug
+    // level.
     let mut invalid = Connect::new(Version::V3_1_1, "");
     invalid.clean_start = false;
-    Client::open(cluster.replicants[0].mqtt_address(), Version::V3_1_1).try_connect(&invalid);
-    cluster.replicants[0].wait_for_log("connect refused");
+    for _ in 0..2 {
+        Client::open(cluster.replicants[0].mqtt_address(), Version::V3_1_1).try_connect(&invalid);
+    }
+    cluster.replicants[0].wait_for_log("DEBUG quorate_broker::telemetry::refusals");
     core.wait_for_http("/metrics", &[&(123 << 20).to_string()]);
 
     core.kill();

@@ -165,4 +165,11 @@ fn cores_apply_a_file_once_and_do_not_fight() {
     assert_eq!(counts(), [2, 2]);
     assert_eq!(listed_ids(&cluster.cores[1], "user list"), json!(["bob"]));
     assert_eq!(listed_ids(&cluster.cores[1], "acl list"), json!([1]));
+
+    // Its outdated file would remove bob, and that user's sessions.
+    let outdated = &mut cluster.cores[0];
+    outdated.kill();
+    outdated.start_as_member();
+    outdated.wait_for_log("has not changed since this core applied it");
+    assert_eq!(listed_ids(&cluster.cores[1], "user list"), json!(["bob"]));
 }

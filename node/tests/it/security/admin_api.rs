@@ -2,19 +2,31 @@
 
 use std::fs;
 
-use quorate_admin::api::{AuditPage, NewApiKey};
+use quorate_admin::api::{AuditPage, Code, NewApiKey, Problem, PublishRequest};
 use serde_json::{Value, json};
 
 use crate::support::assertions::{
     EXIT_NOT_ALLOWED, EXIT_UNAVAILABLE, EXIT_USAGE, assert_contains, assert_refused,
 };
 use crate::support::ca::TestCa;
+use crate::support::client::connect_v5;
 use crate::support::cluster::Cluster;
 use crate::support::command::{CommandOutput, quorate, run_to_exit, words};
 use crate::support::node::{FAST_TIMING, Node};
-use crate::support::wait::{ensure, wait_for_value, wait_until};
+use crate::support::wait::{WAIT_TIMEOUT, block_on_timeout, ensure, wait_for_value, wait_until};
 
 const PASSWORD: &str = "correct horse";
+
+/// All that a key can read on a node without a quorum, below `/api/v1`.
+const HEALTH_PATHS: [&str; 7] = [
+    "/cluster/alarms",
+    "/cluster/stats",
+    "/cluster/status",
+    "/cluster/topology",
+    "/node/discovery",
+    "/node/operation",
+    "/whoami",
+];
 
 struct Response {
     status: u16,
@@ -142,17 +154,18 @@ fn replicant_forwards_changes_only_with_a_key() {
         run(admin.key.expose()).expect_success();
     }
     replicant.cli("audit list").expect_failure(EXIT_NOT_ALLOWED);
-    for line in ["cluster history", "token list", "ban add client:a"] {
+    for line in ["cluster history", "token list"] {
         replicant.cli(line).expect_success();
     }
     let key = admin.key.expose();
+    cli_with(replicant, key, "ban add client:a", "").expect_success();
     assert_eq!(status_of(replicant, key, "DELETE /bans/client:a"), 204);
     assert_eq!(status_of(replicant, key, "DELETE /clients/unknown"), 404);
 
     let actor = format!("key:{} (test)", admin.id);
     let expected = [
         ("ban.remove", actor.as_str(), Some("127.0.0.1")),
-        ("ban.add", "admin.sock", None),
+        ("ban.add", actor.as_str(), None),
         ("token.create", actor.as_str(), None),
         ("api-key.create", actor.as_str(), None),
     ];
@@ -196,13 +209,49 @@ fn replicant_forwards_changes_only_with_a_key() {
 }
 
 #[test]
-fn users_and_rules_change_through_a_replicant_only_with_an_admin_key() {
+fn replicant_socket_changes_data_only_with_an_admin_key() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 1);
     let core = &cluster.cores[0];
     let replicant = &cluster.replicants[0];
     let viewer = create_key(core, "viewer");
     let admin = create_key(core, "admin");
+    let assert_audited = |action: &str, target: &str| {
+        let entry = audit_log(core).entries.remove(0);
+        assert_eq!(entry.action, action);
+        assert_eq!(entry.target, target);
+        assert_contains(&entry.actor, &admin.id);
+    };
+
+    let request = PublishRequest {
+        topic: "plant/a".to_owned(),
+        payload: "warm".to_owned(),
+        qos: 1,
+        retain: true,
+        ..PublishRequest::default()
+    };
+    let socket = replicant.admin_client();
+    let refused = block_on_timeout(WAIT_TIMEOUT, socket.publish(&request)).unwrap();
+    let problem = Problem::from(refused.unwrap_err());
+    assert_eq!(problem.code, Code::Unauthenticated);
+    let socket = socket.with_api_key(admin.key.clone());
+    let published = block_on_timeout(WAIT_TIMEOUT, socket.publish(&request)).unwrap();
+    published.unwrap();
+    assert_audited("message.publish", "plant/a: QoS 1, retained, 4 bytes");
+
+    let _client = connect_v5(cluster.address(0), "meter");
+    for (line, action, target) in [
+        ("retained delete # --yes", "retained.delete", "#"),
+        ("session drop meter", "client.kick", "meter"),
+        ("ban add client:a", "ban.add", "client:a"),
+        ("ban remove client:a", "ban.remove", "client:a"),
+    ] {
+        let refused = replicant.cli(line);
+        assert_refused(&refused, EXIT_NOT_ALLOWED, &["key"], "QUORATE_API_KEY");
+        cli_with(replicant, admin.key.expose(), line, "").expect_success();
+        assert_audited(action, target);
+    }
+
     let file = dir.path().join("acl");
     fs::write(&file, "user bob\ntopic read a/b\n").unwrap();
     let import = format!("acl import --format mosquitto {}", file.display());
@@ -263,12 +312,14 @@ fn replicant_that_missed_a_revocation_refuses_the_key() {
 }
 
 #[test]
-fn without_a_quorum_reads_are_stale_and_logins_are_read_only() {
+fn without_a_quorum_keys_and_logins_read_only_the_health() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(dir.path(), 2, 1);
     let admin = create_key(&cluster.cores[0], "admin").key;
     let line = "operator add root --role admin --password-stdin";
     cli_with(&cluster.cores[0], "", line, PASSWORD).expect_success();
+    // A core stores its commit index with the next entry, and needs it to restart with both.
+    create_key(&cluster.cores[0], "viewer");
     let wait_for_read = |node: &Node, key: &str, path: &str, expected: (u16, bool)| {
         wait_for_value(&format!("{path} on {}", node.name), expected, || {
             let response = call(node, Some(key), &format!("GET {path}"), &Value::Null);
@@ -276,12 +327,24 @@ fn without_a_quorum_reads_are_stale_and_logins_are_read_only() {
             (response.status, is_stale)
         });
     };
+    let get = |node: &Node, key: &str, path: &str| {
+        call(node, Some(key), &format!("GET {path}"), &Value::Null)
+    };
+    let document = get(&cluster.cores[0], admin.expose(), "/openapi.json").body;
+    let paths = document["paths"].as_object().unwrap().iter();
+    let reads = paths.filter(|(_, operations)| operations.get("get").is_some());
+    let reads = reads.filter_map(|(path, _)| path.strip_prefix("/api/v1"));
+    let reads = reads.filter(|path| !HEALTH_PATHS.contains(path));
+    let closed: Vec<String> = reads.map(|path| path.replace(['{', '}'], "")).collect();
+    assert!(closed.iter().any(|path| path == "/retained"));
 
     cluster.cores[1].kill();
     let nodes = [&cluster.cores[0], &cluster.replicants[0]];
     for node in nodes {
-        for path in ["/clients", "/sessions", "/retained", "/users", "/audit"] {
-            wait_for_read(node, admin.expose(), path, (200, true));
+        wait_for_read(node, admin.expose(), "/retained", (503, true));
+        for path in &closed {
+            let response = get(node, admin.expose(), path);
+            assert_eq!(response.body["code"], "no_quorum", "{path}");
         }
         let status = status_of(node, admin.expose(), "DELETE /retained?filter=a");
         assert_eq!(status, 503);
@@ -290,8 +353,25 @@ fn without_a_quorum_reads_are_stale_and_logins_are_read_only() {
     assert_eq!(session["role"], "viewer");
     let key = session["key"].as_str().unwrap();
     for node in nodes {
-        wait_for_read(node, key, "/clients", (200, true));
+        wait_for_read(node, key, "/cluster/topology", (200, true));
+        assert_eq!(status_of(node, key, "GET /clients"), 503);
     }
+
+    // Not even the first request after a restart is served with the keys from the disk.
+    cluster.cores[0].kill();
+    cluster.cores[0].start();
+    let core = &cluster.cores[0];
+    core.wait_for_http("/livez", &["200 OK"]);
+    assert_eq!(status_of(core, admin.expose(), "GET /retained"), 503);
+    wait_for_read(core, admin.expose(), "/cluster/alarms", (200, true));
+    core.cli("retained list").expect_success();
+    let session = wait_until("the core accepts a login", || {
+        let response = login(core, "root", PASSWORD);
+        ensure(response.status == 200, &response.body)?;
+        Ok(response.body)
+    });
+    let key = session["key"].as_str().unwrap();
+    assert_eq!(status_of(core, key, "GET /retained"), 503);
 
     cluster.cores[1].start();
     for node in [&cluster.cores[0], &cluster.replicants[0]] {
@@ -351,6 +431,14 @@ fn login_ends_with_logout_new_password_or_removal() {
     let no_password = core.cli("operator add alice --role viewer");
     assert_refused(&no_password, EXIT_USAGE, &["password"], "--password-stdin");
     add_alice(core);
+    for line in [
+        "operator add bob --role admin --password-stdin",
+        "operator passwd alice --password-stdin",
+    ] {
+        // Eleven characters, but twelve bytes.
+        let too_short = cli_with(core, "", line, "élevenchars");
+        assert_refused(&too_short, EXIT_USAGE, &["12 characters"], "longer");
+    }
     let log_in = |password| {
         let response = login(replicant, "alice", password);
         let key = response.body["key"].as_str().unwrap().to_owned();
@@ -366,11 +454,12 @@ fn login_ends_with_logout_new_password_or_removal() {
     assert_ended(&key);
 
     let key = log_in(PASSWORD);
-    cli_with(core, "", "operator passwd alice --password-stdin", "new\n").expect_success();
+    let change = "operator passwd alice --password-stdin";
+    cli_with(core, "", change, "twelve chars\n").expect_success();
     assert_ended(&key);
     assert_eq!(login(replicant, "alice", PASSWORD).status, 401);
 
-    let key = log_in("new");
+    let key = log_in("twelve chars");
     core.cli("operator remove alice").expect_success();
     assert_ended(&key);
     core.cli("operator remove alice").expect_failure(EXIT_USAGE);

@@ -2,6 +2,7 @@
 
 mod access_file;
 mod admin_api;
+mod credentials;
 mod mosquitto;
 mod oidc;
 mod replicant_secret;

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use quorate_model::retained::QoS;
 use quorate_model::timing::Timing;
-use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use serde_json::{Value, json};
@@ -217,6 +217,81 @@ fn user_on_another_node_cannot_take_over_a_clean_session() {
     device.publish(&message("status", QoS::AtLeastOnce, b"alive"));
     watcher.expect_and_ack("status", b"alive");
     watcher.expect_nothing_pending();
+}
+
+#[test]
+fn rule_that_names_a_group_keeps_other_users_out_of_it() {
+    const GROUP: &str = "$share/ingest/t";
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "core1", Vec::new());
+    node.cli("acl add allow --action all --topic #")
+        .expect_success();
+    let [mut backend, mut eve] = ["backend", "eve"].map(|user| {
+        add_user(&node, user);
+        let mut member = login(node.mqtt_address(), user, user);
+        member.subscribe_to(GROUP, QoS::AtLeastOnce);
+        member
+    });
+    let rule = "acl add allow --user backend --topic # --group ingest --action";
+    let nonsense = node.cli(&format!("{rule} publish"));
+    assert_refused(&nonsense, EXIT_USAGE, &["only to subscribing"], "");
+    node.cli(&format!("{rule} subscribe")).expect_success();
+    assert_eq!(listed_ids(&node, "acl list --group ingest"), json!([2]));
+    let check = "acl check --user eve --action subscribe --topic t --group ingest";
+    assert_eq!(cli_json(&node, check)["reason"], "protected_group");
+
+    let mut publisher = login(node.mqtt_address(), "publisher", "backend");
+    for _ in 0..10 {
+        publisher.publish(&message("t", QoS::AtLeastOnce, b"job"));
+        backend.expect_and_ack("t", b"job");
+    }
+    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+    let codes = eve.subscribe(&[(GROUP, options)]);
+    assert_eq!(codes, [ReasonCode::NotAuthorized]);
+}
+
+#[test]
+fn occupied_client_id_is_freed_by_user_and_protected_by_a_pattern() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::start_serving(dir.path(), "core1", Vec::new());
+    // Opens a persistent session and disconnects. Returns the reason code and Session Present.
+    let visit = |client_id: &str, user: &str| {
+        let mut client = Client::open(node.mqtt_address(), Version::V5);
+        client.send(&Packet::Connect(Connect {
+            clean_start: false,
+            session_expiry_s: Some(3_600),
+            ..credentials(client_id, user, PASSWORD)
+        }));
+        let received = client.receive();
+        let connack = received.as_connack();
+        if connack.reason == ReasonCode::Success {
+            client.disconnect();
+        }
+        (connack.reason, connack.session_present)
+    };
+    let new_session = (ReasonCode::Success, false);
+    add_user(&node, "alice");
+    add_user(&node, "eve");
+    assert_eq!(visit("eve:1", "eve"), new_session);
+    node.cli("user remove eve --yes").expect_success();
+    add_user(&node, "eve");
+    assert_eq!(visit("eve:1", "eve"), new_session);
+
+    assert_eq!(visit("alice:1", "eve"), new_session);
+    assert_eq!(visit("alice:1", "alice").0, ReasonCode::NotAuthorized);
+    let result = cli_json(&node, "session drop --user eve --yes");
+    assert_eq!(result["dropped"], 2);
+    wait_until("the client ID is free", || {
+        ensure(visit("alice:1", "alice") == new_session, "refused")
+    });
+
+    node.cli("config set auth.client_id_pattern ${username}:*")
+        .expect_success();
+    wait_until("the pattern is in force", || {
+        let (reason, _) = visit("alice:2", "eve");
+        ensure(reason == ReasonCode::ClientIdentifierNotValid, "accepted")
+    });
+    assert_eq!(visit("alice:1", "alice"), (ReasonCode::Success, true));
 }
 
 /// The node serves no clients, so there is also no node for a change to wait for.

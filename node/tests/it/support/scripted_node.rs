@@ -13,7 +13,7 @@ use axum::http::{Method, Uri};
 use axum::routing::any;
 use futures::future::BoxFuture;
 use quorate_admin::api::{Identity, Problem, Secret};
-use quorate_admin::{AdminService, AdminSocket, Backend, serve_unix};
+use quorate_admin::{AdminService, AdminSocket, Backend, MAX_CONNECTIONS, serve_unix};
 use serde::Serialize;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -64,7 +64,12 @@ impl ScriptedNode {
         let runtime = builder.worker_threads(1).enable_all().build().unwrap();
         runtime.block_on(async {
             let socket = AdminSocket::bind(&data_dir.path().join("admin.sock")).await;
-            tokio::spawn(serve_unix(socket.unwrap(), service, pending::<()>()));
+            tokio::spawn(serve_unix(
+                socket.unwrap(),
+                service,
+                MAX_CONNECTIONS,
+                pending::<()>(),
+            ));
         });
         Self {
             script,

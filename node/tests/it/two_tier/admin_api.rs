@@ -1,7 +1,7 @@
 //! Admin API scenario: an operator can list, inspect, kick and ban the clients of the whole cluster
 //! through any node.
 
-use quorate_admin::api::BanRequest;
+use quorate_admin::api::{BanRequest, NewApiKey};
 use quorate_admin::{AdminClient, PageRequest};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
@@ -26,7 +26,10 @@ pub(crate) fn manage_clients_from_any_node(cluster: &Cluster) {
         let admin = node.admin_client();
         runtime.block_on(check_listings(&admin, cluster));
     }
+    let output = cluster.cores[0].cli("api-key create --role admin --json");
+    let created: NewApiKey = serde_json::from_str(output.expect_success()).unwrap();
     let admin = cluster.replicants[1].admin_client();
+    let admin = admin.with_api_key(created.key);
     runtime.block_on(admin.kick_client("op/2")).unwrap();
     clients[2].expect_disconnect(ReasonCode::AdministrativeAction);
     runtime.block_on(ban_and_unban(&admin, cluster, &mut clients));

@@ -8,11 +8,14 @@
 //! see `docs/design/storage.md`.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs::File;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use parking_lot::Mutex;
+use rustix::fs::Dir;
 
 use crate::StoreError;
 use crate::engine::disk::{self, create_dir_durably, io_error, list_directory, sync_file};
@@ -27,6 +30,8 @@ pub(crate) struct SledDisk {
     /// handle, and sled ignores some of the errors reported on sled's own handle.
     data_file: File,
     blob_directory: PathBuf,
+    /// Kept open, so that a sync needs no new file descriptor.
+    blob_listing: Mutex<Dir>,
     synced_blobs: Mutex<BTreeSet<PathBuf>>,
 }
 
@@ -112,10 +117,14 @@ impl SledDisk {
         let data_path = directory.join("db");
         let data_file = File::open(&data_path);
         let data_file = data_file.map_err(|error| io_error("open", &data_path, &error))?;
+        let blob_directory = directory.join("blobs");
+        let listing = File::open(&blob_directory).and_then(|file| Ok(Dir::new(file)?));
+        let listing = listing.map_err(|error| io_error("open", &blob_directory, &error))?;
         let disk = Self {
             data_path,
             data_file,
-            blob_directory: directory.join("blobs"),
+            blob_directory,
+            blob_listing: Mutex::new(listing),
             synced_blobs: Mutex::default(),
         };
         sync_file(&directory.join("conf"))?;
@@ -128,7 +137,22 @@ impl SledDisk {
     }
 
     pub(crate) fn blob_count(&self) -> Result<usize, StoreError> {
-        Ok(list_directory(&self.blob_directory)?.len())
+        Ok(self.list_blobs()?.len())
+    }
+
+    fn list_blobs(&self) -> Result<BTreeSet<PathBuf>, StoreError> {
+        let mut listing = self.blob_listing.lock();
+        listing.rewind();
+        let mut blobs = BTreeSet::new();
+        for entry in &mut *listing {
+            let entry =
+                entry.map_err(|error| io_error("read", &self.blob_directory, &error.into()))?;
+            let name = OsStr::from_bytes(entry.file_name().to_bytes());
+            if name != "." && name != ".." {
+                blobs.insert(self.blob_directory.join(name));
+            }
+        }
+        Ok(blobs)
     }
 
     /// Makes durable everything that sled has passed to the kernel.
@@ -142,7 +166,7 @@ impl SledDisk {
     /// Syncs new blob files. This is only a safeguard: the store splits large values into parts
     /// small enough that sled should create no blobs.
     fn sync_blobs(&self) -> Result<(), StoreError> {
-        let blobs = BTreeSet::from_iter(list_directory(&self.blob_directory)?);
+        let blobs = self.list_blobs()?;
         let mut synced = self.synced_blobs.lock();
         let new_blobs: Vec<_> = blobs.difference(&synced).collect();
         for path in &new_blobs {
@@ -180,7 +204,7 @@ pub(crate) fn sled_error(operation: &'static str, path: &Path, error: &sled::Err
     match error {
         sled::Error::Corruption { .. } => StoreError::corrupt(path.display(), error),
         // Unwrap the I/O error so that the message matches other disk errors.
-        sled::Error::Io(cause) => StoreError::disk(operation, path.display(), cause),
+        sled::Error::Io(cause) => io_error(operation, path, cause),
         other => StoreError::disk(operation, path.display(), other),
     }
 }

@@ -14,7 +14,7 @@ use quinn::AsyncUdpSocket;
 use quorate_checkers::rng::Rng;
 use quorate_core::{
     ApplyObserver, BootstrapMode, CompactionConfig, CoreConfig, CoreNode, DiskError, FaultPoint,
-    IoMode, NodeIdentity, NodeSettings, Platform, WallClock,
+    IoMode, NodeIdentity, NodeSettings, Platform, TimeSource,
 };
 use quorate_model::cluster::ClusterName;
 use quorate_model::ids::{NodeId, Timestamp};

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use quorate_core::WallClock;
+use quorate_core::TimeSource;
 use quorate_model::ids::Timestamp;
 
 /// Wall-clock time at the start of every simulation, since the Unix epoch (January 2027).
@@ -21,7 +21,7 @@ impl SimClock {
     }
 }
 
-impl WallClock for SimClock {
+impl TimeSource for SimClock {
     fn now(&self) -> Timestamp {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
         let millis = (START_TIME + elapsed).as_millis() as i64;

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use quorate_checkers::rng::Rng;
-use quorate_core::{TaskContext, WallClock, set_context_provider};
+use quorate_core::{TaskContext, TimeSource, set_context_provider};
 use quorate_model::ids::Timestamp;
 
 use crate::engine::clock::SimClock;

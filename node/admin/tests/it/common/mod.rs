@@ -16,8 +16,8 @@ use quorate_admin::api::{
     AdminRole, Code, CreateTokenRequest, Identity, JoinRequest, Problem, Secret,
 };
 use quorate_admin::{
-    AdminClient, AdminService, AdminSocket, Backend, JsonBody, PageRequest, PathParam, serve_tcp,
-    serve_unix,
+    AdminClient, AdminService, AdminSocket, Backend, JsonBody, MAX_CONNECTIONS, PageRequest,
+    PathParam, serve_tcp, serve_unix,
 };
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -135,10 +135,10 @@ impl TestServer {
         };
         let shutdown = server.shutdown_signal();
         let admin_socket = AdminSocket::bind(&socket).await.unwrap();
-        let unix = serve_unix(admin_socket, service.clone(), shutdown);
+        let unix = serve_unix(admin_socket, service.clone(), MAX_CONNECTIONS, shutdown);
         server.tasks.push(tokio::spawn(unix));
         let shutdown = server.shutdown_signal();
-        let tcp = serve_tcp(listener, None, service, shutdown);
+        let tcp = serve_tcp(listener, None, service, MAX_CONNECTIONS, shutdown);
         server.tasks.push(tokio::spawn(tcp));
         server
     }

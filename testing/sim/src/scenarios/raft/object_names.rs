@@ -106,6 +106,7 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         | Change::AlarmCleared(_)
         | Change::QuotasSet(_)
         | Change::RebalanceSet(_)
+        | Change::ClockOffsetSet(_)
         | Change::BanSet { .. }
         | Change::BanRemoved { .. } => None,
     }

@@ -16,6 +16,10 @@ use quorate_mqtt::version::Version;
 use crate::scenarios::full_cluster::client::socket::PacketSocket;
 use crate::scenarios::full_cluster::plan::SubscriptionPlan;
 
+/// Longer than a run and shorter than most clock jumps, so that a message which expires by a wrong
+/// clock is reported as lost.
+const MESSAGE_EXPIRY_S: u32 = 1_800;
+
 #[derive(Debug, Default)]
 pub(super) struct ClientSession {
     /// Outgoing QoS 1 and 2 messages that are not fully acknowledged, in sending order.
@@ -204,7 +208,10 @@ pub(super) fn send_publish(
         packet_id: id,
         topic_alias: None,
         subscription_ids: Default::default(),
-        properties: PublishProperties::default(),
+        properties: PublishProperties {
+            expiry_s: Some(MESSAGE_EXPIRY_S),
+            ..PublishProperties::default()
+        },
         payload: payload.as_bytes(),
     }));
 }

@@ -1,0 +1,265 @@
+//! The connections that this node has refused: the most recent ones, their counts by cause, and a
+//! rate-limited log. They are kept apart from the disconnects, which a flood must not displace.
+
+use std::collections::VecDeque;
+use std::fmt::Display;
+use std::net::IpAddr;
+
+use parking_lot::Mutex;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::util::LogThrottle;
+
+const CAPACITY: usize = 10_000;
+/// Client IDs and details are cut to this length, because unauthenticated clients choose them.
+const MAX_TEXT_BYTES: usize = 256;
+/// A refusal counts as recent for at least this long, and at most twice as long.
+const WINDOW_MS: u64 = 30_000;
+
+/// Why a connection got no successful CONNACK. The discriminant indexes [`Self::ALL`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RefusalCause {
+    BadCredentials,
+    NotAuthorized,
+    Banned,
+    ClientIdInvalid,
+    TlsHandshake,
+    /// The PROXY header or the WebSocket handshake was invalid.
+    Handshake,
+    ConnectTimeout,
+    ProtocolError,
+    PacketTooLarge,
+    QuotaExceeded,
+    ServerBusy,
+    Redirected,
+    ConnectionLimit,
+    AddressLimit,
+    DescriptorLimit,
+}
+
+impl RefusalCause {
+    pub const ALL: [Self; 15] = [
+        Self::BadCredentials,
+        Self::NotAuthorized,
+        Self::Banned,
+        Self::ClientIdInvalid,
+        Self::TlsHandshake,
+        Self::Handshake,
+        Self::ConnectTimeout,
+        Self::ProtocolError,
+        Self::PacketTooLarge,
+        Self::QuotaExceeded,
+        Self::ServerBusy,
+        Self::Redirected,
+        Self::ConnectionLimit,
+        Self::AddressLimit,
+        Self::DescriptorLimit,
+    ];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::BadCredentials => "bad_credentials",
+            Self::NotAuthorized => "not_authorized",
+            Self::Banned => "banned",
+            Self::ClientIdInvalid => "client_id_invalid",
+            Self::TlsHandshake => "tls_handshake",
+            Self::Handshake => "handshake",
+            Self::ConnectTimeout => "connect_timeout",
+            Self::ProtocolError => "protocol_error",
+            Self::PacketTooLarge => "packet_too_large",
+            Self::QuotaExceeded => "quota_exceeded",
+            Self::ServerBusy => "server_busy",
+            Self::Redirected => "redirected",
+            Self::ConnectionLimit => "connection_limit",
+            Self::AddressLimit => "address_limit",
+            Self::DescriptorLimit => "descriptor_limit",
+        }
+    }
+
+    pub(crate) const fn of(reason: ReasonCode) -> Self {
+        match reason {
+            ReasonCode::BadUserNameOrPassword | ReasonCode::BadAuthenticationMethod => {
+                Self::BadCredentials
+            }
+            ReasonCode::NotAuthorized => Self::NotAuthorized,
+            ReasonCode::Banned => Self::Banned,
+            ReasonCode::ClientIdentifierNotValid => Self::ClientIdInvalid,
+            ReasonCode::PacketTooLarge => Self::PacketTooLarge,
+            ReasonCode::QuotaExceeded => Self::QuotaExceeded,
+            ReasonCode::ServerBusy | ReasonCode::ServerUnavailable => Self::ServerBusy,
+            ReasonCode::UseAnotherServer => Self::Redirected,
+            _ => Self::ProtocolError,
+        }
+    }
+}
+
+/// What is known about a connection when it is refused.
+#[derive(Clone, Copy)]
+pub(crate) struct Refusal<'a> {
+    pub(crate) cause: RefusalCause,
+    /// `None` if the client has sent no CONNECT.
+    pub(crate) client: Option<&'a str>,
+    pub(crate) detail: &'a dyn Display,
+}
+
+impl<'a> Refusal<'a> {
+    /// `cause` is one of the three limits on connections.
+    pub(crate) const fn at_limit(cause: RefusalCause) -> Self {
+        let detail = match cause {
+            RefusalCause::ConnectionLimit => &"the listener has max_connections connections",
+            RefusalCause::AddressLimit => {
+                &"the address has max_connections_per_address connections"
+            }
+            _ => &"no file descriptor is left for clients",
+        };
+        Self::before_connect(cause, detail)
+    }
+
+    pub(crate) const fn before_connect(cause: RefusalCause, detail: &'a dyn Display) -> Self {
+        Self {
+            cause,
+            client: None,
+            detail,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct RefusedConnection {
+    pub cause: RefusalCause,
+    pub client: Option<String>,
+    pub address: IpAddr,
+    pub detail: String,
+    pub(crate) at: MonotonicTime,
+}
+
+#[derive(Debug, Default)]
+pub struct Refusals {
+    records: Mutex<Records>,
+    /// One for each cause, so that a flood of one kind hides no other.
+    warnings: [LogThrottle; RefusalCause::ALL.len()],
+}
+
+#[derive(Debug, Default)]
+struct Records {
+    /// The newest first. The oldest is forgotten at `CAPACITY`.
+    newest: VecDeque<RefusedConnection>,
+    counts: [Counts; RefusalCause::ALL.len()],
+}
+
+/// The refusals of one cause.
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
+    total: u64,
+    /// The number of the latest window of `WINDOW_MS` that has a refusal.
+    window: u64,
+    in_window: u64,
+    in_previous_window: u64,
+}
+
+impl Counts {
+    const fn advance_to(&mut self, now: MonotonicTime) {
+        let window = now.millis() / WINDOW_MS;
+        // Threads can report slightly out of order.
+        if window <= self.window {
+            return;
+        }
+        let is_adjacent = window == self.window + 1;
+        self.in_previous_window = if is_adjacent { self.in_window } else { 0 };
+        self.in_window = 0;
+        self.window = window;
+    }
+}
+
+impl Refusals {
+    pub(crate) fn record(&self, address: IpAddr, refusal: Refusal<'_>, now: MonotonicTime) {
+        let cause = refusal.cause;
+        let refused = RefusedConnection {
+            cause,
+            client: refusal.client.map(|client| shorten(client).to_owned()),
+            address: address.to_canonical(),
+            detail: shorten(&refusal.detail.to_string()).to_owned(),
+            at: now,
+        };
+        let client = refused.client.as_deref();
+        let address = refused.address;
+        let detail = refused.detail.as_str();
+        let reason = cause.name();
+        if self.warnings[cause as usize].should_log(now) {
+            let total = self.records.lock().counts[cause as usize].total + 1;
+            tracing::warn!(
+                reason, %address, ?client, ?detail, total,
+                "refused a connection; `quorate client disconnects` lists the others"
+            );
+        } else {
+            tracing::debug!(reason, %address, ?client, ?detail, "refused a connection");
+        }
+        let mut records = self.records.lock();
+        let counts = &mut records.counts[cause as usize];
+        counts.advance_to(now);
+        counts.total += 1;
+        counts.in_window += 1;
+        records.newest.truncate(CAPACITY - 1);
+        records.newest.push_front(refused);
+    }
+
+    /// The refusals since the node started, by the name of their cause.
+    pub fn totals(&self) -> [(&'static str, u64); RefusalCause::ALL.len()] {
+        let counts = self.records.lock().counts;
+        RefusalCause::ALL.map(|cause| (cause.name(), counts[cause as usize].total))
+    }
+
+    /// The number of refusals for `cause` in about the last minute.
+    pub(crate) fn recent_count(&self, cause: RefusalCause, now: MonotonicTime) -> u64 {
+        let mut counts = self.records.lock().counts[cause as usize];
+        counts.advance_to(now);
+        counts.in_window + counts.in_previous_window
+    }
+
+    pub(crate) fn newest(&self, client: Option<&str>, limit: usize) -> Vec<RefusedConnection> {
+        let client = client.map(shorten);
+        let is_selected =
+            |refused: &&RefusedConnection| client.is_none() || refused.client.as_deref() == client;
+        let records = self.records.lock();
+        let selected = records.newest.iter().filter(is_selected);
+        selected.take(limit).cloned().collect()
+    }
+}
+
+fn shorten(text: &str) -> &str {
+    let mut end = text.len().min(MAX_TEXT_BYTES);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    &text[..end]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flood_of_refusals_is_bounded_and_stops_being_recent() {
+        let refusals = Refusals::default();
+        let client = "é".repeat(MAX_TEXT_BYTES);
+        let cause = RefusalCause::Banned;
+        let refusal = Refusal {
+            cause,
+            client: Some(&client),
+            detail: &"detail",
+        };
+        let at = MonotonicTime::from_millis;
+        for _ in 0..=CAPACITY {
+            refusals.record([10, 0, 0, 1].into(), refusal, at(WINDOW_MS - 1));
+        }
+
+        let newest = refusals.newest(Some(&client), usize::MAX);
+        assert_eq!(newest.len(), CAPACITY);
+        assert_eq!(newest[0].client.as_ref().unwrap().len(), MAX_TEXT_BYTES);
+        let count = CAPACITY as u64 + 1;
+        assert_eq!(refusals.recent_count(cause, at(2 * WINDOW_MS - 1)), count);
+        assert_eq!(refusals.recent_count(cause, at(2 * WINDOW_MS)), 0);
+        assert!(refusals.totals().contains(&("banned", count)));
+    }
+}

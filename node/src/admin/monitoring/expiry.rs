@@ -1,0 +1,115 @@
+//! The metrics and alarms for certificates and revocation lists that are about to expire.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use prometheus_client::metrics::gauge::ConstGauge;
+use quorate_admin::api::{Alarm, Severity};
+use quorate_broker::Expiry;
+use quorate_model::ids::Timestamp;
+
+use super::scrape::Scrape;
+use crate::admin::local_node::LocalNode;
+use crate::certificates::CLUSTER_CA;
+
+fn expiries(node: &LocalNode) -> Vec<(String, Expiry)> {
+    let core = node.core().ok();
+    node.certificates.expiries(core, node.broker.admin())
+}
+
+pub(super) fn metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
+    let expiries = expiries(node);
+    let series = |key: &str, time: Timestamp| {
+        let labels = [("certificate", key.to_owned())];
+        (labels, ConstGauge::new(time.get() / 1_000))
+    };
+    scrape.family(
+        "quorate_certificate_expiry_timestamp_seconds",
+        "When the first certificate or revocation list of a loaded file expires, in seconds since \
+         the Unix epoch. The label is the file's configuration key, or cluster_ca.",
+        expiries.iter().map(|(key, file)| series(key, file.expires)),
+    );
+    scrape.family(
+        "quorate_certificate_renewal_timestamp_seconds",
+        "From when its renewal is overdue, in seconds since the Unix epoch: 28 days before it \
+         expires, or a quarter of its lifetime if that is less.",
+        expiries
+            .iter()
+            .map(|(key, file)| series(key, file.renew_by)),
+    );
+}
+
+/// This node's alarms. They use the machine's clock, as TLS does.
+pub(super) fn local_alarms(node: &LocalNode) -> Vec<Alarm> {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    let now = Timestamp::new(since_epoch.unwrap_or_default().as_millis() as u64);
+    let expiries = expiries(node);
+    expiries
+        .iter()
+        .filter_map(|(key, file)| alarm(key, file, now))
+        .collect()
+}
+
+fn alarm(key: &str, expiry: &Expiry, now: Timestamp) -> Option<Alarm> {
+    if now < expiry.renew_by {
+        return None;
+    }
+    let has_expired = now >= expiry.expires;
+    let (name, verb) = if has_expired {
+        ("certificate_expired", "expired")
+    } else {
+        ("certificate_expiring", "expires")
+    };
+    // Handshakes fail only with an expired certificate; the dates of CAs and lists are not checked.
+    let severity = if has_expired && key.ends_with(".cert") {
+        Severity::Critical
+    } else {
+        Severity::Warning
+    };
+    let (noun, action) = if key.ends_with(".crl") {
+        let action = "Fetch the CA's current list. The old one stays in force, but lacks later \
+                      revocations.";
+        ("revocation list", action)
+    } else if key == CLUSTER_CA {
+        ("certificate", "Run `quorate cluster rotate-ca`.")
+    } else if key.starts_with("transport.") {
+        ("certificate", "Replace it, and restart the node.")
+    } else {
+        let action = "Replace it, or remove it from the file if it is unused. If the alarm stays, \
+                      the node's log says why the file was not reloaded.";
+        ("certificate", action)
+    };
+    let owner = &expiry.name;
+    let time = expiry.expires.rfc3339();
+    Some(Alarm {
+        name: name.to_owned(),
+        severity,
+        node: None,
+        summary: format!("The {noun} of {owner} in {key} {verb} at {time}"),
+        action: action.to_owned(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn alarm_warns_ahead_and_is_critical_only_if_handshakes_fail() {
+        let expiry = Expiry {
+            name: "CN=broker".to_owned(),
+            renew_by: Timestamp::new(10),
+            expires: Timestamp::new(20),
+        };
+        assert!(alarm("admin.cert", &expiry, Timestamp::new(9)).is_none());
+        for (key, now, name, severity) in [
+            ("admin.cert", 10, "certificate_expiring", Severity::Warning),
+            ("admin.cert", 20, "certificate_expired", Severity::Critical),
+            ("transport.ca", 20, "certificate_expired", Severity::Warning),
+            ("tls.a.crl", 20, "certificate_expired", Severity::Warning),
+        ] {
+            let alarm = alarm(key, &expiry, Timestamp::new(now)).unwrap();
+            assert_eq!(alarm.name, name);
+            assert_eq!(alarm.severity, severity);
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The alarms that a node raises about itself: its clock, its file descriptors and the connections
+//! that it refuses. It sends them with its report.
+
+use quorate_admin::api::Alarm;
+use quorate_admin::api::Severity::{Critical, Warning};
+use quorate_broker::{BrokerAdmin, RefusalCause};
+use quorate_core::{SystemClock, TimeSource};
+use quorate_model::cluster::clock::millis_between;
+use quorate_wiring::ClusterHandle;
+
+use super::alarm::alarm;
+
+/// Exceeds the error of a node's estimate of cluster time.
+const MAX_SKEW_MS: u64 = 5_000;
+/// How long a step of the cores' clocks is reported.
+const STEP_MEMORY_MS: u64 = 10 * 60_000;
+const DESCRIPTOR_WARNING_PERCENT: usize = 80;
+/// In about a minute. A few devices with outdated credentials are normal in a fleet.
+const FAILED_LOGIN_WARNING_COUNT: u64 = 100;
+
+/// How far this node's wall clock is ahead of those of most cores. `None` until it has joined.
+pub(super) fn clock_skew_ms(cluster: &ClusterHandle) -> Option<i64> {
+    let offset = cluster.clock_offset();
+    let clock = cluster.clock();
+    let expected = offset.to_wall(clock.now());
+    let skew_ms = millis_between(expected, SystemClock.now());
+    clock.is_synchronized().then_some(skew_ms)
+}
+
+pub(super) fn clock(cluster: &ClusterHandle, is_leader: bool) -> Option<Alarm> {
+    let direction = |millis: i64| if millis < 0 { "behind" } else { "ahead of" };
+    let skew_ms = clock_skew_ms(cluster)?;
+    if skew_ms.unsigned_abs() > MAX_SKEW_MS {
+        let seconds = skew_ms.unsigned_abs() / 1_000;
+        return Some(alarm(
+            "clock_skew",
+            Warning,
+            format!(
+                "The clock is {seconds}s {} the cluster's",
+                direction(skew_ms)
+            ),
+            "Synchronise it with NTP. Messages and sessions expire on time, but the node checks \
+             tokens and certificates against its own clock.",
+        ));
+    }
+    // If there is only one core, this is the only sign of a wrong clock.
+    let offset = cluster.clock_offset();
+    let step_ms = offset.step_ms;
+    let is_recent = cluster.clock().now().millis_since(offset.changed_at) < STEP_MEMORY_MS;
+    if !is_leader || !is_recent || step_ms.unsigned_abs() <= MAX_SKEW_MS {
+        return None;
+    }
+    Some(alarm(
+        "clock_skew",
+        Warning,
+        format!(
+            "The clocks of most cores were recently set to {}s {} their previous time",
+            step_ms.unsigned_abs() / 1_000,
+            direction(step_ms)
+        ),
+        "Check that they are right now. Messages and sessions expire on time.",
+    ))
+}
+
+pub(super) fn connections(broker: &BrokerAdmin) -> Vec<Alarm> {
+    let mut alarms = Vec::new();
+    let descriptors = &broker.metrics().descriptors;
+    let limit = descriptors.limit();
+    let used = descriptors.used();
+    let raise_limit = "Raise the limit on open files (`ulimit -n`, or LimitNOFILE), or add \
+                       replicants. `quorate client disconnects` shows who is refused.";
+    if broker.recent_refusals(RefusalCause::DescriptorLimit) > 0 {
+        let summary = format!("Connections are refused: all {limit} file descriptors were in use");
+        alarms.push(alarm(
+            "descriptors_exhausted",
+            Critical,
+            summary,
+            raise_limit,
+        ));
+    } else if used.saturating_mul(100) / limit.max(1) >= DESCRIPTOR_WARNING_PERCENT {
+        let summary = format!("Connections use {used} of their {limit} file descriptors");
+        alarms.push(alarm("descriptors_low", Warning, summary, raise_limit));
+    }
+    if broker.recent_refusals(RefusalCause::ConnectionLimit) > 0 {
+        alarms.push(alarm(
+            "listener_full",
+            Critical,
+            "Connections are refused: a listener has reached its limit",
+            "Raise the listener's `max_connections`, or add replicants.",
+        ));
+    }
+    let login_failures = [
+        RefusalCause::BadCredentials,
+        RefusalCause::NotAuthorized,
+        RefusalCause::ClientIdInvalid,
+        RefusalCause::TlsHandshake,
+    ];
+    let counts = login_failures.map(|cause| broker.recent_refusals(cause));
+    let failed: u64 = counts.into_iter().sum();
+    if failed >= FAILED_LOGIN_WARNING_COUNT {
+        alarms.push(alarm(
+            "logins_failing",
+            Warning,
+            format!("{failed} logins or TLS handshakes failed in the last minute"),
+            "Run `quorate client disconnects` for their addresses and reasons. Correct the \
+             credentials, or run `quorate ban add`.",
+        ));
+    }
+    alarms
+}
