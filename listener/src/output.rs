@@ -1,7 +1,8 @@
 //! A connection's outgoing buffer.
 //!
-//! Small packets are copied into one contiguous buffer. Large payloads are not copied: they are
-//! queued by reference, with the buffer offset at which they belong, and sent with vectored writes.
+//! Small packets are copied into one contiguous buffer. A large message's *content*, its properties
+//! and payload, is not copied: it is queued by reference, with the buffer offset at which it
+//! belongs, and sent with vectored writes.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
@@ -12,8 +13,8 @@ use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::packet::Packet;
 use quorate_mqtt::version::Version;
 
-/// Payloads of at least this size are shared between receivers instead of copied.
-const LARGE_PAYLOAD_BYTES: usize = 1024;
+/// Content of at least this size is shared between receivers instead of copied.
+const LARGE_CONTENT_BYTES: usize = 1024;
 /// A connection with this many unsent bytes accepts no more messages.
 const MAX_PENDING_BYTES: usize = 256 * 1024;
 /// Buffers with a larger capacity are freed instead of returned to the pool. Also the smallest sent
@@ -25,16 +26,30 @@ pub(crate) const MAX_SLICES: usize = 64;
 /// The MQTT packets that a connection has yet to send.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// The encoded packets, without their large payloads.
+    /// The encoded packets, without the shared content.
     bytes: Vec<u8>,
     /// Length of the prefix of `bytes` that has been sent.
     sent: usize,
-    /// Messages with large payloads, each with the offset in `bytes` at which its payload belongs.
-    payloads: VecDeque<(usize, Arc<Message>)>,
-    /// How many bytes of the first payload in `payloads` have been sent.
-    payload_sent: usize,
-    /// Total size of the payloads in `payloads`, including the part counted by `payload_sent`.
-    payload_bytes: usize,
+    shared: VecDeque<SharedContent>,
+    /// How many bytes of the first entry of `shared` have been sent.
+    shared_sent: usize,
+    /// Total size of the content in `shared`, including the part counted by `shared_sent`.
+    shared_bytes: usize,
+}
+
+#[derive(Debug)]
+struct SharedContent {
+    /// Where in `Output::bytes` the content belongs.
+    offset: usize,
+    message: Arc<Message>,
+    version: Version,
+}
+
+impl SharedContent {
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        self.message.content(self.version)
+    }
 }
 
 /// The outcome of flushing output to a socket.
@@ -48,7 +63,7 @@ pub enum WriteStatus {
 impl Output {
     #[inline]
     pub fn pending_bytes(&self) -> usize {
-        self.bytes.len() - self.sent + self.payload_bytes - self.payload_sent
+        self.bytes.len() - self.sent + self.shared_bytes - self.shared_sent
     }
 
     #[inline]
@@ -77,14 +92,20 @@ impl Output {
     /// Queues a PUBLISH. `head` is the packet without its payload.
     #[inline]
     pub fn push_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
-        head.write(&mut self.bytes);
-        if message.payload.len() < LARGE_PAYLOAD_BYTES {
+        if head.content_bytes() < LARGE_CONTENT_BYTES {
+            head.write(&mut self.bytes);
             self.bytes.extend_from_slice(message.payload);
             return;
         }
-        self.payload_bytes += message.payload.len();
-        self.payloads
-            .push_back((self.bytes.len(), message.to_shared()));
+        head.write_until_content(&mut self.bytes);
+        let content = SharedContent {
+            offset: self.bytes.len(),
+            message: message.to_shared(),
+            version: head.version,
+        };
+        debug_assert_eq!(content.bytes().len(), head.content_bytes());
+        self.shared_bytes += content.bytes().len();
+        self.shared.push_back(content);
     }
 
     /// Writes until the output is empty or the socket is full.
@@ -102,9 +123,9 @@ impl Output {
             };
             let is_short = sent < self.pending_bytes();
             self.advance(sent);
-            if is_short && self.payloads.is_empty() {
+            if is_short && self.shared.is_empty() {
                 // A short write means that the socket is full; it will signal when it is writable
-                // again. While payloads remain, the write may instead have been limited by
+                // again. While shared content remains, the write may instead have been limited by
                 // `MAX_SLICES`, so the loop continues.
                 self.compact();
                 return Ok(WriteStatus::Blocked);
@@ -115,7 +136,7 @@ impl Output {
     }
 
     fn write_once(&self, socket: &mut impl Write) -> io::Result<usize> {
-        if self.payloads.is_empty() {
+        if self.shared.is_empty() {
             return socket.write(&self.bytes[self.sent..]);
         }
         let mut slices = [IoSlice::new(&[]); MAX_SLICES];
@@ -154,41 +175,41 @@ impl Output {
             }
         };
         let mut start = self.sent;
-        let mut skip = self.payload_sent;
-        // Each payload takes two slices: the buffered bytes before it, and the payload itself. Two
-        // slices are reserved for the caller's prefix and the bytes after the last payload.
-        for (offset, message) in self.payloads.iter().take(MAX_SLICES / 2 - 1) {
-            push_slice(&self.bytes[start..*offset]);
-            push_slice(&message.payload()[skip..]);
-            start = *offset;
+        let mut skip = self.shared_sent;
+        // Each entry takes two slices: the buffered bytes before it, and its content. Two slices
+        // are reserved for the caller's prefix and the bytes after the last entry.
+        for content in self.shared.iter().take(MAX_SLICES / 2 - 1) {
+            push_slice(&self.bytes[start..content.offset]);
+            push_slice(&content.bytes()[skip..]);
+            start = content.offset;
             skip = 0;
         }
-        // The bytes after the last payload may follow only if every payload has been included.
-        if self.payloads.len() < MAX_SLICES / 2 {
+        // The bytes after the last entry may follow only if every entry has been included.
+        if self.shared.len() < MAX_SLICES / 2 {
             push_slice(&self.bytes[start..]);
         }
         count
     }
 
-    /// Marks the next `sent` bytes as sent, releasing the payloads that are complete.
+    /// Marks the next `sent` bytes as sent, releasing the content that is complete.
     #[inline]
     pub(crate) fn advance(&mut self, mut sent: usize) {
-        while let Some((offset, message)) = self.payloads.front() {
-            let buffer_bytes = (offset - self.sent).min(sent);
+        while let Some(content) = self.shared.front() {
+            let buffer_bytes = (content.offset - self.sent).min(sent);
             self.sent += buffer_bytes;
             sent -= buffer_bytes;
-            if self.sent < *offset {
+            if self.sent < content.offset {
                 return;
             }
-            let remaining = message.payload().len() - self.payload_sent;
+            let remaining = content.bytes().len() - self.shared_sent;
             if sent < remaining {
-                self.payload_sent += sent;
+                self.shared_sent += sent;
                 return;
             }
             sent -= remaining;
-            self.payload_bytes -= message.payload().len();
-            self.payload_sent = 0;
-            self.payloads.pop_front();
+            self.shared_bytes -= content.bytes().len();
+            self.shared_sent = 0;
+            self.shared.pop_front();
         }
         self.sent += sent;
     }
@@ -201,13 +222,13 @@ impl Output {
             return;
         }
         self.bytes.drain(..self.sent);
-        for (offset, _) in &mut self.payloads {
-            *offset -= self.sent;
+        for content in &mut self.shared {
+            content.offset -= self.sent;
         }
         self.sent = 0;
     }
 
-    /// Resets the buffer for reuse. All queued payloads must have been sent.
+    /// Resets the buffer for reuse. All shared content must have been sent.
     #[inline]
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();

@@ -22,7 +22,7 @@ fn pending_bytes_are_counted_and_limited() {
 
 #[test]
 fn large_payload_is_shared_between_receivers() {
-    let payload = vec![1; LARGE_PAYLOAD_BYTES];
+    let payload = vec![1; LARGE_CONTENT_BYTES];
     let message = message(QoS::AtMostOnce, &payload);
     let mut outputs = [Output::default(), Output::default()];
     for output in &mut outputs {
@@ -31,7 +31,36 @@ fn large_payload_is_shared_between_receivers() {
         assert!(output.bytes.len() < 16);
     }
     let [first, second] = &outputs;
-    assert!(Arc::ptr_eq(&first.payloads[0].1, &second.payloads[0].1));
+    assert!(Arc::ptr_eq(
+        &first.shared[0].message,
+        &second.shared[0].message
+    ));
+}
+
+#[test]
+fn large_properties_are_shared_and_sent_only_to_mqtt_5_clients() {
+    let properties = vec![1; LARGE_CONTENT_BYTES];
+    for payload in [vec![2], vec![2; LARGE_CONTENT_BYTES]] {
+        let mut message = message(QoS::AtMostOnce, &payload);
+        message.properties = &properties;
+        for version in [Version::V3_1_1, Version::V5] {
+            let head = PublishHead {
+                version,
+                properties: &properties,
+                ..publish_head(&message)
+            };
+            let mut output = Output::default();
+            output.push_message(&head, &message);
+            assert!(output.bytes.len() < 16);
+
+            let mut sent = Vec::new();
+            output.write_to(&mut sent).unwrap();
+            let mut expected = Vec::new();
+            head.write(&mut expected);
+            expected.extend_from_slice(&payload);
+            assert!(sent == expected);
+        }
+    }
 }
 
 /// The client reads as fast as messages arrive, but stays 10,000 bytes behind.
@@ -63,7 +92,7 @@ proptest! {
     #[test]
     fn partial_writes_preserve_byte_order(
         payload_sizes in prop::collection::vec(
-            prop_oneof![0..40_usize, LARGE_PAYLOAD_BYTES..3 * LARGE_PAYLOAD_BYTES], 1..80),
+            prop_oneof![0..40_usize, LARGE_CONTENT_BYTES..3 * LARGE_CONTENT_BYTES], 1..80),
         write_limits in prop::collection::vec(1..6_000_usize, 1..50),
     ) {
         let mut output = Output::default();

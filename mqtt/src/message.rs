@@ -9,6 +9,7 @@ use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 
 use crate::time::MonotonicTime;
+use crate::version::Version;
 
 /// Identifies a session on this node. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -89,6 +90,16 @@ impl Message {
 
     pub fn payload(&self) -> &[u8] {
         &self.bytes[usize::from(self.topic_len) + self.properties_len as usize..]
+    }
+
+    /// The end of a PUBLISH that is the same for all receivers with this version: the properties,
+    /// if the version has any, and the payload.
+    pub fn content(&self, version: Version) -> &[u8] {
+        if version.is_v5() {
+            &self.bytes[usize::from(self.topic_len)..]
+        } else {
+            self.payload()
+        }
     }
 
     /// Approximate memory use, counted against queue limits.

@@ -207,6 +207,28 @@ impl PublishHead<'_> {
     /// If the packet exceeds the maximum length that MQTT can encode.
     #[inline]
     pub fn write(&self, out: &mut Vec<u8>) {
+        self.write_until_content(out);
+        if self.version.is_v5() {
+            out.extend_from_slice(self.properties);
+        }
+    }
+
+    /// The size of the [content](crate::message::Message::content).
+    #[inline]
+    pub const fn content_bytes(&self) -> usize {
+        if self.version.is_v5() {
+            self.properties.len() + self.payload_bytes
+        } else {
+            self.payload_bytes
+        }
+    }
+
+    /// Appends everything that precedes the [content](crate::message::Message::content).
+    ///
+    /// # Panics
+    /// If the packet exceeds the maximum length that MQTT can encode.
+    #[inline]
+    pub fn write_until_content(&self, out: &mut Vec<u8>) {
         debug_assert_eq!(self.packet_id.is_some(), self.qos != QoS::AtMostOnce);
         let property_bytes = self.property_bytes();
         let remaining = self.remaining_length(property_bytes);
@@ -233,7 +255,6 @@ impl PublishHead<'_> {
         for id in self.subscription_ids {
             Property::SubscriptionId(*id).write(out);
         }
-        out.extend_from_slice(self.properties);
     }
 
     fn property_bytes(&self) -> usize {
