@@ -533,6 +533,28 @@ fn earlier_member_of_a_protected_group_gives_up_its_queue_but_keeps_its_other_me
     expect_subscribe_refused(&mut intruder, "$share/g/t/+");
 }
 
+/// Otherwise the member would hold back the group's cursor for as long as it stays connected.
+#[test]
+fn earlier_member_of_a_protected_group_cannot_withhold_logged_messages() {
+    let cluster = Cluster::with_log();
+    let connect = persistent_connect(V5, "intruder");
+    let mut intruder = cluster.subscriber_with(&connect, "$share/g/t/+", AtLeastOnce);
+    cluster.publish_all(&["t/a", "t/b"]);
+    let first = intruder.expect_message("t/a", b"t/a");
+    intruder.expect_message("t/b", b"t/b");
+    let mut backend = cluster.subscriber(V5, "backend", "$share/g/t/+", AtLeastOnce);
+    cluster.protect_group_for("backend");
+    expect_all(&mut backend, &["t/a", "t/b"]);
+
+    // A late PUBACK is harmless, and the other message is not retransmitted.
+    intruder.acknowledge(&first.as_publish());
+    intruder.expect_nothing_pending();
+    cluster
+        .expect_session(&connect, true)
+        .expect_nothing_pending();
+    backend.expect_nothing_pending();
+}
+
 #[test]
 fn resumed_session_does_not_rejoin_a_group_that_was_protected_meanwhile() {
     let cluster = Cluster::with_log();

@@ -108,7 +108,7 @@ pub struct PendingMessage {
 #[derive(Clone, Debug)]
 pub(super) struct OutboundMessage {
     /// `None` if the PUBLISH will never be retransmitted, because the session ends with the
-    /// connection or the client has sent PUBREC.
+    /// connection, the client has sent PUBREC, or the message has been returned to its group.
     pub(super) message: Option<Arc<Message>>,
     pub(super) qos: QoS,
     pub(super) retain: bool,
@@ -198,6 +198,17 @@ impl OutboundMessage {
         self.lease = None;
         self.message = None;
         self.subscription_ids = SubscriptionIdList::None;
+    }
+
+    /// Drops the lease without acking it, so that another member of the group gets the message.
+    pub(super) fn return_to_group(&mut self) {
+        self.lease = None;
+        self.discard_message();
+    }
+
+    /// A group's QoS 1 message is stored until it is acknowledged, unless it has been returned.
+    pub(super) fn is_returned_to_group(&self) -> bool {
+        self.group.is_some() && self.qos == QoS::AtLeastOnce && self.message.is_none()
     }
 
     /// Approximate memory use, counted against the queue's byte limit.

@@ -233,8 +233,11 @@ impl Inflight {
         Some(entry)
     }
 
-    /// Marks every entry for retransmission on the next connection.
+    /// Marks the entries for retransmission on the next connection, and forgets those that have
+    /// been returned to their groups.
     pub(super) fn disconnect(&mut self) {
+        self.entries
+            .retain(|entry| !entry.outbound.is_returned_to_group());
         self.sent_count = 0;
         self.quota_used = 0;
         self.entries
@@ -258,6 +261,18 @@ impl Inflight {
     /// The entries that have not been sent on the current connection.
     pub(super) fn unsent(&self) -> impl Iterator<Item = &Entry> {
         self.entries.iter().skip(self.sent_count)
+    }
+
+    /// Returns the selected QoS 1 messages that hold a lease and were sent on this connection to
+    /// their groups. Their packet IDs stay in use, because the client may yet send a PUBACK.
+    pub(super) fn return_to_groups(&mut self, is_selected: impl Fn(&OutboundMessage) -> bool) {
+        for entry in self.entries.iter_mut().take(self.sent_count) {
+            let is_leased = entry.awaiting == Awaiting::PubAck && entry.outbound.lease.is_some();
+            if is_leased && is_selected(&entry.outbound) {
+                self.bytes -= entry.outbound.memory_size();
+                entry.outbound.return_to_group();
+            }
+        }
     }
 
     pub(super) fn ack_all_leases(&self) {

@@ -104,6 +104,7 @@ impl Outbound {
         let messages = self.queue.iter().chain(self.inflight.unconfirmed());
         messages
             .filter(|outbound| outbound.log_position.is_none() && outbound.lease.is_none())
+            .filter(|outbound| !outbound.is_returned_to_group())
             .count()
     }
 
@@ -532,6 +533,8 @@ impl Outbound {
     }
 
     /// Removes the messages on denied topics that have not been sent on the current connection.
+    /// Those that have been sent give up their leases, which would hold back their groups' cursors
+    /// if the client never acknowledged them.
     ///
     /// The client may hold the packet ID of a QoS 2 message from an earlier connection, and would
     /// take the next message with that ID for a duplicate. It therefore still gets the PUBREL.
@@ -545,6 +548,7 @@ impl Outbound {
             let group = group.and_then(|group| group.filter.share_group());
             message.is_some_and(|message| is_denied(message.topic(), group))
         };
+        self.inflight.return_to_groups(is_denied);
         let unsent = self
             .inflight
             .unsent()
