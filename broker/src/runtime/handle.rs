@@ -12,7 +12,7 @@ use mio::net::TcpListener;
 use mio::{Poll, Waker};
 use quorate_auth::SetupError;
 use quorate_conf::{ListenerKind, Verify};
-use quorate_listener::{Listener, ListenerError, QuicListener};
+use quorate_listener::{CertificateError, Listener, ListenerError, QuicListener};
 use socket2::SockRef;
 use thiserror::Error;
 
@@ -159,34 +159,31 @@ impl Broker {
     }
 
     /// Reloads the certificates and revocation lists of all listeners, which blocks. Connected
-    /// clients are affected only if their certificate is now revoked. If any file fails to load,
-    /// all listeners keep their current ones.
+    /// clients are affected only if their certificate is now revoked. A listener with a file that
+    /// fails to load keeps its current ones, and the first such error is returned.
     pub fn reload_certificates(&self) -> Result<(), ListenerError> {
-        let mut replacements = Vec::new();
-        for listener in self.shared.listeners.iter() {
-            let Some(tls) = listener.tls() else {
-                continue;
-            };
-            let reloaded = tls.load_from_files();
-            let config = &listener.config;
-            let reloaded = reloaded.map_err(|error| ListenerError::certificates(config, error))?;
-            replacements.push((tls, reloaded));
+        let mut first_error = None;
+        for (index, listener) in self.shared.listeners.iter().enumerate() {
+            if let Err(error) = self.reload_listener(index) {
+                first_error.get_or_insert(ListenerError::certificates(&listener.config, error));
+            }
         }
-        let mut has_new_revocations = false;
-        for (tls, reloaded) in replacements {
-            has_new_revocations |= tls.replace(reloaded);
-        }
+        first_error.map_or(Ok(()), Err)
+    }
+
+    fn reload_listener(&self, index: usize) -> Result<(), CertificateError> {
+        let Some(tls) = self.shared.listeners[index].tls() else {
+            return Ok(());
+        };
+        let has_new_revocations = tls.replace(tls.load_from_files()?);
         if has_new_revocations {
             let mailboxes = &self.shared.mailboxes;
             mailboxes.broadcast(|| ReactorEvent::AccessChanged);
         }
         // A QUIC endpoint keeps its own copy of the TLS configuration, so it must be updated too.
         for (listener_index, quic) in &self.quic_listeners {
-            let listener = &self.shared.listeners[*listener_index];
-            if let Some(tls) = listener.tls() {
-                let result = quic.set_tls(&tls.current());
-                result
-                    .map_err(|error| ListenerError::certificates(&listener.config, error.into()))?;
+            if *listener_index == index {
+                quic.set_tls(&tls.current())?;
             }
         }
         Ok(())

@@ -39,7 +39,10 @@ pub enum CrlError {
     Malformed,
     #[error("its issuer {0} is not in client_ca; add the certificate of that CA")]
     UnknownIssuer(String),
-    #[error("its signature is not that of {0} in client_ca, or is weaker than SHA-256")]
+    #[error(
+        "its signature is not that of {0} in client_ca, or its algorithm is not supported; use \
+         the one that the CA signs certificates with"
+    )]
     Signature(String),
     #[error(
         "the list of {issuer} has the critical extension {extension}; delta and indirect lists \

@@ -15,7 +15,7 @@ use rustls::{InconsistentKeys, RootCertStore, ServerConfig, SupportedProtocolVer
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
-use super::error::CertificateError;
+use super::error::{CertificateError, CrlError};
 use super::expiry::Expiry;
 use super::revocation::Revocations;
 use super::verifier::RevocationVerifier;
@@ -148,7 +148,10 @@ fn read_revocations(
 ) -> Result<(Revocations, Option<Expiry>), CertificateError> {
     let bytes = read(file)?;
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&bytes).collect();
-    let mut lists = lists.map_err(|cause| pem_error(file, cause))?;
+    let mut lists = lists.map_err(|_| CertificateError::InvalidCrl {
+        file: file.to_owned(),
+        cause: CrlError::Malformed,
+    })?;
     if lists.is_empty() {
         // Without PEM sections, the file must be one list in DER.
         lists.push(CertificateRevocationListDer::from(bytes));

@@ -234,7 +234,7 @@ async fn reload_config(
     let reloaded = reload(&node, &caller).await?;
     if let Err(error) = node.broker.reloader.reload().await {
         let message = format!(
-            "{error}; the configuration was reloaded, but the listeners keep their previous \
+            "{error}; the configuration was reloaded, but this listener keeps its previous \
              certificates and revocation lists"
         );
         return Err(Problem::new(Code::Configuration, message));

@@ -2,10 +2,12 @@
 //! an operator asks.
 
 use std::convert::Infallible;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use quorate_broker::{Broker, ListenerError};
 use quorate_conf::Config;
 use tokio::sync::{mpsc, oneshot};
@@ -16,9 +18,15 @@ type ReloadRequest = oneshot::Sender<Result<(), ListenerError>>;
 pub(crate) struct Reloader {
     /// Set when the broker starts. Senders wait while the queue is full.
     requests: OnceLock<mpsc::Sender<ReloadRequest>>,
+    /// The error of the latest reload, if it failed.
+    failure: Mutex<Option<String>>,
 }
 
 impl Reloader {
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
+    }
+
     /// Reloads the files now. Does nothing if the broker is not running.
     pub(crate) async fn reload(&self) -> Result<(), ListenerError> {
         let Some(requests) = self.requests.get() else {
@@ -32,13 +40,14 @@ impl Reloader {
     }
 
     /// Must be called before the broker first reads the files, so that no change is missed.
-    pub(super) fn watch(&self, config: &Config) -> Watcher {
+    pub(super) fn watch(self: &Arc<Self>, config: &Config) -> Watcher {
         let (sender, requests) = mpsc::channel(1);
         // A process starts at most one broker, so the cell is still empty.
         let _ = self.requests.set(sender);
         let files: Vec<PathBuf> = certificate_files(config).map(Path::to_owned).collect();
         Watcher {
-            mtimes: modification_times(&files),
+            reloader: Arc::clone(self),
+            versions: versions(&files),
             files,
             interval: config.cluster.timing.values().file_reload,
             requests,
@@ -47,35 +56,35 @@ impl Reloader {
 }
 
 pub(super) struct Watcher {
+    reloader: Arc<Reloader>,
     files: Vec<PathBuf>,
-    mtimes: Vec<Option<SystemTime>>,
+    versions: Vec<Option<FileVersion>>,
     interval: Duration,
     requests: mpsc::Receiver<ReloadRequest>,
 }
 
 impl Watcher {
-    /// Polls the files' modification times and reloads on any change. Never returns.
+    /// Polls the files and reloads on any change. Never returns.
     pub(super) async fn run(mut self, broker: &Broker) -> Infallible {
         if self.files.is_empty() {
             // Without a receiver, requests return at once.
             drop(self);
             return std::future::pending().await;
         }
-        let mut has_failed = false;
         loop {
             let request = tokio::time::timeout(self.interval, self.requests.recv()).await;
             let request = request.ok().flatten();
-            let mtimes = modification_times(&self.files);
-            let is_retry = request.is_none() && mtimes == self.mtimes;
-            if is_retry && !has_failed {
+            let versions = versions(&self.files);
+            let is_retry = request.is_none() && versions == self.versions;
+            if is_retry && self.reloader.failure().is_none() {
                 continue;
             }
-            self.mtimes = mtimes;
+            self.versions = versions;
             // Parsing a long revocation list must not hold up the other tasks of this thread.
             let result = tokio::task::block_in_place(|| broker.reload_certificates());
             // A reload can fail while the files are being replaced one by one, for example if the
             // key does not yet match the certificate.
-            has_failed = result.is_err();
+            *self.reloader.failure.lock() = result.as_ref().err().map(ToString::to_string);
             match &result {
                 Ok(()) => tracing::info!("reloaded listener certificates"),
                 Err(_) if is_retry => {}
@@ -102,8 +111,49 @@ fn certificate_files(config: &Config) -> impl Iterator<Item = &Path> {
         })
 }
 
-/// Returns each file's modification time, or `None` for a file that is currently missing.
-fn modification_times(files: &[PathBuf]) -> Vec<Option<SystemTime>> {
-    let modified = |file: &PathBuf| std::fs::metadata(file).ok()?.modified().ok();
-    files.iter().map(modified).collect()
+/// The modification time alone would not do, because some deployment tools give it a fixed value.
+#[derive(Debug, PartialEq, Eq)]
+struct FileVersion {
+    inode: u64,
+    len: u64,
+    modified: SystemTime,
+    /// The time of the inode's last change, in seconds. A tool cannot set it.
+    changed_s: i64,
+}
+
+/// Returns each file's version, or `None` for a file that is currently missing.
+fn versions(files: &[PathBuf]) -> Vec<Option<FileVersion>> {
+    let version = |file: &PathBuf| {
+        let metadata = std::fs::metadata(file).ok()?;
+        Some(FileVersion {
+            inode: metadata.ino(),
+            len: metadata.len(),
+            modified: metadata.modified().ok()?,
+            changed_s: metadata.ctime(),
+        })
+    };
+    files.iter().map(version).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+
+    use super::*;
+
+    #[test]
+    fn replacement_with_the_same_size_and_modification_time_is_a_new_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = [dir.path().join("clients.crl")];
+        let deploy = || {
+            let staged = dir.path().join("staged");
+            let file = File::create(&staged).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+            fs::rename(staged, &files[0]).unwrap();
+            versions(&files)
+        };
+        let first = deploy();
+        assert_eq!(versions(&files), first);
+        assert_ne!(deploy(), first);
+    }
 }

@@ -305,6 +305,27 @@ fn revoked_certificate_is_disconnected_and_refused_on_every_transport() {
 }
 
 #[test]
+fn invalid_file_of_one_listener_does_not_delay_the_revocations_of_another() {
+    let other_ca = TestCa::generate();
+    let ca = TestCa::generate();
+    let config = ListenerTls {
+        crl: Some(ca.revoke(&[])),
+        ..requiring_certificates(&ca)
+    };
+    let broker = TestBroker::with_listeners(vec![
+        stream_listener(Some(server_config(&other_ca)), None),
+        stream_listener(Some(config), None),
+    ]);
+    let address = broker.broker().addresses()[1];
+    let mut mallory = certified(&ca, "mallory").client(address, "mallory");
+
+    fs::remove_file(other_ca.file_path("server.key")).unwrap();
+    ca.revoke(&["mallory"]);
+    broker.broker().reload_certificates().unwrap_err();
+    mallory.expect_disconnect(ReasonCode::NotAuthorized);
+}
+
+#[test]
 fn connection_closed_without_close_notify_is_removed() {
     let ca = TestCa::generate();
     let broker = tls_broker(server_config(&ca));

@@ -1,4 +1,5 @@
-//! The metrics and alarms for certificates and revocation lists that are about to expire.
+//! The metrics and alarms for certificates and revocation lists that are about to expire, or
+//! cannot be reloaded.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -43,10 +44,24 @@ pub(super) fn local_alarms(node: &LocalNode) -> Vec<Alarm> {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = Timestamp::new(since_epoch.unwrap_or_default().as_millis() as u64);
     let expiries = expiries(node);
-    expiries
+    let mut alarms: Vec<Alarm> = expiries
         .iter()
         .filter_map(|(key, file)| alarm(key, file, now))
-        .collect()
+        .collect();
+    alarms.extend(node.broker.reloader.failure().map(reload_alarm));
+    alarms
+}
+
+fn reload_alarm(error: String) -> Alarm {
+    Alarm {
+        name: "certificate_reload_failed".to_owned(),
+        severity: Severity::Warning,
+        node: None,
+        summary: format!("Certificates could not be reloaded: {error}"),
+        action: "Correct the file. Until then, the listener keeps its previous certificates and \
+                 revocation lists."
+            .to_owned(),
+    }
 }
 
 fn alarm(key: &str, expiry: &Expiry, now: Timestamp) -> Option<Alarm> {
@@ -74,8 +89,7 @@ fn alarm(key: &str, expiry: &Expiry, now: Timestamp) -> Option<Alarm> {
     } else if key.starts_with("transport.") {
         ("certificate", "Replace it, and restart the node.")
     } else {
-        let action = "Replace it, or remove it from the file if it is unused. If the alarm stays, \
-                      the node's log says why the file was not reloaded.";
+        let action = "Replace it, or remove it from the file if it is unused.";
         ("certificate", action)
     };
     let owner = &expiry.name;

@@ -15,7 +15,7 @@ use crate::support::ca::TestCa;
 use crate::support::client::{Client, connect_v5, tcp_connect};
 use crate::support::node::Node;
 use crate::support::ports::free_port;
-use crate::support::wait::{wait_for_listener, wait_for_text};
+use crate::support::wait::{ensure, wait_for_listener, wait_for_text, wait_until};
 
 const JWT_SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
 /// `{"sub":"carol"}`
@@ -73,6 +73,15 @@ fn reload_disconnects_clients_with_revoked_certificates() {
     let error = output.expect_failure(EXIT_CONFIG);
     assert!(error.contains("unusable revocation list"), "{error}");
     alice.expect_nothing_pending();
+    let alarms = || node.cli("cluster alarms").stdout;
+    wait_for_text(&["certificate_reload_failed"], || Ok(alarms()));
+
+    ca.revoke(&["mallory"]);
+    node.cli("config reload").expect_success();
+    wait_until("the alarm clears", || {
+        let alarms = alarms();
+        ensure(!alarms.contains("certificate_reload_failed"), alarms)
+    });
 }
 
 #[test]
