@@ -55,7 +55,7 @@ impl QuicHost for BrokerQuicHost {
         self.shared.metrics.descriptors.release(count);
     }
 
-    fn shed_unauthenticated(&self) -> bool {
+    fn request_shedding(&self) -> bool {
         request_shedding(&self.shared)
     }
 

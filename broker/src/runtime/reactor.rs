@@ -1013,7 +1013,7 @@ impl Reactor {
                 let _ = reply.send(sessions.len());
                 self.send_away(sessions, ReasonCode::UseAnotherServer);
             }
-            ReactorEvent::ShedUnauthenticated => self.accept_handler().on_shed_request(),
+            ReactorEvent::ShedConnections => self.accept_handler().on_shed_request(),
             ReactorEvent::LimitsChanged => self.sessions.set_limits(&self.shared.limits.get()),
             ReactorEvent::Drain => self.drain(),
         }

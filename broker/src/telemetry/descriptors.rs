@@ -8,7 +8,7 @@ pub struct Descriptors {
     limit: AtomicUsize,
     /// Exceeds `limit` only if that has been lowered.
     used: AtomicUsize,
-    /// The connections that have not authenticated, which are closed to make room for new ones.
+    /// The connections that have not authenticated or only linger. They make room for new ones.
     pub(crate) sheddable: AtomicUsize,
 }
 

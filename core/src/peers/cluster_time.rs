@@ -122,7 +122,15 @@ impl ClusterTime {
         let Some(wall_time) = self.majority_wall_time(peers, &samples, None) else {
             return false;
         };
-        self.clock.set(offset.resume_at(wall_time).max(state_time));
+        let time = offset.resume_at(wall_time).max(state_time);
+        self.clock.set(time);
+        if state_time != Timestamp::default() {
+            let since_last_entry_s = time.millis_since(state_time) / 1_000;
+            tracing::info!(
+                since_last_entry_s,
+                "resumed cluster time from the wall clocks"
+            );
+        }
         true
     }
 

@@ -50,7 +50,7 @@ impl<'a> DescriptorPermit<'a> {
             if host.try_acquire_descriptors(DESCRIPTORS_PER_CONNECTION) {
                 return Some(Self(host));
             }
-            if !host.shed_unauthenticated() {
+            if !host.request_shedding() {
                 break;
             }
             sleep(SHED_WAIT).await;

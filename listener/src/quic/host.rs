@@ -36,8 +36,9 @@ pub trait QuicHost: Send + Sync {
 
     fn release_descriptors(&self, count: usize);
 
-    /// Starts to close connections that have not authenticated. Returns false if there are none.
-    fn shed_unauthenticated(&self) -> bool;
+    /// Starts to close connections that have not authenticated or only linger. Returns false if
+    /// there are none.
+    fn request_shedding(&self) -> bool;
 
     fn on_refused(&self, peer: SocketAddr, refusal: &QuicRefusal);
 

@@ -19,7 +19,7 @@ impl QuicHost for IdleHost {
 
     fn release_descriptors(&self, _: usize) {}
 
-    fn shed_unauthenticated(&self) -> bool {
+    fn request_shedding(&self) -> bool {
         false
     }
 

@@ -23,6 +23,9 @@ pub(super) enum BanCommand {
         /// Reason, shown by `quorate ban list`
         #[arg(long, default_value = "")]
         reason: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// Remove a ban
     Remove {
@@ -47,6 +50,7 @@ pub(super) async fn run(
             subject,
             ttl,
             reason,
+            json,
         } => {
             let request = BanRequest {
                 subject: subject.clone(),
@@ -54,6 +58,9 @@ pub(super) async fn run(
                 ttl_s: ttl.map(|ttl| ttl.seconds),
             };
             client.ban(&request).await?;
+            if json {
+                return output.json(&serde_json::json!({ "id": subject }));
+            }
             output.line(&format!("{} is banned on all nodes", one_line(&subject)))
         }
         BanCommand::Remove { subject } => {

@@ -33,11 +33,28 @@ pub(super) fn for_clients(config: &Config, cluster: &ClusterHandle) -> usize {
     let Some(limit) = open_file_limit() else {
         return usize::MAX;
     };
-    let mut shards = config.sessions.log_shards;
-    cluster.view(|view| shards = view.log_layout().map_or(shards, |log| log.shard_count()));
-    let reserve = reserve(config, shards, limit);
-    // A limit that is far too low still leaves the node of some use.
-    limit.saturating_sub(reserve).max(limit / 8) as usize
+    let spare = limit.saturating_sub(reserve(config, cluster, limit));
+    spare.max(min_for_clients(limit)) as usize
+}
+
+pub(super) fn warn_if_limit_is_too_low(config: &Config, cluster: &ClusterHandle) {
+    let Some(limit) = open_file_limit() else {
+        return;
+    };
+    let reserve = reserve(config, cluster, limit);
+    if reserve + min_for_clients(limit) > limit {
+        tracing::warn!(
+            limit,
+            reserve,
+            "the limit on open files is too low for the node's reserve, so a core stops once its \
+             message log has grown; raise it with `ulimit -n` or LimitNOFILE"
+        );
+    }
+}
+
+/// A limit that is far too low still leaves the node of some use.
+const fn min_for_clients(limit: u64) -> u64 {
+    limit / 8
 }
 
 pub(super) async fn follow_limit(
@@ -51,7 +68,9 @@ pub(super) async fn follow_limit(
     }
 }
 
-fn reserve(config: &Config, shards: u8, limit: u64) -> u64 {
+fn reserve(config: &Config, cluster: &ClusterHandle, limit: u64) -> u64 {
+    let mut shards = config.sessions.log_shards;
+    cluster.view(|view| shards = view.log_layout().map_or(shards, |log| log.shard_count()));
     let listeners = &config.listeners.enabled;
     let quic_listeners = listeners.iter();
     let quic_listeners = quic_listeners.filter(|listener| listener.id.kind == ListenerKind::Quic);

@@ -65,6 +65,7 @@ pub(crate) async fn serve(
         ..BrokerConfig::new(&changes.borrow_and_update().config, random_seed())
     };
     tracing::info!(max_descriptors, "file descriptors available to clients");
+    descriptors::warn_if_limit_is_too_low(&config, &cluster);
     let (control_plane, proposer) = ClusterControlPlane::new(cluster.clone());
     let proposer = tokio::spawn(proposer);
     let certificate_watcher = metrics.reloader.watch(&config);

@@ -44,15 +44,16 @@ fn refusals_are_listed_logged_once_and_raise_an_alarm() {
         let mut client = Client::open(address, Version::V5);
         client.send(&Packet::Connect(Connect {
             auth_method: Some("guess"),
+            user_name: Some("victim"),
             ..Connect::new(Version::V5, "guesser")
         }));
         client.expect_refusal(ReasonCode::BadAuthenticationMethod);
     }
     let listed = node.cli("client disconnects guesser --limit 1").stdout;
-    for part in ["guesser", "127.0.0.1", "bad_credentials"] {
+    for part in ["guesser", "victim", "127.0.0.1", "bad_credentials"] {
         assert_contains(&listed, part);
     }
-    let alarms = node.cli("cluster alarms").stdout;
-    assert_contains(&alarms, "logins or TLS handshakes failed");
+    let alarms = || Ok(node.cli("cluster alarms").stdout);
+    wait_for_text(&["logins or TLS handshakes failed"], alarms);
     assert_eq!(node.full_log().matches("bad_credentials").count(), 1);
 }

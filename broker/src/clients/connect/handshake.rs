@@ -25,7 +25,7 @@ use quorate_mqtt::session::{ConnectParams, NegotiatedLimits};
 use quorate_mqtt::version::Version;
 
 use super::client_id;
-use super::refusal::Applicant;
+use super::refusal::{Applicant, recorded_part};
 use crate::messaging::authorization::is_banned;
 use crate::shared::Shared;
 use crate::state::connection::{
@@ -93,6 +93,7 @@ impl HandshakeHandler<'_> {
             key,
             version: connect.version,
             client: Some(connect.client_id),
+            user_name: connect.user_name.map(recorded_part),
         };
         let max_packet_bytes = connect.maximum_packet_size.map_or(u32::MAX, Into::into);
         if max_packet_bytes < MIN_CONNACK_BYTES {
@@ -202,6 +203,7 @@ impl HandshakeHandler<'_> {
             connect_seq,
             (self.turn.polled_at(), deadline),
         ));
+        pending.user_name = connect.user_name.map(|name| recorded_part(name).into());
         // Exclude the user name and the password from the login budget: the authenticator's queues
         // already count them against their own memory limit.
         let credentials =
@@ -442,6 +444,7 @@ impl HandshakeHandler<'_> {
                     key,
                     version: Version::V3_1_1,
                     client: None,
+                    user_name: None,
                 };
                 self.refuse(applicant, error.reason(), &error);
             }

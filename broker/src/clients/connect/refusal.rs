@@ -13,6 +13,15 @@ use crate::telemetry::refusals::{Refusal, RefusalCause};
 use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::ids::ConnectionKey;
 
+/// A user name can be a JWT, whose signature must stay out of the record.
+const MAX_USER_NAME_CHARS: usize = 48;
+
+/// The part of a user name that a refusal records.
+pub(super) fn recorded_part(user_name: &str) -> &str {
+    let first_omitted = user_name.char_indices().nth(MAX_USER_NAME_CHARS);
+    first_omitted.map_or(user_name, |(end, _)| &user_name[..end])
+}
+
 /// The sender of a CONNECT.
 #[derive(Clone, Copy)]
 pub(super) struct Applicant<'a> {
@@ -20,6 +29,8 @@ pub(super) struct Applicant<'a> {
     pub(super) version: Version,
     /// Not necessarily valid. `None` if the CONNECT could not be decoded.
     pub(super) client: Option<&'a str>,
+    /// Unverified, and cut to its [`recorded_part`].
+    pub(super) user_name: Option<&'a str>,
 }
 
 impl<'a> Applicant<'a> {
@@ -28,6 +39,7 @@ impl<'a> Applicant<'a> {
             key,
             version: pending.params.negotiated.version,
             client: Some(pending.params.client_id.as_str()),
+            user_name: pending.user_name.as_deref(),
         }
     }
 
@@ -52,17 +64,21 @@ impl<'a> Applicant<'a> {
         connections: &Connections,
         turn: &Turn,
     ) {
+        let detail = match self.user_name {
+            Some(user_name) => format!("user {user_name:?}: {detail}"),
+            None => detail.to_string(),
+        };
         let refusal = Refusal {
             cause: RefusalCause::of(reason),
             client: self.client,
-            detail,
+            detail: &detail,
         };
         connections.record_refusal(self.key, refusal, turn.now());
         if shared.tracer.is_active()
             && let Some(Ok(client)) = self.client.map(ClientId::new)
         {
             let subject = Subject::client(&client);
-            let describe = || detail.to_string();
+            let describe = || detail.clone();
             shared.tracer.record(TraceKind::Refused, subject, describe);
         }
     }

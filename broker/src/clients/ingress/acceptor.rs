@@ -2,7 +2,7 @@
 //! connections that QUIC listeners have accepted.
 //!
 //! Once connections have used up their file descriptors, a new one replaces the oldest that has not
-//! authenticated. If there is none, the new one is refused.
+//! authenticated or only lingers. If there is none, the new one is refused.
 
 use std::io;
 use std::net::SocketAddr;
@@ -42,16 +42,15 @@ const ACCEPT_RETRY_DELAY_MS: u64 = 100;
 const SHED_RETRY_DELAY_MS: u64 = 10;
 /// Bounds the time for which a flood of connections keeps the reactor from its clients.
 const MAX_ACCEPTS_PER_CALL: usize = 1_024;
-/// The most connections that a reactor closes for one `ReactorEvent::ShedUnauthenticated`.
+/// The most connections that a reactor closes for one `ReactorEvent::ShedConnections`.
 const SHED_BATCH: usize = 32;
 
-/// Asks all reactors to close connections that have not authenticated. Returns false if there are
-/// none.
+/// Asks all reactors to close their sheddable connections. Returns false if there are none.
 pub(crate) fn request_shedding(shared: &Shared) -> bool {
     let has_sheddable = shared.metrics.descriptors.has_sheddable();
     if has_sheddable {
         let mailboxes = &shared.mailboxes;
-        mailboxes.broadcast(|| ReactorEvent::ShedUnauthenticated);
+        mailboxes.broadcast(|| ReactorEvent::ShedConnections);
     }
     has_sheddable
 }
@@ -202,13 +201,13 @@ impl AcceptHandler<'_> {
         if descriptors.try_acquire(1) {
             return true;
         }
-        self.connections.shed_unauthenticated(self.turn.now()) && descriptors.try_acquire(1)
+        self.connections.shed_oldest(self.turn.now()) && descriptors.try_acquire(1)
     }
 
     pub(crate) fn on_shed_request(&mut self) {
         let descriptors = &self.shared.metrics.descriptors;
         for _ in 0..SHED_BATCH {
-            if !descriptors.is_short() || !self.connections.shed_unauthenticated(self.turn.now()) {
+            if !descriptors.is_short() || !self.connections.shed_oldest(self.turn.now()) {
                 break;
             }
         }

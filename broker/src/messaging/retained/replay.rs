@@ -39,7 +39,7 @@ use quorate_mqtt::time::MonotonicTime;
 
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
 use crate::shared::Shared;
-use crate::state::connection::{Connection, Connections};
+use crate::state::connection::Connections;
 use crate::state::session::{
     DeliveredLive, LogStamp, ReplayWindow, RetainedCursor, Sessions, Target,
 };
@@ -55,6 +55,9 @@ const SCAN_OVERHEAD_TOPICS: usize = 4;
 const MAX_TOPICS_PER_PROBE: usize = 4;
 /// Scan budget of one turn, shared by all replays so that they do not starve other work.
 const MAX_SCANNED_TOPICS_PER_TURN: usize = 4_096;
+/// A replay adds to a connection's output only below this size. Small messages are copied into it,
+/// and a whole fleet may subscribe over stalled links.
+const MAX_OUTPUT_BYTES: usize = 32 * 1024;
 /// Number of pending retained messages that one turn checks against the view.
 const MAX_PENDING_CHECKS_PER_TURN: usize = 64;
 /// Number of topics that one replay may defer until the view has caught up. For further topics, it
@@ -494,7 +497,8 @@ impl ReplayHandler<'_> {
         let entry = &self.sessions[session];
         let connection = entry.connection;
         let connection = connection.and_then(|key| self.connections.get(key));
-        let has_output_space = connection.is_some_and(Connection::has_capacity);
+        let has_output_space =
+            connection.is_some_and(|connection| connection.pending_bytes() < MAX_OUTPUT_BYTES);
         has_output_space && entry.session.queued_messages() == 0
     }
 

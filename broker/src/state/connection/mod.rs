@@ -72,8 +72,10 @@ pub(crate) struct Connection {
     has_failed: bool,
     /// The connection is closing, but the client must not see that yet.
     is_close_held: bool,
-    /// While false, the connection can be shed to free its descriptor.
     is_authenticated: bool,
+    /// The connection can be closed at once to free its descriptor, because it has not
+    /// authenticated or only lingers.
+    is_sheddable: bool,
     /// The connection counts towards its listener's limit for the address in `peer`.
     is_address_counted: bool,
 }
@@ -159,6 +161,7 @@ impl Connection {
             has_failed: false,
             is_close_held: false,
             is_authenticated: false,
+            is_sheddable: true,
             is_address_counted: false,
         }
     }
@@ -249,7 +252,7 @@ impl Connection {
     }
 
     /// Number of bytes waiting to be sent.
-    fn pending_bytes(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         self.output
             .as_ref()
             .map_or(0, |output| output.pending_bytes())

@@ -57,6 +57,8 @@ pub(crate) struct PendingConnect {
     pub(crate) deadline: MonotonicTime,
     /// Anonymous until authentication has finished.
     pub(crate) identity: Identity,
+    /// The start of the CONNECT's user name, for the record of a refusal. It is unverified.
+    pub(crate) user_name: Option<Box<str>>,
     /// Held while the client waits to be authenticated.
     pub(crate) charge: Option<Charge>,
     /// The final data of enhanced authentication, to be sent in the CONNACK.
@@ -98,6 +100,7 @@ impl PendingConnect {
             received_at,
             deadline,
             identity,
+            user_name: None,
             charge: None,
             final_auth_data: None,
             expected_epoch: None,

@@ -64,7 +64,7 @@ const FAILED_SOCKET_GRACE_MS: u64 = 2_000;
 /// How long a packet queue, or input that backpressure delays, may outlive its client. Longer than
 /// a SUBACK takes.
 const CLOSE_TIMEOUT_MS: u64 = 20_000;
-/// A new connection has this long to log in before it can be closed to make room for another.
+/// A connection has this long to log in, or to read its final packets, before it can be shed.
 const SHED_GRACE_MS: u64 = 100;
 
 pub(crate) struct Connections {
@@ -91,9 +91,9 @@ pub(crate) struct Connections {
     woken: Vec<ConnectionKey>,
     /// Connections to move, at the end of the turn, to the reactor that their client ID hashes to.
     migrating: Vec<(ConnectionKey, ReactorNumber)>,
-    /// The connections in the order of their arrival, from the oldest that has not authenticated.
-    /// The time allowed for a login bounds its length.
-    arrivals: VecDeque<(ConnectionKey, MonotonicTime)>,
+    /// When each connection became sheddable, from the oldest that still is. The time allowed for
+    /// a login or for lingering bounds its length.
+    shed_queue: VecDeque<(ConnectionKey, MonotonicTime)>,
     queue_budget: PacketQueueBudget,
     /// Clients that have not completed CONNECT have a budget of their own for partial packets, so
     /// that they cannot cause connected clients to be evicted.
@@ -183,7 +183,7 @@ impl Connections {
             waiters: Waiters::default(),
             woken: Vec::new(),
             migrating: Vec::new(),
-            arrivals: VecDeque::new(),
+            shed_queue: VecDeque::new(),
             queue_budget: PacketQueueBudget::default(),
             pre_connect_budget: budget(PRE_CONNECT_LIMIT_BYTES, &totals.pre_connect),
             connected_budget: budget(connected_limit, &totals.connected),
@@ -253,8 +253,7 @@ impl Connections {
         connection.is_dirty = false;
         let has_input = !connection.input.is_empty();
         self.slots.insert(connection);
-        self.trim_arrivals();
-        self.arrivals.push_back((key, turn.now()));
+        self.queue_for_shedding(key, turn.now());
         turn.set_timer(deadline, Timer::Connect(key));
         self.mark_dirty(key);
         has_input.then_some(key)
@@ -288,7 +287,8 @@ impl Connections {
     pub(crate) fn set_phase(&mut self, key: ConnectionKey, phase: Phase) {
         if let Some(connection) = lookup(&mut self.slots, key) {
             let is_authenticated = matches!(phase, Phase::Claiming(_) | Phase::Connected(_));
-            if is_authenticated && !mem::replace(&mut connection.is_authenticated, true) {
+            connection.is_authenticated |= is_authenticated;
+            if is_authenticated && mem::take(&mut connection.is_sheddable) {
                 let sheddable = &self.metrics.descriptors.sheddable;
                 sheddable.fetch_sub(1, Ordering::Relaxed);
             }
@@ -296,22 +296,27 @@ impl Connections {
         }
     }
 
-    fn trim_arrivals(&mut self) {
-        while let Some(&(key, _)) = self.arrivals.front()
-            && self.get(key).is_none_or(|oldest| oldest.is_authenticated)
+    fn queue_for_shedding(&mut self, key: ConnectionKey, now: MonotonicTime) {
+        self.trim_shed_queue();
+        self.shed_queue.push_back((key, now));
+    }
+
+    fn trim_shed_queue(&mut self) {
+        while let Some(&(key, _)) = self.shed_queue.front()
+            && self.get(key).is_none_or(|oldest| !oldest.is_sheddable)
         {
-            self.arrivals.pop_front();
+            self.shed_queue.pop_front();
         }
     }
 
-    /// Closes the oldest connection that has not authenticated, unless it is very new. Returns
-    /// whether there was one.
-    pub(crate) fn shed_unauthenticated(&mut self, now: MonotonicTime) -> bool {
-        self.trim_arrivals();
-        let Some(&(key, arrived_at)) = self.arrivals.front() else {
+    /// Closes the connection that has been sheddable for longest, once its grace period has ended.
+    /// Returns whether there was one.
+    pub(crate) fn shed_oldest(&mut self, now: MonotonicTime) -> bool {
+        self.trim_shed_queue();
+        let Some(&(key, sheddable_since)) = self.shed_queue.front() else {
             return false;
         };
-        if now < arrived_at.plus_millis(SHED_GRACE_MS) {
+        if now < sheddable_since.plus_millis(SHED_GRACE_MS) {
             return false;
         }
         let detail = "closed before it had logged in, to free a file descriptor";
@@ -424,6 +429,12 @@ impl Connections {
             layers.close();
         }
         if has_final_output {
+            // Otherwise one client could hold every descriptor, by taking over from itself.
+            if !mem::replace(&mut connection.is_sheddable, true) {
+                let sheddable = &self.metrics.descriptors.sheddable;
+                sheddable.fetch_add(1, Ordering::Relaxed);
+                self.queue_for_shedding(key, turn.now());
+            }
             self.charge_partial_packet(key, (0, 0));
             self.mark_dirty(key);
             turn.set_timer(deadline, Timer::Linger(key));
@@ -500,7 +511,7 @@ impl Connections {
         if connection.is_address_counted {
             listener.addresses().remove(connection.peer.ip());
         }
-        if !connection.is_authenticated {
+        if connection.is_sheddable {
             descriptors.sheddable.fetch_sub(1, Ordering::Relaxed);
         }
         self.metrics.connections.fetch_sub(1, Ordering::Relaxed);

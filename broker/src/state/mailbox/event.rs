@@ -116,8 +116,8 @@ pub(crate) enum ReactorEvent {
         count: usize,
         reply: oneshot::Sender<usize>,
     },
-    /// New connections lack file descriptors: close some that have not authenticated.
-    ShedUnauthenticated,
+    /// New connections lack file descriptors: close some that are sheddable.
+    ShedConnections,
     /// `Shared::limits` has changed.
     LimitsChanged,
     /// Shut down: accept no new clients and disconnect the existing ones.

@@ -152,6 +152,14 @@ fn finish_connect(client: &mut Client) -> bool {
 }
 
 #[test]
+fn connection_that_lingers_after_a_takeover_gives_up_its_descriptor() {
+    let broker = TestBroker::with_config(|config| config.max_descriptors = Some(2));
+    let connect = Connect::new(Version::V5, "greedy");
+    // No socket is closed, so each connection lingers once the next has taken over.
+    let _connections: Vec<Client> = (0..4).map(|_| broker.connect(&connect)).collect();
+}
+
+#[test]
 fn address_at_its_limit_is_refused_until_one_of_its_connections_closes() {
     let ca = TestCa::generate();
     // Plain TCP, and TCP with a PROXY header.

@@ -70,7 +70,9 @@ pub(super) fn connections(broker: &BrokerAdmin) -> Vec<Alarm> {
     let raise_limit = "Raise the limit on open files (`ulimit -n`, or LimitNOFILE), or add \
                        replicants. `quorate client disconnects` shows who is refused.";
     if broker.recent_refusals(RefusalCause::DescriptorLimit) > 0 {
-        let summary = format!("Connections are refused: all {limit} file descriptors were in use");
+        let summary = format!(
+            "Connections are shed or refused: all {limit} of their file descriptors were in use"
+        );
         alarms.push(alarm(
             "descriptors_exhausted",
             Critical,

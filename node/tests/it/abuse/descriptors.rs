@@ -8,7 +8,7 @@ use crate::support::assertions::assert_contains;
 use crate::support::client::{Client, connect_v5, message, tcp_connect};
 use crate::support::mqtt::{expect_numbers, offline_session, publish_numbers, resume};
 use crate::support::node::Node;
-use crate::support::wait::{wait_for_listener, wait_until};
+use crate::support::wait::{wait_for_listener, wait_for_text, wait_until};
 
 /// With the smallest message log, this leaves clients 24 descriptors.
 const OPEN_FILE_LIMIT: usize = 160;
@@ -35,8 +35,8 @@ fn connections_cannot_exhaust_the_descriptors_of_a_core() {
     let silent: Vec<_> = silent.collect();
     publish_numbers(address, "stored", 0..5);
     expect_numbers(&mut resume(address, "stored"), 5);
-    let alarms = node.cli("cluster alarms").stdout;
-    assert_contains(&alarms, "file descriptors were in use");
+    let alarms = || Ok(node.cli("cluster alarms").stdout);
+    wait_for_text(&["file descriptors were in use"], alarms);
     drop(silent);
 
     // Clients that have logged in stay, and further ones are refused.

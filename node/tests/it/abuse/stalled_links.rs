@@ -1,13 +1,17 @@
 //! Tests that clients share one copy of a large stored message. None of them acknowledges it, so
 //! the broker holds it for each, as it does on a stalled link.
 
+use std::net::TcpStream;
+
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
+use socket2::{Domain, Socket, Type};
 
 use super::target_node::{BASE_GROWTH_MB, TargetNode};
 use crate::support::client::{Client, message};
 use crate::support::mqtt::{connect_with, retained_message};
+use crate::support::wait::WAIT_TIMEOUT;
 
 const DEVICES: usize = 60;
 /// A copy for each device would take 54 MB.
@@ -38,6 +42,35 @@ fn retained_message_is_not_copied_for_each_subscriber() {
         device
     };
     let devices: Vec<Client> = (0..DEVICES).map(subscribe).collect();
+    target.assert_withstood(LIMIT_MB);
+    drop(devices);
+}
+
+/// Topics are copied for each subscriber, as small payloads are.
+#[test]
+fn many_retained_messages_do_not_pile_up_for_a_stalled_subscriber() {
+    let mut target = TargetNode::start(&["broker.threads=2"]);
+    let mut publisher = target.connect(Version::V5, "publisher");
+    for number in 0..40 {
+        let topic = format!("config/{number:016000}");
+        publisher.publish(&retained_message(&topic, b"x"));
+    }
+    target.reset_baseline();
+
+    let subscribe = |number| {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        // These keep the kernel from buffering the messages.
+        socket.set_recv_buffer_size(2_048).unwrap();
+        socket.set_tcp_mss(536).unwrap();
+        socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        socket.connect(&target.mqtt_address.into()).unwrap();
+        let mut device = Client::from_stream(Box::new(TcpStream::from(socket)), Version::V5);
+        device.connect(&Connect::new(Version::V5, &format!("device-{number}")));
+        device.subscribe_to("config/#", QoS::AtMostOnce);
+        device
+    };
+    // Full output buffers would take 51 MB.
+    let devices: Vec<Client> = (0..200).map(subscribe).collect();
     target.assert_withstood(LIMIT_MB);
     drop(devices);
 }

@@ -231,8 +231,8 @@ fn new_cluster_serves_no_clients_until_the_expected_cores_vote() {
     joiner.wait_for_exit();
     // The lease is the last thing that a single node waits for.
     founder.wait_for_http("/readyz?verbose", &["[+] lease", "[-] bootstrap"]);
-    let alarms = founder.cli("cluster alarms").stdout;
-    assert_contains(&alarms, "serves no clients until 2 cores vote");
+    let alarms = || Ok(founder.cli("cluster alarms").stdout);
+    wait_for_text(&["serves no clients until 2 cores vote"], alarms);
     assert!(TcpStream::connect(founder.mqtt_address()).is_err());
 
     joiner.crash_at = None;
