@@ -32,6 +32,8 @@ const MIN_WRITE_HEDGE: Duration = Duration::from_millis(100);
 const MAX_WRITE_HEDGE: Duration = Duration::from_millis(500);
 /// Exceeds the time for which a core holds a long poll.
 const READ_HEDGE: Duration = Duration::from_millis(750);
+/// A core returns a shard's end offset at once, and a node's first persistent client waits for it.
+const END_OFFSET_HEDGE: Duration = Duration::from_millis(100);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Short, because a shard's new leader waits for the next fetch of every node with members.
 const GROUP_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -149,13 +151,14 @@ impl ShardClient {
         cores: &impl LogCores,
         read: LogRead,
     ) -> Result<MessageBatch, FeedRefusal> {
+        let hedge = if read.from == LogRead::END {
+            END_OFFSET_HEDGE
+        } else {
+            READ_HEDGE
+        };
+        let request = LogRequest::Read(read);
         match self
-            .call(
-                cores,
-                &LogRequest::Read(read),
-                Some(READ_HEDGE),
-                READ_TIMEOUT,
-            )
+            .call(cores, &request, Some(hedge), READ_TIMEOUT)
             .await?
         {
             LogResponse::Messages(batch) => Ok(batch),
@@ -349,6 +352,26 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_silent_leader_is_bypassed_and_then_avoided() {
         assert_eq!(calls(Some(1), Some(1)).await, [1, 2, 3, 2, 3]);
+    }
+
+    /// A node's first persistent client waits for this read, before any request has shown which
+    /// cores respond.
+    #[tokio::test(start_paused = true)]
+    async fn end_offset_is_read_past_a_stopped_core_without_waiting_out_a_long_poll() {
+        let cores = Cores {
+            silent: Some(1),
+            ..Cores::default()
+        };
+        let read = LogRead {
+            shard: 0,
+            from: LogRead::END,
+            min_revision: Revision::default(),
+            sessions: Vec::new(),
+            no_wait: false,
+        };
+        let started = Instant::now();
+        ShardClient::default().read(&cores, read).await.unwrap();
+        assert_eq!(started.elapsed(), END_OFFSET_HEDGE);
     }
 
     #[tokio::test(start_paused = true)]
