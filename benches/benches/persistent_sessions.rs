@@ -1,5 +1,5 @@
 //! Measures the memory that offline persistent sessions take in the replicated cluster state, each
-//! with five unique subscriptions, and the time to find the sessions that read a topic.
+//! with five unique subscriptions, and the time to find the sessions that read a filter.
 //!
 //! `cargo bench -p quorate-benches --bench persistent_sessions`
 
@@ -40,10 +40,11 @@ fn main() {
     let sessions = fixture.state().sessions_snapshot();
     let start = Instant::now();
     for index in 0..SESSIONS {
-        std::hint::black_box(sessions.matching_filters(&format!("dev/dev-{index:08}/0")));
+        let filter = TopicFilter::new(format!("dev/dev-{index:08}/0")).unwrap();
+        std::hint::black_box(sessions.readers(&filter, 0).count());
     }
     println!(
-        "find a topic's readers  {:?}",
+        "find a filter's readers {:?}",
         start.elapsed() / SESSIONS as u32
     );
 }

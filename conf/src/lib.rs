@@ -48,6 +48,7 @@ pub use sections::quotas::QuotasConfig;
 pub use sections::sessions::SessionsConfig;
 pub use sections::transport::{Pki, TransportConfig};
 pub use value::byte_size::{ByteSize, ByteSizeError};
+pub use value::consumer_pattern::{ConsumerPattern, ConsumerPatternError};
 pub use value::core_address::{CoreAddress, CoreAddressError};
 pub use value::host_port::{HostPort, HostPortError};
 pub use value::human_duration::{HumanDuration, HumanDurationError};

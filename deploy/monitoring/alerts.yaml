@@ -152,8 +152,8 @@ groups:
         annotations:
           summary: Cluster {{ $labels.job }} accepts no messages for persistent sessions.
           description: >-
-            Backlogs fill `sessions.max_log_bytes`, or too few cores have `sessions.min_free_disk`
-            free. See `quorate session list --by-backlog` and the cores' logs.
+            Too few cores have `sessions.min_free_disk` free. Free or add disk space, or drop the
+            sessions at the top of `quorate session list --by-backlog`.
 
       - alert: QuorateDiskLow
         expr: quorate_disk_low == 1
@@ -171,16 +171,24 @@ groups:
           summary: The disk of core {{ $labels.instance }} is much slower than those of the others.
           description: Check the disk for errors, throttling and other users.
 
-      # 80% of a shard's quarter of the default `sessions.max_log_bytes`. Adjust it with that key.
       - alert: QuorateMessageLogNearLimit
-        expr: max by (job, namespace, shard) (quorate_message_log_size_bytes) > 0.8 * 2^30
-        for: 10m
+        expr: max by (job, namespace) (quorate_message_log_large_backlogs) > 0
+        for: 1m
         labels: { severity: warning }
         annotations:
-          summary: Message log shard {{ $labels.shard }} of {{ $labels.job }} is nearly full.
+          summary: The message log of {{ $labels.job }} is filling up.
           description: >-
-            `quorate session list --by-backlog` shows the sessions with the largest backlogs. Drop
-            them, or raise `sessions.max_log_bytes`.
+            The largest backlogs lose messages once it is nearly full. `quorate cluster alarms`
+            names them. Drop them, or raise `sessions.max_log_bytes`.
+
+      - alert: QuorateBacklogRefusesMessages
+        expr: max by (job, namespace) (quorate_message_log_refused_filters) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: A full backlog in {{ $labels.job }} refuses its publishers.
+          description: >-
+            `quorate cluster alarms` names the consumer. Bring it online, or raise
+            `sessions.max_log_bytes`.
 
       # By default, a single principal is refused from 75%.
       - alert: QuorateQuotaNearLimit
@@ -320,7 +328,7 @@ groups:
         annotations:
           summary: Persistent sessions of {{ $labels.job }} have lost messages.
           description: >-
-            A size, age or backlog limit was exceeded, or a session expired with a backlog. Run
+            A size, age or backlog limit was exceeded, or a session ended with a backlog. Run
             `quorate session list --by-backlog`, and review the limits in `[sessions]`.
 
       - alert: QuorateRetainFailed

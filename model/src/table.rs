@@ -86,17 +86,26 @@ impl<S: Schema> Table<S> {
         self.rows.range::<_, str>(bounds)
     }
 
-    /// The rows that `later`, a modified clone, has replaced or removed, each with its new value.
-    /// Subtrees that the clone has not modified are skipped without being compared.
-    pub(crate) fn changed_in<'a>(
-        &'a self,
-        later: &'a Self,
-    ) -> impl Iterator<Item = (&'a S::Key, &'a S::Value, Option<&'a S::Value>)> {
-        self.rows.diff(&later.rows).filter_map(|item| match item {
-            DiffItem::Add(..) => None,
-            DiffItem::Update { old, new } => Some((old.0, old.1, Some(new.1))),
-            DiffItem::Remove(key, value) => Some((key, value, None)),
-        })
+    /// The rows that `later`, a modified clone, has added, replaced or removed. Subtrees that the
+    /// clone has not modified are skipped without being compared.
+    pub(crate) fn changes_to(&self, later: &Self) -> Vec<(S::Key, Option<S::Value>)> {
+        let changes = self.rows.diff(&later.rows).map(|item| match item {
+            DiffItem::Add(key, value)
+            | DiffItem::Update {
+                new: (key, value), ..
+            } => (key.clone(), Some(value.clone())),
+            DiffItem::Remove(key, _) => (key.clone(), None),
+        });
+        changes.collect()
+    }
+
+    pub(crate) fn apply_changes(&mut self, changes: Vec<(S::Key, Option<S::Value>)>) {
+        for (key, value) in changes {
+            match value {
+                Some(value) => self.insert(key, value),
+                None => self.remove(&key),
+            };
+        }
     }
 
     /// Inserts a row and returns the value it replaced.

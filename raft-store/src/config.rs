@@ -1,4 +1,6 @@
-//! Configuration of the Raft store: cache and queue limits, and where snapshot work runs.
+//! Configuration of the Raft store: cache and queue limits, and where blocking work runs.
+
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::StoreError;
 
@@ -19,7 +21,7 @@ pub struct StoreConfig {
     /// Snapshot chunks are written and synced about this many bytes at a time, so that a log write
     /// never waits for a whole snapshot.
     pub snapshot_sync_bytes: usize,
-    /// Where snapshots are encoded, read and restored.
+    /// Where snapshots are encoded, read and restored, and where uncached log entries are read.
     pub offload: Offload,
 }
 
@@ -42,8 +44,22 @@ impl Offload {
             Self::Inline => work(),
             Self::Blocking => {
                 let result = tokio::task::spawn_blocking(work).await;
-                result.map_err(|error| StoreError::machine("a snapshot", error))?
+                result.map_err(|error| StoreError::Task {
+                    detail: error.to_string(),
+                })?
             }
+        }
+    }
+
+    /// Runs `work` on the calling thread, for callers that cannot await. With `Blocking` on a
+    /// multi-threaded runtime, the thread's other tasks move to another worker first.
+    pub fn block_in_place<T>(self, work: impl FnOnce() -> T) -> T {
+        let is_multi_thread = Handle::try_current()
+            .is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+        if self == Self::Blocking && is_multi_thread {
+            tokio::task::block_in_place(work)
+        } else {
+            work()
         }
     }
 }

@@ -62,6 +62,9 @@ pub enum StoreError {
     SnapshotRejected { snapshot: String, detail: String },
     #[error("the state machine failed at {location}: {detail}")]
     Machine { location: String, detail: String },
+    /// Work on the blocking thread pool panicked, or was cancelled because the runtime is stopping.
+    #[error("a blocking task did not complete: {detail}")]
+    Task { detail: String },
     #[error("the store's I/O worker has stopped")]
     Stopped,
 }

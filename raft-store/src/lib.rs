@@ -51,7 +51,7 @@ pub use engine::{Engine, KeyValue, Tree, Write};
 pub use error::{StoreError, StoreHealth};
 pub use format::types::{Payload, StoreTypes};
 pub use log::LogReader;
-pub use machine::{Capture, Machine, MachineError, SnapshotDecoder, SnapshotEncoder};
+pub use machine::{Capture, Machine, MachineError, PointRecord, SnapshotDecoder, SnapshotEncoder};
 pub use snapshot::builder::SnapshotBuilder;
 pub use snapshot::file::{ChunkHasher, SnapshotFile};
 pub use snapshot::meter::StoreMeter;

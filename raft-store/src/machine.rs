@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use openraft::AppDataResponse;
 
 /// The replicated state machine. It lives in memory and is rebuilt at startup from the newest
-/// snapshot and the log entries after it.
+/// snapshot, the snapshot points after it, and the log entries after those.
 pub trait Machine: Send + Sync + 'static {
     type Reply: AppDataResponse;
     /// A state that is detached from the machine, such as one decoded from a snapshot.
@@ -29,14 +29,23 @@ pub trait Machine: Send + Sync + 'static {
     /// so that applying entries is not held up.
     fn capture(&self) -> Capture;
 
-    /// Whether the current state is a *snapshot point*: the machine has kept a copy of it, which a
-    /// later call to [`capture`](Self::capture) may return instead of the newest state. The store
-    /// asks after each entry, and remembers the log ID and membership at each such point.
+    /// Called after each applied entry. Returns a record if the current state is a new *snapshot
+    /// point*: the machine has kept a copy of it, which a later call to [`capture`](Self::capture)
+    /// may return instead of the newest state. The store keeps the record until that entry is
+    /// purged.
     ///
     /// Only a machine that still reads applied entries from the Raft log needs this. It snapshots
     /// an older state, because the entries that a snapshot covers may be purged.
-    fn is_snapshot_point(&self) -> bool {
-        false
+    fn take_snapshot_point(&mut self) -> Option<PointRecord> {
+        None
+    }
+
+    /// Advances the machine from its previous point, or from the snapshot, to the point at entry
+    /// `index`, in place of applying the entries in between. Called at startup, after the snapshot
+    /// has been restored. The machine must be able to capture the restored point.
+    fn restore_snapshot_point(&mut self, index: u64, summary: &[u8]) -> Result<(), MachineError> {
+        let _ = (index, summary);
+        Err(MachineError::new("this machine has no snapshot points"))
     }
 
     /// Returns a decoder for one snapshot. It runs without the lock on the machine, so it should do
@@ -48,11 +57,20 @@ pub trait Machine: Send + Sync + 'static {
     fn replace(&mut self, restored: Self::State) -> Self::State;
 }
 
+/// What the store keeps of a snapshot point. No value may exceed about 64 MiB.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PointRecord {
+    /// Passed to [`Machine::restore_snapshot_point`] at each startup.
+    pub summary: Vec<u8>,
+    /// Read only on demand, by [`LogReader::attachment`](crate::LogReader::attachment).
+    pub attachments: Vec<Vec<u8>>,
+}
+
 /// A point-in-time copy of the state, from which a snapshot is built.
 pub struct Capture {
     pub encoder: Box<dyn SnapshotEncoder>,
-    /// The last entry reflected in the copy, which must be one for which
-    /// [`Machine::is_snapshot_point`] returned true. `None` means the newest applied entry.
+    /// The last entry reflected in the copy, which must be that of a snapshot point or of the
+    /// restored snapshot. `None` means the newest applied entry.
     pub last_index: Option<u64>,
 }
 
@@ -91,7 +109,8 @@ pub(crate) trait DynMachine<R>: Send + Sync {
     fn skip(&mut self, index: u64) -> R;
     fn apply_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> R;
     fn capture(&self) -> Capture;
-    fn is_snapshot_point(&self) -> bool;
+    fn take_snapshot_point(&mut self) -> Option<PointRecord>;
+    fn restore_snapshot_point(&mut self, index: u64, summary: &[u8]) -> Result<(), MachineError>;
     fn decoder(&self) -> SnapshotDecoder<Box<dyn Any + Send>>;
     fn replace(&mut self, restored: Box<dyn Any + Send>) -> Box<dyn Any + Send>;
 }
@@ -113,8 +132,12 @@ impl<M: Machine> DynMachine<M::Reply> for M {
         Machine::capture(self)
     }
 
-    fn is_snapshot_point(&self) -> bool {
-        Machine::is_snapshot_point(self)
+    fn take_snapshot_point(&mut self) -> Option<PointRecord> {
+        Machine::take_snapshot_point(self)
+    }
+
+    fn restore_snapshot_point(&mut self, index: u64, summary: &[u8]) -> Result<(), MachineError> {
+        Machine::restore_snapshot_point(self, index, summary)
     }
 
     fn decoder(&self) -> SnapshotDecoder<Box<dyn Any + Send>> {

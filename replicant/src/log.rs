@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::{
-    Assignment, GroupFetch, GroupFetchRequest, LogRead, LogReply, LogRequest, MessageBatch,
-    ShardCommand, ShardReply,
+    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogRead, LogReply,
+    LogRequest, MessageBatch, ShardCommand, ShardReply,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_transport::{LogCores, Service, ShardClient, replicas_in};
@@ -45,6 +45,11 @@ impl MessageLog {
     pub(crate) async fn read(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
         self.check_synced()?;
         self.client.read(self, read).await
+    }
+
+    pub(crate) async fn catch_up(&self, read: CatchUpRead) -> Result<CatchUpBatch, FeedRefusal> {
+        self.check_synced()?;
+        self.client.catch_up(self, read).await
     }
 
     pub(crate) async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {

@@ -9,7 +9,8 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{
-    Assignment, GroupFetch, LogRead, MessageBatch, ShardCommand, ShardReply,
+    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
+    ShardReply,
 };
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::protocol::feed::FeedRefusal;
@@ -182,6 +183,11 @@ impl Replicant {
     /// retries.
     pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
         self.log.read(read).await
+    }
+
+    /// Reads the messages that some of this node's sessions have missed.
+    pub async fn catch_up(&self, read: CatchUpRead) -> Result<CatchUpBatch, FeedRefusal> {
+        self.log.catch_up(read).await
     }
 
     /// Fetches messages for this node's members of a shared subscription.

@@ -14,8 +14,9 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_model::message_log::{
-    Assignment, BacklogQuery, GroupFetchRequest, LogRead, LogReply, LogRequest, LogResponse,
-    MessageBatch, ReplicaState, ShardBacklogs, ShardCommand, ShardOutcome,
+    Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetchRequest, LogRead, LogReply,
+    LogRequest, LogResponse, MessageBatch, ReadDepth, ReplicaState, ShardBacklogs, ShardCommand,
+    ShardOutcome, ShardSize, ShardSurvey, SurveyQuery,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire::{self, Sequencer};
@@ -34,6 +35,11 @@ const MAX_WRITE_HEDGE: Duration = Duration::from_millis(500);
 const READ_HEDGE: Duration = Duration::from_millis(750);
 /// A core returns a shard's end offset at once, and a node's first persistent client waits for it.
 const END_OFFSET_HEDGE: Duration = Duration::from_millis(100);
+/// The same for the sessions that have just resumed.
+const RECENT_READ_HEDGE: Duration = Duration::from_millis(200);
+/// Measuring the backlogs of millions of sessions takes seconds.
+const MEASURE_HEDGE: Duration = Duration::from_secs(5);
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Short, because a shard's new leader waits for the next fetch of every node with members.
 const GROUP_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -166,6 +172,23 @@ impl ShardClient {
         }
     }
 
+    pub async fn catch_up(
+        &self,
+        cores: &impl LogCores,
+        read: CatchUpRead,
+    ) -> Result<CatchUpBatch, FeedRefusal> {
+        let hedge = match read.depth {
+            ReadDepth::Recent => RECENT_READ_HEDGE,
+            ReadDepth::All => READ_HEDGE,
+        };
+        let request = LogRequest::CatchUp(read);
+        let response = self.call(cores, &request, Some(hedge), READ_TIMEOUT);
+        match response.await? {
+            LogResponse::CaughtUp(batch) => Ok(batch),
+            _ => Err(unexpected_response()),
+        }
+    }
+
     /// Makes one attempt, because a fetch changes what the shard's leader has assigned to the node.
     pub async fn fetch_group(
         &self,
@@ -186,17 +209,36 @@ impl ShardClient {
         }
     }
 
+    pub async fn size(&self, cores: &impl LogCores, shard: u8) -> Result<ShardSize, FeedRefusal> {
+        let request = LogRequest::Size { shard };
+        let response = self.call(cores, &request, Some(END_OFFSET_HEDGE), READ_TIMEOUT);
+        match response.await? {
+            LogResponse::Size(size) => Ok(size),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    pub async fn survey(
+        &self,
+        cores: &impl LogCores,
+        query: SurveyQuery,
+    ) -> Result<ShardSurvey, FeedRefusal> {
+        let request = LogRequest::Survey(query);
+        let response = self.call(cores, &request, Some(MEASURE_HEDGE), MEASURE_TIMEOUT);
+        match response.await? {
+            LogResponse::Survey(survey) => Ok(survey),
+            _ => Err(unexpected_response()),
+        }
+    }
+
     pub async fn backlogs(
         &self,
         cores: &impl LogCores,
         query: BacklogQuery,
     ) -> Result<ShardBacklogs, FeedRefusal> {
-        let hedge = Duration::from_millis(query.time_limit_ms) + MIN_WRITE_HEDGE;
         let request = LogRequest::Backlogs(query);
-        match self
-            .call(cores, &request, Some(hedge), hedge + READ_HEDGE)
-            .await?
-        {
+        let response = self.call(cores, &request, Some(MEASURE_HEDGE), MEASURE_TIMEOUT);
+        match response.await? {
             LogResponse::Backlogs(backlogs) => Ok(backlogs),
             _ => Err(unexpected_response()),
         }
@@ -212,10 +254,7 @@ impl ShardClient {
     ) -> Result<LogResponse, FeedRefusal> {
         let shard = request.shard();
         let mut replicas = cores.replicas(shard);
-        // Only the leader knows which sessions have the largest backlogs.
-        let local = cores
-            .local_node()
-            .filter(|_| !matches!(request, LogRequest::Backlogs(_)));
+        let local = cores.local_node();
         self.routes
             .lock()
             .rank(shard, &mut replicas, local, Instant::now());
@@ -336,8 +375,6 @@ mod tests {
                 shard: 0,
                 from: Offset::default(),
                 min_revision: Revision::default(),
-                sessions: Vec::new(),
-                no_wait: true,
             };
             client.read(&cores, read).await.unwrap();
         }
@@ -366,8 +403,6 @@ mod tests {
             shard: 0,
             from: LogRead::END,
             min_revision: Revision::default(),
-            sessions: Vec::new(),
-            no_wait: false,
         };
         let started = Instant::now();
         ShardClient::default().read(&cores, read).await.unwrap();

@@ -8,16 +8,14 @@ use std::sync::{Arc, OnceLock};
 
 use quorate_model::ids::Offset;
 use quorate_model::message_log::{
-    Assignment, GroupFetch, LogLayout, LogRead, MessageBatch, ShardReply,
+    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogLayout, LogRead, MessageBatch, ShardReply,
 };
 use quorate_model::session::Cursor;
 
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::internode::control_plane::{ControlPlane, Unavailable};
-use crate::internode::message_log::{
-    FetchOutcome, FetchRequest, LogWaiter, LogWaiters, LogWriter, Tail,
-};
+use crate::internode::message_log::{FetchOutcome, LogWaiter, LogWaiters, LogWriter, Tail};
 use crate::state::mailbox::{GroupResponse, Mailboxes, ReactorEvent};
 use crate::util::Clock;
 use crate::util::ids::ReactorNumber;
@@ -188,51 +186,35 @@ impl LogClient {
     /// Starts following the end of each shard, unless that has already been started.
     pub(crate) fn start_tailing(self: &Arc<Self>) {
         for (shard_index, shard) in (0..).zip(self.shards()) {
-            if let Some(request) = shard.tail.start() {
-                self.send_tail_fetch(shard_index, request);
+            if let Some(request) = shard.tail.start(shard_index) {
+                self.send_tail_fetch(request);
             }
         }
     }
 
-    /// Fetches new messages on behalf of all sessions that are up to date with the shard.
-    pub(crate) fn send_tail_fetch(self: &Arc<Self>, shard: u8, request: FetchRequest) {
-        let read = LogRead {
-            shard,
-            from: request.from,
-            // The node that serves the read must first have applied the cluster state up to this
-            // Raft index, so that it knows which subscriptions to filter by.
-            min_revision: request.min_revision,
-            // An empty list reads for all sessions of this node.
-            sessions: Vec::new(),
-            // Respond at once, even without messages, instead of long-polling.
-            no_wait: request.is_urgent,
-        };
+    /// Fetches new messages on behalf of all sessions that are up to date with a shard.
+    pub(crate) fn send_tail_fetch(self: &Arc<Self>, request: LogRead) {
         let client = Arc::clone(self);
-        let done = move |response: Result<MessageBatch, Unavailable>| {
-            client.on_tail_response(shard, request, response);
-        };
-        self.control.read_log(read, Box::new(done));
+        let done = move |response| client.on_tail_response(request, response);
+        self.control.read_log(request, Box::new(done));
     }
 
     fn on_tail_response(
         self: &Arc<Self>,
-        shard: u8,
-        request: FetchRequest,
+        request: LogRead,
         response: Result<MessageBatch, Unavailable>,
     ) {
-        let log_shard = &self.shards()[usize::from(shard)];
+        let log_shard = &self.shards()[usize::from(request.shard)];
         if response.is_ok() {
             log_shard.completed_fetches.fetch_add(1, Ordering::Relaxed);
         }
         let tail = &log_shard.tail;
-        match tail.on_response(shard, request, response.ok(), self.mailboxes.len()) {
-            FetchOutcome::Superseded => {}
-            FetchOutcome::Refetch(next) => self.send_tail_fetch(shard, next),
+        match tail.on_response(request, response.ok(), self.mailboxes.len()) {
             // The first fetch only finds the end of the shard, where new sessions start reading.
             // Wake the clients that are waiting for that offset.
             FetchOutcome::EndOffset(next) => {
                 self.mailboxes.broadcast(|| ReactorEvent::LogEndKnown);
-                self.send_tail_fetch(shard, next);
+                self.send_tail_fetch(next);
             }
             // Each reactor delivers the messages to its sessions; the last one to finish sends the
             // next fetch.
@@ -267,13 +249,18 @@ impl LogClient {
     }
 
     /// Sends a read for sessions that lag behind. The response arrives in the reactor's mailbox.
-    pub(crate) fn send_catch_up_read(self: &Arc<Self>, reactor: ReactorNumber, read: LogRead) {
+    pub(crate) fn send_catch_up_read(self: &Arc<Self>, reactor: ReactorNumber, read: CatchUpRead) {
         let client = Arc::clone(self);
         let shard = read.shard;
-        let done = move |response: Result<MessageBatch, Unavailable>| {
-            let response = response.ok();
-            client.mailboxes[reactor.index()].push(ReactorEvent::CatchUp { shard, response });
+        let depth = read.depth;
+        let done = move |response: Result<CatchUpBatch, Unavailable>| {
+            let response = response.ok().map(Box::new);
+            client.mailboxes[reactor.index()].push(ReactorEvent::CatchUp {
+                depth,
+                shard,
+                response,
+            });
         };
-        self.control.read_log(read, Box::new(done));
+        self.control.catch_up(read, Box::new(done));
     }
 }

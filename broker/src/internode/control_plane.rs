@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::message_log::{
-    Assignment, GroupFetch, LogRead, MessageBatch, ShardCommand, ShardReply,
+    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
+    ShardReply,
 };
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
@@ -47,8 +48,13 @@ pub trait ControlPlane: Send + Sync + 'static {
         done(Err(no_log_error()));
     }
 
-    /// Reads messages from a shard of the message log, then calls `done` from any thread.
+    /// Long-polls for new messages in a shard of the message log, then calls `done` from any thread.
     fn read_log(&self, _read: LogRead, done: ReadCallback) {
+        done(Err(no_log_error()));
+    }
+
+    /// Reads the messages that sessions have missed in a shard, then calls `done` from any thread.
+    fn catch_up(&self, _read: CatchUpRead, done: CatchUpCallback) {
         done(Err(no_log_error()));
     }
 
@@ -70,6 +76,9 @@ pub type WriteCallback = Box<dyn FnOnce(Result<Vec<ShardReply>, Unavailable>) + 
 
 /// Receives the result of [`ControlPlane::read_log`].
 pub type ReadCallback = Box<dyn FnOnce(Result<MessageBatch, Unavailable>) + Send>;
+
+/// Receives the result of [`ControlPlane::catch_up`].
+pub type CatchUpCallback = Box<dyn FnOnce(Result<CatchUpBatch, Unavailable>) + Send>;
 
 /// Receives the result of [`ControlPlane::fetch_for_group`].
 pub type AssignmentCallback = Box<dyn FnOnce(Result<Assignment, Unavailable>) + Send>;

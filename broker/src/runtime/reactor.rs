@@ -537,8 +537,6 @@ impl Reactor {
                 .subscribe_handler()
                 .on_subscribe(key, session, &request),
             Output::Unsubscribe(request) => {
-                // The messages that a resumed session has buffered must not follow the UNSUBACK.
-                self.read_handler().flush_merge(session);
                 self.subscribe_handler()
                     .on_unsubscribe(key, session, &request);
             }
@@ -838,7 +836,6 @@ impl Reactor {
                 self.admitted_batches.extend(batches);
             }
             Timer::UnsubscribeRetry => self.subscribe_handler().on_retry_timer(),
-            Timer::ResumeMerge(session, _) => self.read_handler().on_merge_timer(session, timer),
             Timer::Checkpoint => self.checkpoint_handler().on_timer(),
             Timer::Unload => self.ownership_handler().unload_offline_sessions(),
             Timer::GroupFetch => self.group_handler().on_timer(),
@@ -960,8 +957,13 @@ impl Reactor {
             ReactorEvent::LogEndKnown => self.claim_handler().on_log_end_known(),
             ReactorEvent::TailBatch(batch) => self.on_tail_batch(&batch, 0),
             ReactorEvent::TailRemainder(batch, delivered) => self.on_tail_batch(&batch, delivered),
-            ReactorEvent::CatchUp { shard, response } => {
-                self.read_handler().on_catch_up(shard, response.as_ref());
+            ReactorEvent::CatchUp {
+                depth,
+                shard,
+                response,
+            } => {
+                let response = response.map(|batch| *batch);
+                self.read_handler().on_catch_up(depth, shard, response);
             }
             ReactorEvent::GroupResponse(response) => self.on_group_response(*response),
             ReactorEvent::GroupOutcomes { shard } => self.group_handler().on_outcomes(shard),
@@ -1285,7 +1287,7 @@ impl Reactor {
         };
         // The previous connection's messages go to other members while the client is offline.
         self.run_effects();
-        let Some((session, session_present)) = self.claim_handler().attach(key, granted) else {
+        let Some(session) = self.claim_handler().attach(key, granted) else {
             return;
         };
         self.run_effects();
@@ -1296,10 +1298,6 @@ impl Reactor {
         self.on_writable(session);
         self.log_reader
             .resume(session, &mut self.sessions, &self.shared);
-        if session_present {
-            self.log_reader
-                .start_merge(session, &mut self.sessions, &mut self.turn);
-        }
         // Handle the packets that the client has sent after its CONNECT.
         self.resume_reads(key);
     }

@@ -83,7 +83,7 @@ pub enum Condition {
     StalledReads { shard: usize, seconds: u64 },
     #[error("{percent}% of node.max_memory is in use; refusing connections and subscriptions")]
     LowMemory { percent: u64 },
-    #[error("refusing messages for persistent sessions: the message log or its disks are full")]
+    #[error("refusing messages for persistent sessions: the disks of the message log are full")]
     LogFull,
 }
 

@@ -41,6 +41,8 @@ pub struct Metrics {
     pub expired_sessions: AtomicU64,
     /// Client events that could not be stored, or were dropped because too many were unconfirmed.
     pub dropped_events: AtomicU64,
+    /// Wills and events that were not logged for a backlog that has used up its reserve.
+    pub skipped_for_backlog: AtomicU64,
 
     pub packets_received: AtomicU64,
     pub packets_sent: AtomicU64,

@@ -292,7 +292,7 @@ async fn qos_1_member_is_refused_while_its_group_spans_nodes_and_cannot_be_logge
     control_plane.enable_message_log();
     control_plane.add_remote_node();
     let filter = TopicFilter::new(GROUP).unwrap();
-    control_plane.commit_as_remote(Command::AddGroupRoute { filter });
+    control_plane.commit_as_remote(Command::AddGroupRoute { filter, user: None });
     control_plane.commit(Command::SetQuotas(Quotas {
         session_bytes: 1,
         ..Quotas::DEFAULT

@@ -2,14 +2,18 @@
 //! they resume.
 
 use quorate_model::ids::NodeId;
-use quorate_model::message_log::LogAlarm;
+use quorate_model::message_log::{LogAlarm, Record};
 use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
+use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
-use quorate_mqtt::packet::{Acknowledgement, Packet, SubscriptionOptions};
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::packet::{Acknowledgement, Connect, LastWill, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, message, persistent_connect, to_packet_id};
+use crate::support::{Client, TestBroker, message, persistent_connect, to_packet_id, wait_until};
 
 fn broker_with_log() -> TestBroker {
     let broker = TestBroker::start();
@@ -141,7 +145,9 @@ fn publishers_are_refused_while_a_disk_is_nearly_full() {
     let mut subscriber = subscribe(&broker, "logged");
     // An alarm in the cluster state, which reports that node 1 is short of disk space.
     let disk = LogAlarm::FullDisk(NodeId::new(1));
-    broker.control_plane.commit(Command::RaiseAlarm(disk));
+    broker
+        .control_plane
+        .commit(Command::RaiseAlarm(disk.clone()));
     let connect = persistent_connect(Version::V5, "publisher");
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         let mut publisher = broker.connect(&connect);
@@ -281,4 +287,69 @@ fn stuck_member_holds_few_large_messages_and_does_not_block_its_group() {
     for _ in 0..MESSAGES - 9 {
         healthy.receive_and_ack();
     }
+}
+
+#[test]
+fn refusing_backlog_gets_wills_until_its_reserve_is_used_up() {
+    let broker = broker_with_log();
+    let control_plane = &broker.control_plane;
+    let connect = |id| persistent_connect(Version::V5, id);
+    broker.subscribe_offline(&connect("full"), "status", QoS::AtLeastOnce);
+    let mut other = subscribe(&broker, "+");
+    let publish_will = |payload: &'static [u8]| {
+        let will = LastWill {
+            topic: "status",
+            payload,
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            delay_s: 0,
+            properties: Default::default(),
+        };
+        broker.connect_and_abort(&Connect {
+            will: Some(will),
+            ..Connect::new(Version::V5, "device")
+        });
+    };
+    let refusal = LogAlarm::RefusedFilter(TopicFilter::new("status").unwrap());
+    control_plane.commit(Command::RaiseAlarm(refusal));
+    publish_will(b"stored");
+    other.expect_and_ack("status", b"stored");
+    control_plane.commit(Command::RaiseAlarm(LogAlarm::NoReserve));
+    publish_will(b"skipped");
+    other.expect_and_ack("status", b"skipped");
+
+    let messages = control_plane.log.messages();
+    let messages: Vec<_> = messages.messages().collect();
+    let counts = messages
+        .iter()
+        .map(|logged| logged.filters.filters().count());
+    assert!(counts.eq([2, 1]));
+    let author = Record::decode(messages[0].body).unwrap().author;
+    assert_eq!(author.client_id, Some("device"));
+}
+
+/// Otherwise the cores would take a bridge that only publishes for a consumer that falls behind.
+#[test]
+fn cursor_passes_the_messages_that_no_local_suppresses() {
+    let broker = broker_with_log();
+    let mut bridge = broker.connect(&persistent_connect(Version::V5, "bridge"));
+    let options = SubscriptionOptions {
+        no_local: true,
+        ..SubscriptionOptions::from_qos(QoS::AtLeastOnce)
+    };
+    bridge.subscribe(&[("#", options)]);
+    let reader = ReaderId::Session(ClientId::new("bridge").unwrap());
+    let cursor = || {
+        let sessions = broker.control_plane.read(ClusterState::sessions_snapshot);
+        let (_, position) = sessions.positions(&reader, 0).next().unwrap();
+        position.next
+    };
+    let own = message("own", QoS::AtLeastOnce, b"x");
+    // The session first catches up, and then follows the tail.
+    wait_until(|| {
+        bridge.publish(&own);
+        cursor().get() > 1
+    });
+    bridge.publish(&own);
+    wait_until(|| cursor() == broker.control_plane.log.next_offset());
 }

@@ -11,7 +11,9 @@ use std::time::Instant;
 
 use quorate_broker::{ControlPlane, SteppedBroker};
 use quorate_model::ids::Timestamp;
-use quorate_model::message_log::{MessageWriter, Record, ShardCommand, StoredMessage};
+use quorate_model::message_log::{
+    Author, LoggedFor, MessageWriter, Record, ShardCommand, StoredMessage,
+};
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
@@ -98,12 +100,14 @@ impl Fixture {
                 retain: false,
                 publisher: None,
                 expires: None,
+                author: Author::default(),
                 properties: &[],
                 payload,
             };
             writer.add(&StoredMessage {
                 id: None,
                 topic,
+                filters: LoggedFor::default(),
                 body: &record.to_bytes(),
             });
         }

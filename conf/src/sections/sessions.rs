@@ -4,8 +4,9 @@ use quorate_model::limits::MAX_SHARDS;
 
 use super::declare::section;
 use crate::value::byte_size::ByteSize;
+use crate::value::consumer_pattern::ConsumerPattern;
 use crate::value::human_duration::HumanDuration;
-use crate::value::syntax::{duration, integer, size};
+use crate::value::syntax::{duration, integer, list, parsed, size};
 
 /// With the default number of shards, leaves room for a few maximum-size entries in each.
 const MIN_LOG_BYTES: u64 = 64_000_000;
@@ -26,11 +27,21 @@ section! {
         pub log_replicas: u8,
 
         /// Approximate maximum size of the message log on each core's disk, at least 64000000
-        /// bytes, divided equally among the core's shards. A session that fills half of a shard
-        /// loses its oldest messages there. While a shard is full, messages for persistent sessions
-        /// are refused. Use the same value on all cores.
+        /// bytes. Once backlogs fill 60% of it, an alarm names the user or client that holds the
+        /// most. Above 87%, that holder loses its oldest messages. Use the same value on all cores.
         #[key(size(MIN_LOG_BYTES..=u64::MAX), default = "4GB", live = true)]
         pub max_log_bytes: ByteSize,
+
+        /// Sessions and shared subscriptions that must never lose a message for lack of space. If
+        /// one of them holds the most once the log is 70% full, the publishes that match it are
+        /// refused instead. Each entry is "client:ID", "user:NAME", "group:NAME" or "*", and a
+        /// name may end with `*`. Use the same value on all cores.
+        #[key(
+            list("consumer", parsed()),
+            example = ["user:billing", "group:orders-*"],
+            live = true
+        )]
+        pub refuse_when_full: Vec<ConsumerPattern>,
 
         /// Age after which messages are dropped from the message log even if sessions have not
         /// received them, or "off" for no limit. Use the same value on all cores.

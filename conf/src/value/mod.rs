@@ -1,6 +1,7 @@
 //! The types of configuration values. `syntax` describes how a key's value is written.
 
 pub(crate) mod byte_size;
+pub(crate) mod consumer_pattern;
 pub(crate) mod core_address;
 pub(crate) mod host_port;
 pub(crate) mod human_duration;

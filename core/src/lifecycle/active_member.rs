@@ -39,7 +39,7 @@ use crate::membership::operation::OperationStatus;
 use crate::membership::reconciler::{ReconciledGroup, Reconciler};
 use crate::membership::removal::RemovalService;
 use crate::membership::{autoclean, awaited_cores, founding, promotion};
-use crate::message_log::retention::disk_space;
+use crate::message_log::retention::{accountant, disk_space};
 use crate::message_log::server::LogServer;
 use crate::message_log::shards::Shards;
 use crate::peers::client::{DeferredTransport, Peers};
@@ -243,6 +243,7 @@ impl ActiveMember {
         tasks.spawn(leases.expire_leases());
         tasks.spawn(quotas::run(core.clone()));
         tasks.spawn(wills::run(core.clone()));
+        tasks.spawn(accountant::run(Arc::clone(&log_server)));
         tasks.spawn(disk_space::monitor(
             peers.clone(),
             Arc::clone(platform),

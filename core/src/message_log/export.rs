@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_model::ids::{Offset, Revision, ShardIndex, Timestamp};
@@ -14,12 +15,9 @@ use quorate_model::protocol::wire;
 use quorate_raft_store::types::EntryPayload;
 use tokio::sync::watch;
 
+use crate::message_log::retention::compaction::{RUN_BYTES, RUN_MESSAGES};
 use crate::message_log::shard::EntryRange;
-use crate::message_log::topic_index::MAX_BLOCK_MESSAGES;
 use crate::message_log::{Shard, machine};
-
-/// The size limit of a batch with more than one message. Each is restored as one run.
-const BATCH_BYTES: usize = 256 * 1024;
 
 pub(crate) struct ShardExport {
     shard: Shard,
@@ -75,13 +73,14 @@ impl ShardExport {
     }
 
     /// Returns the next messages. The last batch, which may be empty, extends to the shard's end.
+    /// Each batch is restored as one run.
     pub(crate) async fn next(&mut self) -> Result<Option<MessageBatch>, String> {
         while self.closed_batches.is_empty() && self.open_batch.is_some() {
             let run = self.state_at_start.runs_after(self.runs_read_to).next();
             if let Some(run) = run {
-                self.read_run(run)?;
+                self.read_run(run).await?;
             } else if self.replay.last_applied() < self.last_entry {
-                self.replay_entry()?;
+                self.replay_entry().await?;
             } else {
                 let end = self.replay.next_offset();
                 let last = self.open_batch.take().map(|batch| batch.finish(end));
@@ -92,24 +91,25 @@ impl ShardExport {
         Ok(self.closed_batches.pop_front())
     }
 
-    fn read_run(&mut self, run: Run) -> Result<(), String> {
+    async fn read_run(&mut self, run: Run) -> Result<(), String> {
         self.runs_read_to = run.end;
         let entry = run.source.entry;
         if entry < self.first_entry {
             return Ok(());
         }
+        let payload = self.payload(entry).await?.unwrap_or_default();
         self.add(&EntryRange {
             first_offset: run.start,
             from: run.start,
             discarded: Vec::new(),
-            entries: vec![(entry.get(), self.payload(entry)?.unwrap_or_default())],
+            entries: vec![(entry.get(), payload)],
             run: Some(run),
         })
     }
 
-    fn replay_entry(&mut self) -> Result<(), String> {
+    async fn replay_entry(&mut self) -> Result<(), String> {
         let entry = self.replay.last_applied().next();
-        let Some(payload) = self.payload(entry)? else {
+        let Some(payload) = self.payload(entry).await? else {
             self.replay.skip(entry);
             return Ok(());
         };
@@ -126,12 +126,10 @@ impl ShardExport {
     }
 
     /// Returns `None` for a blank or membership entry.
-    fn payload(&self, entry: ShardIndex) -> Result<Option<Bytes>, String> {
-        let found = self
-            .shard
-            .replica
-            .log()
-            .and_then(|log| log.entry(entry.get()));
+    async fn payload(&self, entry: ShardIndex) -> Result<Option<Bytes>, String> {
+        let replica = Arc::clone(&self.shard.replica);
+        let read = move || replica.log()?.entry(entry.get());
+        let found = self.shard.offload(read).await;
         match found
             .map_err(|error| error.to_string())?
             .map(|entry| entry.payload)
@@ -147,9 +145,9 @@ impl ShardExport {
 
     fn add(&mut self, entries: &EntryRange) -> Result<(), String> {
         let batch = self.open_batch.get_or_insert_default();
-        let visited = entries.visit(Revision::new(u64::MAX), |message| {
-            let is_full = batch.len() + message.encoded_len() > BATCH_BYTES
-                || batch.count() >= MAX_BLOCK_MESSAGES as usize;
+        let visited = entries.visit(Revision::new(u64::MAX), |_, message| {
+            let is_full =
+                batch.len() + message.encoded_len() > RUN_BYTES || batch.count() >= RUN_MESSAGES;
             if is_full && !batch.is_empty() {
                 self.closed_batches
                     .push_back(mem::take(batch).finish(message.offset));

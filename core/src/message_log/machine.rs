@@ -19,7 +19,8 @@
 //!
 //! Raft purges the entries that a snapshot covers, so a snapshot of the current state would lose
 //! messages. The machine therefore keeps copies of its state at intervals (*snapshot points*), and
-//! snapshots the oldest, the *purge point*.
+//! snapshots the oldest, the *purge point*. Each point is stored with the index of its entries, so
+//! that a restart applies only the entries after the newest.
 //!
 //! # Invariants
 //!
@@ -30,42 +31,51 @@
 //! 3. A replica that is restored from a snapshot lacks the entries up to it. By (2), later entries
 //!    trim or compact all their messages. Until it has applied those, it serves no offset below the
 //!    snapshot's end; see [`ShardMachine::is_readable`].
-//! 4. `offsets` and `topics` cover every message from `compacted_to` on, and `run_topics` every
-//!    run, except for those in the entries that (3) lacks.
+//! 4. `offsets` covers every message from `compacted_to` on, and `index` every message, except for
+//!    those in the entries that (3) lacks.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
-use quorate_model::ids::{Offset, Revision, ShardIndex};
+use quorate_model::ids::{Offset, ShardIndex};
 use quorate_model::message_log::{
-    RunSource, ShardCommand, ShardSnapshot, ShardState, read_messages,
+    FetchedMessage, RunSource, ShardApplied, ShardCommand, ShardDelta, ShardSnapshot, ShardState,
+    read_messages,
 };
+use quorate_model::protocol::compression;
+use quorate_model::protocol::frame::{self, Format};
 use quorate_model::state::command::Batch;
-use quorate_raft_store::{Capture, Machine, MachineError, SnapshotDecoder, SnapshotEncoder};
+use quorate_raft_store::{
+    Capture, Machine, MachineError, PointRecord, SnapshotDecoder, SnapshotEncoder,
+};
+use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::message_log::offset_index::OffsetIndex;
-use crate::message_log::topic_index::{Block, FilterTerms, TopicIndex, max_skipped_blocks};
+use crate::message_log::index::{
+    Attachments, BlocksRecord, IndexError, IndexSnapshot, MessageIndex, OffsetIndex, OffsetsRecord,
+};
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 
+const POINT_FORMAT: Format = Format::new(*b"QPNT", 1);
+/// Far above the size of any point's summary.
+const MAX_SUMMARY_BYTES: usize = 1 << 30;
 /// An entry takes a whole number of blocks of this size on disk.
 const DISK_BLOCK_BYTES: usize = 4_096;
 
 pub(crate) struct ShardMachine {
     state: ShardState,
     offsets: OffsetIndex,
-    topics: TopicIndex,
-    /// The topics of each run of compacted messages.
-    run_topics: BTreeMap<RunSource, Block>,
+    index: MessageIndex,
     /// The oldest entry that holds a run.
     oldest_run_entry: Option<ShardIndex>,
     /// The last entry and the end offset of the snapshot that this replica was restored from.
     restored_at: (ShardIndex, Offset),
     /// Earlier states, oldest first. The first is the purge point.
     snapshot_points: VecDeque<SnapshotPoint>,
-    /// Cumulative size of the applied entries.
+    /// The record of the newest point, until the store has taken it.
+    new_point: Option<PointRecord>,
+    /// Cumulative size of the applied entries and of their index.
     total_bytes: u64,
     /// A snapshot point is recorded after this many bytes.
     point_interval_bytes: u64,
@@ -82,6 +92,15 @@ struct SnapshotPoint {
     total_bytes: u64,
 }
 
+/// What has changed between two snapshot points.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+struct PointSummary {
+    state: ShardDelta,
+    offsets: OffsetsRecord,
+    blocks: BlocksRecord,
+    bytes: u64,
+}
+
 struct ShardSnapshotEncoder(ShardSnapshot);
 
 impl ShardMachine {
@@ -92,8 +111,8 @@ impl ShardMachine {
         Self {
             state: ShardState::default(),
             offsets: OffsetIndex::default(),
-            topics: TopicIndex::default(),
-            run_topics: BTreeMap::new(),
+            index: MessageIndex::default(),
+            new_point: None,
             oldest_run_entry: None,
             restored_at: Default::default(),
             snapshot_points: VecDeque::from([SnapshotPoint::initial(ShardState::default())]),
@@ -123,52 +142,22 @@ impl ShardMachine {
         offset >= snapshot_end || (has_all_appends && has_all_runs)
     }
 
-    /// The next offsets that may match `filters`, which were read at `revision`. If none may, the
-    /// range starts at the end of the shard.
-    pub(super) fn next_candidates(
-        &self,
-        from: Offset,
-        revision: Revision,
-        filters: &[FilterTerms],
-    ) -> Range<Offset> {
-        if !self.is_readable(from) {
-            return from..Offset::MAX;
+    pub(super) fn index(&self, store: Arc<dyn Attachments>) -> Result<IndexSnapshot, IndexError> {
+        if !self.is_readable(self.state.trim_offset()) {
+            return Err(IndexError::Incomplete);
         }
-        let max_skipped = max_skipped_blocks(filters);
-        for (skipped, run) in self.state.runs_after(from).enumerate() {
-            let topics = self.run_topics.get(&run.source);
-            if skipped >= max_skipped || topics.is_none_or(|t| t.may_match(revision, filters)) {
-                return run.start.max(from)..run.end;
-            }
-        }
-        let range = self
-            .topics
-            .find(from.max(self.state.compacted_to()), revision, filters);
-        range.unwrap_or_else(|| self.state.next_offset().max(from)..Offset::MAX)
+        Ok(self.index.snapshot(self.state.next_offset(), store))
     }
 
-    /// Returns a lower bound for the offsets of the messages routed at `revision` or later.
-    pub(super) fn first_routed_since(&self, revision: Revision) -> Offset {
-        let run = self.state.runs_after(Offset::default()).find(|run| {
-            let topics = self.run_topics.get(&run.source);
-            topics.is_none_or(|topics| topics.has_routed_since(revision))
-        });
-        let first = run
-            .map(|run| run.start)
-            .or_else(|| self.topics.first_routed_since(revision));
-        first.unwrap_or_else(|| self.state.next_offset())
-    }
-
-    /// The oldest entry that keeps the Raft log from being purged, and its first needed offset.
-    pub(super) fn oldest_entry(&self) -> Option<(ShardIndex, Offset)> {
-        let from = self.state.compacted_to();
-        let appended = self
-            .offsets
-            .find(from)
-            .filter(|_| from < self.state.next_offset());
-        let runs = self.state.runs_after(Offset::default());
-        let runs = runs.map(|run| (run.source.entry, run.start));
-        runs.chain(appended.map(|entry| (entry.index, from))).min()
+    /// Each snapshot point after the purge point, with the size of the entries since the previous.
+    pub(super) fn point_sizes(&self) -> Vec<(ShardIndex, u64)> {
+        let points = self.snapshot_points.iter();
+        let pairs = points.clone().zip(points.skip(1));
+        let size = |(previous, point): (&SnapshotPoint, &SnapshotPoint)| {
+            let bytes = point.total_bytes - previous.total_bytes;
+            (point.state.last_applied(), bytes)
+        };
+        pairs.map(size).collect()
     }
 
     pub(super) fn watch_applied(&self) -> watch::Receiver<u64> {
@@ -198,67 +187,108 @@ impl ShardMachine {
         self.total_bytes
     }
 
-    /// Indexes an applied entry whose first message has the given offset.
-    fn index_topics(&mut self, entry: ShardIndex, mut offset: Offset, batch: &Batch<ShardCommand>) {
-        let commands = batch.requests.iter().flat_map(|request| &request.commands);
-        let mut may_have_changed_runs = false;
-        for (position, command) in (0..).zip(commands) {
+    /// Indexes the messages of the entry that has just been applied, and that takes `entry_bytes`.
+    fn index_entry(
+        &mut self,
+        batch: &Batch<ShardCommand>,
+        applied: &ShardApplied,
+        entry_bytes: usize,
+    ) {
+        let commands = || batch.requests.iter().flat_map(|request| &request.commands);
+        let uncompressed: u64 = commands().map(message_bytes).sum();
+        let compressed = |message: &FetchedMessage<'_>| {
+            let bytes = message.encoded_len() as u64;
+            (bytes * entry_bytes as u64).div_ceil(uncompressed.max(1)) as u32
+        };
+        let entry = self.state.last_applied();
+        let mut offset = applied.first_offset;
+        let mut has_removed_messages = false;
+        for (position, command) in (0..).zip(commands()) {
             match command {
                 ShardCommand::Append {
                     view_revision,
                     messages,
                 } => {
-                    for message in read_messages(messages).flatten() {
-                        self.topics.add(offset, *view_revision, message.topic);
+                    for stored in read_messages(messages).flatten() {
+                        let message =
+                            FetchedMessage::new(offset, *view_revision, batch.time, stored);
+                        if applied.discarded.binary_search(&offset).is_err() {
+                            self.index.add_appended(&message, compressed(&message));
+                        }
                         offset = offset.next();
                     }
                 }
                 ShardCommand::Compact(compaction) => {
-                    let mut topics = Block::new(compaction.from);
-                    for message in compaction.kept.messages() {
-                        topics.add_message(message.view_revision, message.topic);
-                    }
-                    self.run_topics.insert(
-                        RunSource {
-                            entry,
-                            command: position,
-                        },
-                        topics,
-                    );
-                    may_have_changed_runs = true;
+                    let source = RunSource {
+                        entry,
+                        command: position,
+                    };
+                    let messages = compaction.kept.messages();
+                    let messages = messages.map(|message| (message, compressed(&message)));
+                    let offsets = compaction.from..compaction.kept.next;
+                    self.index.add_run(source, offsets, messages);
+                    has_removed_messages = true;
                 }
-                ShardCommand::Trim { .. } => may_have_changed_runs = true,
-                ShardCommand::ReleaseIds { .. } => {}
+                ShardCommand::Trim { .. } => has_removed_messages = true,
+                ShardCommand::ReleaseIds { .. } | ShardCommand::MarkCounted { .. } => {}
             }
         }
-        if may_have_changed_runs {
-            let sources = self.run_sources();
-            self.run_topics.retain(|source, _| sources.contains(source));
-            self.oldest_run_entry = sources.first().map(|source| source.entry);
+        if has_removed_messages {
+            self.index.update(&self.state);
+            self.update_oldest_run_entry();
         }
     }
 
-    fn run_sources(&self) -> BTreeSet<RunSource> {
-        self.state
-            .runs_after(Offset::default())
-            .map(|run| run.source)
-            .collect()
+    fn update_oldest_run_entry(&mut self) {
+        let runs = self.state.runs_after(Offset::default());
+        self.oldest_run_entry = runs.map(|run| run.source.entry).min();
     }
 
-    /// Completes an entry of size `bytes`: records a snapshot point if one is due, drops the points
-    /// that trimming has made obsolete, and publishes the number of applied entries.
+    fn newest_point(&self) -> &SnapshotPoint {
+        let Some(point) = self.snapshot_points.back() else {
+            panic!("the purge point is missing");
+        };
+        point
+    }
+
+    /// Makes the current state a snapshot point, and encodes what a restart needs to get there.
+    fn add_point(&mut self) {
+        let sealed = self.index.seal(&self.state);
+        self.total_bytes += sealed.charge;
+        let previous = self.newest_point();
+        let summary = PointSummary {
+            state: ShardDelta::between(&previous.state, &self.state),
+            offsets: self.offsets.record_from(previous.state.next_offset()),
+            blocks: sealed.record,
+            bytes: self.total_bytes - previous.total_bytes,
+        };
+        self.new_point = Some(PointRecord {
+            summary: compression::compress(frame::encode(POINT_FORMAT, &summary)),
+            attachments: sealed.attachments,
+        });
+        self.push_point();
+    }
+
+    fn push_point(&mut self) {
+        self.snapshot_points.push_back(SnapshotPoint {
+            state: self.state.clone(),
+            total_bytes: self.total_bytes,
+        });
+    }
+
+    /// Completes an entry of size `bytes`, and records a snapshot point if one is due.
     fn finish_entry(&mut self, index: ShardIndex, bytes: usize) {
         self.total_bytes += bytes.next_multiple_of(DISK_BLOCK_BYTES) as u64;
-        let is_point_due = self
-            .snapshot_points
-            .back()
-            .is_none_or(|last| self.total_bytes - last.total_bytes >= self.point_interval_bytes);
-        if is_point_due {
-            self.snapshot_points.push_back(SnapshotPoint {
-                state: self.state.clone(),
-                total_bytes: self.total_bytes,
-            });
+        let bytes_since_point = self.total_bytes - self.newest_point().total_bytes;
+        if bytes_since_point >= self.point_interval_bytes || self.index.is_point_due() {
+            self.add_point();
         }
+        self.advance_to(index);
+    }
+
+    /// Drops the points that trimming has made obsolete, and publishes the number of applied
+    /// entries.
+    fn advance_to(&mut self, index: ShardIndex) {
         // Invariant 2: the second point becomes the purge point once no entry up to it is needed.
         while let Some(second) = self.snapshot_points.get(1)
             && second.state.next_offset() <= self.state.compacted_to()
@@ -268,10 +298,6 @@ impl ShardMachine {
         {
             self.snapshot_points.pop_front();
         }
-        assert!(
-            !self.snapshot_points.is_empty(),
-            "the purge point is missing"
-        );
         assert!(
             self.purge_point() <= index,
             "the purge point is after entry {index}"
@@ -289,18 +315,19 @@ impl Machine for ShardMachine {
         let entry = ShardIndex::new(index);
         let mut applied = self.state.apply(entry, &batch, payload);
         let outcomes = std::mem::take(&mut applied.outcomes);
-        self.index_topics(entry, applied.first_offset, &batch);
+        self.index_entry(&batch, &applied, payload.len());
         self.offsets.add(entry, applied, self.state.next_offset());
         self.offsets.trim_before(self.state.compacted_to());
-        self.topics.trim_before(self.state.compacted_to());
         self.finish_entry(entry, payload.len());
         Ok(Outcomes::new::<ShardCommand>(outcomes))
     }
 
     fn skip(&mut self, index: u64) -> Outcomes {
-        // Index 0 denotes the initial state, so there is nothing to advance.
         if index > 0 {
             self.state.skip(ShardIndex::new(index));
+        } else {
+            // Index 0 denotes the initial state, which the store must know as a snapshot point.
+            self.add_point();
         }
         self.finish_entry(ShardIndex::new(index), 0);
         Outcomes::default()
@@ -320,34 +347,47 @@ impl Machine for ShardMachine {
         }
     }
 
-    fn is_snapshot_point(&self) -> bool {
-        let newest = self.snapshot_points.back();
-        newest.is_some_and(|newest| newest.state.last_applied() == self.state.last_applied())
+    fn take_snapshot_point(&mut self) -> Option<PointRecord> {
+        self.new_point.take()
+    }
+
+    fn restore_snapshot_point(&mut self, index: u64, summary: &[u8]) -> Result<(), MachineError> {
+        let bytes =
+            compression::decompress(summary, MAX_SUMMARY_BYTES).map_err(MachineError::new)?;
+        let summary: PointSummary =
+            frame::decode(POINT_FORMAT, &bytes).map_err(MachineError::new)?;
+        let state = summary
+            .state
+            .apply_to(&self.state)
+            .map_err(MachineError::new)?;
+        check_index(&state, index)?;
+        self.state = state;
+        self.offsets.restore(summary.offsets);
+        self.offsets.trim_before(self.state.compacted_to());
+        self.index.restore(&self.state, &summary.blocks);
+        self.update_oldest_run_entry();
+        self.total_bytes += summary.bytes;
+        self.push_point();
+        self.advance_to(ShardIndex::new(index));
+        Ok(())
     }
 
     fn decoder(&self) -> SnapshotDecoder<ShardState> {
         Box::new(|last_index, chunks| {
             let restored = ShardState::restore(chunks).map_err(MachineError::new)?;
-            let actual = restored.last_applied();
-            let expected = ShardIndex::new(last_index.unwrap_or(0));
-            if actual != expected {
-                return Err(MachineError::new(format!(
-                    "snapshot index mismatch: expected {expected}, found {actual}"
-                )));
-            }
+            check_index(&restored, last_index.unwrap_or(0))?;
             Ok(restored)
         })
     }
 
     fn replace(&mut self, restored: ShardState) -> ShardState {
         self.offsets = OffsetIndex::default();
-        self.topics = TopicIndex::default();
+        self.index = MessageIndex::starting_at(restored.next_offset());
         self.snapshot_points = VecDeque::from([SnapshotPoint::initial(restored.clone())]);
         self.total_bytes = 0;
-        self.run_topics.clear();
         self.restored_at = (restored.last_applied(), restored.next_offset());
         let previous = std::mem::replace(&mut self.state, restored);
-        self.oldest_run_entry = self.run_sources().first().map(|source| source.entry);
+        self.update_oldest_run_entry();
         self.applied
             .send_replace(self.state.last_applied().get() + 1);
         previous
@@ -366,6 +406,25 @@ impl SnapshotPoint {
 impl SnapshotEncoder for ShardSnapshotEncoder {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.next_chunk()
+    }
+}
+
+fn check_index(restored: &ShardState, expected: u64) -> Result<(), MachineError> {
+    let actual = restored.last_applied();
+    if actual == ShardIndex::new(expected) {
+        return Ok(());
+    }
+    Err(MachineError::new(format!(
+        "snapshot index mismatch: expected {expected}, found {actual}"
+    )))
+}
+
+/// The uncompressed size of the messages in a command.
+fn message_bytes(command: &ShardCommand) -> u64 {
+    match command {
+        ShardCommand::Append { messages, .. } => messages.len() as u64,
+        ShardCommand::Compact(compaction) => compaction.kept.encoded_len() as u64,
+        _ => 0,
     }
 }
 

@@ -7,35 +7,38 @@
 //! ```
 //!
 //! Messages are stored only in the shard's Raft log. A snapshot is therefore taken at the oldest
-//! entry that is still needed, not at the newest, and the Raft log is purged up to there.
+//! entry that is still needed, not at the newest, and the Raft log is purged up to there. See
+//! `docs/design/message-log.md`.
 //!
 //! - `shards`, `shard`, `machine`: the Raft groups and their state machine.
 //! - `link`: carries the Raft traffic of all shards over one RPC service.
 //! - `server`: serves appends and reads.
 //! - `routed`: matches the newest messages once, for the reads of all nodes.
-//! - `backlog`: measures the backlogs of sessions.
+//! - `catch_up`: reads the messages that sessions have missed.
+//! - `backlog`, `survey`: measure given backlogs, and find the largest.
 //! - `export`: copies a shard for a backup or a recovery.
-//! - `offset_index`, `topic_index`, `filter_set`: find messages by offset and topic.
+//! - `index`: finds messages by offset and filter.
 //! - `shared`: assigns the messages of shared subscriptions to nodes.
 //! - `retention`: frees space and enforces limits.
 //! - `leader_balance`: spreads shard leadership across the cores.
 
-pub(crate) mod backlog;
+mod backlog;
+mod catch_up;
 pub(crate) mod export;
-mod filter_set;
+mod index;
 pub(crate) mod leader_balance;
 mod link;
 mod machine;
-mod offset_index;
 pub(crate) mod retention;
 mod routed;
 pub(crate) mod server;
 mod shard;
 pub(crate) mod shards;
 pub(crate) mod shared;
-mod topic_index;
+mod survey;
 
-pub(crate) use filter_set::FilterSet;
 pub(crate) use link::{ShardLink, split_shard_number};
+#[cfg(test)]
+pub(crate) use shard::EntryRange;
 pub(crate) use shard::Shard;
 pub(crate) use shared::fetch::SharedDispatcher;

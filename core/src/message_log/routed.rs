@@ -10,9 +10,11 @@ use quorate_model::topic::index::MatchCache;
 use quorate_raft_store::StoreError;
 use tokio::sync::Mutex;
 
-use crate::message_log::shard::EntryRange;
+use crate::message_log::Shard;
 use crate::state::core::Core;
 
+/// How many bytes of entries are routed at a time.
+const READ_BYTES: usize = 1 << 18;
 const MAX_CACHED_BYTES: usize = 4 << 20;
 const MAX_CACHED_BATCHES: usize = 256;
 /// Bounds the time for which the cluster state is locked.
@@ -37,14 +39,14 @@ pub(super) struct RoutedBatch {
 
 impl RoutedCache {
     /// Returns a batch that contains offset `from` and was routed at `min_revision` or later, which
-    /// `core` must have applied. `read` returns the entries from that offset on. `None` if there is
-    /// no message at `from` yet, or `core` has not applied the revision of its publisher.
+    /// `core` must have applied. `None` if `shard` has no message at `from` yet, or
+    /// `core` has not applied the revision of its publisher.
     pub(super) async fn get(
         &self,
+        shard: &Shard,
         core: &Core,
         from: Offset,
         min_revision: Revision,
-        read: impl FnOnce() -> Result<Option<EntryRange>, StoreError>,
     ) -> Result<Option<Arc<RoutedBatch>>, StoreError> {
         let mut batches = self.0.lock().await;
         let cached = batches.iter().rfind(|batch| {
@@ -54,7 +56,8 @@ impl RoutedCache {
             return Ok(Some(Arc::clone(batch)));
         }
         let revision = core.read_local(|state| state.revision());
-        let messages = read()?.map(|entries| entries.select(revision, usize::MAX, |_| true));
+        let entries = shard.read(from, READ_BYTES).await?;
+        let messages = entries.map(|entries| entries.collect(revision, usize::MAX));
         let Some(messages) = messages
             .transpose()?
             .filter(|messages| messages.next > from)

@@ -1,8 +1,8 @@
 //! Serves appends, reads and group fetches for the shards on this core, and sends the core's own
 //! requests to whichever core stores their shard.
 //!
-//! A *tail read* long-polls for new messages on behalf of a whole node. A *catch-up read* scans the
-//! older messages of specific sessions. Both select messages by the subscriptions in this core's
+//! A *tail read* long-polls for new messages on behalf of a whole node. A *catch-up read* returns
+//! the older messages of specific sessions. Both select messages by the subscriptions in this core's
 //! copy of the cluster state.
 
 use std::sync::Arc;
@@ -10,23 +10,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quorate_model::ids::{NodeId, Offset, Revision};
+use quorate_model::ids::{NodeId, Offset, Revision, Timestamp};
 use quorate_model::message_log::{
-    Assignment, BacklogQuery, GroupFetch, GroupFetchRequest, LogRead, LogReply, LogRequest,
-    LogResponse, MessageBatch, MessageBatchWriter, ShardBacklogs, ShardCommand, ShardReply,
+    Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogRead,
+    LogReply, LogRequest, LogResponse, MessageBatch, MessageBatchWriter, ShardBacklogs,
+    ShardCommand, ShardReply, ShardSize, ShardSurvey, SurveyQuery,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire;
-use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
+use quorate_model::state::{OwnersSnapshot, ReadPosition, SessionsSnapshot};
 use quorate_raft_store::StoreError;
 use quorate_transport::{KnownPeer, LogCores, Service, ShardClient, replicas_in};
 use tokio::time::Instant;
 
 use crate::health::Health;
-use crate::message_log::retention::backpressure;
+use crate::message_log::index::{IndexError, IndexSnapshot, Period, Subscriptions};
+use crate::message_log::retention::{backpressure, budget};
 use crate::message_log::shards::Shards;
 use crate::message_log::shared::fetch;
-use crate::message_log::{FilterSet, Shard, backlog};
+use crate::message_log::survey::Survey;
+use crate::message_log::{Shard, backlog, catch_up};
 use crate::peers::client::Peers;
 use crate::raft::propose::proposer::ProposeError;
 use crate::state::core::Core;
@@ -38,13 +42,10 @@ pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 const SCAN_TIME_LIMIT: Duration = Duration::from_millis(50);
 /// Approximate size limit of a tail read.
 const MAX_READ_BYTES: usize = 1 << 20;
-/// A catch-up read returns once it has found this many bytes of messages.
-const CATCH_UP_BYTES: usize = 1 << 18;
-/// A catch-up read skips its remaining sessions once it has this many filters or bytes of filters.
+/// A catch-up read skips its remaining sessions once it has this many filters.
 const MAX_CATCH_UP_FILTERS: usize = 16_384;
-const MAX_CATCH_UP_FILTER_BYTES: usize = 1 << 20;
-/// How many bytes of entries a tail read routes at a time.
-const ROUTED_READ_BYTES: usize = 1 << 18;
+/// How often a query is tried on a new copy of the index, if a compaction overtakes it.
+const INDEX_ATTEMPTS: usize = 3;
 
 pub(crate) struct LogServer {
     pub(crate) peers: Peers,
@@ -81,6 +82,9 @@ impl LogServer {
             LogRequest::Propose { shard, request } => self.propose(from, *shard, request).await,
             LogRequest::Read(read) => self.serve_read(from, read).await,
             LogRequest::FetchGroup(request) => self.serve_fetch(from, request).await,
+            LogRequest::CatchUp(read) => self.serve_catch_up(from, read).await,
+            LogRequest::Size { shard } => self.serve_size(from, *shard),
+            LogRequest::Survey(query) => self.serve_survey(from, *query).await,
             LogRequest::Backlogs(query) => self.serve_backlogs(from, query).await,
         };
         LogReply {
@@ -135,11 +139,15 @@ impl LogServer {
         let shard = self.shard(shard)?;
         // The leader's own appends have already waited, in `write`.
         let has_waited = from.is_none() && shard.replica.leader_term().is_some();
-        if !has_waited && backpressure::must_wait(self.peers.core(), &shard, &request.commands) {
+        if !has_waited && self.must_wait(&shard, &request.commands) {
             return Err(FeedRefusal::unavailable("the shard is reclaiming space"));
         }
         let outcome = shard.replica.relay(request, bytes).await?;
         Ok(LogResponse::Proposed { outcome })
+    }
+
+    fn must_wait(&self, shard: &Shard, commands: &[ShardCommand]) -> bool {
+        backpressure::must_wait(self.peers.core(), &self.shards, shard, commands)
     }
 
     /// Checks that the caller's incarnation is up. Being connected does not prove that, because a
@@ -194,34 +202,162 @@ impl LogServer {
         fetch::serve(&self.peers, &shard, request.clone(), is_forwarded).await
     }
 
+    async fn serve_catch_up(
+        &self,
+        from: Option<&KnownPeer>,
+        read: &CatchUpRead,
+    ) -> Result<LogResponse, FeedRefusal> {
+        if read.sessions.len() > CatchUpRead::MAX_SESSIONS {
+            return Err(FeedRefusal::malformed(
+                "too many sessions in a catch-up read",
+            ));
+        }
+        self.check_live(from)?;
+        let shard = self.shard(read.shard)?;
+        let mut applied = shard.replica.watch_applied();
+        let has_end =
+            async { while shard.end_offset() < read.min_end && applied.changed().await.is_ok() {} };
+        let has_end = tokio::time::timeout(LONG_POLL_TIMEOUT, has_end).await;
+        has_end.map_err(|_| lagging())?;
+        let node = from.map_or(self.peers.core().node(), |from| from.node);
+        let requested = Arc::new(read.clone());
+        let reader = shard.clone();
+        let query = move |index: &IndexSnapshot, state: &StateCopy| {
+            let readers = state.catch_up_readers(node, &requested);
+            if readers.iter().all(|reader| reader.subscriptions.is_none()) {
+                return Ok(None);
+            }
+            catch_up::read(&reader, index, &readers, requested.depth).map(Some)
+        };
+        let batch = self.query(&shard, read.min_revision, query).await?;
+        let batch = batch.ok_or_else(|| FeedRefusal::NotAllowed {
+            detail: String::from("the node owns none of the requested sessions"),
+        })?;
+        Ok(LogResponse::CaughtUp(batch))
+    }
+
+    fn serve_size(&self, from: Option<&KnownPeer>, shard: u8) -> Result<LogResponse, FeedRefusal> {
+        check_is_core(from)?;
+        Ok(LogResponse::Size(self.shard(shard)?.size()))
+    }
+
+    async fn serve_survey(
+        &self,
+        from: Option<&KnownPeer>,
+        request: SurveyQuery,
+    ) -> Result<LogResponse, FeedRefusal> {
+        check_is_core(from)?;
+        let shard = self.shard(request.shard)?;
+        let period = self.period(request.until);
+        let query = move |index: &IndexSnapshot, state: &StateCopy| {
+            let survey = Survey::run(index, &state.sessions, request.shard, period)?;
+            Ok(survey.report(|consumer, usage| {
+                let exceeds =
+                    |limit| usage.size.exceeds(limit) && state.sessions.is_offline(consumer);
+                request.offline_above.is_none_or(exceeds)
+            }))
+        };
+        let survey = self.query(&shard, request.min_revision, query).await?;
+        Ok(LogResponse::Survey(survey))
+    }
+
     async fn serve_backlogs(
         &self,
         from: Option<&KnownPeer>,
-        query: &BacklogQuery,
+        request: &BacklogQuery,
     ) -> Result<LogResponse, FeedRefusal> {
-        if from.is_some_and(|from| !from.roles.is_core()) {
-            let detail = String::from("only cores may measure backlogs");
-            return Err(FeedRefusal::NotAllowed { detail });
-        }
-        let shard = self.shard(query.shard)?;
-        let core = self.peers.core();
-        let caught_up = core
-            .replica()
-            .wait_applied(query.min_revision.get().saturating_add(1));
-        if tokio::time::timeout(LONG_POLL_TIMEOUT, caught_up).await != Ok(true) {
-            return Err(FeedRefusal::unavailable("this core lags behind the caller"));
-        }
-        let sessions = core.read_stale(|state| state.sessions_snapshot());
-        let sessions = (&sessions.value, sessions.revision);
-        let max_spans = query.max_spans as usize;
-        let time_limit = Some(Duration::from_millis(query.time_limit_ms));
-        let scan = backlog::measure(&shard, sessions, &query.readers, max_spans, time_limit);
-        let mut backlogs = scan.await.map_err(FeedRefusal::unavailable)?;
-        if query.readers.is_empty() {
-            backlogs.largest.clone_from(&shard.largest_backlogs.lock());
-        }
-        Ok(LogResponse::Backlogs(backlogs))
+        check_is_core(from)?;
+        let shard = self.shard(request.shard)?;
+        let period = self.period(request.until);
+        let requested = Arc::new(request.clone());
+        let query = move |index: &IndexSnapshot, state: &StateCopy| {
+            let subscriptions =
+                |reader| state.sessions.positions(reader, requested.shard).collect();
+            let readers: Vec<Subscriptions> = requested.readers.iter().map(subscriptions).collect();
+            backlog::measure(index, &readers, period, requested.max_spans as usize)
+        };
+        let readers = self.query(&shard, request.min_revision, query).await?;
+        Ok(LogResponse::Backlogs(ShardBacklogs { readers }))
     }
+
+    fn period(&self, until: Timestamp) -> Period {
+        let core = self.peers.core();
+        let expiry = budget::expiry(core.config(), core.entry_time());
+        Period { expiry, until }
+    }
+
+    /// Runs `query` on a thread of its own. Its copy of the cluster state is of `min_revision` or
+    /// later, and has every subscription that precedes a message in its copy of the index.
+    async fn query<T: Send + 'static>(
+        &self,
+        shard: &Shard,
+        min_revision: Revision,
+        query: impl Fn(&IndexSnapshot, &StateCopy) -> Result<T, IndexError> + Clone + Send + 'static,
+    ) -> Result<T, FeedRefusal> {
+        let core = self.peers.core();
+        for _ in 0..INDEX_ATTEMPTS {
+            let index = shard.index().map_err(FeedRefusal::unavailable)?;
+            let revision = min_revision.max(index.max_revision());
+            let caught_up = core
+                .replica()
+                .wait_applied(revision.get().saturating_add(1));
+            if tokio::time::timeout(LONG_POLL_TIMEOUT, caught_up).await != Ok(true) {
+                return Err(lagging());
+            }
+            let state = core.read_local(|state| StateCopy {
+                sessions: state.sessions_snapshot(),
+                owners: state.owners_snapshot(),
+            });
+            let query = query.clone();
+            match shard.offload(move || query(&index, &state)).await {
+                Err(IndexError::Outdated) => {}
+                result => return result.map_err(FeedRefusal::unavailable),
+            }
+        }
+        Err(FeedRefusal::unavailable(IndexError::Outdated))
+    }
+}
+
+/// What a query needs of the cluster state.
+struct StateCopy {
+    sessions: SessionsSnapshot,
+    owners: OwnersSnapshot,
+}
+
+impl StateCopy {
+    /// A node is served only the sessions that it owns.
+    fn catch_up_readers(&self, node: NodeId, read: &CatchUpRead) -> Vec<catch_up::Reader> {
+        let mut filter_count = 0;
+        let mut readers = Vec::with_capacity(read.sessions.len());
+        for &(ref client, next) in &read.sessions {
+            let is_owned = self.owners.node_of(client) == Some(node);
+            let subscriptions = (is_owned && filter_count < MAX_CATCH_UP_FILTERS).then(|| {
+                let session = ReaderId::Session(client.clone());
+                let stored = self.sessions.positions(&session, read.shard);
+                let from_next =
+                    stored.map(|(filter, stored)| (filter, ReadPosition { next, ..stored }));
+                from_next.collect::<Subscriptions>()
+            });
+            filter_count += subscriptions.as_ref().map_or(0, Subscriptions::len);
+            readers.push(catch_up::Reader {
+                next,
+                subscriptions,
+            });
+        }
+        readers
+    }
+}
+
+fn check_is_core(from: Option<&KnownPeer>) -> Result<(), FeedRefusal> {
+    if from.is_none_or(|from| from.roles.is_core()) {
+        return Ok(());
+    }
+    let detail = String::from("only cores may measure backlogs");
+    Err(FeedRefusal::NotAllowed { detail })
+}
+
+fn lagging() -> FeedRefusal {
+    FeedRefusal::unavailable("this core lags behind the caller")
 }
 
 /// This core's own requests.
@@ -237,8 +373,7 @@ impl LogServer {
             // `ShardClient::write` holds a per-shard lock, which the leader's garbage collector
             // also needs. An append that waited for space while holding it would deadlock.
             let must_wait = |shard: Shard| {
-                shard.replica.leader_term().is_some()
-                    && backpressure::must_wait(self.peers.core(), &shard, &commands)
+                shard.replica.leader_term().is_some() && self.must_wait(&shard, &commands)
             };
             while self.shard(shard).is_ok_and(must_wait) {
                 tokio::time::sleep(backpressure::RECHECK_INTERVAL).await;
@@ -266,6 +401,18 @@ impl LogServer {
         self.client
             .fetch_group(self, GroupFetchRequest { origin, fetch })
             .await
+    }
+
+    pub(crate) async fn catch_up(&self, read: CatchUpRead) -> Result<CatchUpBatch, FeedRefusal> {
+        self.client.catch_up(self, read).await
+    }
+
+    pub(crate) async fn size(&self, shard: u8) -> Result<ShardSize, FeedRefusal> {
+        self.client.size(self, shard).await
+    }
+
+    pub(crate) async fn survey(&self, query: SurveyQuery) -> Result<ShardSurvey, FeedRefusal> {
+        self.client.survey(self, query).await
     }
 
     pub(crate) async fn backlogs(&self, query: BacklogQuery) -> Result<ShardBacklogs, FeedRefusal> {
@@ -338,9 +485,6 @@ async fn serve_read(
     if tokio::time::timeout_at(deadline, caught_up).await != Ok(true) {
         return Ok(MessageBatch::empty(read.from));
     }
-    if !read.sessions.is_empty() {
-        return catch_up(shard, core, node, &read.sessions, deadline).await;
-    }
     // Route lookups omit this node's own routes, so its own broker gets every message and does the
     // filtering itself.
     let reader = if node == core.node() {
@@ -348,81 +492,7 @@ async fn serve_read(
     } else {
         Reader::Node(node, read.min_revision)
     };
-    let deadline = if read.no_wait {
-        Instant::now()
-    } else {
-        deadline
-    };
     tail(shard, core, reader, read.from, deadline).await
-}
-
-/// Serves a catch-up read by scanning the shard once for all of `sessions`. If the scan cannot
-/// advance, waits for the shard or the cluster state to change before returning, so that the caller
-/// does not spin.
-async fn catch_up(
-    shard: &Shard,
-    core: &Core,
-    node: NodeId,
-    sessions: &[(ClientId, Offset)],
-    deadline: Instant,
-) -> Result<MessageBatch, FeedRefusal> {
-    if sessions.len() > LogRead::MAX_SESSIONS || !sessions.is_sorted_by_key(|(_, offset)| offset) {
-        return Err(FeedRefusal::malformed(
-            "catch-up read has too many sessions or unsorted offsets",
-        ));
-    }
-    let mut shard_applied = shard.replica.watch_applied();
-    let mut state_applied = core.watch_applied();
-    shard_applied.borrow_and_update();
-    state_applied.borrow_and_update();
-    // `skipped` lists the sessions that this read does not cover, because the node does not own
-    // them or the filter limit was reached.
-    let mut from = None;
-    let mut filters = Vec::new();
-    let mut skipped = Vec::new();
-    // The filters are valid as of this revision, so the scan stops at the first message that was
-    // published under a later one.
-    let revision = core.read_local(|state| {
-        let mut bytes = 0;
-        for (index, (client, offset)) in (0..).zip(sessions) {
-            let has_capacity =
-                filters.len() < MAX_CATCH_UP_FILTERS && bytes < MAX_CATCH_UP_FILTER_BYTES;
-            if has_capacity && let Some(session_filters) = state.logged_filters(node, client) {
-                from.get_or_insert(*offset);
-                bytes += session_filters
-                    .iter()
-                    .map(|filter| filter.pattern().len())
-                    .sum::<usize>();
-                filters.extend(session_filters.into_iter().map(|filter| (filter, *offset)));
-            } else {
-                skipped.push(index);
-            }
-        }
-        state.revision()
-    });
-    let from = from.ok_or_else(|| FeedRefusal::NotAllowed {
-        detail: String::from("the node owns none of the requested sessions"),
-    })?;
-    let mut filter_set = FilterSet::from_offsets(&filters);
-    let scan_deadline = Instant::now() + SCAN_TIME_LIMIT;
-    let scan = shard.collect(
-        from,
-        revision,
-        &mut filter_set,
-        CATCH_UP_BYTES,
-        scan_deadline,
-    );
-    let mut batch = scan.await.map_err(FeedRefusal::unavailable)?;
-    batch.skipped = skipped;
-    if batch.next > from {
-        return Ok(batch);
-    }
-    tokio::select! {
-        () = tokio::time::sleep_until(deadline) => {}
-        Ok(()) = shard_applied.changed() => {}
-        Ok(()) = state_applied.changed() => {}
-    }
-    Ok(batch)
 }
 
 /// Which messages a tail read returns.
@@ -450,8 +520,8 @@ impl Reader {
                 return read_routed(shard, core, node, min_revision, from).await;
             }
         };
-        match shard.read(from, MAX_READ_BYTES)? {
-            Some(entries) => entries.select(revision, MAX_READ_BYTES, |_| true),
+        match shard.read(from, MAX_READ_BYTES).await? {
+            Some(entries) => entries.collect(revision, MAX_READ_BYTES),
             None => Ok(MessageBatch::empty(from)),
         }
     }
@@ -468,8 +538,7 @@ async fn read_routed(
     let end = shard.end_offset();
     let deadline = Instant::now() + SCAN_TIME_LIMIT;
     while from < end && Instant::now() < deadline {
-        let read = || shard.read(from, ROUTED_READ_BYTES);
-        let Some(routed) = shard.routed.get(core, from, min_revision, read).await? else {
+        let Some(routed) = shard.routed.get(shard, core, from, min_revision).await? else {
             break;
         };
         for message in routed

@@ -1,32 +1,30 @@
-//! One shard of the message log on this core: its Raft replica, and the reads and scans over its
-//! entries.
+//! One shard of the message log on this core: its Raft replica, and the reads of its entries.
 //!
 //! A message records as `view_revision` the revision that its publisher's node had applied when it
-//! routed the message. A scan is given topic filters and the `revision` at which they were read. It
+//! routed the message. A scan is given the `revision` at which its topic filters were read. It
 //! stops at the first message routed later, which may match a subscription that the filters lack.
+//!
+//! The newest entries are cached. All other reads leave the async threads, which run Raft.
 
 use std::ops::Range;
 use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 #[cfg(test)]
 use quorate_model::ids::Digest;
 use quorate_model::ids::{NodeId, Offset, Revision, ShardIndex};
 use quorate_model::message_log::{
     FetchedMessage, MessageBatch, MessageBatchWriter, Run, ShardChunkValidator, ShardCommand,
-    ShardState, read_messages,
+    ShardSize, ShardState, read_messages,
 };
 use quorate_model::protocol::wire;
-use quorate_model::session::reader_id::ReaderId;
-use quorate_raft_store::{Engine, StoreError};
+use quorate_raft_store::{Engine, Offload, StoreError};
 use quorate_transport::Link;
-use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::sync::{Semaphore, watch};
 
 use crate::clock::TimeSource;
 use crate::config::CoreConfig;
-use crate::message_log::filter_set::FilterSet;
+use crate::message_log::index::{AttachmentId, Attachments, IndexError, IndexSnapshot};
 use crate::message_log::machine::{self, ShardMachine};
 use crate::message_log::retention::purge;
 use crate::message_log::routed::RoutedCache;
@@ -39,7 +37,8 @@ use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState, StartError};
 const CACHE_BYTES: usize = 8 << 20;
 /// Bytes of entries that a scan reads from the log at a time.
 const SCAN_READ_BYTES: usize = 1 << 18;
-const MAX_SCAN_RESULT_BYTES: usize = 1 << 20;
+/// Limits the threads that work for one shard at a time.
+const MAX_BLOCKING_TASKS: usize = 8;
 
 /// A cloneable handle to one shard on this core.
 #[derive(Clone)]
@@ -49,30 +48,11 @@ pub(crate) struct Shard {
     /// Assigns messages to shared subscriptions while this core leads the shard.
     pub(crate) dispatcher: Arc<SharedDispatcher>,
     pub(super) routed: Arc<RoutedCache>,
-    /// The sessions that had the largest backlogs when this core last surveyed the shard.
-    pub(super) largest_backlogs: Arc<Mutex<Vec<ReaderId>>>,
     pub(super) machine: Arc<RwLock<ShardMachine>>,
     /// The Raft log is not purged while this has receivers.
     pub(super) purge_holds: watch::Sender<()>,
-}
-
-/// Where a message came from, and what it costs to keep.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Provenance {
-    /// The node that appended the message. `NodeId::LOG` once it has been compacted.
-    pub(crate) node: NodeId,
-    /// The message's share of its entry, which may be compressed.
-    pub(crate) stored_bytes: u64,
-}
-
-/// What [`Shard::walk`] does after visiting a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Flow {
-    Continue,
-    /// Lets other tasks run, and visits the message again.
-    Retry,
-    /// Ends the walk before the message.
-    Stop,
+    offload: Offload,
+    blocking_tasks: Arc<Semaphore>,
 }
 
 /// Consecutive entries read from the shard's Raft log.
@@ -88,6 +68,13 @@ pub(crate) struct EntryRange {
     pub(super) entries: Vec<(u64, Bytes)>,
     /// Set if `entries` is the one entry that holds this run.
     pub(super) run: Option<Run>,
+}
+
+/// An [`EntryRange`] whose entries have yet to be read.
+struct Location {
+    found: EntryRange,
+    /// Empty for a gap.
+    indexes: Range<ShardIndex>,
 }
 
 impl Shard {
@@ -114,6 +101,7 @@ impl Shard {
             applied: applied.clone(),
             new_validator: || Box::<ShardChunkValidator>::default(),
         };
+        let offload = io.store_config(&config).offload;
         let link = Arc::new(ShardLink { number, link });
         let mut builder =
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
@@ -125,7 +113,8 @@ impl Shard {
             number,
             dispatcher: Arc::default(),
             routed: Arc::default(),
-            largest_backlogs: Arc::default(),
+            offload,
+            blocking_tasks: Arc::new(Semaphore::new(MAX_BLOCKING_TASKS)),
             machine,
             purge_holds,
             replica: builder.run(),
@@ -174,220 +163,210 @@ impl Shard {
         machine::read(&self.machine).state().clone()
     }
 
-    /// The oldest entry that keeps the Raft log from being purged, and its first needed offset.
-    pub(crate) fn oldest_entry(&self) -> Option<(ShardIndex, Offset)> {
-        machine::read(&self.machine).oldest_entry()
+    pub(crate) fn size(&self) -> ShardSize {
+        let machine = machine::read(&self.machine);
+        ShardSize {
+            start: machine.state().trim_offset(),
+            end: machine.state().next_offset(),
+            stored_bytes: machine.retained_bytes(),
+        }
+    }
+
+    /// A point-in-time copy of the index.
+    pub(crate) fn index(&self) -> Result<IndexSnapshot, IndexError> {
+        let store = Arc::clone(&self.replica);
+        machine::read(&self.machine).index(store)
+    }
+
+    /// See [`ShardMachine::point_sizes`].
+    pub(crate) fn point_sizes(&self) -> Vec<(ShardIndex, u64)> {
+        machine::read(&self.machine).point_sizes()
+    }
+
+    /// Runs work that blocks, or that takes long, on a thread of its own.
+    pub(crate) async fn offload<T: Send + 'static, E: From<StoreError> + Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, E> + Send + 'static,
+    ) -> Result<T, E> {
+        let permit = Arc::clone(&self.blocking_tasks).acquire_owned().await;
+        let work = move || {
+            // The work goes on if the caller stops waiting.
+            let _permit = permit;
+            Ok(work())
+        };
+        self.offload.run(work).await?
     }
 
     /// Reads up to `max_bytes` of Raft entries, but at least one, starting with the entry that
     /// contains offset `from`. Returns `None` if this core has no such entry yet.
-    pub(crate) fn read(
+    pub(crate) async fn read(
         &self,
         from: Offset,
         max_bytes: usize,
     ) -> Result<Option<EntryRange>, StoreError> {
-        self.read_within(from..Offset::MAX, max_bytes)
-    }
-
-    /// Like [`Self::read`], but omits entries that start after `range`.
-    fn read_within(
-        &self,
-        range: Range<Offset>,
-        max_bytes: usize,
-    ) -> Result<Option<EntryRange>, StoreError> {
-        let (mut found, indexes) = {
-            let machine = machine::read(&self.machine);
-            let state = machine.state();
-            let offsets = machine.offsets();
-            let from = range.start.max(state.trim_offset());
-            if from >= state.next_offset() || !machine.is_readable(from) {
-                return Ok(None);
-            }
-            let mut found = EntryRange {
-                first_offset: from,
-                from,
-                discarded: Vec::new(),
-                entries: Vec::new(),
-                run: None,
-            };
-            if from < state.compacted_to() {
-                let run = state.runs_after(from).next();
-                let Some(run) = run.filter(|run| run.start <= from) else {
-                    let gap_end = run.map_or(state.compacted_to(), |run| run.start);
-                    found.first_offset = gap_end.min(range.end);
-                    return Ok(Some(found));
-                };
-                found.run = Some(run);
-                (found, run.source.entry..run.source.entry.next())
-            } else {
-                let Some(first) = offsets.find(from) else {
-                    return Ok(None);
-                };
-                found.first_offset = first.first_offset;
-                found.discarded = offsets.discarded_from(first.first_offset);
-                let end = offsets.first_entry_from(range.end);
-                (
-                    found,
-                    first.index..end.unwrap_or_else(|| state.last_applied().next()),
-                )
-            }
+        let Some(mut location) = self.locate(from..Offset::MAX) else {
+            return Ok(None);
         };
-        let log = self.replica.log()?;
-        found.entries = log.payloads(indexes.start.get(), indexes.end.get(), max_bytes)?;
-        Ok((!found.entries.is_empty()).then_some(found))
+        if self.load_cached(&mut location, max_bytes)? {
+            return Ok(Some(location.found));
+        }
+        let shard = self.clone();
+        self.offload(move || shard.load(location, max_bytes)).await
     }
 
-    /// Scans from `from` until it has found `min_bytes` of messages that match `filters`, or until
-    /// `deadline`.
-    pub(crate) async fn collect(
+    /// Visits the messages at the ascending `offsets`, except for those that have been removed.
+    /// May wait for the disk.
+    pub(crate) fn read_messages(
         &self,
-        from: Offset,
-        revision: Revision,
-        filters: &mut FilterSet,
-        min_bytes: usize,
-        deadline: Instant,
-    ) -> Result<MessageBatch, StoreError> {
-        let mut batch = MessageBatchWriter::default();
-        let mut next = from;
+        mut offsets: &[Offset],
+        mut visitor: impl FnMut(FetchedMessage<'_>),
+    ) -> Result<(), IndexError> {
         loop {
-            let range = self.next_candidates(next, revision, filters);
-            next = range.start;
-            let Some(entries) = self.read_within(range, SCAN_READ_BYTES)? else {
-                return Ok(batch.finish(next));
+            let trim_offset = self.trim_offset();
+            offsets = &offsets[offsets.partition_point(|offset| *offset < trim_offset)..];
+            let Some(&first) = offsets.first() else {
+                return Ok(());
             };
-            let end = entries.visit(revision, |message| {
-                let has_capacity = batch.len() < MAX_SCAN_RESULT_BYTES;
-                if has_capacity && filters.matches(&message) {
-                    batch.add(&message);
+            let location = self.locate(first..first.next());
+            let entries = self.load(location.ok_or(IndexError::Outdated)?, 0)?;
+            let entries = entries.ok_or(IndexError::Outdated)?;
+            let end = entries.visit(Revision::new(u64::MAX), |_, message| {
+                if offsets.binary_search(&message.offset).is_ok() {
+                    visitor(message);
                 }
-                has_capacity
+                true
             })?;
-            // `end <= next` means no progress: the next message was routed after `revision`, or the
-            // batch is full.
-            if end <= next || batch.len() >= min_bytes || Instant::now() >= deadline {
-                return Ok(batch.finish(next.max(end)));
+            if end <= first {
+                return Err(IndexError::Outdated);
             }
-            next = end;
-            tokio::task::yield_now().await;
+            offsets = &offsets[offsets.partition_point(|offset| *offset < end)..];
         }
-    }
-
-    /// Passes the messages of `range` to `visitor`, yielding to other tasks between reads. With
-    /// `filters`, skips the parts of the shard that cannot match them. Returns the first offset
-    /// that it has not passed, which is in `range` if a message was unreadable or too new.
-    pub(crate) async fn walk(
-        &self,
-        range: Range<Offset>,
-        revision: Revision,
-        filters: Option<&FilterSet>,
-        mut visitor: impl FnMut(Provenance, FetchedMessage<'_>) -> Flow,
-    ) -> Result<Offset, StoreError> {
-        let mut next = range.start;
-        while next < range.end {
-            let candidates = filters.map(|filters| self.next_candidates(next, revision, filters));
-            let candidates = candidates.unwrap_or(next..range.end);
-            next = candidates.start;
-            let within = next..candidates.end.min(range.end);
-            let Some(entries) = self.read_within(within, SCAN_READ_BYTES)? else {
-                break;
-            };
-            let mut flow = Flow::Continue;
-            let end = entries.visit_with_provenance(revision, |provenance, message| {
-                flow = if message.offset < range.end {
-                    visitor(provenance, message)
-                } else {
-                    Flow::Stop
-                };
-                flow == Flow::Continue
-            })?;
-            let is_stuck = end <= next && flow == Flow::Continue;
-            next = next.max(end);
-            if is_stuck || flow == Flow::Stop {
-                break;
-            }
-            tokio::task::yield_now().await;
-        }
-        Ok(next.min(range.end))
     }
 
     /// Reads a bounded part of `range` and passes each message to `visitor`, with the node that
     /// appended it, until that returns `false`. Returns the offset at which to resume, and the
-    /// bytes read.
+    /// bytes read. Hands the thread's other tasks to another thread if it has to read the disk.
     pub(crate) fn scan_range(
         &self,
         range: Range<Offset>,
         revision: Revision,
-        mut visitor: impl FnMut(NodeId, FetchedMessage<'_>) -> bool,
+        visitor: impl FnMut(NodeId, FetchedMessage<'_>) -> bool,
     ) -> Result<(Offset, usize), StoreError> {
         let from = range.start.max(self.trim_offset());
-        let entries = if from < range.end {
-            self.read_within(from..range.end, SCAN_READ_BYTES)?
+        let Some(mut location) = self.locate(from..range.end) else {
+            return Ok((from, 0));
+        };
+        let entries = if self.load_cached(&mut location, SCAN_READ_BYTES)? {
+            Some(location.found)
         } else {
-            None
+            let load = || self.load(location, SCAN_READ_BYTES);
+            self.offload.block_in_place(load)?
         };
         let Some(entries) = entries else {
             return Ok((from, 0));
         };
         let bytes = entries.entries.iter().map(|(_, entry)| entry.len()).sum();
-        let end = entries.visit_with_provenance(revision, |provenance, message| {
-            visitor(provenance.node, message)
-        })?;
+        let end = entries.visit(revision, visitor)?;
         Ok((end.max(from), bytes))
     }
 
-    /// Returns a lower bound for the offsets of the messages routed at `revision` or later.
-    pub(crate) fn first_routed_since(&self, revision: Revision) -> Offset {
-        machine::read(&self.machine).first_routed_since(revision)
+    /// Finds the entries that hold the start of `range`. `None` if this core has no such entry.
+    fn locate(&self, range: Range<Offset>) -> Option<Location> {
+        let machine = machine::read(&self.machine);
+        let state = machine.state();
+        let from = range.start.max(state.trim_offset());
+        if from >= range.end.min(state.next_offset()) || !machine.is_readable(from) {
+            return None;
+        }
+        let mut found = EntryRange {
+            first_offset: from,
+            from,
+            discarded: Vec::new(),
+            entries: Vec::new(),
+            run: None,
+        };
+        if from < state.compacted_to() {
+            let run = state.runs_after(from).next();
+            let Some(run) = run.filter(|run| run.start <= from) else {
+                let gap_end = run.map_or(state.compacted_to(), |run| run.start);
+                found.first_offset = gap_end.min(range.end);
+                let indexes = Range::default();
+                return Some(Location { found, indexes });
+            };
+            found.run = Some(run);
+            let indexes = run.source.entry..run.source.entry.next();
+            return Some(Location { found, indexes });
+        }
+        let offsets = machine.offsets();
+        let first = offsets.find(from)?;
+        let after = offsets.first_entry_from(range.end);
+        let end_offset = after.map_or(Offset::MAX, |entry| entry.first_offset);
+        let end_index = after.map_or(state.last_applied().next(), |entry| entry.index);
+        found.first_offset = first.first_offset;
+        found.discarded = offsets.discarded_in(first.first_offset..end_offset);
+        let indexes = first.index..end_index;
+        Some(Location { found, indexes })
     }
 
-    /// The next offsets that may match `filters`, according to the topic index. If none may, the
-    /// range starts past the last message, so that the scan skips to the end of the shard.
-    pub(crate) fn next_candidates(
-        &self,
-        from: Offset,
-        revision: Revision,
-        filters: &FilterSet,
-    ) -> Range<Offset> {
-        machine::read(&self.machine).next_candidates(from, revision, &filters.terms)
+    /// Fills in the entries, and returns true, if that takes no I/O.
+    fn load_cached(&self, location: &mut Location, max_bytes: usize) -> Result<bool, StoreError> {
+        let Range { start, end } = location.indexes;
+        if location.indexes.is_empty() {
+            return Ok(true);
+        }
+        let cached = self
+            .replica
+            .log()?
+            .cached_payloads(start.get(), end.get(), max_bytes);
+        location.found.entries = cached.unwrap_or_default();
+        Ok(!location.found.entries.is_empty())
+    }
+
+    /// May wait for the disk. Returns `None` if the entries have been purged since they were
+    /// located.
+    fn load(&self, location: Location, max_bytes: usize) -> Result<Option<EntryRange>, StoreError> {
+        let Location { mut found, indexes } = location;
+        if indexes.is_empty() {
+            return Ok(Some(found));
+        }
+        let log = self.replica.log()?;
+        found.entries = log.payloads(indexes.start.get(), indexes.end.get(), max_bytes)?;
+        Ok((!found.entries.is_empty()).then_some(found))
+    }
+}
+
+impl Attachments for Replica<ShardCommand> {
+    fn read(&self, id: AttachmentId) -> Result<Option<Vec<u8>>, StoreError> {
+        self.log()?.attachment(id.point.get(), id.number)
     }
 }
 
 impl EntryRange {
-    /// Collects about `max_bytes` of messages with matching topics, stopping at the first that was
-    /// routed after `revision`.
-    pub(crate) fn select(
+    /// Collects about `max_bytes` of messages, stopping at the first that was routed after
+    /// `revision`.
+    pub(crate) fn collect(
         &self,
         revision: Revision,
         max_bytes: usize,
-        mut matches_topic: impl FnMut(&str) -> bool,
     ) -> Result<MessageBatch, StoreError> {
-        let mut selected = MessageBatchWriter::default();
-        let next = self.visit(revision, |message| {
-            if selected.len() >= max_bytes {
-                return false;
+        let mut batch = MessageBatchWriter::default();
+        let next = self.visit(revision, |_, message| {
+            let has_room = batch.len() < max_bytes;
+            if has_room {
+                batch.add(&message);
             }
-            if matches_topic(message.topic) {
-                selected.add(&message);
-            }
-            true
+            has_room
         })?;
-        Ok(selected.finish(next))
+        Ok(batch.finish(next))
     }
 
     /// Passes each deliverable message to `visitor`, until it returns `false` or a message was
-    /// routed after `revision`. Returns the offset of the first message not consumed.
+    /// routed after `revision`. The node is the one that appended the message, or `NodeId::LOG` once
+    /// it has been compacted. Returns the offset of the first message not consumed.
     pub(super) fn visit(
         &self,
         revision: Revision,
-        mut visitor: impl FnMut(FetchedMessage<'_>) -> bool,
-    ) -> Result<Offset, StoreError> {
-        self.visit_with_provenance(revision, |_, message| visitor(message))
-    }
-
-    fn visit_with_provenance(
-        &self,
-        revision: Revision,
-        mut visitor: impl FnMut(Provenance, FetchedMessage<'_>) -> bool,
+        mut visitor: impl FnMut(NodeId, FetchedMessage<'_>) -> bool,
     ) -> Result<Offset, StoreError> {
         let mut offset = self.first_offset;
         for (index, payload) in &self.entries {
@@ -399,17 +378,12 @@ impl EntryRange {
                     commands.map(move |command| (request.origin.node, command))
                 })
             };
-            let entry_bytes = commands()
-                .map(|(_, command)| message_bytes(command))
-                .sum::<usize>();
             let mut accept = |node, message: FetchedMessage<'_>| {
-                let bytes = message.encoded_len() as u64;
-                let stored_bytes =
-                    (bytes * payload.len() as u64).div_ceil(entry_bytes.max(1) as u64);
-                message.offset < self.from
-                    || self.discarded.binary_search(&message.offset).is_ok()
-                    || message.view_revision <= revision
-                        && visitor(Provenance { node, stored_bytes }, message)
+                let is_discarded = self.discarded.binary_search(&message.offset).is_ok();
+                if message.offset < self.from || is_discarded {
+                    return true;
+                }
+                message.view_revision <= revision && visitor(node, message)
             };
             if let Some(run) = self.run {
                 let command = commands().nth(run.source.command as usize);
@@ -438,13 +412,7 @@ impl EntryRange {
                 // `flatten` drops a malformed remainder. The state machine gave it no offsets
                 // either, so the numbering stays in step.
                 for message in read_messages(messages).flatten() {
-                    let fetched = FetchedMessage {
-                        offset,
-                        view_revision: *view_revision,
-                        time: batch.time,
-                        topic: message.topic,
-                        body: message.body,
-                    };
+                    let fetched = FetchedMessage::new(offset, *view_revision, batch.time, message);
                     if !accept(node, fetched) {
                         return Ok(offset);
                     }
@@ -453,14 +421,5 @@ impl EntryRange {
             }
         }
         Ok(offset)
-    }
-}
-
-/// The uncompressed size of the messages in a command.
-fn message_bytes(command: &ShardCommand) -> usize {
-    match command {
-        ShardCommand::Append { messages, .. } => messages.len(),
-        ShardCommand::Compact(compaction) => compaction.kept.encoded_len(),
-        _ => 0,
     }
 }

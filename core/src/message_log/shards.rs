@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::clock::TimeSource;
 use crate::local::error::NodeError;
 use crate::local::platform::{Platform, run_blocking};
+use crate::message_log::retention::drops::Drops;
 use crate::message_log::{Shard, split_shard_number};
 use crate::peers::client::{Peers, REPORT_TIMEOUT};
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
@@ -40,10 +41,8 @@ pub(crate) struct Shards {
     closed: CancellationToken,
     /// Held while a shard is being opened or closed, so that shutdown waits for that to finish.
     open_lock: Mutex<()>,
-    /// Held while the leader of a shard enforces the backlog quotas.
-    pub(super) quota_lock: Mutex<()>,
-    /// Messages that this core has dropped from session backlogs because of a limit or expiry.
-    dropped: AtomicU64,
+    /// The messages that this core has dropped from backlogs because of a limit or expiry.
+    pub(crate) drops: Drops,
     /// Set while the disk has no room for messages.
     refuses_messages: AtomicBool,
 }
@@ -186,14 +185,6 @@ impl Shards {
             }
         }
         reports
-    }
-
-    pub(crate) fn dropped_messages(&self) -> u64 {
-        self.dropped.load(Relaxed)
-    }
-
-    pub(crate) fn record_dropped(&self, messages: u64) {
-        self.dropped.fetch_add(messages, Relaxed);
     }
 
     /// Opens a shard's store and starts its Raft replica. Returns `None` if there is no store and

@@ -13,7 +13,8 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp, TokenId};
 use quorate_model::message_log::{
-    Assignment, GroupFetch, LogRead, MessageBatch, ShardCommand, ShardReply,
+    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
+    ShardReply,
 };
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
 use quorate_model::protocol::feed::FeedRefusal;
@@ -46,6 +47,7 @@ use crate::membership::operation::{
     LeaveError, MembershipOperation, OperationStatus, OperationStep,
 };
 use crate::message_log::Shard;
+use crate::message_log::retention::drops::DropCause;
 use crate::message_log::server::no_shard;
 use crate::metrics::{RaftLatencies, ShardMetrics};
 use crate::raft::propose::proposer::ProposeError;
@@ -493,6 +495,12 @@ impl CoreNode {
         active.log_server.read(read).await
     }
 
+    /// Reads the messages that some of this node's sessions have missed.
+    pub async fn catch_up(&self, read: CatchUpRead) -> Result<CatchUpBatch, FeedRefusal> {
+        let active = self.active().ok_or_else(no_shard)?;
+        active.log_server.catch_up(read).await
+    }
+
     /// Fetches messages for this node's members of a shared subscription.
     pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
         let active = self.active().ok_or_else(no_shard)?;
@@ -509,11 +517,15 @@ impl CoreNode {
         active.log_server.read_unfiltered(shard, from).await
     }
 
-    /// Number of messages that this node has dropped from sessions that had more unconsumed
-    /// messages than their quota allows.
+    /// The number of messages that this node has dropped from backlogs.
     pub fn dropped_messages(&self) -> u64 {
+        let counts = DropCause::ALL.map(|cause| self.dropped_messages_for(cause));
+        counts.iter().sum()
+    }
+
+    pub fn dropped_messages_for(&self, cause: DropCause) -> u64 {
         self.active()
-            .map_or(0, |active| active.shards.dropped_messages())
+            .map_or(0, |active| active.shards.drops.count(cause))
     }
 
     /// This core's replicas of the message log's shards, in order. Empty until they are open.

@@ -1,16 +1,18 @@
-//! Lists persistent sessions and logged groups for the admin API, counting their backlogs as far as
-//! time allows.
+//! Lists persistent sessions and logged groups, with their backlogs, for the admin API.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quorate_model::ids::Revision;
-use quorate_model::message_log::{BacklogQuery, BacklogSpan, LogLayout, ShardBacklogs};
+use quorate_model::ids::{Revision, Timestamp};
+use quorate_model::message_log::{BacklogQuery, BacklogSize, LogLayout, SurveyQuery};
 use quorate_model::protocol::control::{ControlRefusal, SessionBacklog, SessionReports};
+use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
+use quorate_model::session::report::SessionReport;
 
 use crate::message_log::server::LogServer;
 use crate::peers::client::unavailable;
@@ -19,12 +21,8 @@ use crate::peers::client::unavailable;
 /// whether another page follows.
 pub(crate) const MAX_CLIENTS_PER_RESPONSE: u32 = 1_001;
 const MAX_FILTERS: usize = 1_000;
-/// Time allowed for counting the backlogs of all listed sessions together.
-const COUNT_TIME_LIMIT_MS: u64 = 200;
-/// The number of sessions, chosen by highest lag, whose backlogs are counted to sort by backlog.
-/// The shards' leaders add further candidates. A session's lag is the number of messages after its
-/// cursors, whether or not they match its subscriptions.
-const BACKLOG_CANDIDATES: usize = 1_000;
+/// A shard that takes longer to measure is left out, and the backlogs are marked as incomplete.
+const MEASURE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) enum SessionOrder {
@@ -51,18 +49,29 @@ pub(crate) async fn list(
     let snapshot = core.read_stale(|state| state.sessions_snapshot());
     let sessions = snapshot.value;
     let revision = snapshot.revision;
-    let shards = measure(log, revision, &[]).await;
+    let shard_count =
+        core.read_local(|state| state.view().log_layout().map(LogLayout::shard_count));
+    let shards = 0..shard_count.unwrap_or(0);
+    let sizes = join_all(shards.clone().map(|shard| within_timeout(log.size(shard)))).await;
+    let sizes = sizes.into_iter().map(Option::unwrap_or_default);
+    let stored: Vec<_> = sizes.map(|size| size.start..size.end).collect();
     let is_by_backlog = matches!(order, SessionOrder::ByBacklog);
+    let largest = if is_by_backlog {
+        largest_backlogs(log, shards.clone(), revision).await
+    } else {
+        Vec::new()
+    };
     // Select the sessions on a blocking thread, as there may be millions of them.
     let task = tokio::task::spawn_blocking(move || {
-        let stored: Vec<_> = shards.iter().map(|shard| shard.start..shard.end).collect();
         let (readers, total) = match order {
             SessionOrder::ByName { search, from } => sessions.search(&search, &from, limit),
             SessionOrder::ByBacklog => {
-                let mut readers = sessions.most_lagging(&stored, limit.max(BACKLOG_CANDIDATES));
-                let mut known: BTreeSet<ReaderId> = readers.iter().cloned().collect();
-                let largest = shards.into_iter().flat_map(|shard| shard.largest);
-                readers.extend(largest.filter(|reader| known.insert(reader.clone())));
+                let mut readers = largest;
+                if readers.len() < limit {
+                    let known: BTreeSet<ReaderId> = readers.iter().cloned().collect();
+                    let lagging = sessions.most_lagging(&stored, limit).into_iter();
+                    readers.extend(lagging.filter(|reader| !known.contains(reader)));
+                }
                 (readers, sessions.count())
             }
         };
@@ -80,17 +89,7 @@ pub(crate) async fn list(
         }
     });
     let mut listing = task.await.map_err(unavailable)?;
-    let readers: Vec<ReaderId> = listing.sessions.iter().map(|s| s.reader.clone()).collect();
-    let shards = measure(log, revision, &readers).await;
-    for (index, session) in listing.sessions.iter_mut().enumerate() {
-        let spans = shards.iter().filter_map(|shard| shard.sessions.get(index));
-        let total = BacklogSpan::total(spans.flatten());
-        session.backlog = Some(SessionBacklog {
-            messages: total.messages,
-            bytes: total.bytes,
-            complete: shards.iter().all(|shard| shard.is_complete),
-        });
-    }
+    add_backlogs(log, shards, revision, &mut listing.sessions).await;
     if is_by_backlog {
         (listing.sessions).sort_by_key(|s| Reverse(s.backlog.as_ref().map(|b| b.messages)));
         listing.sessions.truncate(limit);
@@ -108,19 +107,67 @@ pub(crate) async fn list(
     Ok(listing)
 }
 
-/// Measures the backlogs in every shard. One that cannot be reached is empty and incomplete.
-async fn measure(log: &LogServer, revision: Revision, readers: &[ReaderId]) -> Vec<ShardBacklogs> {
-    let core = log.peers.core();
-    let count = core.read_local(|state| state.view().log_layout().map(LogLayout::shard_count));
-    let queries = (0..count.unwrap_or(0)).map(|shard| async move {
-        let query = BacklogQuery {
+/// The sessions and groups with the most messages, as far as a survey shows.
+async fn largest_backlogs(log: &LogServer, shards: Range<u8>, revision: Revision) -> Vec<ReaderId> {
+    let surveys = shards.map(|shard| {
+        within_timeout(log.survey(SurveyQuery {
             shard,
             min_revision: revision,
-            readers: readers.to_vec(),
-            max_spans: 2,
-            time_limit_ms: COUNT_TIME_LIMIT_MS,
-        };
-        log.backlogs(query).await.unwrap_or_default()
+            until: Timestamp::NEVER,
+            offline_above: None,
+        }))
     });
-    join_all(queries).await
+    let surveys = join_all(surveys).await.into_iter().flatten();
+    let holders = surveys.flat_map(|survey| survey.holders);
+    let mut messages = BTreeMap::<ReaderId, u64>::new();
+    for (consumer, usage) in holders.flat_map(|holder| holder.consumers) {
+        *messages.entry(consumer).or_default() += usage.size.messages;
+    }
+    let mut largest = Vec::from_iter(messages);
+    largest.sort_by_key(|(_, messages)| Reverse(*messages));
+    largest.truncate(MAX_CLIENTS_PER_RESPONSE as usize);
+    largest.into_iter().map(|(consumer, _)| consumer).collect()
+}
+
+async fn add_backlogs(
+    log: &LogServer,
+    shards: Range<u8>,
+    revision: Revision,
+    sessions: &mut [SessionReport],
+) {
+    let queries = shards.map(|shard| {
+        within_timeout(
+            log.backlogs(BacklogQuery {
+                shard,
+                min_revision: revision,
+                until: Timestamp::NEVER,
+                readers: sessions
+                    .iter()
+                    .map(|session| session.reader.clone())
+                    .collect(),
+                max_spans: 1,
+            }),
+        )
+    });
+    let measured = join_all(queries).await;
+    let complete = measured.iter().all(Option::is_some);
+    for (index, session) in sessions.iter_mut().enumerate() {
+        let backlogs = measured.iter().flatten();
+        let spans = backlogs
+            .filter_map(|shard| shard.readers.get(index))
+            .flatten();
+        let size: BacklogSize = spans.map(|span| span.size).sum();
+        session.backlog = Some(SessionBacklog {
+            messages: size.messages,
+            bytes: size.bytes,
+            complete,
+        });
+    }
+}
+
+async fn within_timeout<T>(query: impl Future<Output = Result<T, FeedRefusal>>) -> Option<T> {
+    tokio::time::timeout(MEASURE_TIMEOUT, query)
+        .await
+        .ok()?
+        .ok()
 }

@@ -1,22 +1,51 @@
-//! Alarms that make brokers refuse the messages for which the message log has no room. Cores raise
-//! and clear them, and every node has them in its view.
+//! The alarms of the message log. Cores raise and clear them, and every node has them in its view.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::UserName;
 use crate::digest::RowHasher;
 use crate::ids::NodeId;
+use crate::session::reader_id::ReaderId;
 use crate::table::Schema;
+use crate::topic::filter::TopicFilter;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub enum LogAlarm {
     /// The core's disk is nearly full. The alarm ends with the core's membership.
     FullDisk(NodeId),
-    /// Sessions still need the messages that fill the shard's part of `sessions.max_log_bytes`.
-    FullShard(u8),
+    /// The log is filling up, and this consumer is among the first that would pay for it.
+    LargeBacklog(Box<LargeBacklog>),
+    /// The refused filters get no more wills and client events either.
+    NoReserve,
+    /// Brokers refuse the messages for this route of the log, because a consumer that may lose
+    /// none holds too many. The alarm ends with the route.
+    RefusedFilter(TopicFilter),
 }
 
-/// The raised alarms. Each concerns a member or an existing shard, which bounds their number.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub struct LargeBacklog {
+    pub consumer: ReaderId,
+    pub user: Option<UserName>,
+    /// Whether the consumer's publishers are being refused.
+    pub is_refusing: bool,
+}
+
+/// The raised alarms. Each concerns a member or a route, or is one of a few others.
 pub(crate) struct LogAlarms;
+
+impl LogAlarm {
+    /// The length of the names in the alarm.
+    pub fn text_bytes(&self) -> usize {
+        match self {
+            Self::FullDisk(_) | Self::NoReserve => 0,
+            Self::LargeBacklog(backlog) => {
+                let user = backlog.user.as_ref().map_or("", UserName::as_str);
+                backlog.consumer.name().len() + user.len()
+            }
+            Self::RefusedFilter(filter) => filter.as_str().len(),
+        }
+    }
+}
 
 impl Schema for LogAlarms {
     const TAG: u8 = 52;
@@ -24,15 +53,27 @@ impl Schema for LogAlarms {
     type Value = ();
 
     fn hash(alarm: &LogAlarm, (): &(), hasher: &mut RowHasher) {
-        let (tag, subject) = match *alarm {
-            LogAlarm::FullDisk(node) => (0, node.get()),
-            LogAlarm::FullShard(shard) => (1, u64::from(shard)),
-        };
-        hasher.write_u64(tag);
-        hasher.write_u64(subject);
+        match alarm {
+            LogAlarm::FullDisk(node) => {
+                hasher.write_u64(0);
+                hasher.write_u64(node.get());
+            }
+            LogAlarm::LargeBacklog(backlog) => {
+                hasher.write_u64(1);
+                hasher.write_str(backlog.consumer.name());
+                hasher.write_u64(u64::from(backlog.consumer.is_group()));
+                hasher.write_str(backlog.user.as_ref().map_or("", UserName::as_str));
+                hasher.write_u64(u64::from(backlog.is_refusing));
+            }
+            LogAlarm::RefusedFilter(filter) => {
+                hasher.write_u64(2);
+                hasher.write_str(filter.as_str());
+            }
+            LogAlarm::NoReserve => hasher.write_u64(3),
+        }
     }
 
-    fn row_bytes(_: &LogAlarm, (): &()) -> usize {
-        16
+    fn row_bytes(alarm: &LogAlarm, (): &()) -> usize {
+        64 + alarm.text_bytes()
     }
 }

@@ -33,6 +33,9 @@ pub enum ShardCommand {
     },
     /// Compacts a range of offsets, keeping only the messages that sessions still need.
     Compact(Box<Compaction>),
+    /// Records that the lost backlogs of the consumers that ended up to this revision have been
+    /// counted, so that a later leader does not count them again.
+    MarkCounted { through: Revision },
 }
 
 const _: () = assert!(size_of::<ArchivedShardCommand>() <= 32);

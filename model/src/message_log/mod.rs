@@ -16,13 +16,16 @@
 //! is synchronous and deterministic, like that of [`ClusterState`](crate::state::ClusterState).
 //!
 //! - `command`: what nodes propose to a shard, and the replies.
-//! - `state`, `schema`, `compaction`, `snapshot`: the state machine of a shard and its snapshots.
+//! - `state`, `schema`, `compaction`, `snapshot`, `delta`: the state machine of a shard, and its
+//!   encoded forms.
 //! - `record`: the binary encoding of the body of a stored message.
-//! - `protocol`, `group_fetch`, `backlog`: the RPCs with which nodes write and read the log.
+//! - `protocol`, `catch_up`, `group_fetch`, `backlog`: the RPCs with which nodes use the log.
 
 mod backlog;
+mod catch_up;
 mod command;
 mod compaction;
+mod delta;
 mod group_fetch;
 mod protocol;
 mod record;
@@ -32,22 +35,27 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use backlog::{BacklogQuery, BacklogSpan, ShardBacklogs};
+pub use backlog::{
+    BacklogQuery, BacklogSize, BacklogSpan, Holder, HolderUsage, ShardBacklogs, ShardSize,
+    ShardSurvey, SurveyQuery, Usage,
+};
+pub use catch_up::{CatchUpBatch, CatchUpRead, ReadDepth, SessionProgress};
 pub use command::{ShardCommand, ShardOutcome, ShardReply};
 pub use compaction::{Run, RunSource};
+pub use delta::ShardDelta;
 pub use group_fetch::{
     Assignment, ConsumerReport, GroupDelivery, GroupFetch, GroupFetchRequest, GroupReport,
     Placement, delivery_cost,
 };
 pub use protocol::{LogRead, LogReply, LogRequest, LogResponse};
-pub use record::Record;
+pub use record::{Author, Record};
 pub use snapshot::{ShardChunkValidator, ShardSnapshot};
 pub use state::{ShardApplied, ShardState};
 
-pub use crate::cluster::alarm::LogAlarm;
+pub use crate::cluster::alarm::{LargeBacklog, LogAlarm};
 pub use crate::cluster::log_layout::{LogLayout, PlacementEvent, ReplicaState, ShardPlacement};
 pub use crate::session::publish_id::{PublishId, UnreleasedId};
 pub use crate::stored_message::{
-    Compaction, FetchedMessage, MalformedMessages, MessageBatch, MessageBatchWriter, MessageWriter,
-    StoredMessage, read_messages,
+    Compaction, FetchedMessage, LoggedFor, LoggedForBuf, MalformedMessages, MessageBatch,
+    MessageBatchWriter, MessageId, MessageWriter, StoredMessage, read_messages,
 };

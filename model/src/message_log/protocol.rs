@@ -5,9 +5,11 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::frame::{self, Format, FrameError};
 use crate::ids::{NodeId, Offset, Revision};
 use crate::limits::MAX_ENTRY_BYTES;
-use crate::message_log::{Assignment, BacklogQuery, GroupFetchRequest, ShardBacklogs};
+use crate::message_log::{
+    Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetchRequest, ShardBacklogs,
+    ShardSize, ShardSurvey, SurveyQuery,
+};
 use crate::protocol::feed::FeedRefusal;
-use crate::session::client_id::ClientId;
 use crate::stored_message::MessageBatch;
 
 const REQUEST_FORMAT: Format = Format::new(*b"QLRQ", 1);
@@ -16,37 +18,36 @@ const RESPONSE_FORMAT: Format = Format::new(*b"QLAN", 1);
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum LogRequest {
     /// An encoded [`Request`](crate::state::command::Request) for the leader of the shard.
-    Propose { shard: u8, request: Vec<u8> },
+    Propose {
+        shard: u8,
+        request: Vec<u8>,
+    },
     /// Reads messages that match the persistent sessions of the requesting node.
     Read(LogRead),
     /// Fetches messages for the node's members of a shared subscription.
     FetchGroup(GroupFetchRequest),
-    /// Only cores may send this.
+    CatchUp(CatchUpRead),
+    /// Only cores may send this request and the following ones.
+    Size {
+        shard: u8,
+    },
+    Survey(SurveyQuery),
     Backlogs(BacklogQuery),
 }
 
-/// A request to read one shard on behalf of a node's persistent sessions.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+/// A *tail read*: a long poll for the new messages of all of a node's persistent sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LogRead {
     pub shard: u8,
-    /// The offset at which a tail read starts. A catch-up read uses the offsets in `sessions`.
     pub from: Offset,
     /// The cluster state revision that the core must have applied first, so that it knows the
     /// subscriptions to filter by.
     pub min_revision: Revision,
-    /// For a *catch-up read*, which serves sessions that have fallen behind: each session with its
-    /// next offset, in ascending order of offset. If empty, this is a *tail read*: a long poll for
-    /// new messages on behalf of all sessions of the node.
-    pub sessions: Vec<(ClientId, Offset)>,
-    /// Respond at once, even without messages, instead of long-polling.
-    pub no_wait: bool,
 }
 
 impl LogRead {
     /// A value for `from` that asks only for the shard's end offset, without any messages.
     pub const END: Offset = Offset::MAX;
-    /// The maximum number of sessions in a catch-up read.
-    pub const MAX_SESSIONS: usize = 2_048;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -61,6 +62,9 @@ pub enum LogResponse {
     Refused(FeedRefusal),
     /// The response to `FetchGroup`: the messages that the node is to deliver.
     Assigned(Assignment),
+    CaughtUp(CatchUpBatch),
+    Size(ShardSize),
+    Survey(ShardSurvey),
     Backlogs(ShardBacklogs),
 }
 
@@ -77,6 +81,9 @@ impl LogRequest {
         match self {
             Self::Propose { shard, .. }
             | Self::Read(LogRead { shard, .. })
+            | Self::CatchUp(CatchUpRead { shard, .. })
+            | Self::Size { shard }
+            | Self::Survey(SurveyQuery { shard, .. })
             | Self::Backlogs(BacklogQuery { shard, .. }) => *shard,
             Self::FetchGroup(request) => request.fetch.shard,
         }

@@ -1,50 +1,85 @@
-//! The encoding of an MQTT message in the message log. A record holds everything except the topic.
+//! The encoding of an MQTT message in the message log. A record holds everything except the topic,
+//! and the ID and time that the shard assigns; see [`FetchedMessage`](super::FetchedMessage).
 //! Integers are little-endian and sizes are in bytes.
 //!
 //! ```text
-//! flags 1 | publisher 8 (if flagged) | expires 8 (if flagged) | properties length 4 |
-//! properties | payload
+//! version 1 | flags 1 | publisher 8 | expires 8 | client ID length 2, client ID |
+//! principal length 2, principal | properties length 4, properties | payload
 //! ```
+//!
+//! The four fields after the flags are present only if flagged.
 
 use crate::ids::Timestamp;
 use crate::retained::QoS;
 use crate::stable_hash::ClientHash;
 
+/// A record outlives the build that wrote it. A new version may be written only once the cluster
+/// version shows that every node can read it.
+const VERSION: u8 = 1;
+
 const QOS_MASK: u8 = 0b0011;
 const RETAIN: u8 = 0b0100;
 const HAS_PUBLISHER: u8 = 0b1000;
 const HAS_EXPIRY: u8 = 0b1_0000;
+const HAS_CLIENT_ID: u8 = 0b10_0000;
+const HAS_PRINCIPAL: u8 = 0b100_0000;
+
+/// The size of all fields of fixed length.
+const MAX_FIXED_BYTES: usize = 26;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
     pub qos: QoS,
     pub retain: bool,
-    /// Hash of the publisher's client ID. `None` if the broker publishes on a client's behalf.
+    /// Keeps related messages together: the hash of the publisher's client ID, or of the client
+    /// that an event is about.
     pub publisher: Option<ClientHash>,
     /// When the message expires. `None` if it has no Message Expiry Interval.
     pub expires: Option<Timestamp>,
+    pub author: Author<'a>,
     /// The encoded MQTT 5 properties.
     pub properties: &'a [u8],
     pub payload: &'a [u8],
 }
 
+/// The client that published a message or registered a will. Empty for the broker's own messages
+/// and those of the admin API.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Author<'a> {
+    pub client_id: Option<&'a str>,
+    /// `None` for an anonymous client.
+    pub principal: Option<&'a str>,
+}
+
 impl<'a> Record<'a> {
+    /// # Panics
+    /// If the client ID or the principal is longer than an MQTT string can be.
     pub fn to_bytes(self) -> Vec<u8> {
-        // The fields before the properties take at most 21 bytes.
-        let capacity = 24 + self.properties.len() + self.payload.len();
+        let names = [self.author.client_id, self.author.principal];
+        let name_bytes: usize = names.into_iter().flatten().map(str::len).sum();
+        let capacity = MAX_FIXED_BYTES + name_bytes + self.properties.len() + self.payload.len();
         let mut bytes = Vec::with_capacity(capacity);
         let flag = |bit: u8, is_set: bool| if is_set { bit } else { 0 };
         let flags = self.qos as u8
             | flag(RETAIN, self.retain)
             | flag(HAS_PUBLISHER, self.publisher.is_some())
-            | flag(HAS_EXPIRY, self.expires.is_some());
-        bytes.push(flags);
-        let optional_fields = [
+            | flag(HAS_EXPIRY, self.expires.is_some())
+            | flag(HAS_CLIENT_ID, self.author.client_id.is_some())
+            | flag(HAS_PRINCIPAL, self.author.principal.is_some());
+        bytes.extend_from_slice(&[VERSION, flags]);
+        let numbers = [
             self.publisher.map(|hash| hash.0),
             self.expires.map(Timestamp::get),
         ];
-        for value in optional_fields.into_iter().flatten() {
-            bytes.extend_from_slice(&value.to_le_bytes());
+        for number in numbers.into_iter().flatten() {
+            bytes.extend_from_slice(&number.to_le_bytes());
+        }
+        for name in names.into_iter().flatten() {
+            let Ok(length) = u16::try_from(name.len()) else {
+                panic!("a name of {} bytes does not fit into a record", name.len());
+            };
+            bytes.extend_from_slice(&length.to_le_bytes());
+            bytes.extend_from_slice(name.as_bytes());
         }
         bytes.extend_from_slice(&(self.properties.len() as u32).to_le_bytes());
         bytes.extend_from_slice(self.properties);
@@ -52,38 +87,52 @@ impl<'a> Record<'a> {
         bytes
     }
 
-    /// Decodes a record. Returns `None` if the bytes are malformed.
+    /// Decodes a record. Returns `None` if the bytes are malformed or of another version.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
-        let (flags, mut rest) = bytes.split_first()?;
+        let (&[VERSION, flags], mut rest) = bytes.split_first_chunk::<2>()? else {
+            return None;
+        };
         let qos = match flags & QOS_MASK {
             0 => QoS::AtMostOnce,
             1 => QoS::AtLeastOnce,
             2 => QoS::ExactlyOnce,
             _ => return None,
         };
-        // Returns `None` if the input is truncated, and `Some(None)` if the field is absent.
-        let mut read_optional = |is_present: bool| {
-            if !is_present {
-                return Some(None);
-            }
-            let (value, tail) = rest.split_first_chunk::<8>()?;
-            rest = tail;
-            Some(Some(u64::from_le_bytes(*value)))
-        };
-        let publisher = read_optional(flags & HAS_PUBLISHER != 0)?;
-        let expires = read_optional(flags & HAS_EXPIRY != 0)?;
-        let (properties_len, rest) = rest.split_first_chunk::<4>()?;
-        let (properties, payload) =
-            rest.split_at_checked(u32::from_le_bytes(*properties_len) as usize)?;
-        Some(Self {
+        let mut record = Self {
             qos,
             retain: flags & RETAIN != 0,
-            publisher: publisher.map(ClientHash),
-            expires: expires.map(Timestamp::new),
-            properties,
-            payload,
-        })
+            publisher: None,
+            expires: None,
+            author: Author::default(),
+            properties: &[],
+            payload: &[],
+        };
+        if flags & HAS_PUBLISHER != 0 {
+            record.publisher = Some(ClientHash(u64::from_le_bytes(take_array(&mut rest)?)));
+        }
+        if flags & HAS_EXPIRY != 0 {
+            record.expires = Some(Timestamp::new(u64::from_le_bytes(take_array(&mut rest)?)));
+        }
+        if flags & HAS_CLIENT_ID != 0 {
+            record.author.client_id = Some(take_name(&mut rest)?);
+        }
+        if flags & HAS_PRINCIPAL != 0 {
+            record.author.principal = Some(take_name(&mut rest)?);
+        }
+        let properties_len = u32::from_le_bytes(take_array(&mut rest)?);
+        record.properties = rest.split_off(..properties_len as usize)?;
+        record.payload = rest;
+        Some(record)
     }
+}
+
+fn take_array<const N: usize>(input: &mut &[u8]) -> Option<[u8; N]> {
+    input.split_off(..N)?.try_into().ok()
+}
+
+fn take_name<'a>(input: &mut &'a [u8]) -> Option<&'a str> {
+    let length = u16::from_le_bytes(take_array(input)?);
+    str::from_utf8(input.split_off(..usize::from(length))?).ok()
 }
 
 #[cfg(test)]
@@ -92,25 +141,28 @@ mod tests {
 
     #[test]
     fn round_trips_and_rejects_malformed_input() {
-        for (publisher, expires) in [
-            (None, None),
-            (Some(ClientHash(7)), Some(9)),
-            (None, Some(1)),
-        ] {
+        for fields in 0..16 {
+            let has = |field: u8| fields & (1 << field) != 0;
             let record = Record {
                 qos: QoS::ExactlyOnce,
-                retain: expires.is_some(),
-                publisher,
-                expires: expires.map(Timestamp::new),
+                retain: has(0),
+                publisher: has(0).then_some(ClientHash(7)),
+                expires: has(1).then_some(Timestamp::new(9)),
+                author: Author {
+                    client_id: has(2).then_some("meter-1"),
+                    principal: has(3).then_some("alice"),
+                },
                 properties: b"properties",
                 payload: b"payload",
             };
-            let bytes = record.to_bytes();
+            let mut bytes = record.to_bytes();
             assert_eq!(Record::decode(&bytes), Some(record));
             for length in 0..bytes.len() - b"payload".len() {
                 assert_eq!(Record::decode(&bytes[..length]), None);
             }
+            bytes[0] = VERSION + 1;
+            assert_eq!(Record::decode(&bytes), None);
         }
-        assert_eq!(Record::decode(&[QOS_MASK, 0, 0, 0, 0]), None);
+        assert_eq!(Record::decode(&[VERSION, QOS_MASK, 0, 0, 0, 0]), None);
     }
 }

@@ -10,7 +10,7 @@ use std::iter;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::{self, Format};
-use crate::ids::{Digest, Epoch, NodeId, Offset, SessionId, ShardIndex, Timestamp};
+use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
 use crate::message_log::schema::LastRequest;
 use crate::message_log::{Run, ShardState, UnreleasedId};
 use crate::state::{ChunkKind, ChunkOrder, PendingChunks, RestoreError, pages};
@@ -19,21 +19,24 @@ const CHUNK_FORMAT: Format = Format::new(*b"QSHD", 1);
 
 #[derive(Debug, Archive, Serialize, Deserialize)]
 enum Chunk {
-    Header {
-        last_applied: ShardIndex,
-        chain_hash: Digest,
-        time: Timestamp,
-        next_offset: Offset,
-        trim_offset: Offset,
-        compacted_to: Offset,
-    },
+    Header(Header),
     Requests(Vec<(NodeId, LastRequest)>),
     Publishers(Vec<(SessionId, Epoch)>),
     Unreleased(Vec<UnreleasedId>),
     Runs(Vec<(Offset, Run)>),
-    End {
-        digest: Digest,
-    },
+    End { digest: Digest },
+}
+
+/// The fields of a [`ShardState`] other than its tables.
+#[derive(Debug, Archive, Serialize, Deserialize)]
+pub(super) struct Header {
+    last_applied: ShardIndex,
+    chain_hash: Digest,
+    time: Timestamp,
+    next_offset: Offset,
+    trim_offset: Offset,
+    compacted_to: Offset,
+    counted_through: Revision,
 }
 
 /// A point-in-time copy of a shard's state that is encoded one chunk at a time.
@@ -47,16 +50,33 @@ pub struct ShardChunkValidator {
     last_applied: ShardIndex,
 }
 
-impl ShardSnapshot {
-    pub(super) fn new(state: &ShardState) -> Self {
-        let header = Chunk::Header {
-            last_applied: state.last_applied(),
-            chain_hash: state.chain_hash(),
-            time: state.time(),
+impl Header {
+    pub(super) const fn of(state: &ShardState) -> Self {
+        Self {
+            last_applied: state.last_applied,
+            chain_hash: state.chain_hash,
+            time: state.time,
             next_offset: state.next_offset,
             trim_offset: state.trim_offset,
             compacted_to: state.compacted_to,
-        };
+            counted_through: state.counted_through,
+        }
+    }
+
+    pub(super) const fn write_to(&self, state: &mut ShardState) {
+        state.last_applied = self.last_applied;
+        state.chain_hash = self.chain_hash;
+        state.time = self.time;
+        state.next_offset = self.next_offset;
+        state.trim_offset = self.trim_offset;
+        state.compacted_to = self.compacted_to;
+        state.counted_through = self.counted_through;
+    }
+}
+
+impl ShardSnapshot {
+    pub(super) fn new(state: &ShardState) -> Self {
+        let header = Chunk::Header(Header::of(state));
         let unreleased = pages(&state.unreleased)
             .map(|rows| Chunk::Unreleased(rows.into_iter().map(|(id, ())| id).collect()));
         let digest = state.digest();
@@ -87,21 +107,7 @@ pub(super) fn restore(
         let chunk = chunk.map_err(|source| order.decode_error(source))?;
         order.push(chunk.kind())?;
         match chunk {
-            Chunk::Header {
-                last_applied,
-                chain_hash,
-                time,
-                next_offset,
-                trim_offset,
-                compacted_to,
-            } => {
-                state.compacted_to = compacted_to;
-                state.last_applied = last_applied;
-                state.chain_hash = chain_hash;
-                state.time = time;
-                state.next_offset = next_offset;
-                state.trim_offset = trim_offset;
-            }
+            Chunk::Header(header) => header.write_to(&mut state),
             Chunk::Requests(rows) => state.requests.extend(rows),
             Chunk::Publishers(rows) => state.publishers.extend(rows),
             Chunk::Unreleased(ids) => state.unreleased.extend(ids.into_iter().map(|id| (id, ()))),
@@ -110,6 +116,11 @@ pub(super) fn restore(
         }
     }
     order.finish()?;
+    check_restored(&state, recorded)?;
+    Ok(state)
+}
+
+pub(super) fn check_restored(state: &ShardState, recorded: Digest) -> Result<(), RestoreError> {
     let computed = state.digest();
     if recorded != computed {
         return Err(RestoreError::DigestMismatch { recorded, computed });
@@ -118,15 +129,15 @@ pub(super) fn restore(
         let detail = String::from("the offsets of the shard are out of order");
         return Err(RestoreError::Inconsistent { detail });
     }
-    Ok(state)
+    Ok(())
 }
 
 impl ShardChunkValidator {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes);
         let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
-        if let Chunk::Header { last_applied, .. } = chunk {
-            self.last_applied = last_applied;
+        if let Chunk::Header(header) = &chunk {
+            self.last_applied = header.last_applied;
         }
         self.order.push(chunk.kind())
     }
@@ -140,7 +151,7 @@ impl ShardChunkValidator {
 impl Chunk {
     const fn kind(&self) -> ChunkKind {
         match self {
-            Self::Header { .. } => ChunkKind::Header,
+            Self::Header(_) => ChunkKind::Header,
             Self::End { .. } => ChunkKind::End,
             Self::Requests(_) | Self::Publishers(_) | Self::Unreleased(_) | Self::Runs(_) => {
                 ChunkKind::Rows

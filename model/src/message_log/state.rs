@@ -4,7 +4,7 @@
 //! requests and QoS 2 messages. The messages themselves stay in the Raft log. Every decodable
 //! message in an entry consumes an offset, even if it is discarded.
 
-use crate::ids::{Digest, NodeId, Offset, SessionId, ShardIndex, Timestamp};
+use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
 use crate::message_log::compaction::Runs;
 use crate::message_log::schema::{LastRequest, Publishers, ShardRequests, Unreleased};
 use crate::message_log::snapshot;
@@ -31,6 +31,8 @@ pub struct ShardState {
     pub(super) trim_offset: Offset,
     /// The messages before this offset are trimmed or in `runs`. Never below `trim_offset`.
     pub(super) compacted_to: Offset,
+    /// See [`ShardCommand::MarkCounted`].
+    pub(super) counted_through: Revision,
     pub(super) runs: Table<Runs>,
     /// The last request applied for each node, with its replies, to deduplicate retries.
     pub(super) requests: Table<ShardRequests>,
@@ -215,6 +217,10 @@ impl ShardState {
                 self.compact(compaction, source);
                 ShardReply::Done
             }
+            ShardCommand::MarkCounted { through } => {
+                self.counted_through = self.counted_through.max(*through);
+                ShardReply::Done
+            }
         }
     }
 
@@ -323,6 +329,10 @@ impl ShardState {
     /// Messages from this offset on are in the entries that appended them.
     pub fn compacted_to(&self) -> Offset {
         self.compacted_to
+    }
+
+    pub fn counted_through(&self) -> Revision {
+        self.counted_through
     }
 
     /// The runs that end after `offset`, in order.

@@ -35,6 +35,7 @@ fn append_with_ids(ids: &[Option<PublishId>]) -> ShardCommand {
         messages.add(&StoredMessage {
             id: *id,
             topic: "a/topic",
+            filters: LoggedFor::new("a/+\0"),
             body: b"message body",
         });
     }
@@ -204,6 +205,30 @@ fn requests() -> impl Strategy<Value = Vec<Request<ShardCommand>>> {
 }
 
 proptest! {
+    /// With thousands of rows, the states share most of the nodes of their tables.
+    #[test]
+    fn delta_leads_from_one_state_to_the_next(
+        initial in 0..3_000_u16,
+        changes in prop::collection::vec((1..3_000_u16, 0..80_u16, any::<bool>()), 0..12),
+    ) {
+        let mut earlier = ShardState::default();
+        send(&mut earlier, 1, 1, vec![append(&Vec::from_iter(1..initial))]);
+        let mut later = earlier.clone();
+        for (sequence, (first, count, is_release)) in (2..).zip(changes) {
+            let packet_ids = Vec::from_iter(first..first + count);
+            let command = if is_release {
+                let ids = packet_ids.into_iter().map(publish_id).collect();
+                ShardCommand::ReleaseIds { ids }
+            } else {
+                append(&packet_ids)
+            };
+            send(&mut later, 1, sequence, vec![command]);
+        }
+        let rebuilt = ShardDelta::between(&earlier, &later).apply_to(&earlier).unwrap();
+        prop_assert_eq!(rebuilt.digest(), later.digest());
+        prop_assert_eq!(rebuilt.last_applied(), later.last_applied());
+    }
+
     #[test]
     fn snapshot_round_trips(requests in requests()) {
         let mut state = ShardState::default();
@@ -240,6 +265,7 @@ proptest! {
             .map(|(id, topic, body)| StoredMessage {
                 id: id.map(|(epoch, packet_id)| publish_id_at_epoch(epoch, packet_id)),
                 topic,
+                filters: LoggedFor::new(topic),
                 body,
             })
             .collect();

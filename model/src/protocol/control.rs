@@ -50,7 +50,7 @@ pub enum ControlRequest {
         from: String,
         limit: u32,
     },
-    /// To any core: list the persistent sessions that lag furthest behind the message log.
+    /// To any core: list the persistent sessions with the largest backlogs.
     SessionsByBacklog { limit: u32 },
 }
 

@@ -36,8 +36,8 @@ pub enum Target<'a> {
     /// The node has persistent sessions that read the topic from the message log. Messages that are
     /// not logged are still forwarded to it directly.
     LogReader(NodeId),
-    /// The message log must store the message.
-    Log,
+    /// The message log must store the message, for the consumers of this plain filter.
+    Log(&'a TopicFilter),
     /// One of `members` must receive the message for the shared subscription `filter`.
     Group {
         filter: &'a TopicFilter,
@@ -46,27 +46,31 @@ pub enum Target<'a> {
 }
 
 impl Target<'_> {
-    /// Decodes a route's holder ID into the kind of target it stands for.
+    /// The target that a route's holder stands for. `holder` must not be the message log.
     pub(crate) const fn from_holder(holder: NodeId) -> Self {
-        match holder {
-            NodeId::LOG => Self::Log,
-            reader if reader.is_reader() => Self::LogReader(reader.reader_owner()),
-            node => Self::Node(node),
+        if holder.is_reader() {
+            Self::LogReader(holder.reader_owner())
+        } else {
+            Self::Node(holder)
         }
     }
 }
 
-/// The holders subscribed to one pattern. The common case, one node and no shared subscriptions,
-/// needs no allocation.
+/// The holders subscribed to one pattern. The common cases, a single node or only the message log,
+/// need no allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Targets {
     One(NodeId, Generation),
+    /// The log's routes are never dropped, so they need no generation.
+    Log(TopicFilter),
     Many(Box<Subscribers>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Subscribers {
-    /// Holders of non-shared routes. Sorted, like the member list of each group.
+    /// The message log's non-shared route.
+    log: Option<TopicFilter>,
+    /// The other holders of non-shared routes. Sorted, like the member list of each group.
     nodes: Vec<(NodeId, Generation)>,
     /// The member nodes of each shared subscription, keyed by the full `$share/GROUP/FILTER`
     /// filter.
@@ -94,6 +98,7 @@ impl RouteIndex {
 
     /// Hides all `routes` of `node` at once and leaves their removal to [`Self::sweep`].
     pub(crate) fn drop_holder(&mut self, node: NodeId, routes: Table<Routes>) {
+        assert_ne!(node, NodeId::LOG, "the log's routes are removed one by one");
         self.generation += 1;
         self.live_from.insert(node, self.generation);
         self.unswept.push(routes);
@@ -134,7 +139,11 @@ impl RouteIndex {
                     visit(Target::from_holder(*node));
                 }
             }
+            Targets::Log(filter) => visit(Target::Log(filter)),
             Targets::Many(subscribers) => {
+                if let Some(filter) = &subscribers.log {
+                    visit(Target::Log(filter));
+                }
                 for (node, generation) in &subscribers.nodes {
                     if self.is_live(*node, *generation) {
                         visit(Target::from_holder(*node));
@@ -216,10 +225,11 @@ impl RouteIndex {
                 self.describe_live(expected_targets),
                 "{pattern}"
             );
-            // A single non-shared route must be stored as `Targets::One`.
+            // A single non-shared route must be stored without an allocation.
             if let Some(Targets::Many(subscribers)) = actual {
+                let plain_routes = subscribers.nodes.len() + usize::from(subscribers.log.is_some());
                 assert!(
-                    subscribers.nodes.len() > 1 || !subscribers.groups.is_empty(),
+                    plain_routes > 1 || !subscribers.groups.is_empty(),
                     "{pattern}"
                 );
             }
@@ -230,6 +240,9 @@ impl RouteIndex {
 
 impl Targets {
     fn new(filter: &TopicFilter, node: NodeId, generation: Generation) -> Self {
+        if is_plain_log_route(filter, node) {
+            return Self::Log(filter.clone());
+        }
         if filter.share_group().is_none() {
             return Self::One(node, generation);
         }
@@ -245,6 +258,16 @@ impl Targets {
             Self::One(existing, stamp) => {
                 let mut subscribers = Subscribers {
                     nodes: vec![(*existing, *stamp)],
+                    ..Subscribers::default()
+                };
+                subscribers.add(filter, node, generation);
+                *self = Self::Many(Box::new(subscribers));
+            }
+            Self::Log(_) if is_plain_log_route(filter, node) => {}
+            Self::Log(existing) => {
+                let mut subscribers = Subscribers {
+                    log: Some(existing.clone()),
+                    nodes: Vec::with_capacity(1),
                     groups: BTreeMap::new(),
                 };
                 subscribers.add(filter, node, generation);
@@ -258,13 +281,19 @@ impl Targets {
     fn remove(&mut self, filter: &TopicFilter, node: NodeId) -> bool {
         match self {
             Self::One(existing, _) => *existing == node && filter.share_group().is_none(),
+            Self::Log(_) => is_plain_log_route(filter, node),
             Self::Many(subscribers) => {
                 subscribers.remove(filter, node);
-                if let ([only], true) = (&subscribers.nodes[..], subscribers.groups.is_empty()) {
-                    *self = Self::One(only.0, only.1);
+                if !subscribers.groups.is_empty() {
                     return false;
                 }
-                subscribers.is_empty()
+                match (&subscribers.log, &subscribers.nodes[..]) {
+                    (None, []) => return true,
+                    (None, &[(only, generation)]) => *self = Self::One(only, generation),
+                    (Some(log), []) => *self = Self::Log(log.clone()),
+                    _ => {}
+                }
+                false
             }
         }
     }
@@ -276,6 +305,7 @@ impl Targets {
             Self::One(existing, generation) => {
                 return (*existing == node && !is_shared).then_some(*generation);
             }
+            Self::Log(_) => return None,
             Self::Many(subscribers) if is_shared => subscribers.groups.get(filter)?,
             Self::Many(subscribers) => &subscribers.nodes,
         };
@@ -286,6 +316,10 @@ impl Targets {
 
 impl Subscribers {
     fn add(&mut self, filter: &TopicFilter, node: NodeId, generation: Generation) {
+        if is_plain_log_route(filter, node) {
+            self.log = Some(filter.clone());
+            return;
+        }
         let stamped = if filter.share_group().is_some() {
             // Most groups have members on one or two nodes.
             let members = self.groups.entry(filter.clone());
@@ -300,6 +334,10 @@ impl Subscribers {
     }
 
     fn remove(&mut self, filter: &TopicFilter, node: NodeId) {
+        if is_plain_log_route(filter, node) {
+            self.log = None;
+            return;
+        }
         if filter.share_group().is_none() {
             return self.nodes.retain(|(existing, _)| *existing != node);
         }
@@ -310,10 +348,10 @@ impl Subscribers {
             }
         }
     }
+}
 
-    fn is_empty(&self) -> bool {
-        self.nodes.is_empty() && self.groups.is_empty()
-    }
+fn is_plain_log_route(filter: &TopicFilter, holder: NodeId) -> bool {
+    holder == NodeId::LOG && filter.share_group().is_none()
 }
 
 #[cfg(test)]

@@ -90,7 +90,8 @@ impl RouteList {
             // (`Node`) or read them from the log (`LogReader`). The log's own route names no node,
             // so a filter has none if its only subscribers are persistent sessions that no node
             // serves.
-            if let Target::Node(node) | Target::LogReader(node) = Target::from_holder(key.node)
+            if key.node != NodeId::LOG
+                && let Target::Node(node) | Target::LogReader(node) = Target::from_holder(key.node)
                 && !nodes.contains(&node)
             {
                 nodes.push(node);

@@ -2,6 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::access::UserName;
 use crate::digest::RowHasher;
 use crate::ids::{Revision, Timestamp};
 use crate::retained::QoS;
@@ -19,6 +20,9 @@ pub(crate) struct LoggedGroup {
     /// When the group is deleted, unless it has members then. `Timestamp::NEVER` while it has a
     /// persistent member.
     pub expires: Timestamp,
+    /// The principal to which the backlog is charged: that of the member that made the group
+    /// logged.
+    pub user: Option<UserName>,
 }
 
 impl LoggedGroup {
@@ -27,7 +31,12 @@ impl LoggedGroup {
     pub(crate) fn size(&self, filter: &TopicFilter) -> usize {
         let name_bytes = filter.as_str().len();
         let session = PersistentSession::ROW_OVERHEAD_BYTES + name_bytes + self.cursors.bytes();
-        session + PersistentSubscription::ROW_OVERHEAD_BYTES + name_bytes + filter.pattern().len()
+        let user = self.user.as_ref().map_or(0, |user| user.as_str().len());
+        session
+            + user
+            + PersistentSubscription::ROW_OVERHEAD_BYTES
+            + name_bytes
+            + filter.pattern().len()
     }
 
     /// What the group as a whole reads from the log, as the admin API shows it.
@@ -49,6 +58,7 @@ impl LoggedGroup {
     pub(crate) fn hash(&self, hasher: &mut RowHasher) {
         hasher.write_u64(self.since.get());
         hasher.write_u64(self.expires.get());
+        hasher.write_str(self.user.as_ref().map_or("", UserName::as_str));
         self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
     }
 }

@@ -8,7 +8,7 @@ use crate::session::client_id::ClientId;
 use crate::topic::filter::TopicFilter;
 
 /// Ordered by name, so that sessions and groups can be listed and paged together.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Archive, Serialize, Deserialize)]
 pub enum ReaderId {
     Session(ClientId),
     /// Holds the group's `$share/GROUP/FILTER`.
@@ -24,7 +24,7 @@ impl ReaderId {
         }
     }
 
-    const fn is_group(&self) -> bool {
+    pub const fn is_group(&self) -> bool {
         matches!(self, Self::Group(_))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::ids::Origin;
+use crate::ids::{NodeId, Origin};
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::session::report::{ClientReports, ClientSelector};
@@ -21,9 +21,10 @@ pub struct OwnersSnapshot {
 }
 
 impl OwnersSnapshot {
-    pub(super) fn is_owned(&self, client: &ClientId) -> bool {
-        let owner = self.owners.get(client);
-        owner.is_some_and(|owner| !self.ended.contains(&owner.origin()))
+    /// The node that owns the client.
+    pub fn node_of(&self, client: &ClientId) -> Option<NodeId> {
+        let owner = self.owners.get(client)?;
+        (!self.ended.contains(&owner.origin())).then_some(owner.node)
     }
 
     /// Lists up to `limit` selected clients in ID order, starting at `from`.

@@ -143,6 +143,8 @@ pub enum Command {
     /// too, the group is served from the message log from now on.
     AddGroupRoute {
         filter: TopicFilter,
+        /// The subscriber's principal, to which a new group's backlog is charged.
+        user: Option<UserName>,
     },
     /// No client of the origin is subscribed to the filter any more.
     RemoveRoute {
@@ -193,7 +195,7 @@ pub enum Command {
         shards: u8,
         replication: u8,
     },
-    /// Ignored if the alarm's node or shard does not exist.
+    /// Ignored if the alarm's node or route does not exist.
     RaiseAlarm(LogAlarm),
     ClearAlarm(LogAlarm),
     SetQuotas(#[rkyv(with = AsBox)] Quotas),

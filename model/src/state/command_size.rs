@@ -7,6 +7,7 @@
 )]
 
 use crate::access::command::Edit;
+use crate::cluster::alarm::LargeBacklog;
 use crate::cluster::ban::BanSubject;
 use crate::cluster::candidate::Candidate;
 use crate::cluster::member::Member;
@@ -55,9 +56,13 @@ fn heap_bytes(command: &Command) -> usize {
         Command::AddAuthority {
             certificate, key, ..
         } => certificate.len() + key.as_bytes().len(),
-        Command::AddRoute { filter }
-        | Command::AddGroupRoute { filter }
-        | Command::RemoveRoute { filter } => filter.as_str().len(),
+        Command::AddRoute { filter } | Command::RemoveRoute { filter } => filter.as_str().len(),
+        Command::AddGroupRoute { filter, user } => {
+            filter.as_str().len() + user.as_ref().map_or(0, |user| user.as_str().len())
+        }
+        Command::RaiseAlarm(alarm) | Command::ClearAlarm(alarm) => {
+            size_of::<LargeBacklog>() + SLACK_BYTES + alarm.text_bytes()
+        }
         Command::Claim { client, .. }
         | Command::Release { client, .. }
         | Command::Kick { client }
@@ -73,8 +78,6 @@ fn heap_bytes(command: &Command) -> usize {
         Command::Ban { subject, ban } => subject_bytes(subject) + ban.reason.len(),
         Command::Unban { subject } => subject_bytes(subject),
         Command::CreateLog { .. }
-        | Command::RaiseAlarm(_)
-        | Command::ClearAlarm(_)
         | Command::StartRebalance { .. }
         | Command::AwaitCores { .. }
         | Command::SetClockOffset { .. }

@@ -129,11 +129,11 @@ fn session_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
         .then(|| "the message log's routes do not match the subscriptions".to_owned())
 }
 
-/// Every alarm concerns a member or an existing shard.
+/// Every alarm concerns an existing member or route.
 fn alarm_violation(view: &ViewTables) -> Option<String> {
-    let mut alarms = view.alarms.iter().map(|(alarm, ())| *alarm);
-    let alarm = alarms.find(|alarm| !view.has_subject_of(*alarm))?;
-    Some(format!("alarm {alarm:?} concerns no member or shard"))
+    let mut alarms = view.alarms.iter().map(|(alarm, ())| alarm);
+    let alarm = alarms.find(|alarm| !view.has_subject_of(alarm))?;
+    Some(format!("alarm {alarm:?} concerns no member or route"))
 }
 
 /// The number of join tokens is bounded. Only tokens for cores are single-use, so only they record

@@ -22,6 +22,7 @@ use crate::session::reactor_cursor::ReactorCursors;
 use crate::session::will::{StoredWill, TakenWill, Will, WillId, WillKind};
 use crate::session::{PersistentSession, PersistentSubscription, Subscription};
 use crate::state::client_scan::OwnersSnapshot;
+use crate::state::ended_readers::EndedReaders;
 use crate::state::schema::{
     Authorities, Events, Groups, Owners, RemovedUsers, Requests, SessionDrops, Sessions,
     Subscriptions, TakenWills, Tokens, Tombstones, Wills,
@@ -57,6 +58,7 @@ pub(super) struct CoreTables {
     /// The taken wills by the time of their next offer.
     will_offers: BTreeSet<(Timestamp, WillId)>,
     pub(super) sessions: SessionIndex,
+    pub(super) ended_readers: EndedReaders,
 }
 
 /// The replicated rows, as stored in snapshots and covered by the digest.
@@ -184,6 +186,7 @@ impl CoreTables {
             will_offers: rows.taken_wills.iter().map(offer_entry).collect(),
             due_wills: rows.wills.iter().filter_map(due_entry).collect(),
             sessions: SessionIndex::from_rows(&rows, view),
+            ended_readers: EndedReaders::default(),
             rows,
         }
     }

@@ -16,8 +16,8 @@
 //! - Output: `reply` (to the sender), `change` (to all nodes), `notice` (to a single node).
 //! - `apply`: the command handlers.
 //! - `view`, `core_tables`: the data, in tables that `schema` defines.
-//! - `session_index`, `readers`, `user_sessions`, `session_scan`: derived data and queries for
-//!   sessions and groups.
+//! - `session_index`, `readers`, `user_sessions`, `ended_readers`, `session_scan`: derived data and
+//!   queries for sessions and groups.
 //! - `client_scan`: searches the owners of clients.
 //! - `snapshot`, `consistency`: snapshots, and the invariants checked on restore.
 //! - `rebuild`: starting over from a backup or from surviving cores.
@@ -29,6 +29,7 @@ pub mod command;
 pub mod command_size;
 mod consistency;
 mod core_tables;
+mod ended_readers;
 pub mod notice;
 pub mod permissions;
 mod readers;
@@ -68,6 +69,7 @@ use crate::topic::filter::TopicFilter;
 
 pub use client_scan::OwnersSnapshot;
 pub use core_tables::GroupCursor;
+pub use ended_readers::EndedReader;
 pub use rebuild::{Rebuild, RebuildKind};
 pub use session_scan::{ReadPosition, SessionsSnapshot};
 pub use snapshot::chunk::ChunkValidator;
@@ -407,14 +409,8 @@ impl ClusterState {
             readers: self.core.sessions.readers.clone(),
             groups: self.core.rows.groups.clone(),
             group_readers: self.core.sessions.group_readers.clone(),
+            ended_readers: self.core.ended_readers.clone(),
         }
-    }
-
-    /// The session's filters that are served from the message log. `None` if `node` does not own
-    /// the client.
-    pub fn logged_filters(&self, node: NodeId, client: &ClientId) -> Option<Vec<TopicFilter>> {
-        self.core.owner(client).filter(|owner| owner.node == node)?;
-        Some(self.core.logged_filters(client).collect())
     }
 
     /// The group's position in `shard`, or `None` if the group is not served from the log.

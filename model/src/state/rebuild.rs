@@ -176,7 +176,7 @@ fn reset_sessions(tx: &mut Transaction<'_>) {
 /// The alarms and the rebalance describe the former nodes.
 fn clear_alarms_and_rebalance(tx: &mut Transaction<'_>) {
     let alarms = tx.view.tables.alarms.iter();
-    let alarms: Vec<LogAlarm> = alarms.map(|(alarm, ())| *alarm).collect();
+    let alarms: Vec<LogAlarm> = alarms.map(|(alarm, ())| alarm.clone()).collect();
     for alarm in alarms {
         tx.emit(Change::AlarmCleared(alarm));
     }

@@ -7,13 +7,14 @@ use std::iter;
 use std::ops::Range;
 
 use crate::access::UserName;
-use crate::ids::{Offset, Revision, SessionId, Timestamp};
+use crate::ids::{Digest, Offset, Revision, SessionId};
 use crate::session::client_id::ClientId;
 use crate::session::reactor_cursor::ReactorCursors;
 use crate::session::reader_id::ReaderId;
 use crate::session::report::{SessionReport, SubscriptionSelector};
 use crate::session::{Cursor, PersistentSession, PersistentSubscription, Subscription, is_logged};
 use crate::state::client_scan::OwnersSnapshot;
+use crate::state::ended_readers::{EndedReader, EndedReaders};
 use crate::state::readers::Readers;
 use crate::state::schema::{Groups, Sessions, Subscriptions};
 use crate::state::user_sessions::UserSessions;
@@ -47,6 +48,7 @@ pub struct SessionsSnapshot {
     pub(super) readers: Readers<ClientId>,
     pub(super) groups: Table<Groups>,
     pub(super) group_readers: Readers<TopicFilter>,
+    pub(super) ended_readers: EndedReaders,
 }
 
 impl SessionsSnapshot {
@@ -59,21 +61,26 @@ impl SessionsSnapshot {
         self.by_user.count(user)
     }
 
-    /// The sessions and groups that were due to expire by `time`, and that a `later` copy lacks.
-    /// The work is proportional to the difference between the copies.
-    pub fn expired(&self, later: &Self, time: Timestamp) -> Vec<ReaderId> {
-        let mut expired = Vec::new();
-        for (client, old, new) in self.sessions.changed_in(&later.sessions) {
-            if old.has_expired(time) && new.is_none_or(|new| new.id != old.id) {
-                expired.push(ReaderId::Session(client.clone()));
-            }
+    /// The sessions and groups that were deleted after `revision`, and may have left a backlog.
+    pub fn ended_after(&self, revision: Revision) -> impl Iterator<Item = &EndedReader> {
+        self.ended_readers.after(revision)
+    }
+
+    /// Differs between two copies unless they have the same subscriptions and positions.
+    pub fn digest(&self) -> Digest {
+        let sessions = self.sessions.digest();
+        sessions
+            .with(self.subscriptions.digest())
+            .with(self.reactor_cursors.digest())
+            .with(self.groups.digest())
+    }
+
+    /// The principal to which the backlog of a session or group is charged.
+    pub fn user_of(&self, reader: &ReaderId) -> Option<&UserName> {
+        match reader {
+            ReaderId::Session(client) => self.sessions.get(client)?.user.as_ref(),
+            ReaderId::Group(filter) => self.groups.get(filter)?.user.as_ref(),
         }
-        for (filter, old, new) in self.groups.changed_in(&later.groups) {
-            if old.expires <= time && new.is_none_or(|new| new.since != old.since) {
-                expired.push(ReaderId::Group(filter.clone()));
-            }
-        }
-        expired
     }
 
     /// The position of every session in every shard.
@@ -134,10 +141,9 @@ impl SessionsSnapshot {
         selector: &SubscriptionSelector,
         limit: usize,
     ) -> (Vec<(ClientId, Subscription)>, usize) {
-        let mut selected = self
-            .subscriptions
-            .iter()
-            .filter(|((client, filter), _)| selector.selects(filter) && !owners.is_owned(client));
+        let mut selected = self.subscriptions.iter().filter(|((client, filter), _)| {
+            selector.selects(filter) && owners.node_of(client).is_none()
+        });
         let page = selected.by_ref().take(limit);
         let page = page.map(|((client, filter), row)| (client.clone(), row.with_filter(filter)));
         let page: Vec<_> = page.collect();
@@ -236,7 +242,7 @@ impl SessionsSnapshot {
             backlog: None,
             subscriptions: 1,
             filters,
-            user: None,
+            user: group.user.clone(),
             node_down_at: None,
         })
     }
@@ -249,15 +255,6 @@ impl SessionsSnapshot {
         let rows = self.subscriptions.range(from..);
         let rows = rows.take_while(move |((row_client, _), _)| row_client == client);
         rows.map(|((_, filter), subscription)| (filter, subscription))
-    }
-
-    /// The filters that match `topic` and that some session or group reads from the log, each once.
-    pub fn matching_filters(&self, topic: &str) -> Vec<&TopicFilter> {
-        let mut filters = self.readers.matching(topic);
-        filters.extend(self.group_readers.matching(topic));
-        filters.sort_unstable();
-        filters.dedup();
-        filters
     }
 
     /// The groups and sessions that read `filter` from the log, with their positions in `shard`.

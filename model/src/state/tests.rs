@@ -376,7 +376,7 @@ fn cached_targets_track_route_changes() {
         let targets = view.cached_targets(topic.as_str(), &mut cache, |target| match target {
             Target::Node(node) => node.get(),
             // Persistent sessions and shared subscriptions do not occur in this test.
-            Target::LogReader(_) | Target::Log | Target::Group { .. } => 0,
+            Target::LogReader(_) | Target::Log(_) | Target::Group { .. } => 0,
         });
         targets.to_vec()
     };

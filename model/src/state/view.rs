@@ -343,24 +343,42 @@ impl ClusterView {
         self.tables.log_layout.get()
     }
 
-    pub fn has_alarm(&self, alarm: LogAlarm) -> bool {
-        self.tables.alarms.contains(&alarm)
+    pub fn has_alarm(&self, alarm: &LogAlarm) -> bool {
+        self.tables.alarms.contains(alarm)
     }
 
-    /// Whether appends to the message log are suspended, because a shard is full or has no majority
-    /// of replicas with room on their disks.
+    pub fn alarms(&self) -> impl Iterator<Item = &LogAlarm> {
+        self.tables.alarms.iter().map(|(alarm, ())| alarm)
+    }
+
+    /// Whether the messages for the log's route with this filter are refused.
+    pub fn refuses_filter(&self, filter: &TopicFilter) -> bool {
+        self.refuses_any_filter() && self.has_alarm(&LogAlarm::RefusedFilter(filter.clone()))
+    }
+
+    pub fn refuses_any_filter(&self) -> bool {
+        // These alarms sort after all others.
+        let last = self.tables.alarms.last();
+        matches!(last, Some((LogAlarm::RefusedFilter(_), ())))
+    }
+
+    /// Whether appends to the message log are suspended, because a shard has no majority of
+    /// replicas with room on their disks.
     pub fn is_log_full(&self) -> bool {
-        // This runs for each publish, so the shards are examined only while there is an alarm.
-        if self.tables.alarms.len() == 0 {
+        // This runs for each publish, so the shards are examined only while a disk is full. These
+        // alarms sort before all others.
+        if !matches!(
+            self.tables.alarms.first(),
+            Some((LogAlarm::FullDisk(_), ()))
+        ) {
             return false;
         }
         let mut shards = self.log_layout().into_iter().flat_map(LogLayout::shards);
-        shards.any(|(number, shard)| {
+        shards.any(|(_, shard)| {
             let replicas = || shard.nodes(ReplicaState::is_assigned);
-            let has_full_disk = |node: &NodeId| self.has_alarm(LogAlarm::FullDisk(*node));
+            let has_full_disk = |node: &NodeId| self.has_alarm(&LogAlarm::FullDisk(*node));
             let full_disks = replicas().filter(has_full_disk).count();
-            let lacks_majority = full_disks > 0 && 2 * full_disks >= replicas().count();
-            lacks_majority || self.has_alarm(LogAlarm::FullShard(number))
+            full_disks > 0 && 2 * full_disks >= replicas().count()
         })
     }
 
@@ -584,14 +602,15 @@ impl ViewTables {
         member.is_some_and(|member| member.is_up() && member.incarnation == origin.incarnation)
     }
 
-    /// Whether the member or shard that `alarm` concerns exists.
-    pub(crate) fn has_subject_of(&self, alarm: LogAlarm) -> bool {
+    /// Whether the member or route that `alarm` concerns exists.
+    pub(crate) fn has_subject_of(&self, alarm: &LogAlarm) -> bool {
         match alarm {
-            LogAlarm::FullDisk(node) => self.members.contains(&node),
-            LogAlarm::FullShard(shard) => {
-                let layout = self.log_layout.get();
-                layout.is_some_and(|layout| shard < layout.shard_count())
-            }
+            LogAlarm::FullDisk(node) => self.members.contains(node),
+            LogAlarm::LargeBacklog(_) | LogAlarm::NoReserve => true,
+            LogAlarm::RefusedFilter(filter) => self.routes.contains(&RouteKey {
+                node: NodeId::LOG,
+                filter: filter.clone(),
+            }),
         }
     }
 

@@ -1,20 +1,17 @@
 //! Messages together with the offsets and times that their shard has assigned to them.
 
+use std::fmt;
+
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Offset, Revision, Timestamp};
-use crate::stored_message::encoding::HEADER_BYTES;
-use crate::stored_message::{MessageWriter, StoredMessage, read_messages};
+use crate::stored_message::{LoggedFor, MessageWriter, StoredMessage, read_messages};
 
 /// Messages read from one shard, in offset order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct MessageBatch {
     /// The offset at which the next read should start.
     pub next: Offset,
-    /// Ascending indexes into `LogRead::sessions` of the sessions that this response does not
-    /// cover, because the node does not own them or the read reached its limit on topic filters.
-    /// Their offsets must not advance.
-    pub skipped: Vec<u32>,
     /// The offset, view revision and time of each message; see [`FetchedMessage`].
     metadata: Vec<(Offset, Revision, Timestamp)>,
     /// The messages, as encoded by a [`MessageWriter`].
@@ -29,6 +26,20 @@ pub struct Compaction {
     pub kept: MessageBatch,
 }
 
+/// Identifies a message within its cluster. It is the same on every replica, survives compaction
+/// and a restore from a backup, and is never given to another message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MessageId {
+    pub shard: u8,
+    pub offset: Offset,
+}
+
+impl fmt::Display for MessageId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}-{}", self.shard, self.offset)
+    }
+}
+
 /// A message read from the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchedMessage<'a> {
@@ -36,9 +47,10 @@ pub struct FetchedMessage<'a> {
     /// The cluster state revision that the publisher's node had applied. Subscriptions made later
     /// do not receive the message.
     pub view_revision: Revision,
-    /// When the message was appended, by the wall clock of the shard's leader.
+    /// When the message was appended, in cluster time.
     pub time: Timestamp,
     pub topic: &'a str,
+    pub filters: LoggedFor<'a>,
     pub body: &'a [u8],
 }
 
@@ -48,10 +60,36 @@ pub struct MessageBatchWriter {
     messages: MessageWriter,
 }
 
-impl FetchedMessage<'_> {
+impl<'a> FetchedMessage<'a> {
+    pub const fn new(
+        offset: Offset,
+        view_revision: Revision,
+        time: Timestamp,
+        message: StoredMessage<'a>,
+    ) -> Self {
+        Self {
+            offset,
+            view_revision,
+            time,
+            topic: message.topic,
+            filters: message.filters,
+            body: message.body,
+        }
+    }
+
+    /// The QoS 2 ID is needed only to append a message, and is left out.
+    const fn stored(&self) -> StoredMessage<'a> {
+        StoredMessage {
+            id: None,
+            topic: self.topic,
+            filters: self.filters,
+            body: self.body,
+        }
+    }
+
     /// What the message adds to [`MessageBatch::encoded_len`].
     pub const fn encoded_len(&self) -> usize {
-        HEADER_BYTES + self.topic.len() + self.body.len()
+        self.stored().encoded_len()
     }
 }
 
@@ -75,15 +113,7 @@ impl MessageBatch {
     pub fn get(&self, index: usize, position: usize) -> Option<FetchedMessage<'_>> {
         let message = read_messages(self.messages.get(position..)?).next()?.ok()?;
         let &(offset, view_revision, time) = self.metadata.get(index)?;
-        let topic = message.topic;
-        let body = message.body;
-        Some(FetchedMessage {
-            offset,
-            view_revision,
-            time,
-            topic,
-            body,
-        })
+        Some(FetchedMessage::new(offset, view_revision, time, message))
     }
 
     pub fn empty(next: Offset) -> Self {
@@ -94,12 +124,8 @@ impl MessageBatch {
     pub fn messages(&self) -> impl Iterator<Item = FetchedMessage<'_>> {
         let messages = read_messages(&self.messages).map_while(Result::ok);
         let with_metadata = self.metadata.iter().zip(messages);
-        with_metadata.map(|((offset, view_revision, time), message)| FetchedMessage {
-            offset: *offset,
-            view_revision: *view_revision,
-            time: *time,
-            topic: message.topic,
-            body: message.body,
+        with_metadata.map(|(&(offset, view_revision, time), message)| {
+            FetchedMessage::new(offset, view_revision, time, message)
         })
     }
 
@@ -112,11 +138,7 @@ impl MessageBatchWriter {
     pub fn add(&mut self, message: &FetchedMessage<'_>) {
         self.metadata
             .push((message.offset, message.view_revision, message.time));
-        self.messages.add(&StoredMessage {
-            id: None,
-            topic: message.topic,
-            body: message.body,
-        });
+        self.messages.add(&message.stored());
     }
 
     pub fn count(&self) -> usize {
@@ -135,7 +157,6 @@ impl MessageBatchWriter {
     pub fn finish(self, next: Offset) -> MessageBatch {
         MessageBatch {
             next,
-            skipped: Vec::new(),
             metadata: self.metadata,
             messages: self.messages.into_bytes(),
         }

@@ -2,17 +2,18 @@
 //! integers are little-endian and sizes are in bytes.
 //!
 //! ```text
-//! flags 1 | topic length 2 | body length 4 |
-//! session 8, epoch 8, packet ID 2 (only with HAS_ID) | topic | body
+//! flags 1 | topic length 2 | filters length 4 | body length 4 |
+//! session 8, epoch 8, packet ID 2 (only with HAS_ID) | topic | filters | body
 //! ```
 //!
-//! Session, epoch and packet ID form the [`PublishId`] of a QoS 2 message. The body is opaque to
-//! the log; only brokers encode and decode it.
+//! Session, epoch and packet ID form the [`PublishId`] of a QoS 2 message. The body is a
+//! [`Record`](crate::message_log::Record).
 
 use crate::ids::{Epoch, Revision, SessionId};
 use crate::session::publish_id::{PublishId, UnreleasedId};
+use crate::stored_message::LoggedFor;
 
-pub(super) const HEADER_BYTES: usize = 7;
+pub(super) const HEADER_BYTES: usize = 11;
 /// Session, epoch and packet ID.
 const ID_BYTES: usize = 18;
 /// Flag: the message carries a [`PublishId`]. Only QoS 2 messages do.
@@ -24,6 +25,7 @@ pub struct StoredMessage<'a> {
     /// Set for QoS 2 messages, so that the log can discard duplicates.
     pub id: Option<PublishId>,
     pub topic: &'a str,
+    pub filters: LoggedFor<'a>,
     pub body: &'a [u8],
 }
 
@@ -40,21 +42,31 @@ pub struct MalformedMessages {
     pub position: usize,
 }
 
+impl StoredMessage<'_> {
+    /// The encoded size, without the ID.
+    pub const fn encoded_len(&self) -> usize {
+        HEADER_BYTES + self.topic.len() + self.filters.as_str().len() + self.body.len()
+    }
+}
+
 impl MessageWriter {
     /// Appends `message` to the buffer.
     ///
     /// # Panics
-    /// If the length of the topic exceeds `u16::MAX` or that of the body exceeds `u32::MAX`.
+    /// If the length of the topic exceeds `u16::MAX` or that of another part exceeds `u32::MAX`.
     pub fn add(&mut self, message: &StoredMessage<'_>) {
-        let topic_len = message.topic.len();
-        let body_len = message.body.len();
-        let (Ok(topic_len), Ok(body_len)) = (u16::try_from(topic_len), u32::try_from(body_len))
+        let filters = message.filters.as_str();
+        let topic_len = u16::try_from(message.topic.len());
+        let filters_len = u32::try_from(filters.len());
+        let body_len = u32::try_from(message.body.len());
+        let (Ok(topic_len), Ok(filters_len), Ok(body_len)) = (topic_len, filters_len, body_len)
         else {
-            panic!("message is too large to encode (topic: {topic_len} bytes)");
+            panic!("message is too large to encode");
         };
         self.bytes
             .push(if message.id.is_some() { HAS_ID } else { 0 });
         self.bytes.extend_from_slice(&topic_len.to_le_bytes());
+        self.bytes.extend_from_slice(&filters_len.to_le_bytes());
         self.bytes.extend_from_slice(&body_len.to_le_bytes());
         if let Some(id) = message.id {
             let UnreleasedId { session, packet_id } = id.unreleased;
@@ -64,6 +76,7 @@ impl MessageWriter {
             self.bytes.extend_from_slice(&packet_id.to_le_bytes());
         }
         self.bytes.extend_from_slice(message.topic.as_bytes());
+        self.bytes.extend_from_slice(filters.as_bytes());
         self.bytes.extend_from_slice(message.body);
     }
 
@@ -104,7 +117,8 @@ pub fn read_messages(
 fn decode_first(bytes: &[u8]) -> Option<(StoredMessage<'_>, usize)> {
     let (header, bytes) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let topic_bytes = usize::from(u16::from_le_bytes([header[1], header[2]]));
-    let body_bytes = u32::from_le_bytes([header[3], header[4], header[5], header[6]]) as usize;
+    let filters_bytes = u32::from_le_bytes([header[3], header[4], header[5], header[6]]) as usize;
+    let body_bytes = u32::from_le_bytes([header[7], header[8], header[9], header[10]]) as usize;
     let (id, bytes, id_bytes) = match header[0] {
         0 => (None, bytes, 0),
         HAS_ID => {
@@ -123,10 +137,12 @@ fn decode_first(bytes: &[u8]) -> Option<(StoredMessage<'_>, usize)> {
         _ => return None,
     };
     let (topic, bytes) = bytes.split_at_checked(topic_bytes)?;
+    let (filters, bytes) = bytes.split_at_checked(filters_bytes)?;
     let message = StoredMessage {
         id,
         topic: str::from_utf8(topic).ok()?,
+        filters: LoggedFor::new(str::from_utf8(filters).ok()?),
         body: bytes.get(..body_bytes)?,
     };
-    Some((message, HEADER_BYTES + id_bytes + topic_bytes + body_bytes))
+    Some((message, id_bytes + message.encoded_len()))
 }

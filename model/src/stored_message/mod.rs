@@ -2,6 +2,8 @@
 
 mod batch;
 mod encoding;
+mod logged_for;
 
-pub use batch::{Compaction, FetchedMessage, MessageBatch, MessageBatchWriter};
+pub use batch::{Compaction, FetchedMessage, MessageBatch, MessageBatchWriter, MessageId};
 pub use encoding::{MalformedMessages, MessageWriter, StoredMessage, read_messages};
+pub use logged_for::{LoggedFor, LoggedForBuf};

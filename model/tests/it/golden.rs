@@ -9,7 +9,7 @@
 use std::path::PathBuf;
 
 use quorate_model::cluster::ClusterName;
-use quorate_model::cluster::alarm::LogAlarm;
+use quorate_model::cluster::alarm::{LargeBacklog, LogAlarm};
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::cluster::candidate::JoinCredential;
@@ -21,14 +21,15 @@ use quorate_model::ids::{
     Timestamp, TokenId,
 };
 use quorate_model::message_log::{
-    Compaction, FetchedMessage, MessageBatchWriter, MessageWriter, PublishId, ShardCommand,
-    ShardState, StoredMessage, UnreleasedId,
+    Compaction, FetchedMessage, LoggedFor, MessageBatchWriter, MessageWriter, PublishId,
+    ShardCommand, ShardState, StoredMessage, UnreleasedId,
 };
 use quorate_model::protocol::feed::{self, FeedPoll, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
 use quorate_model::quota::Quotas;
 use quorate_model::retained::{Message, QoS, RetainedOwner};
 use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
 use quorate_model::state::command::{Batch, Command};
@@ -197,8 +198,12 @@ fn batch() -> Batch {
             replication: 3,
         },
         Command::RaiseAlarm(LogAlarm::FullDisk(NodeId::new(1))),
-        Command::RaiseAlarm(LogAlarm::FullShard(1)),
-        Command::ClearAlarm(LogAlarm::FullShard(0)),
+        Command::RaiseAlarm(LogAlarm::LargeBacklog(Box::new(LargeBacklog {
+            consumer: ReaderId::Session(ClientId::new("archiver").unwrap()),
+            user: None,
+            is_refusing: true,
+        }))),
+        Command::ClearAlarm(LogAlarm::RefusedFilter(TopicFilter::new("t").unwrap())),
         Command::SetQuotas(Quotas::DEFAULT),
         Command::SetSetting {
             key: "key".into(),
@@ -379,6 +384,7 @@ fn shard_batch() -> Batch<ShardCommand> {
     let time = Timestamp::new(1_790_000_000_000);
     let view_revision = Revision::new(17);
     let topic = "plant/7/temperature";
+    let filters = LoggedFor::new("plant/#\0plant/+/temperature\0");
     let body = b"body";
     let id = |packet_id| PublishId {
         unreleased: UnreleasedId {
@@ -389,7 +395,12 @@ fn shard_batch() -> Batch<ShardCommand> {
     };
     let mut messages = MessageWriter::default();
     for id in [None, Some(id(1)), Some(id(2)), Some(id(2))] {
-        messages.add(&StoredMessage { id, topic, body });
+        messages.add(&StoredMessage {
+            id,
+            topic,
+            filters,
+            body,
+        });
     }
     let mut kept = MessageBatchWriter::default();
     kept.add(&FetchedMessage {
@@ -397,6 +408,7 @@ fn shard_batch() -> Batch<ShardCommand> {
         view_revision,
         time,
         topic,
+        filters,
         body,
     });
     let commands = vec![
@@ -418,6 +430,9 @@ fn shard_batch() -> Batch<ShardCommand> {
             from: Offset::new(1),
             kept: kept.finish(Offset::new(3)),
         })),
+        ShardCommand::MarkCounted {
+            through: view_revision,
+        },
     ];
     Batch {
         time,

@@ -17,7 +17,7 @@ use crate::terminal::{Cell, Failure, Output, Table, Tone, one_line};
 pub(super) enum SessionCommand {
     /// List persistent sessions
     List {
-        /// Sort by lag, sessions with a backlog first; these lose messages first (one page only)
+        /// Sort by the number of waiting messages, largest backlog first (one page only)
         #[arg(long, alias = "neediest", conflicts_with = "from")]
         by_backlog: bool,
         /// Only the sessions whose client ID contains this text

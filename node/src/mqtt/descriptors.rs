@@ -88,8 +88,8 @@ fn reserve(config: &Config, cluster: &ClusterHandle, limit: u64) -> u64 {
         reserve += u64::from(config.auth_http.max_requests);
     }
     if config.node.roles.is_core() {
-        // Appends wait once a shard is a quarter above its capacity.
-        let log_bytes = config.sessions.max_log_bytes.bytes() / 4 * 5;
+        // Appends wait before the log is this large.
+        let log_bytes = config.sessions.max_log_bytes.bytes().saturating_mul(2);
         let segments = log_bytes / SEGMENT_BYTES + EXTRA_SEGMENTS_PER_SHARD * u64::from(shards);
         reserve += PER_SEGMENT * segments;
     }

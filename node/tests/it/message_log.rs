@@ -1,38 +1,50 @@
 //! Tests of the message log at its limits, and while its shards move between cores.
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::Packet;
+use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::version::Version;
 
 use crate::support::client::{connect_v5, message};
 use crate::support::cluster::Cluster;
 use crate::support::mqtt::{
-    LARGE_PAYLOAD_BYTES, expect_numbers, incompressible_payload, offline_session, resume,
+    LARGE_PAYLOAD_BYTES, connect_with, expect_numbers, incompressible_payload, last_will,
+    offline_session, receive_payload, resume,
 };
 use crate::support::node::Node;
-use crate::support::wait::{ensure, wait_until};
+use crate::support::wait::{ensure, wait_for_text, wait_until};
 
 /// One shard of the smallest permitted size.
 const SMALL_LOG: [&str; 2] = ["sessions.log_shards=1", "sessions.max_log_bytes=64MB"];
 
+/// None of the flooded sessions holds as much as half of the log.
 #[test]
-fn a_flood_for_one_session_evicts_nothing_of_another() {
+fn only_the_largest_backlogs_pay_for_a_full_log() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = Node::start_serving(directory.path(), "one", SMALL_LOG.map(String::from).into());
     let address = node.mqtt_address();
-    offline_session(address, "flooded");
-    offline_session(address, "quiet");
+    let flooded = ["flooded-a", "flooded-b", "flooded-c"];
+    for id in flooded.into_iter().chain(["quiet"]) {
+        offline_session(address, id);
+    }
     let mut publisher = connect_v5(address, "publisher");
     let payload = incompressible_payload();
-    for number in 0..100 {
-        publisher.publish(&message(
-            "quiet",
-            QoS::AtLeastOnce,
-            number.to_string().as_bytes(),
-        ));
-        for _ in 0..2 {
-            publisher.publish(&message("flooded", QoS::AtLeastOnce, &payload));
+    let mut rounds = 0;
+    let mut flood_up_to = |bytes: usize| {
+        while rounds * flooded.len() * LARGE_PAYLOAD_BYTES < bytes {
+            let number = rounds.to_string();
+            publisher.publish(&message("quiet", QoS::AtLeastOnce, number.as_bytes()));
+            for id in flooded {
+                publisher.publish(&message(id, QoS::AtLeastOnce, &payload));
+            }
+            rounds += 1;
         }
-    }
+    };
+    flood_up_to(45_000_000);
+    let alarms = || Ok(node.cli("cluster alarms").stdout);
+    wait_for_text(&["filling up; session \"flooded-a\""], alarms);
+    assert_eq!(node.metric("quorate_message_log_dropped_total"), 0);
+
+    flood_up_to(100_000_000);
     wait_until("the log is within its limit", || {
         let bytes = node.metric("quorate_message_log_size_bytes{shard=\"0\"}");
         ensure(bytes < 64_000_000, bytes)
@@ -41,43 +53,54 @@ fn a_flood_for_one_session_evicts_nothing_of_another() {
     node.kill();
     node.start();
     node.wait_for_http("/readyz?verbose", &["\nready\n"]);
-    expect_numbers(&mut resume(node.mqtt_address(), "quiet"), 100);
+    expect_numbers(&mut resume(node.mqtt_address(), "quiet"), rounds);
 }
 
 #[test]
-fn a_log_that_is_full_of_needed_messages_refuses_publishers() {
+fn a_protected_backlog_refuses_only_its_own_messages_and_loses_none() {
     let directory = tempfile::tempdir().unwrap();
-    let node = Node::start_serving(directory.path(), "one", SMALL_LOG.map(String::from).into());
+    let protection = "sessions.refuse_when_full=client:keeper";
+    let settings = SMALL_LOG.into_iter().chain([protection]).map(String::from);
+    let node = Node::start_serving(directory.path(), "one", settings.collect());
     let address = node.mqtt_address();
-    let sessions = ["a", "b", "c"];
+    offline_session(address, "keeper");
+    offline_session(address, "other");
     let mut publisher = connect_v5(address, "publisher");
     let payload = incompressible_payload();
-    // Each backlog is below half of the shard.
-    let messages_per_session = 20_000_000 / LARGE_PAYLOAD_BYTES;
-    for id in sessions {
-        offline_session(address, id);
-        for _ in 0..messages_per_session {
-            publisher.publish(&message(id, QoS::AtLeastOnce, &payload));
-        }
+    let mut stored = 0;
+    while stored * LARGE_PAYLOAD_BYTES < 48_000_000 {
+        publisher.publish(&message("keeper", QoS::AtLeastOnce, &payload));
+        stored += 1;
     }
-    let wait_until_accepted = |expected| {
-        wait_until("the publish has the expected result", || {
-            let mut prober = connect_v5(address, "prober");
-            prober.send_publish(&message("c", QoS::AtLeastOnce, b"probe"));
-            let is_accepted = matches!(prober.receive().packet(), Packet::PubAck(_));
-            ensure(is_accepted == expected, is_accepted)
-        });
+    let mut try_publish = |topic| {
+        publisher.send_publish(&message(topic, QoS::AtLeastOnce, b"probe"));
+        match publisher.receive().packet() {
+            Packet::PubAck(ack) if ack.reason.is_error() => Err(format!("{ack:?}")),
+            Packet::PubAck(_) => Ok(()),
+            other => panic!("{other:?}"),
+        }
     };
-    wait_until_accepted(false);
-    for id in ["b", "a"] {
-        let mut client = resume(address, id);
-        for _ in 0..messages_per_session {
-            let received = client.receive();
-            client.acknowledge(&received.as_publish());
-        }
-        client.disconnect();
+    wait_until("a publish is refused", || {
+        let is_accepted = try_publish("keeper").is_ok();
+        stored += usize::from(is_accepted);
+        ensure(!is_accepted, stored)
+    });
+    assert_eq!(try_publish("other"), Ok(()));
+    let alarms = || Ok(node.cli("cluster alarms").stdout);
+    wait_for_text(&["publishes for session \"keeper\" are refused"], alarms);
+
+    // A will cannot be refused. It is stored in the reserve.
+    let dying = Connect {
+        will: Some(last_will("keeper", false)),
+        ..Connect::new(Version::V5, "dying")
+    };
+    drop(connect_with(address, &dying));
+    let mut keeper = resume(address, "keeper");
+    for _ in 0..stored {
+        assert_ne!(receive_payload(&mut keeper), b"gone");
     }
-    wait_until_accepted(true);
+    assert_eq!(receive_payload(&mut keeper), b"gone");
+    assert_eq!(try_publish("keeper"), Ok(()));
     assert_eq!(node.metric("quorate_message_log_dropped_total"), 0);
 }
 

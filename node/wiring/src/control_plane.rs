@@ -9,11 +9,11 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_broker::{
-    AssignmentCallback, BRIEF_VISIBILITY_WAIT, Committed, ControlPlane, ProposalCallback,
-    ReadCallback, WriteCallback,
+    AssignmentCallback, BRIEF_VISIBILITY_WAIT, CatchUpCallback, Committed, ControlPlane,
+    ProposalCallback, ReadCallback, WriteCallback,
 };
 use quorate_model::ids::{Revision, Timestamp};
-use quorate_model::message_log::{GroupFetch, LogRead, ShardCommand};
+use quorate_model::message_log::{CatchUpRead, GroupFetch, LogRead, ShardCommand};
 use quorate_model::state::command::Command;
 use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::view::ClusterView;
@@ -37,6 +37,7 @@ pub struct ClusterControlPlane {
     runtime: Handle,
     read_backoff: ShardBackoff,
     fetch_backoff: ShardBackoff,
+    catch_up_backoff: ShardBackoff,
 }
 
 /// Retry backoff per shard. The broker repeats a request as soon as it learns of the failure, so
@@ -73,6 +74,7 @@ impl ClusterControlPlane {
             runtime: Handle::current(),
             read_backoff: ShardBackoff::default(),
             fetch_backoff: ShardBackoff::default(),
+            catch_up_backoff: ShardBackoff::default(),
         };
         (Arc::new(plane), task)
     }
@@ -141,6 +143,18 @@ impl ControlPlane for ClusterControlPlane {
         // Detached: the core's long-poll timeout bounds the task.
         self.spawn(async move {
             let result = cluster.read_log(read).await;
+            backoff.pace(shard, result.is_ok()).await;
+            callback(result);
+        });
+    }
+
+    fn catch_up(&self, read: CatchUpRead, callback: CatchUpCallback) {
+        let backoff = self.catch_up_backoff.clone();
+        let shard = read.shard;
+        let cluster = self.cluster.clone();
+        // Detached: the timeout of the request bounds the task.
+        self.spawn(async move {
+            let result = cluster.catch_up(read).await;
             backoff.pace(shard, result.is_ok()).await;
             callback(result);
         });

@@ -12,7 +12,8 @@ use quorate_core::CoreNode;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{
-    Assignment, GroupFetch, LogRead, MessageBatch, ShardCommand, ShardReply,
+    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
+    ShardReply,
 };
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::state::command::Command;
@@ -104,6 +105,13 @@ impl ClusterHandle {
         match self {
             Self::Core(node) => node.read_log(read).await.map_err(unavailable),
             Self::Replicant(node) => node.read_log(read).await.map_err(unavailable),
+        }
+    }
+
+    pub async fn catch_up(&self, read: CatchUpRead) -> Result<CatchUpBatch, Unavailable> {
+        match self {
+            Self::Core(node) => node.catch_up(read).await.map_err(unavailable),
+            Self::Replicant(node) => node.catch_up(read).await.map_err(unavailable),
         }
     }
 

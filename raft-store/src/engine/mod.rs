@@ -11,6 +11,8 @@ mod watermark;
 
 use std::fmt::{self, Debug};
 
+use rkyv::{Archive, Deserialize, Serialize};
+
 use crate::{ChunkFiles, StoreError};
 
 /// An ordered key-value store with an explicit sync. Implemented on sled, on append-only segment
@@ -66,7 +68,9 @@ pub trait Engine: Send + Sync + Debug + 'static {
 pub type KeyValue = (Vec<u8>, Vec<u8>);
 
 /// The keyspaces of the store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash,
+)]
 pub enum Tree {
     /// The vote, the committed and last purged log IDs, the store format, and the record that
     /// describes the current snapshot.
@@ -75,6 +79,8 @@ pub enum Tree {
     Log,
     /// Snapshot data, as a series of chunks. A large chunk is split across several keys.
     Snapshot,
+    /// The summaries and attachments of snapshot points. A large one is split across several keys.
+    Points,
 }
 
 /// A change to a single key.
@@ -92,7 +98,7 @@ pub enum Write {
 }
 
 impl Tree {
-    pub const ALL: [Self; 3] = [Self::Meta, Self::Log, Self::Snapshot];
+    pub const ALL: [Self; 4] = [Self::Meta, Self::Log, Self::Snapshot, Self::Points];
 
     /// The tree's index in [`Tree::ALL`]. Part of the on-disk format.
     pub(crate) const fn index(self) -> usize {
@@ -104,6 +110,7 @@ impl Tree {
             Self::Meta => "meta",
             Self::Log => "log",
             Self::Snapshot => "snapshot",
+            Self::Points => "points",
         }
     }
 }

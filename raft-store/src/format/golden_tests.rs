@@ -11,7 +11,9 @@ use quorate_model::protocol::frame;
 use crate::engine::segments::frame::{
     BLOCK_BYTES, DecodedWrite, Frame, FrameHeader, SegmentHeader, decode_writes,
 };
-use crate::format::record::{self, SnapshotRecord, StoreRecord};
+use crate::engine::segments::index::{Key, ValueLocation};
+use crate::engine::segments::index_file::{self, IndexFile, IndexedWrite, Seal};
+use crate::format::record::{self, AttachmentRecord, SnapshotRecord, StoreRecord, SummaryRecord};
 use crate::types::{Entry, EntryPayload, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
 use crate::{Payload, Tree, Write};
 
@@ -112,6 +114,48 @@ fn snapshot_encoding_is_stable() {
     let encode = |chunk: &Vec<u8>| frame::encode_raw(record::CHUNK, chunk);
     let decode = |bytes: &[u8]| frame::decode_raw(record::CHUNK, bytes).unwrap().to_vec();
     assert_golden("snapshot-chunk-v1.bin", &chunk, encode, decode);
+}
+
+#[test]
+fn snapshot_point_encoding_is_stable() {
+    let meta = SnapshotMeta {
+        last_log_id: Some(log_id(5, 500)),
+        last_membership: StoredMembership::new(Some(log_id(4, 400)), joint_membership()),
+    };
+    let value = SummaryRecord::new(&meta, Some(450), b"a summary".to_vec());
+    let encode = |value: &SummaryRecord| frame::encode(record::SUMMARY, value);
+    let decode = |bytes: &[u8]| frame::decode(record::SUMMARY, bytes).unwrap();
+    assert_golden("point-summary-v1.bin", &value, encode, decode);
+    assert_eq!(value.meta(), meta);
+
+    let value = AttachmentRecord {
+        index: 500,
+        number: 2,
+        bytes: b"an attachment".to_vec(),
+    };
+    let encode = |value: &AttachmentRecord| frame::encode(record::ATTACHMENT, value);
+    let decode = |bytes: &[u8]| frame::decode(record::ATTACHMENT, bytes).unwrap();
+    assert_golden("point-attachment-v1.bin", &value, encode, decode);
+}
+
+#[test]
+fn segment_index_encoding_is_stable() {
+    let key = Key::new(b"key").unwrap();
+    let value = IndexFile {
+        seal: Seal {
+            number: 3,
+            salt: 0x1122_3344_5566_7788,
+            file_bytes: 1 << 20,
+            end_frame: 90,
+        },
+        writes: vec![
+            IndexedWrite::new(Tree::Log, key, Some(ValueLocation::new(3, 4_137, 7))),
+            IndexedWrite::new(Tree::Points, key, None),
+        ],
+    };
+    let encode = |value: &IndexFile| frame::encode(index_file::FORMAT, value);
+    let decode = |bytes: &[u8]| frame::decode(index_file::FORMAT, bytes).unwrap();
+    assert_golden("segment-index-v1.bin", &value, encode, decode);
 }
 
 /// Headers and frames are padded to whole blocks; the golden files omit most of the padding.

@@ -1,4 +1,4 @@
-//! Key layout of the Raft store's three trees (keyspaces). Large values are split into numbered
+//! Key layout of the Raft store's four trees (keyspaces). Large values are split into numbered
 //! *parts*. A snapshot consists of numbered *chunks*, and is identified by a local *sequence*
 //! number. Widths are in bytes.
 //!
@@ -6,6 +6,8 @@
 //! meta      "format" "vote" "committed" "purged" "snapshot"
 //! log       entry index (8, big-endian) | part (2, big-endian)
 //! snapshot  sequence (8) | chunk (4) | part (2)
+//! points    entry index (8) | 0 for the summary (1) | part (2)
+//!           entry index (8) | 1 for an attachment (1) | number (4) | part (2)
 //! ```
 
 // Keys of the `meta` tree. Their values are, in order: the version of this key layout, the Raft
@@ -21,7 +23,7 @@ pub(crate) const SNAPSHOT: &[u8] = b"snapshot";
 const PART_BYTES: usize = 2;
 const LOG_KEY_BYTES: usize = 8 + PART_BYTES;
 
-/// A range bound greater than every key in the `Log` and `Snapshot` trees.
+/// A range bound greater than every key in the `Log`, `Snapshot` and `Points` trees.
 pub(crate) const UPPER_BOUND: &[u8] = &[0xff; 16];
 
 /// Prefix of all parts of the entry at `index`. Also usable as a range bound.
@@ -37,6 +39,27 @@ pub(crate) fn snapshot(sequence: u64) -> Vec<u8> {
 /// Prefix of all parts of one chunk.
 pub(crate) fn chunk(sequence: u64, chunk: u32) -> Vec<u8> {
     [&sequence.to_be_bytes()[..], &chunk.to_be_bytes()].concat()
+}
+
+/// Prefix of all records of the snapshot point at entry `index`. Also usable as a range bound.
+pub(crate) fn point(index: u64) -> Vec<u8> {
+    index.to_be_bytes().to_vec()
+}
+
+/// Prefix of all parts of a point's summary. It sorts before the attachments, so deleting a point
+/// in ascending order never leaves a summary without them.
+pub(crate) fn summary(index: u64) -> Vec<u8> {
+    [&index.to_be_bytes()[..], &[0]].concat()
+}
+
+/// Prefix of all parts of one attachment of a point.
+pub(crate) fn attachment(index: u64, number: u32) -> Vec<u8> {
+    [&index.to_be_bytes()[..], &[1], &number.to_be_bytes()].concat()
+}
+
+/// Returns the entry index in a key of the `Points` tree.
+pub(crate) fn parse_point(key: &[u8]) -> Option<u64> {
+    key.first_chunk().copied().map(u64::from_be_bytes)
 }
 
 /// Key of one part of the value stored under `prefix`.

@@ -4,6 +4,7 @@
 mod golden_tests;
 pub(crate) mod keys;
 pub(crate) mod parts;
+pub(crate) mod points;
 pub(crate) mod record;
 pub(crate) mod types;
 

@@ -25,10 +25,12 @@ pub(crate) const PURGED: Format = Format::new(*b"QPUR", 1);
 pub(crate) const LOG: Format = Format::new(*b"QLOG", 1);
 pub(crate) const SNAPSHOT: Format = Format::new(*b"QSNM", 1);
 pub(crate) const CHUNK: Format = Format::new(*b"QSNC", 1);
+pub(crate) const SUMMARY: Format = Format::new(*b"QPTS", 1);
+pub(crate) const ATTACHMENT: Format = Format::new(*b"QPTA", 1);
 
 /// Version of the store as a whole; a store of any other version is refused. Increment it when the
 /// `keys` module changes, or when the payloads of earlier entries and snapshots become unreadable.
-pub(crate) const LAYOUT_VERSION: u16 = 3;
+pub(crate) const LAYOUT_VERSION: u16 = 4;
 
 /// Identifies the layout version that the store was written with.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +89,27 @@ pub(crate) struct SnapshotRecord {
     membership: MembershipRecord,
 }
 
+/// Describes a snapshot point. Writing this record is what makes the point exist.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SummaryRecord {
+    /// The entry after which the point was taken.
+    log_id: Option<LogIdRecord>,
+    /// The entry that established `membership`.
+    membership_log_id: Option<LogIdRecord>,
+    membership: MembershipRecord,
+    /// The index of the previous point or snapshot. `None` stands for the initial state.
+    pub(crate) previous: Option<u64>,
+    pub(crate) summary: Vec<u8>,
+}
+
+/// An attachment of a snapshot point. It repeats its key, so that the checksum covers that too.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AttachmentRecord {
+    pub(crate) index: u64,
+    pub(crate) number: u32,
+    pub(crate) bytes: Vec<u8>,
+}
+
 impl From<LogId> for LogIdRecord {
     fn from(log_id: LogId) -> Self {
         Self {
@@ -142,6 +165,30 @@ impl SnapshotRecord {
         let log_id = self.membership_log_id.map(LogId::from);
         SnapshotMeta {
             last_log_id: self.last_log_id.map(LogId::from),
+            last_membership: StoredMembership::new(log_id, self.membership.clone().into()),
+        }
+    }
+}
+
+impl SummaryRecord {
+    pub(crate) fn new(meta: &SnapshotMeta, previous: Option<u64>, summary: Vec<u8>) -> Self {
+        Self {
+            log_id: meta.last_log_id.map(LogIdRecord::from),
+            membership_log_id: meta.last_membership.log_id().map(LogIdRecord::from),
+            membership: meta.last_membership.membership().into(),
+            previous,
+            summary,
+        }
+    }
+
+    pub(crate) fn index(&self) -> Option<u64> {
+        self.log_id.map(|log_id| log_id.index)
+    }
+
+    pub(crate) fn meta(&self) -> SnapshotMeta {
+        let log_id = self.membership_log_id.map(LogId::from);
+        SnapshotMeta {
+            last_log_id: self.log_id.map(LogId::from),
             last_membership: StoredMembership::new(log_id, self.membership.clone().into()),
         }
     }

@@ -42,6 +42,13 @@ impl LogCache {
         self.entries.front().map(|cached| cached.entry.log_id.index)
     }
 
+    pub(crate) fn contains(&self, index: u64) -> bool {
+        let Some(first) = self.first_index() else {
+            return false;
+        };
+        (first..first + self.entries.len() as u64).contains(&index)
+    }
+
     pub(crate) fn last(&self) -> Option<&Entry> {
         self.entries.back().map(|cached| &cached.entry)
     }

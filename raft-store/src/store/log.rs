@@ -35,6 +35,7 @@ impl<C: StoreTypes> LogStore<C> {
             reader: LogReader {
                 shared: Arc::clone(&shared),
                 replication_read_bytes: config.replication_read_bytes,
+                offload: config.offload,
             },
             shared,
             jobs,
@@ -170,6 +171,7 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
         }
         {
             let mut log = self.shared.view.lock();
+            log.truncations += 1;
             log.cache.truncate(since);
             log.last = last_kept;
             log.assert_cache_is_suffix();

@@ -6,6 +6,7 @@ mod recovery;
 pub(crate) mod seed;
 pub(crate) mod state_machine;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 
 use parking_lot::Mutex;
@@ -26,10 +27,11 @@ use crate::{
 pub type OpenedStore<C> = (LogStore<C>, StateMachineStore<C>, IoWorker<C>);
 
 /// Opens the store in the key-value `engine`: validates it, cleans up after a crash, and restores
-/// `machine`, the application's state machine, from the newest snapshot. openraft then re-applies
-/// the later entries up to the stored commit index.
+/// `machine`, the application's state machine, from the newest snapshot and the snapshot points
+/// after it. openraft then re-applies the later entries up to the stored commit index.
 ///
 /// Blocks for as long as restoring takes. No write is acknowledged until the returned worker runs.
+/// Start it before openraft, because applying entries can queue jobs too.
 pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     engine: Arc<dyn Engine>,
     machine: Arc<RwLock<M>>,
@@ -49,7 +51,7 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     let jobs = JobQueue { sender, health };
     let durable_snapshot = recovered.snapshot_last_log_id();
     let worker = IoWorker::new(receiver, Arc::clone(&shared), durable_snapshot);
-    let log = LogStore::new(shared, jobs.clone(), meter.clone(), &config);
+    let log = LogStore::new(Arc::clone(&shared), jobs.clone(), meter.clone(), &config);
     let snapshots = SnapshotStore::new(engine, jobs, &config, recovered.snapshot.as_ref());
     if let Some(Snapshot { meta, snapshot }) = snapshots.current() {
         let location = format!("snapshot {}", snapshot_name(&meta));
@@ -58,7 +60,8 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
         // Nothing has been applied yet, so this only records the size of the snapshot.
         meter.record_snapshot(meter.position(), snapshot.total_bytes());
     }
-    let machine = StateMachineStore::new(machine, snapshots, meter, config.offload);
+    let mut machine = StateMachineStore::new(machine, shared, snapshots, meter, config.offload);
+    machine.restore_points()?;
     Ok((log, machine, worker))
 }
 
@@ -73,5 +76,7 @@ fn initial_log_view(recovered: &RecoveredState, config: &StoreConfig) -> LogView
         first_index: recovered.log.map_or(purged_end, |(first, _)| first.index),
         last,
         cache: LogCache::new(config.cache_entries, config.cache_bytes, end),
+        truncations: 0,
+        unwritten_points: BTreeMap::new(),
     }
 }

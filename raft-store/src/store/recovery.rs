@@ -6,9 +6,9 @@ use quorate_model::protocol::frame::{self, Format, FrameError};
 
 use crate::engine::batches;
 use crate::format::keys::{self, next_key};
-use crate::format::read_entry;
 use crate::format::record::{self, SnapshotRecord, StoreRecord};
 use crate::format::types::{LogId, Vote};
+use crate::format::{points, read_entry};
 use crate::{Engine, StoreError, Tree, Write};
 
 /// Upper bound on log indexes and snapshot sequence numbers. No real store reaches it.
@@ -273,12 +273,14 @@ fn check_committed(engine: &dyn Engine, recovered: &RecoveredState) -> Result<()
     Ok(())
 }
 
-/// Deletes purged entries, a partially written entry, and the chunks of all snapshots but the
-/// current one.
+/// Deletes purged entries and their snapshot points, a partially written entry, and the chunks of
+/// all snapshots but the current one.
 fn remove_leftovers(engine: &dyn Engine, recovered: &RecoveredState) -> Result<(), StoreError> {
     if let Some(purged) = recovered.purged {
         let to = keys::log(purged.index + 1);
         remove_range(engine, Tree::Log, &[], &to)?;
+        let to = keys::point(purged.index + 1);
+        remove_range(engine, Tree::Points, &[], &to)?;
     }
     // Parts of an entry that was only partially written or removed.
     let end = recovered.last_log_id().map_or(0, |last| last.index + 1);
@@ -293,6 +295,15 @@ fn remove_leftovers(engine: &dyn Engine, recovered: &RecoveredState) -> Result<(
     let [start, end] = [current.sequence, current.sequence + 1].map(keys::snapshot);
     remove_range(engine, Tree::Snapshot, &[], &start)?;
     remove_range(engine, Tree::Snapshot, &end, keys::UPPER_BOUND)
+}
+
+/// Durably deletes the snapshot points from index `since` onwards, complete or not.
+pub(crate) fn remove_points_since(engine: &dyn Engine, since: u64) -> Result<(), StoreError> {
+    if points::next_index(engine, since)?.is_none() {
+        return Ok(());
+    }
+    remove_range(engine, Tree::Points, &keys::point(since), keys::UPPER_BOUND)?;
+    engine.sync()
 }
 
 /// Deletes the keys in `from..to`. An empty `from` means the start of the tree.

@@ -9,13 +9,18 @@ use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftTypeConfig};
 
+use crate::format::points::{self, Point, point_name};
 use crate::format::types::{Entry, EntryPayload, LogId, SnapshotMeta, StoredMembership};
+use crate::log::SharedLog;
 use crate::machine::DynMachine;
 use crate::snapshot::builder::CapturedState;
 use crate::snapshot::file::Snapshot;
 use crate::snapshot::{SnapshotStore, snapshot_name};
+use crate::store::recovery;
+use crate::write::job::Job;
 use crate::{
-    MachineError, Offload, SnapshotBuilder, SnapshotFile, StoreError, StoreMeter, StoreTypes,
+    MachineError, Offload, PointRecord, SnapshotBuilder, SnapshotFile, StoreError, StoreMeter,
+    StoreTypes,
 };
 
 /// Approximate on-disk size of a log entry, excluding its payload.
@@ -26,11 +31,13 @@ const LARGE_ENTRY_BYTES: usize = 8 * 1024;
 
 pub struct StateMachineStore<C: StoreTypes> {
     machine: SharedMachine<C>,
+    log: Arc<SharedLog>,
     snapshots: Arc<SnapshotStore<C>>,
     /// How far `machine` has applied the log.
     applied: SnapshotMeta,
     /// The value of `applied` at each snapshot point that the machine may still capture, oldest
     /// first. The machine reports only an index, but a snapshot also needs the term and membership.
+    /// Never empty: the snapshot, or else the initial state, counts as a point.
     snapshot_points: VecDeque<SnapshotMeta>,
     meter: StoreMeter,
     offload: Offload,
@@ -43,6 +50,7 @@ pub(crate) type SharedMachine<C> = Arc<RwLock<dyn DynMachine<<C as RaftTypeConfi
 impl<C: StoreTypes> StateMachineStore<C> {
     pub(crate) fn new(
         machine: SharedMachine<C>,
+        log: Arc<SharedLog>,
         snapshots: SnapshotStore<C>,
         meter: StoreMeter,
         offload: Offload,
@@ -51,6 +59,7 @@ impl<C: StoreTypes> StateMachineStore<C> {
         let applied = current.map(|current| current.meta).unwrap_or_default();
         Self {
             machine,
+            log,
             snapshots: Arc::new(snapshots),
             snapshot_points: VecDeque::from([applied.clone()]),
             applied,
@@ -64,7 +73,33 @@ impl<C: StoreTypes> StateMachineStore<C> {
         Arc::clone(&self.snapshots)
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> Result<C::R, StoreError> {
+    /// Advances the machine from the snapshot along the unbroken chain of stored points after it,
+    /// and deletes the points beyond that chain. Called once, at startup. Blocks.
+    pub(crate) fn restore_points(&mut self) -> Result<(), StoreError> {
+        let engine = self.log.engine.as_ref();
+        let log_end = self.log.view.lock().end_index();
+        let mut previous = self.applied.last_log_id.map(|last| last.index);
+        let mut chain_end = previous.map_or(0, |previous| previous + 1);
+        while let Some(index) = points::next_index(engine, chain_end)?
+            && index < log_end
+            && let Some(record) = points::read_summary(engine, index)?
+            && record.previous == previous
+        {
+            let result = write_lock(&*self.machine)?.restore_snapshot_point(index, &record.summary);
+            result.map_err(|error| StoreError::machine(point_name(index), error))?;
+            self.applied = record.meta();
+            self.snapshot_points.push_back(self.applied.clone());
+            // The entry was applied, so it is committed, even if the stored commit index lags.
+            let mut view = self.log.view.lock();
+            view.committed = view.committed.max(self.applied.last_log_id);
+            previous = Some(index);
+            chain_end = index + 1;
+        }
+        recovery::remove_points_since(engine, chain_end)
+    }
+
+    /// Returns the reply, and the snapshot point that the caller must queue for writing, if any.
+    fn apply_entry(&mut self, entry: Entry) -> Result<(C::R, Option<Arc<Point>>), StoreError> {
         let index = entry.log_id.index;
         let mut bytes = ENTRY_OVERHEAD_BYTES;
         // Lock once per entry, so that readers can run between entries.
@@ -88,12 +123,33 @@ impl<C: StoreTypes> StateMachineStore<C> {
             }
         };
         self.applied.last_log_id = Some(entry.log_id);
-        if machine.is_snapshot_point() {
+        // Whoever sees the point in the machine must be able to read its attachments, so it is
+        // staged before the lock is released.
+        let record = machine.take_snapshot_point();
+        let point = record.map(|record| self.stage_point(index, record));
+        drop(machine);
+        if point.is_some() {
             self.snapshot_points.push_back(self.applied.clone());
         }
-        drop(machine);
         self.meter.record_applied(bytes);
-        Ok(reply)
+        Ok((reply, point))
+    }
+
+    /// Makes the point at the newest applied entry, `index`, visible to readers of the log.
+    fn stage_point(&self, index: u64, record: PointRecord) -> Arc<Point> {
+        let previous = self
+            .snapshot_points
+            .back()
+            .and_then(|point| point.last_log_id);
+        let point = Arc::new(Point {
+            index,
+            meta: self.applied.clone(),
+            previous: previous.map(|previous| previous.index),
+            record,
+        });
+        let mut view = self.log.view.lock();
+        view.unwritten_points.insert(index, Arc::clone(&point));
+        point
     }
 
     /// Restores the machine from a snapshot received from the leader, and commits that snapshot.
@@ -196,10 +252,14 @@ impl<C: StoreTypes> RaftStateMachine<C> for StateMachineStore<C> {
                 EntryPayload::Normal(payload) => payload.0.len() > LARGE_ENTRY_BYTES,
                 _ => false,
             };
-            let reply = self.apply_entry(entry);
-            let reply = reply.inspect_err(|error| self.snapshots.jobs.health.fail(error))?;
+            let result = self.apply_entry(entry);
+            let (reply, point) =
+                result.inspect_err(|error| self.snapshots.jobs.health.fail(error))?;
             if let Some(responder) = responder {
                 responder.send(reply);
+            }
+            if let Some(point) = point {
+                self.snapshots.jobs.send(Job::WritePoint(point)).await?;
             }
             if is_large {
                 tokio::task::yield_now().await;

@@ -1,8 +1,11 @@
 //! The requests to the I/O worker, and the queue that carries them.
 
+use std::sync::Arc;
+
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::format::points::Point;
 use crate::format::types::LogId;
 use crate::{StoreError, StoreHealth, StoreTypes, Tree, Write};
 
@@ -19,6 +22,9 @@ pub(crate) enum Job<C: StoreTypes> {
         last_index: u64,
         callback: IOFlushed<C>,
     },
+    /// Writes a snapshot point, after the append of its entry. Nothing waits for a sync: the
+    /// entries of a lost point are applied again.
+    WritePoint(Arc<Point>),
     /// Writes a vote or some snapshot chunks.
     WriteSynced { writes: Vec<Write>, done: Done },
     /// Writes the record that makes a snapshot the current one, once its chunks are stored. After
@@ -30,9 +36,10 @@ pub(crate) enum Job<C: StoreTypes> {
     },
     /// Removes the entries from index `since` onwards, newest first so that a crash leaves no gap.
     Truncate { since: u64, done: Done },
-    /// Records `up_to` as purged, then deletes the entries up to and including it in the
-    /// background. The job is deferred until a durable snapshot covers those entries, because
-    /// openraft requests the purge before the snapshot that it is installing has been stored.
+    /// Records `up_to` as purged, then deletes the entries and snapshot points up to and including
+    /// it in the background. The job is deferred until a durable snapshot covers those entries,
+    /// because openraft requests the purge before the snapshot that it is installing has been
+    /// stored.
     Purge { up_to: LogId },
     /// Deletes a range of keys, such as the chunks of an obsolete snapshot, incrementally in the
     /// background.

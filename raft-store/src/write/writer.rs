@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::engine::batches;
 use crate::format::keys::{self, next_key};
+use crate::format::points::{self, Point};
 use crate::format::record;
 use crate::format::types::LogId;
 use crate::log::SharedLog;
@@ -42,12 +43,14 @@ pub(crate) struct Writer<C: StoreTypes> {
     shared: Arc<SharedLog>,
     /// One past the index of the last entry that was written or added to the current group.
     log_end: u64,
+    /// The index of the last entry whose purge has been written.
+    purged_index: Option<u64>,
     /// The last log ID included in a durable snapshot.
     durable_snapshot: Option<LogId>,
     /// A purge that no durable snapshot covers yet.
     deferred_purge: Option<LogId>,
     /// Appends and truncations that arrived after `deferred_purge` and would leave a gap if they
-    /// ran before it.
+    /// ran before it, and the snapshot points that must not overtake them.
     deferred_jobs: VecDeque<Job<C>>,
     /// Previously deferred jobs whose snapshot is now durable. The I/O worker takes them with
     /// `pop_ready_job` and passes them to `add_job` again, ahead of any new job.
@@ -74,6 +77,8 @@ pub(crate) struct WriteGroup<C: StoreTypes> {
     bytes: usize,
     /// The index of the last log entry in `writes`, if there is one.
     last_appended: Option<u64>,
+    /// The indexes of the snapshot points in `writes`.
+    points: Vec<u64>,
     /// The last log ID of the newest snapshot that this group commits, that is, makes current.
     snapshot_log_id: Option<LogId>,
     completions: Vec<Completion<C>>,
@@ -91,6 +96,7 @@ impl<C: StoreTypes> WriteGroup<C> {
             writes: Vec::new(),
             bytes: 0,
             last_appended: None,
+            points: Vec::new(),
             snapshot_log_id: None,
             completions: Vec::new(),
         }
@@ -127,10 +133,12 @@ impl<C: StoreTypes> Writer<C> {
     pub(crate) fn new(shared: Arc<SharedLog>, durable_snapshot: Option<LogId>) -> Self {
         let log_end = shared.view.lock().end_index();
         let committed = shared.view.lock().committed;
+        let purged = shared.view.lock().purged;
         Self {
             engine: Arc::clone(&shared.engine),
             shared,
             log_end,
+            purged_index: purged.map(|purged| purged.index),
             durable_snapshot,
             deferred_purge: None,
             deferred_jobs: VecDeque::new(),
@@ -165,7 +173,7 @@ impl<C: StoreTypes> Writer<C> {
             return;
         }
         match job {
-            Job::Append { .. } | Job::Truncate { .. } if self.must_defer() => {
+            Job::Append { .. } | Job::Truncate { .. } | Job::WritePoint(_) if self.must_defer() => {
                 self.deferred_jobs.push_back(job);
             }
             Job::Append {
@@ -181,6 +189,7 @@ impl<C: StoreTypes> Writer<C> {
                 group.completions.push(Completion::Log(callback));
                 self.log_end = last_index + 1;
             }
+            Job::WritePoint(point) => self.add_point(group, &point),
             Job::WriteSynced { writes, done } => {
                 group.add(writes);
                 group.completions.push(Completion::Done(done));
@@ -218,6 +227,11 @@ impl<C: StoreTypes> Writer<C> {
         {
             // Readers can now get these entries from the engine, so the cache may evict them.
             self.shared.view.lock().cache.mark_written(last_index);
+        }
+        if self.failure.is_none() {
+            for index in group.points.drain(..) {
+                self.forget_unwritten_point(index);
+            }
         }
     }
 
@@ -325,6 +339,27 @@ impl<C: StoreTypes> Writer<C> {
         !self.deferred_jobs.is_empty() || self.deferred_purge.is_some_and(is_past_log_end)
     }
 
+    fn add_point(&mut self, group: &mut WriteGroup<C>, point: &Point) {
+        // The purge for a snapshot from the leader can overtake the last entries that are applied
+        // before it. Their points would outlive its deletions.
+        if Some(point.index) <= self.purged_index {
+            self.forget_unwritten_point(point.index);
+            return;
+        }
+        match points::encode(point) {
+            Ok(writes) => {
+                group.add(writes);
+                group.points.push(point.index);
+            }
+            Err(error) => self.fail(error),
+        }
+    }
+
+    fn forget_unwritten_point(&self, index: u64) {
+        // A point can be large, so keep it in a variable until the lock is released.
+        let _point = self.shared.view.lock().unwritten_points.remove(&index);
+    }
+
     fn purge(&mut self, group: &mut WriteGroup<C>, up_to: LogId) {
         if self.durable_snapshot < Some(up_to) {
             self.deferred_purge = self.deferred_purge.max(Some(up_to));
@@ -335,10 +370,16 @@ impl<C: StoreTypes> Writer<C> {
         group.add(vec![record::put_purged(up_to)]);
         self.write(group);
         self.log_end = self.log_end.max(up_to.index + 1);
+        self.purged_index = self.purged_index.max(Some(up_to.index));
         self.pending_deletes.push_back(RangeDelete {
             tree: Tree::Log,
             from: Vec::new(),
             to: keys::log(up_to.index + 1),
+        });
+        self.pending_deletes.push_back(RangeDelete {
+            tree: Tree::Points,
+            from: Vec::new(),
+            to: keys::point(up_to.index + 1),
         });
     }
 
@@ -424,6 +465,6 @@ fn reject_job<C: StoreTypes>(job: Job<C>, error: &StoreError) {
         Job::WriteSynced { done, .. }
         | Job::CommitSnapshot { done, .. }
         | Job::Truncate { done, .. } => Completion::<C>::Done(done).complete(&result),
-        Job::Purge { .. } | Job::DeleteRange(_) | Job::Abort { .. } => {}
+        Job::WritePoint(_) | Job::Purge { .. } | Job::DeleteRange(_) | Job::Abort { .. } => {}
     }
 }

@@ -129,6 +129,7 @@ fn error_location(tree: Tree, key: &[u8]) -> String {
         }
         // Snapshots are numbered from 1, and the store has only one.
         Tree::Snapshot => "snapshot 1, chunk ".to_owned(),
+        Tree::Points => "snapshot point ".to_owned(),
     }
 }
 

@@ -27,6 +27,7 @@ fn open_segments(path: &Path) -> Result<Box<dyn Engine>, StoreError> {
     let options = SegmentOptions {
         initial_segment_bytes: 16 << 10,
         max_segment_bytes: 16 << 10,
+        ..SegmentOptions::default()
     };
     Ok(Box::new(SegmentEngine::open_with(path, options)?))
 }
@@ -54,7 +55,7 @@ struct Fixture {
     open: OpenFn,
     /// The files after the last write.
     files: TempDir,
-    expected: [Vec<KeyValue>; 3],
+    expected: [Vec<KeyValue>; Tree::ALL.len()],
     /// The files as they were before the last write.
     previous: TempDir,
 }
@@ -66,7 +67,11 @@ impl Fixture {
         let directory = tempfile::tempdir().unwrap();
         let engine = open(directory.path()).unwrap();
         let commit = |number: usize| {
-            let write = Write::put(Tree::ALL[number % 3], number.to_be_bytes(), value(number));
+            let write = Write::put(
+                Tree::ALL[number % Tree::ALL.len()],
+                number.to_be_bytes(),
+                value(number),
+            );
             engine.write(vec![write]).unwrap();
             engine.sync().unwrap();
         };

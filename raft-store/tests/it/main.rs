@@ -12,5 +12,6 @@ mod recovery;
 mod segment_files;
 mod sigkill;
 mod sled_files;
+mod snapshot_points;
 mod store;
 mod suite;

@@ -1,7 +1,7 @@
 //! Tests of the segment engine's files: crash recovery, corruption detection and space reclamation.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use proptest::prelude::*;
 use quorate_raft_store::{Engine as _, SegmentEngine, SegmentOptions, StoreError, Tree, Write};
@@ -16,6 +16,12 @@ const BLOCK_BYTES: usize = 4096;
 const SMALL_SEGMENTS: SegmentOptions = SegmentOptions {
     initial_segment_bytes: 8 << 10,
     max_segment_bytes: 32 << 10,
+    verified_bytes: usize::MAX,
+};
+/// Startup loads all segments but the newest from their index files.
+const UNVERIFIED_SEGMENTS: SegmentOptions = SegmentOptions {
+    verified_bytes: 0,
+    ..SMALL_SEGMENTS
 };
 
 /// The contents of an engine: values by tree and key.
@@ -87,7 +93,10 @@ proptest! {
 
     /// After a crash, the contents must equal those at the last sync or after some later batch.
     #[test]
-    fn synced_writes_survive_and_batches_are_atomic(steps in steps()) {
+    fn synced_writes_survive_and_batches_are_atomic(
+        steps in steps(),
+        verified_bytes in 0..100_000_usize,
+    ) {
         let directory = tempfile::tempdir().unwrap();
         let mut engine = open(directory.path());
         let mut expected = Pairs::new();
@@ -105,7 +114,8 @@ proptest! {
                 }
                 Step::Crash => {
                     drop(engine);
-                    engine = open(directory.path());
+                    let options = SegmentOptions { verified_bytes, ..SMALL_SEGMENTS };
+                    engine = SegmentEngine::open_with(directory.path(), options).unwrap();
                     let recovered = contents(&engine);
                     prop_assert!(states_since_sync.contains(&recovered));
                     expected = recovered;
@@ -129,9 +139,11 @@ fn disk_usage_is_bounded_when_old_entries_are_removed() {
         engine.sync().unwrap();
     }
     // The 50 live entries take one block each, 200 KiB in total, so a few 32 KiB segments suffice.
-    // The `- 1` excludes the watermark file.
-    let file_count = std::fs::read_dir(directory.path()).unwrap().count() - 1;
-    assert!(file_count <= 10, "{file_count} files");
+    let segment_count = data_files(directory.path()).len();
+    assert!(segment_count <= 9, "{segment_count} segments");
+    // Each sealed segment has an index file. The others are the watermark and at most one spare.
+    let file_count = std::fs::read_dir(directory.path()).unwrap().count();
+    assert!(file_count <= 2 * segment_count + 1, "{file_count} files");
     drop(engine);
     let engine = open(directory.path());
     // The 50 log entries and the `Meta` value, which has survived the reclamation of its segment.
@@ -158,6 +170,7 @@ fn segments_stay_small_while_the_log_is_short() {
     let options = SegmentOptions {
         initial_segment_bytes: 16 << 10,
         max_segment_bytes: 64 << 20,
+        ..SMALL_SEGMENTS
     };
     let engine = SegmentEngine::open_with(directory.path(), options).unwrap();
     for key in 1..300 {
@@ -275,6 +288,50 @@ fn corruption_is_reported_without_changes() {
     // A segment is missing from the middle of the sequence.
     std::fs::remove_file(&data_files(directory.path())[1]).unwrap();
     assert!(open_error(directory.path()).contains("was expected"));
+}
+
+fn index_file(segment: &Path) -> PathBuf {
+    segment.with_extension("index")
+}
+
+#[test]
+fn invalid_index_files_are_rebuilt() {
+    let directory = populated_directory();
+    let expected = contents(&open(directory.path()));
+    let segments = data_files(directory.path());
+    let indexes: Vec<_> = segments[..4].iter().map(|path| index_file(path)).collect();
+    let read_all = || indexes.iter().map(|path| std::fs::read(path).unwrap());
+    let intact: Vec<_> = read_all().collect();
+    // The index of another segment, and a missing, a damaged and a truncated one.
+    std::fs::rename(&indexes[1], &indexes[0]).unwrap();
+    overwrite(&indexes[2], 20, &[0xa5; 8]);
+    edit_file(&indexes[3], |bytes| bytes.truncate(10));
+    let orphan = directory.path().join("0.index");
+    std::fs::write(&orphan, &intact[0]).unwrap();
+
+    let engine = SegmentEngine::open_with(directory.path(), UNVERIFIED_SEGMENTS).unwrap();
+    assert!(contents(&engine) == expected);
+    assert!(read_all().eq(intact));
+    assert!(!orphan.exists());
+}
+
+#[test]
+fn missing_or_truncated_segment_is_detected_despite_its_index_file() {
+    let damages: [fn(&Path); 2] = [
+        |path| std::fs::remove_file(path).unwrap(),
+        |path| edit_file(path, |bytes| bytes.truncate(bytes.len() - BLOCK_BYTES)),
+    ];
+    for damage in damages {
+        for position in 0..2 {
+            let directory = populated_directory();
+            damage(&data_files(directory.path())[position]);
+            // The first attempt must not leave an index file that hides the damage.
+            for _ in 0..2 {
+                let result = SegmentEngine::open_with(directory.path(), UNVERIFIED_SEGMENTS);
+                assert!(result.unwrap_err().is_damage());
+            }
+        }
+    }
 }
 
 #[test]

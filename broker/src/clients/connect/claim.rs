@@ -663,11 +663,7 @@ impl ClaimHandler<'_> {
 
     /// Sends the CONNACK and attaches the connection to a new or resumed session. Returns the
     /// session and the Session Present flag.
-    pub(crate) fn attach(
-        &mut self,
-        key: ConnectionKey,
-        granted: Granted,
-    ) -> Option<(SessionKey, bool)> {
+    pub(crate) fn attach(&mut self, key: ConnectionKey, granted: Granted) -> Option<SessionKey> {
         self.connections.get(key)?;
         let Granted {
             pending,
@@ -754,7 +750,7 @@ impl ClaimHandler<'_> {
         if let Some(previous) = &previous_will {
             self.settle_will(&client, previous, is_will_due);
         }
-        Some((session, session_present))
+        Some(session)
     }
 
     /// Makes a session persistent and loads its checkpoint and subscriptions from `grant`. Does

@@ -1,223 +1,338 @@
 //! Batches the reads of persistent sessions that lag behind the newest messages.
 //!
-//! A lagging session fetches the messages that it has missed with *catch-up reads*, which are
-//! requests to a node that stores the shard.
-//!
-//! A reactor has at most one such read in flight per shard, however many sessions lag. A read
-//! starts at one session's offset and includes the sessions at higher offsets, so that they share
-//! one scan of the log. Reads alternate between two starting points:
-//!
-//! - the lowest offset, so that the sessions furthest behind join the reads of the others;
-//! - the session that has waited longest, so that a deep backlog cannot starve the others.
+//! The sessions at the front of a queue share a *round*: one catch-up read for each shard in which
+//! any of them lags. A round ends when all its reads have, so that the messages of the shards can
+//! be merged in the order in which they were appended. A queue has one round in flight at a time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use quorate_model::ids::{Offset, Revision};
-use quorate_model::message_log::{LogRead, MessageBatch};
+use quorate_model::ids::{Offset, Revision, Timestamp};
+use quorate_model::message_log::{
+    CatchUpBatch, CatchUpRead, MessageId, ReadDepth, SessionProgress,
+};
 use quorate_model::session::client_id::ClientId;
 
 /// Bounds the size of a read request, which lists the client ID of each session. No more sessions
 /// are added once the IDs total this many bytes.
 const MAX_CLIENT_ID_BYTES: usize = 256 * 1024;
 
-/// A session's position in the shard.
+/// A session's position in the log.
 #[derive(Debug)]
 pub(crate) struct CatchUpCursor {
     pub(crate) client: ClientId,
-    /// The first message that the session has not seen.
-    pub(crate) offset: Offset,
-    /// The revision at which the cluster state recorded this node as the session's owner. The node
-    /// that stores the log returns messages only for sessions that the requester owns, so it must
-    /// apply this revision before it answers.
+    /// For each shard in which the session lags, the first message that it has not seen.
+    pub(crate) next: Vec<MessageId>,
+    /// The revision at which the cluster state recorded this node as the session's owner. A core
+    /// returns messages only for sessions that the requester owns, so it must apply this first.
     pub(crate) claim_revision: Revision,
 }
 
 /// Numbers the entries in order of arrival, so the lowest ID has waited longest.
 type EntryId = u64;
 
-/// The lagging sessions of one reactor in one shard: at most one entry per session key `K`.
+/// Lagging sessions of one reactor: at most one entry per session key `K`.
 #[derive(Debug)]
 pub(crate) struct CatchUpQueue<K> {
+    depth: ReadDepth,
+    /// Includes the entries of the round.
     entries: BTreeMap<EntryId, (K, CatchUpCursor)>,
     by_session: BTreeMap<K, EntryId>,
-    by_offset: BTreeSet<(Offset, EntryId)>,
     next_id: EntryId,
-    /// The entries of the read in flight, in request order. Empty if there is none.
-    in_flight: Vec<EntryId>,
-    /// Whether the next read starts at the longest-waiting session instead of the lowest offset.
-    start_at_oldest: bool,
+    round: Option<Round>,
+}
+
+#[derive(Debug, Default)]
+struct Round {
+    /// Each entry, with its position in the request to each of its shards.
+    entries: Vec<(EntryId, Vec<(u8, usize)>)>,
+    /// The number of reads that are still in flight.
+    awaited: usize,
+    /// The responses by shard. That of a failed read is missing.
+    batches: BTreeMap<u8, CatchUpBatch>,
+}
+
+/// The result of a round.
+#[derive(Debug)]
+pub(crate) struct FinishedRound<K> {
+    pub(crate) batches: BTreeMap<u8, CatchUpBatch>,
+    /// The sessions that have not been removed from the queue during the round. They are now.
+    pub(crate) sessions: Vec<(K, MergedReads)>,
+}
+
+/// What one session gets from a round.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct MergedReads {
+    /// The messages to deliver, oldest first.
+    pub(crate) messages: Vec<MessageId>,
+    /// For each shard that has responded, the session's next offset once it has these messages.
+    pub(crate) next: Vec<MessageId>,
+    /// Whether the session has reached the end of each of these shards.
+    pub(crate) is_at_end: bool,
+    pub(crate) has_failed_read: bool,
 }
 
 impl<K: Copy + Ord> CatchUpQueue<K> {
-    pub(crate) const fn new() -> Self {
+    pub(crate) const fn new(depth: ReadDepth) -> Self {
         Self {
+            depth,
             entries: BTreeMap::new(),
             by_session: BTreeMap::new(),
-            by_offset: BTreeSet::new(),
             next_id: 0,
-            in_flight: Vec::new(),
-            start_at_oldest: false,
+            round: None,
         }
     }
 
-    /// Queues a session, replacing its previous entry. If the session is part of the read in
-    /// flight, that read's response will not advance it.
+    pub(crate) fn contains(&self, session: K) -> bool {
+        self.by_session.contains_key(&session)
+    }
+
+    /// Queues a session, which must lag in some shard and must not be in the queue.
     pub(crate) fn push(&mut self, session: K, cursor: CatchUpCursor) {
-        self.remove(session);
+        assert!(!cursor.next.is_empty(), "a session lags in no shard");
         let id = self.next_id;
         self.next_id += 1;
-        self.by_session.insert(session, id);
-        self.by_offset.insert((cursor.offset, id));
+        let previous = self.by_session.insert(session, id);
+        assert!(previous.is_none(), "a session is queued twice");
         self.entries.insert(id, (session, cursor));
     }
 
+    /// If the session is part of the round in flight, it gets nothing from that round.
     pub(crate) fn remove(&mut self, session: K) {
-        if let Some(id) = self.by_session.remove(&session)
-            && let Some((_, cursor)) = self.entries.remove(&id)
-        {
-            self.by_offset.remove(&(cursor.offset, id));
+        if let Some(id) = self.by_session.remove(&session) {
+            self.entries.remove(&id);
         }
     }
 
-    /// Returns the next read, unless one is in flight or the queue is empty.
-    pub(crate) fn start_read(&mut self, shard: u8) -> Option<LogRead> {
-        if !self.in_flight.is_empty() {
-            return None;
+    /// Returns the reads of the next round, unless one is in flight or the queue is empty. `ends`
+    /// has an offset that each shard is known to have reached.
+    pub(crate) fn start_round(&mut self, ends: &[Offset]) -> Vec<CatchUpRead> {
+        if self.round.is_some() || self.entries.is_empty() {
+            return Vec::new();
         }
-        let start = if self.start_at_oldest {
-            let (id, (_, cursor)) = self.entries.first_key_value()?;
-            (cursor.offset, *id)
-        } else {
-            *self.by_offset.first()?
-        };
-        self.start_at_oldest = !self.start_at_oldest;
-        let mut read = LogRead {
-            shard,
-            from: start.0,
-            min_revision: Revision::default(),
-            sessions: Vec::new(),
-            no_wait: false,
-        };
+        let mut round = Round::default();
+        let mut reads = BTreeMap::new();
         let mut bytes = 0;
-        for (offset, id) in self.by_offset.range(start..).take(LogRead::MAX_SESSIONS) {
-            let (_, cursor) = &self.entries[id];
-            self.in_flight.push(*id);
-            read.min_revision = read.min_revision.max(cursor.claim_revision);
-            read.sessions.push((cursor.client.clone(), *offset));
+        for (id, (_, cursor)) in self.entries.iter().take(CatchUpRead::MAX_SESSIONS) {
+            let mut positions = Vec::with_capacity(cursor.next.len());
+            for &MessageId { shard, offset } in &cursor.next {
+                let read = reads.entry(shard).or_insert_with(|| CatchUpRead {
+                    shard,
+                    min_revision: Revision::default(),
+                    min_end: ends[usize::from(shard)],
+                    depth: self.depth,
+                    sessions: Vec::new(),
+                });
+                read.min_revision = read.min_revision.max(cursor.claim_revision);
+                positions.push((shard, read.sessions.len()));
+                read.sessions.push((cursor.client.clone(), offset));
+            }
+            round.entries.push((*id, positions));
             bytes += cursor.client.as_str().len();
             if bytes >= MAX_CLIENT_ID_BYTES {
                 break;
             }
         }
-        Some(read)
+        round.awaited = reads.len();
+        self.round = Some(round);
+        reads.into_values().collect()
     }
 
-    /// Completes the read in flight; `response` is `None` if it failed. Removes and returns the
-    /// sessions that the response *advances*, meaning that it covers the session and scanned past
-    /// its offset. Each is returned with the offset at which it was queued, and the caller queues
-    /// it again if it still lags. The other sessions keep their place in the queue.
-    pub(crate) fn finish_read(&mut self, response: Option<&MessageBatch>) -> BTreeMap<K, Offset> {
-        let mut advanced = BTreeMap::new();
-        // `response.skipped` lists the sessions that the response does not cover, by their index in
-        // the request: this node no longer owns them, or the read reached the serving node's limit
-        // on topic filters.
-        for (index, id) in (0..).zip(std::mem::take(&mut self.in_flight)) {
-            if let Some(response) = response
-                && let Some(&(session, CatchUpCursor { offset, .. })) = self.entries.get(&id)
-                && offset < response.next
-                && response.skipped.binary_search(&index).is_err()
-            {
-                advanced.insert(session, offset);
-                self.remove(session);
-            }
+    /// Records the response of one shard, which is `None` if the read has failed. Returns the round
+    /// once it is complete.
+    pub(crate) fn on_response(
+        &mut self,
+        shard: u8,
+        response: Option<CatchUpBatch>,
+    ) -> Option<FinishedRound<K>> {
+        let round = self.round.as_mut()?;
+        round.batches.extend(response.map(|batch| (shard, batch)));
+        round.awaited -= 1;
+        let round = self.round.take_if(|round| round.awaited == 0)?;
+        let times = message_times(&round.batches);
+        let mut sessions = Vec::new();
+        for (id, positions) in round.entries {
+            let Some((session, _)) = self.entries.remove(&id) else {
+                continue;
+            };
+            self.by_session.remove(&session);
+            let progress = positions.iter().filter_map(|&(shard, position)| {
+                Some((shard, round.batches.get(&shard)?.sessions.get(position)?))
+            });
+            let progress: Vec<_> = progress.collect();
+            let mut merged = merge(&progress, &times);
+            merged.has_failed_read = progress.len() < positions.len();
+            sessions.push((session, merged));
         }
-        advanced
+        Some(FinishedRound {
+            batches: round.batches,
+            sessions,
+        })
+    }
+}
+
+/// When each message was appended. The times never decrease within a shard, so that sorting by them
+/// keeps the shard's order.
+fn message_times(batches: &BTreeMap<u8, CatchUpBatch>) -> BTreeMap<MessageId, Timestamp> {
+    let mut times = Vec::new();
+    for (&shard, batch) in batches {
+        let mut latest = Timestamp::default();
+        for message in batch.messages.messages() {
+            latest = latest.max(message.time);
+            let offset = message.offset;
+            times.push((MessageId { shard, offset }, latest));
+        }
+    }
+    BTreeMap::from_iter(times)
+}
+
+/// Merges one session's messages from several shards. A message is held back, and read again later,
+/// if another shard may have an older one that has not been read yet.
+fn merge(
+    progress: &[(u8, &SessionProgress)],
+    times: &BTreeMap<MessageId, Timestamp>,
+) -> MergedReads {
+    let remainders = progress.iter();
+    let remainders = remainders.filter_map(|(shard, progress)| Some((progress.remainder?, *shard)));
+    let oldest_unread = remainders.min();
+    let mut messages = Vec::new();
+    let mut next = Vec::with_capacity(progress.len());
+    for &(shard, progress) in progress {
+        let mut offset = progress.next;
+        for id in progress
+            .offsets
+            .iter()
+            .map(|&offset| MessageId { shard, offset })
+        {
+            // A missing message has been removed from the log.
+            let Some(&time) = times.get(&id) else {
+                continue;
+            };
+            if oldest_unread.is_some_and(|(unread, other)| other != shard && time > unread) {
+                offset = id.offset;
+                break;
+            }
+            messages.push((time, id));
+        }
+        next.push(MessageId { shard, offset });
+    }
+    messages.sort_unstable();
+    MergedReads {
+        messages: messages.into_iter().map(|(_, id)| id).collect(),
+        next,
+        is_at_end: oldest_unread.is_none(),
+        has_failed_read: false,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::message_log::{FetchedMessage, LoggedFor, MessageBatchWriter};
+
     use super::*;
 
-    fn cursor(offset: u64) -> CatchUpCursor {
-        CatchUpCursor {
-            client: ClientId::new("client").unwrap(),
-            offset: Offset::new(offset),
-            claim_revision: Revision::new(offset),
-        }
+    const END: Offset = Offset::new(100);
+
+    fn id(shard: u8, offset: u64) -> MessageId {
+        let offset = Offset::new(offset);
+        MessageId { shard, offset }
     }
 
-    fn queue(offsets: impl IntoIterator<Item = u64>) -> CatchUpQueue<usize> {
-        let mut queue = CatchUpQueue::new();
-        for (session, offset) in offsets.into_iter().enumerate() {
-            queue.push(session, cursor(offset));
+    /// A queue of sessions that lag in two shards.
+    fn queue(sessions: usize, client: &str) -> CatchUpQueue<usize> {
+        let mut queue = CatchUpQueue::new(ReadDepth::All);
+        for session in 0..sessions {
+            let cursor = CatchUpCursor {
+                client: ClientId::new(client).unwrap(),
+                next: vec![id(0, 0), id(1, 0)],
+                claim_revision: Revision::new(session as u64),
+            };
+            queue.push(session, cursor);
         }
         queue
     }
 
-    /// Completes the read in flight with a response that ends at offset `next`, and returns the
-    /// sessions that it advances.
-    fn finish(queue: &mut CatchUpQueue<usize>, next: u64, skipped: &[u32]) -> Vec<usize> {
-        let mut response = MessageBatch::empty(Offset::new(next));
-        response.skipped = skipped.to_vec();
-        queue.finish_read(Some(&response)).into_keys().collect()
-    }
-
-    #[test]
-    fn thousands_of_sessions_share_a_few_sequential_reads() {
-        let mut queue = queue((0..8_000).rev());
-        let mut reads = 0;
-        let mut advanced = 0;
-        while queue.start_read(0).is_some() {
-            assert_eq!(queue.start_read(0), None);
-            reads += 1;
-            advanced += finish(&mut queue, 10_000, &[]).len();
+    /// A response for one session, whose messages have their offsets as their times. `unread` is the
+    /// first message that did not fit.
+    fn response(offsets: &[u64], unread: Option<u64>) -> Option<CatchUpBatch> {
+        let mut messages = MessageBatchWriter::default();
+        for &offset in offsets {
+            messages.add(&FetchedMessage {
+                offset: Offset::new(offset),
+                view_revision: Revision::default(),
+                time: Timestamp::new(offset),
+                topic: "t",
+                filters: LoggedFor::default(),
+                body: b"",
+            });
         }
-        assert_eq!(advanced, 8_000);
-        // A read holds up to 2,048 sessions, so four reads from the lowest offset are enough. They
-        // alternate with reads from the longest-waiting session, which advance only that session
-        // because it has the highest offset here.
-        assert!(reads <= 8, "{reads} reads");
+        let progress = SessionProgress {
+            offsets: offsets.iter().copied().map(Offset::new).collect(),
+            next: unread.map_or(END, Offset::new),
+            remainder: unread.map(Timestamp::new),
+        };
+        Some(CatchUpBatch {
+            messages: messages.finish(END),
+            sessions: vec![progress],
+        })
+    }
+
+    fn round(first: Option<CatchUpBatch>, second: Option<CatchUpBatch>) -> MergedReads {
+        let mut queue = queue(1, "client");
+        assert_eq!(queue.start_round(&[END; 2]).len(), 2);
+        assert!(queue.on_response(0, first).is_none());
+        let mut round = queue.on_response(1, second).unwrap();
+        assert!(!queue.contains(0));
+        round.sessions.remove(0).1
     }
 
     #[test]
-    fn deep_backlog_does_not_starve_other_sessions() {
-        let mut queue = queue([0, 1_000_000]);
-        assert_eq!(queue.start_read(0).unwrap().from.get(), 0);
-        assert_eq!(finish(&mut queue, 100, &[]), [0]);
-        queue.push(0, cursor(100));
-        assert_eq!(queue.start_read(0).unwrap().from.get(), 1_000_000);
+    fn messages_of_all_shards_are_merged_by_time() {
+        let merged = round(response(&[2, 5], None), response(&[1, 3], None));
+        assert_eq!(merged.messages, [id(1, 1), id(0, 2), id(1, 3), id(0, 5)]);
+        assert_eq!(merged.next, [id(0, 100), id(1, 100)]);
+        assert!(merged.is_at_end);
     }
 
     #[test]
-    fn response_does_not_advance_skipped_requeued_or_removed_sessions() {
-        let mut queue = queue([1, 2, 3, 4]);
-        assert_eq!(queue.start_read(0).unwrap().min_revision, Revision::new(4));
-        queue.push(1, cursor(2));
-        queue.remove(2);
-        assert_eq!(finish(&mut queue, 100, &[0]), [3]);
-        queue.start_read(0).unwrap();
-        assert_eq!(finish(&mut queue, 100, &[]), [0, 1]);
+    fn message_does_not_overtake_an_older_one_that_is_yet_to_be_read() {
+        let merged = round(response(&[2, 5], None), response(&[1], Some(3)));
+        assert_eq!(merged.messages, [id(1, 1), id(0, 2)]);
+        assert_eq!(merged.next, [id(0, 5), id(1, 3)]);
+        assert!(!merged.is_at_end);
     }
 
     #[test]
-    fn failed_read_is_repeated() {
-        let mut queue = queue([1, 2]);
-        let read = queue.start_read(0);
-        assert!(queue.finish_read(None).is_empty());
-        assert_eq!(queue.start_read(0), read);
+    fn shard_that_cannot_be_read_does_not_hold_back_the_others() {
+        let merged = round(None, response(&[1], None));
+        assert_eq!(merged.messages, [id(1, 1)]);
+        assert_eq!(merged.next, [id(1, 100)]);
+        assert!(merged.has_failed_read);
     }
 
     #[test]
-    fn long_client_ids_are_spread_over_several_reads() {
-        let mut queue = CatchUpQueue::new();
-        for session in 0..100 {
-            let client = ClientId::new("x".repeat(60_000)).unwrap();
-            let mut cursor = cursor(0);
-            cursor.client = client;
-            queue.push(session, cursor);
-        }
+    fn session_that_is_queued_again_gets_nothing_from_the_earlier_round() {
+        let mut queue = queue(1, "client");
+        queue.start_round(&[END; 2]);
+        queue.remove(0);
+        let cursor = CatchUpCursor {
+            client: ClientId::new("client").unwrap(),
+            next: vec![id(1, 7)],
+            claim_revision: Revision::default(),
+        };
+        queue.push(0, cursor);
+        assert!(queue.start_round(&[END; 2]).is_empty());
+        queue.on_response(0, None);
+        assert!(queue.on_response(1, None).unwrap().sessions.is_empty());
+        assert_eq!(queue.start_round(&[END; 2]).len(), 1);
+    }
+
+    #[test]
+    fn round_is_bounded_by_sessions_and_by_their_client_ids() {
+        let reads = queue(8_000, "client").start_round(&[END; 2]);
+        assert_eq!(reads[0].sessions.len(), CatchUpRead::MAX_SESSIONS);
+        assert_eq!(reads[0].min_revision, Revision::new(2_047));
         // The fifth ID takes the total past `MAX_CLIENT_ID_BYTES`.
-        assert_eq!(queue.start_read(0).unwrap().sessions.len(), 5);
+        let reads = queue(100, &"x".repeat(60_000)).start_round(&[END; 2]);
+        assert_eq!(reads[0].sessions.len(), 5);
     }
 }

@@ -11,7 +11,7 @@ mod group_consumer;
 mod tail;
 mod writer;
 
-pub(crate) use catch_up::{CatchUpCursor, CatchUpQueue};
+pub(crate) use catch_up::{CatchUpCursor, CatchUpQueue, MergedReads};
 pub(crate) use group_consumer::{ConsumerConfig, GroupConsumer, MemberStatus};
-pub(crate) use tail::{FetchOutcome, FetchRequest, Tail, TailBatch};
+pub(crate) use tail::{FetchOutcome, Tail, TailBatch};
 pub(crate) use writer::{LogWaiter, LogWaiters, LogWriter};

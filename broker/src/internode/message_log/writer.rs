@@ -19,6 +19,7 @@ use crate::util::ids::{PendingAckId, ReactorNumber, SessionHandle};
 
 /// The size limit of one batch, unless a single message is larger.
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
+const MAX_APPEND_COMMANDS: usize = 1_024;
 /// Once this much is queued, clients that publish to the shard are paused.
 const QUEUE_FULL_BYTES: usize = 16 * 1024 * 1024;
 
@@ -72,15 +73,13 @@ struct Queue {
 /// The appends and releases that are written in one request.
 #[derive(Debug, Default)]
 pub(crate) struct LogBatch {
-    /// The highest `view_revision` passed to `append` for any of the messages.
-    view_revision: Revision,
     released_ids: Vec<PublishId>,
-    /// The messages to append, already encoded.
-    messages: MessageWriter,
-    /// The total size of the messages' topics and bodies, plus `RELEASE_BYTES` per release.
+    /// The messages to append, already encoded, in groups that were routed at one revision.
+    messages: Vec<(Revision, MessageWriter)>,
+    /// The total size of the messages, plus `RELEASE_BYTES` per release.
     pub(crate) bytes: usize,
-    /// Nothing more may be added, because the next message could conflict with a release in this
-    /// batch.
+    /// Nothing more may be added, because the batch has enough commands, or the next message could
+    /// conflict with a release in it.
     is_closed: bool,
     /// Holds something that may not linger.
     is_urgent: bool,
@@ -115,12 +114,11 @@ impl LogWriter {
             let release_epoch = last.release_epochs.get(&id.unreleased.session);
             last.is_closed |= release_epoch.is_some_and(|epoch| *epoch < id.epoch);
         }
-        let bytes = message.topic.len() + message.body.len();
+        let bytes = message.encoded_len();
         let batch = queue.batch_with_capacity(bytes);
-        batch.messages.add(message);
+        batch.add_message(message, view_revision);
         batch.is_urgent |= !may_linger;
         batch.bytes += bytes;
-        batch.view_revision = batch.view_revision.max(view_revision);
         if let Some((reactor, _)) = &waiter {
             self.load.add(*reactor, bytes);
             batch.shares.push((*reactor, bytes));
@@ -147,7 +145,7 @@ impl LogWriter {
         // Without a waiter, the client may reuse the ID before this batch is written. Such a
         // message must go in a later batch, or it would be applied before the release and discarded
         // as a duplicate.
-        batch.is_closed = waiter.is_none();
+        batch.is_closed |= waiter.is_none();
         batch.waiters.extend(waiter);
         queue.bytes += RELEASE_BYTES;
         queue.is_full()
@@ -203,7 +201,7 @@ impl LogWriter {
         let mut queue = self.queue.lock();
         for batch in &mut queue.batches {
             self.remove_from_load(batch);
-            batch.messages = MessageWriter::default();
+            batch.messages.clear();
             let release_bytes = batch.released_ids.len() * RELEASE_BYTES;
             bytes += batch.bytes - release_bytes;
             batch.bytes = release_bytes;
@@ -262,14 +260,25 @@ impl Queue {
 }
 
 impl LogBatch {
+    fn add_message(&mut self, message: &StoredMessage<'_>, view_revision: Revision) {
+        let last = self.messages.last_mut();
+        if let Some((_, messages)) = last.filter(|(revision, _)| *revision == view_revision) {
+            return messages.add(message);
+        }
+        let mut messages = MessageWriter::default();
+        messages.add(message);
+        self.messages.push((view_revision, messages));
+        self.is_closed |= self.messages.len() >= MAX_APPEND_COMMANDS;
+    }
+
     /// Converts the batch into commands for the shard. Releases go last: if a release with a newer
     /// epoch were applied first, the log would ignore the session's messages with an older epoch.
     pub(crate) fn into_commands(self) -> Vec<ShardCommand> {
         let mut commands = Vec::new();
-        if !self.messages.is_empty() {
+        for (view_revision, messages) in self.messages {
             commands.push(ShardCommand::Append {
-                view_revision: self.view_revision,
-                messages: self.messages.into_bytes(),
+                view_revision,
+                messages: messages.into_bytes(),
             });
         }
         if !self.released_ids.is_empty() {
@@ -282,7 +291,7 @@ impl LogBatch {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::message_log::UnreleasedId;
+    use quorate_model::message_log::{LoggedFor, UnreleasedId};
 
     use super::*;
 
@@ -300,6 +309,7 @@ mod tests {
         let message = StoredMessage {
             id: Some(id),
             topic: "t",
+            filters: LoggedFor::default(),
             body: b"",
         };
         writer.append(&message, Revision::default(), None, false);
@@ -334,13 +344,14 @@ mod tests {
         let message = StoredMessage {
             id: None,
             topic: "t",
+            filters: LoggedFor::default(),
             body: b"",
         };
         let write = |(now_ms, may_linger)| {
             writer.append(&message, Revision::default(), None, may_linger);
             let bytes = start_write(&writer, now_ms).map_or(0, |batch| batch.bytes);
             writer.finish_write(bytes);
-            bytes
+            bytes / message.encoded_len()
         };
         let appends = [
             (0, true),
@@ -351,6 +362,26 @@ mod tests {
             (12, false),
         ];
         assert_eq!(appends.map(write), [1, 0, 0, 3, 0, 2]);
+    }
+
+    #[test]
+    fn message_is_logged_with_the_revision_at_which_it_was_routed() {
+        let writer = LogWriter::default();
+        let message = StoredMessage {
+            id: None,
+            topic: "t",
+            filters: LoggedFor::default(),
+            body: b"",
+        };
+        for revision in [4, 4, 5] {
+            writer.append(&message, Revision::new(revision), None, false);
+        }
+        let commands = start_write(&writer, 0).unwrap().into_commands();
+        let revisions = commands.iter().map(|command| match command {
+            ShardCommand::Append { view_revision, .. } => view_revision.get(),
+            other => panic!("{other:?}"),
+        });
+        assert!(revisions.eq([4, 5]));
     }
 
     #[test]
@@ -376,6 +407,7 @@ mod tests {
         let message = StoredMessage {
             id: None,
             topic: "t",
+            filters: LoggedFor::default(),
             body: b"",
         };
         writer.append(&message, Revision::default(), waiter(), false);
@@ -397,6 +429,7 @@ mod tests {
         let message = StoredMessage {
             id: None,
             topic: "t",
+            filters: LoggedFor::default(),
             body: &body,
         };
         for _ in 0..3 {

@@ -146,7 +146,7 @@ impl Proposals {
                 self.pending_retains.add(topic);
                 Some(topic.clone())
             }
-            Command::AddRoute { filter } | Command::AddGroupRoute { filter } => {
+            Command::AddRoute { filter } | Command::AddGroupRoute { filter, .. } => {
                 self.pending_routes.add(&self.hash(filter));
                 None
             }
@@ -169,7 +169,7 @@ impl Proposals {
         self.load.add(reactor, cost);
         // A later command for the same route makes a postponed removal obsolete.
         if let Command::AddRoute { filter }
-        | Command::AddGroupRoute { filter }
+        | Command::AddGroupRoute { filter, .. }
         | Command::RemoveRoute { filter } = &queued.command
             && let Some(obsolete) = queue.postponed.remove(filter)
         {

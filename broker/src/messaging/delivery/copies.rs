@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use quorate_model::ids::{Offset, Revision};
+use quorate_model::ids::Revision;
+use quorate_model::message_log::MessageId;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::{Message, MessageRef};
 
@@ -17,7 +18,7 @@ const MIN_PRUNED_LEN: usize = 64;
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StoredAt {
     Retained(Revision, TopicName),
-    Log { shard: u8, offset: Offset },
+    Log(MessageId),
 }
 
 /// Keeps no message alive: a copy is freed with the last session or output buffer that holds it.
@@ -59,6 +60,7 @@ impl StoredCopies {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::ids::Offset;
     use quorate_model::retained::QoS;
 
     use super::*;
@@ -70,7 +72,7 @@ mod tests {
         let payload = [0; MIN_SHARED_BYTES];
         let mut share = |offset| {
             let offset = Offset::new(offset);
-            let stored_at = || StoredAt::Log { shard: 0, offset };
+            let stored_at = || StoredAt::Log(MessageId { shard: 0, offset });
             let message = message(QoS::AtLeastOnce, &payload);
             copies.share(&message, stored_at).unwrap()
         };

@@ -9,9 +9,11 @@ use std::mem;
 use quorate_conf::SharedStrategy;
 use quorate_model::Target;
 use quorate_model::ids::{NodeId, Revision};
+use quorate_model::message_log::{LoggedFor, LoggedForBuf};
 use quorate_model::routing::rotation::Rotation;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::index::MatchCache;
 use quorate_mqtt::message::MessageRef;
@@ -38,8 +40,8 @@ pub(crate) struct Routes {
     excluded_groups: Vec<GroupNumber>,
     /// Whether this node had any peers at the latest lookup.
     has_peers: bool,
-    /// Revision of the view at the latest lookup.
-    last_view_revision: Option<Revision>,
+    /// The filters of the log's matching routes.
+    logged_for: LoggedForBuf,
     /// How many times a node has been chosen for a group; seeds the next pseudo-random choice.
     selection_count: u64,
 }
@@ -55,9 +57,28 @@ pub(crate) struct Destinations {
     pub(crate) log_revision: Option<Revision>,
     /// The message must be logged, but a node that stores the log reports a nearly full disk.
     pub(crate) is_log_full: bool,
+    /// The message must be logged for a consumer whose backlog may grow no further.
+    pub(crate) is_backlog_full: bool,
+    /// The length of [`Routes::logged_for`].
+    pub(crate) filter_bytes: usize,
     /// The destinations are unknown because there is no cluster view, as happens briefly while a
     /// core rejoins.
     pub(crate) is_unknown: bool,
+}
+
+impl Destinations {
+    fn add_log_route(
+        &mut self,
+        view: &ClusterView,
+        filter: &TopicFilter,
+        logged_for: &mut LoggedForBuf,
+    ) {
+        logged_for.push(filter);
+        self.filter_bytes = logged_for.get().as_str().len();
+        self.log_revision = Some(view.revision());
+        self.is_log_full = view.is_log_full();
+        self.is_backlog_full |= view.refuses_filter(filter);
+    }
 }
 
 /// A route that matches a topic.
@@ -68,8 +89,8 @@ enum CachedRoute {
     /// A peer whose persistent sessions read the topic from the message log. It needs a forwarded
     /// copy only if the message is not logged.
     LogReader(NodeId),
-    /// The message log itself.
-    Log,
+    /// The message log itself, with the filter of its route.
+    Log(TopicFilter),
     /// A shared-subscription group. One node gets the message: either one of the peers in `nodes`,
     /// or this node if it has members.
     Group {
@@ -98,13 +119,17 @@ impl Routes {
             nodes: Vec::new(),
             excluded_groups: Vec::new(),
             has_peers: false,
-            last_view_revision: None,
+            logged_for: LoggedForBuf::default(),
             selection_count: 0,
         }
     }
 
     pub(crate) fn excluded_groups(&self) -> &[GroupNumber] {
         &self.excluded_groups
+    }
+
+    pub(crate) fn logged_for(&self) -> LoggedFor<'_> {
+        self.logged_for.get()
     }
 
     /// Lends the destination peers. Return the buffer with `recycle_nodes`.
@@ -125,6 +150,7 @@ impl Routes {
         self.has_peers = false;
         self.nodes.clear();
         self.excluded_groups.clear();
+        self.logged_for.clear();
     }
 
     /// Removes the destinations that already have the retained message. Nodes chosen for a group
@@ -166,7 +192,7 @@ impl Routes {
             cache,
             nodes: chosen,
             excluded_groups,
-            last_view_revision,
+            logged_for,
             selection_count,
             ..
         } = self;
@@ -186,7 +212,6 @@ impl Routes {
         };
         shared.control.view(&mut |view| {
             destinations.is_unknown = false;
-            *last_view_revision = Some(view.revision());
             for route in view.cached_targets(topic, cache, CachedRoute::from_target) {
                 let (filter, nodes, rotation) = match route {
                     CachedRoute::Node(node) => {
@@ -199,9 +224,10 @@ impl Routes {
                         }
                         continue;
                     }
-                    CachedRoute::Log => {
-                        destinations.log_revision = is_for_log.then(|| view.revision());
-                        destinations.is_log_full = is_for_log && view.is_log_full();
+                    CachedRoute::Log(filter) => {
+                        if is_for_log {
+                            destinations.add_log_route(view, filter, logged_for);
+                        }
                         continue;
                     }
                     // The group reads this message from the log, so no node delivers it directly.
@@ -247,18 +273,23 @@ impl Routes {
         destinations
     }
 
-    /// Returns the view's revision if messages on `topic` must be logged, otherwise `None`.
-    pub(crate) fn log_revision(&mut self, shared: &Shared, topic: &str) -> Option<Revision> {
-        // Without a view the closure does not run. Assume then that the message must be logged, and
-        // return the last known revision.
-        let mut revision = self.last_view_revision;
+    /// Like [`Self::find`], but looks up only the routes of the log, and only changes
+    /// [`Self::logged_for`].
+    pub(crate) fn find_log_routes(&mut self, shared: &Shared, topic: &str) -> Destinations {
+        self.logged_for.clear();
+        let mut destinations = Destinations {
+            is_unknown: true,
+            ..Destinations::default()
+        };
         shared.control.view(&mut |view| {
-            let routes = view.cached_targets(topic, &mut self.cache, CachedRoute::from_target);
-            let is_logged = routes.iter().any(|route| matches!(route, CachedRoute::Log));
-            revision = is_logged.then(|| view.revision());
-            self.last_view_revision = Some(view.revision());
+            destinations.is_unknown = false;
+            for route in view.cached_targets(topic, &mut self.cache, CachedRoute::from_target) {
+                if let CachedRoute::Log(filter) = route {
+                    destinations.add_log_route(view, filter, &mut self.logged_for);
+                }
+            }
         });
-        revision
+        destinations
     }
 }
 
@@ -277,7 +308,7 @@ impl CachedRoute {
         match target {
             Target::Node(node) => Self::Node(node),
             Target::LogReader(node) => Self::LogReader(node),
-            Target::Log => Self::Log,
+            Target::Log(filter) => Self::Log(filter.clone()),
             Target::Group { filter, members } => {
                 let nodes = members.iter().copied();
                 Self::Group {
@@ -336,7 +367,6 @@ mod tests {
     use quorate_model::topic::name::TopicName;
 
     use super::*;
-    use crate::runtime::fixture;
 
     #[test]
     fn nodes_are_chosen_in_proportion_to_their_members() {
@@ -362,16 +392,6 @@ mod tests {
             });
             assert!(expected.contains(&forwarded.count()), "{strategy:?}");
         }
-    }
-
-    /// A core has no view while it rejoins. A persistent session may still need the message.
-    #[test]
-    fn message_is_logged_while_the_node_has_no_view() {
-        let revision = Some(Revision::new(7));
-        let mut routes = Routes::new();
-        routes.last_view_revision = revision;
-        let shared = fixture::shared();
-        assert_eq!(routes.log_revision(&shared, "t"), revision);
     }
 
     #[test]

@@ -12,10 +12,12 @@
 //! IDs carry the session's epoch, and the log ignores entries with an outdated one.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_model::ids::Revision;
-use quorate_model::message_log::{PublishId, Record, StoredMessage, UnreleasedId};
+use quorate_model::message_log::{
+    LogAlarm, LoggedFor, LoggedForBuf, PublishId, StoredMessage, UnreleasedId,
+};
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_mqtt::message::{Message, MessageRef};
@@ -34,11 +36,13 @@ use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
 
 /// Larger messages do not fit into a log entry.
 const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;
+const MAX_FILTER_BYTES: usize = 2 * 1024 * 1024;
 /// Publishers are paused once a shard's append queue reaches this size.
 const APPEND_QUEUE_FULL_BYTES: usize = 4 * 1024 * 1024;
 
-pub(crate) fn fits_into_log(message: &MessageRef<'_>) -> bool {
-    message.memory_size() <= MAX_MESSAGE_BYTES
+/// `filter_bytes` is the length of the filters that the message is to be logged for.
+pub(crate) fn fits_into_log(message: &MessageRef<'_>, filter_bytes: usize) -> bool {
+    message.memory_size() <= MAX_MESSAGE_BYTES && filter_bytes <= MAX_FILTER_BYTES
 }
 
 /// What an append needs to know about the message's publisher.
@@ -51,6 +55,18 @@ pub(crate) struct AppendSource {
     pub(crate) id: Option<PublishId>,
     /// The publisher's session, which is paused if the log cannot keep up.
     session: Option<SessionKey>,
+}
+
+/// A message to append, apart from its topic and filters.
+#[derive(Debug)]
+pub(crate) struct Append {
+    pub(crate) record: Vec<u8>,
+    pub(crate) source: AppendSource,
+    /// The revision of the view in which the log's routes were found. `None` if there were none.
+    pub(crate) view_revision: Option<Revision>,
+    /// Such a message has no publisher to whom it could be refused.
+    pub(crate) is_will_or_event: bool,
+    pub(crate) ack_id: Option<PendingAckId>,
 }
 
 /// The appends that are held back to preserve their order.
@@ -80,9 +96,10 @@ struct QueuedEntry {
 #[derive(Debug)]
 enum LogEntry {
     Message {
-        message: Arc<Message>,
-        source: AppendSource,
-        ack_id: Option<PendingAckId>,
+        topic: Box<str>,
+        /// Looked up again when the message is written, unless the node then has no view.
+        filters: LoggedForBuf,
+        append: Append,
     },
     Release {
         id: PublishId,
@@ -94,13 +111,28 @@ enum LogEntry {
 }
 
 impl LogEntry {
+    fn message(topic: &str, filters: LoggedFor<'_>, append: Append) -> Self {
+        Self::Message {
+            topic: topic.into(),
+            filters: filters.into(),
+            append,
+        }
+    }
+
+    fn message_bytes(&self) -> usize {
+        match self {
+            Self::Message {
+                topic,
+                filters,
+                append,
+            } => topic.len() + filters.get().as_str().len() + append.record.len(),
+            Self::Release { .. } => 0,
+            Self::Discarded { message_bytes } => *message_bytes,
+        }
+    }
+
     fn memory_size(&self) -> usize {
-        size_of::<QueuedEntry>()
-            + match self {
-                Self::Message { message, .. } => message.memory_size(),
-                Self::Release { .. } => 0,
-                Self::Discarded { message_bytes } => *message_bytes,
-            }
+        size_of::<QueuedEntry>() + self.message_bytes()
     }
 }
 
@@ -132,15 +164,12 @@ impl AppendQueue {
     /// Discards the messages for which a client awaits an ack, and adds those acks to `waiters`.
     fn discard_messages(&mut self, waiters: &mut Vec<LogWaiter>) {
         for queued in &mut self.entries {
-            if let LogEntry::Message {
-                message,
-                source,
-                ack_id: Some(ack_id),
-            } = &queued.entry
-                && source.session.is_some()
+            if let LogEntry::Message { append, .. } = &queued.entry
+                && let Some(ack_id) = append.ack_id
+                && append.source.session.is_some()
             {
-                waiters.push(LogWaiter::Message(*ack_id));
-                let message_bytes = message.memory_size();
+                waiters.push(LogWaiter::Message(ack_id));
+                let message_bytes = queued.entry.message_bytes();
                 queued.entry = LogEntry::Discarded { message_bytes };
             }
         }
@@ -166,20 +195,14 @@ impl Appender {
     /// append ensures that such a session receives the message from the log instead.
     pub(crate) fn queue_retained(
         &mut self,
-        message: &MessageRef<'_>,
-        source: AppendSource,
-        ack_id: Option<PendingAckId>,
+        topic: &str,
+        filters: LoggedFor<'_>,
+        append: Append,
     ) -> AppendSlot {
-        let entry = LogEntry::Message {
-            message: message.to_shared(),
-            source,
-            ack_id,
-        };
-        let queue = self.queue(source.shard);
-        AppendSlot {
-            shard: source.shard,
-            sequence: queue.push(entry, false),
-        }
+        let shard = append.source.shard;
+        let entry = LogEntry::message(topic, filters, append);
+        let sequence = self.queue(shard).push(entry, false);
+        AppendSlot { shard, sequence }
     }
 }
 
@@ -236,34 +259,23 @@ impl AppendHandler<'_> {
 
     /// Appends a message behind any queued entries. Pauses the publisher if the queue or the
     /// shard's writer is full.
-    ///
-    /// `view_revision` is that of the view in which the message's route to the log was found.
-    pub(crate) fn append(
-        &mut self,
-        message: &MessageRef<'_>,
-        source: AppendSource,
-        view_revision: Revision,
-        ack_id: Option<PendingAckId>,
-    ) {
+    pub(crate) fn append(&mut self, topic: &str, filters: LoggedFor<'_>, append: Append) {
+        let source = append.source;
         let entry = source
             .session
             .and_then(|session| self.sessions.get(session));
         if let Some(key) = entry.and_then(|entry| entry.connection) {
             let resource = Resource::Log(source.shard);
+            let bytes = topic.len() + filters.as_str().len() + append.record.len();
             let now = self.turn.now();
             self.connections
-                .charge(key, resource, message.memory_size(), now);
+                .charge(key, resource, bytes + size_of::<Message>(), now);
         }
         let queue = self.appender.queue(source.shard);
         let is_full = if queue.entries.is_empty() {
-            self.write_message(message, source, view_revision, ack_id)
+            self.write_message(topic, filters, &append)
         } else {
-            let entry = LogEntry::Message {
-                message: message.to_shared(),
-                source,
-                ack_id,
-            };
-            queue.push(entry, true);
+            queue.push(LogEntry::message(topic, filters, append), true);
             queue.is_full()
         };
         if let Some(session) = source.session.filter(|_| is_full) {
@@ -273,37 +285,61 @@ impl AppendHandler<'_> {
     }
 
     /// Passes the message to the shard's writer. Returns whether the publisher should be paused.
-    fn write_message(
-        &self,
-        message: &MessageRef<'_>,
-        source: AppendSource,
-        view_revision: Revision,
-        ack_id: Option<PendingAckId>,
-    ) -> bool {
-        let expires = self
-            .shared
-            .stored_expiry(message.meta.expires, self.turn.now());
-        let body = Record {
-            qos: message.meta.qos,
-            retain: message.meta.retain,
-            publisher: message.meta.publisher,
-            expires,
-            properties: message.properties,
-            payload: message.payload,
-        }
-        .to_bytes();
+    fn write_message(&mut self, topic: &str, filters: LoggedFor<'_>, append: &Append) -> bool {
+        let accepted = append
+            .is_will_or_event
+            .then(|| self.without_overfull_backlogs(filters))
+            .flatten();
+        let filters = accepted.as_ref().map_or(filters, LoggedForBuf::get);
+        let has_filters = !filters.as_str().is_empty();
+        let Some(view_revision) = append.view_revision.filter(|_| has_filters) else {
+            // No subscription needs the topic logged, so the ack need not wait.
+            if let Some(ack_id) = append.ack_id {
+                self.turn.emit(Effect::ConfirmPublish {
+                    ack_id,
+                    fallback_peers: 0,
+                });
+            }
+            return false;
+        };
+        let source = append.source;
         let stored = StoredMessage {
             id: source
                 .id
                 .map(|id| self.with_current_epoch(id, source.session)),
-            topic: message.topic,
-            body: &body,
+            topic,
+            filters,
+            body: &append.record,
         };
-        let waiter = ack_id.map(|ack_id| (self.turn.reactor(), LogWaiter::Message(ack_id)));
+        let waiter = append
+            .ack_id
+            .map(|ack_id| (self.turn.reactor(), LogWaiter::Message(ack_id)));
         let shard = &self.shared.log.shards()[usize::from(source.shard)];
         shard
             .writer
             .append(&stored, view_revision, waiter, self.turn.may_linger())
+    }
+
+    /// Removes the refused filters once the reserve for wills and events is used up. Returns `None`
+    /// if that changes nothing.
+    fn without_overfull_backlogs(&self, filters: LoggedFor<'_>) -> Option<LoggedForBuf> {
+        let mut accepted = LoggedForBuf::default();
+        let mut has_skipped = false;
+        self.shared.control.view(&mut |view| {
+            if !view.has_alarm(&LogAlarm::NoReserve) {
+                return;
+            }
+            for filter in filters.filters() {
+                if view.refuses_filter(&filter) {
+                    has_skipped = true;
+                } else {
+                    accepted.push(&filter);
+                }
+            }
+        });
+        let skipped = &self.shared.metrics.skipped_for_backlog;
+        skipped.fetch_add(u64::from(has_skipped), Ordering::Relaxed);
+        has_skipped.then_some(accepted)
     }
 
     /// Records that the log may hold the packet ID, which must then be released later.
@@ -336,21 +372,17 @@ impl AppendHandler<'_> {
         while let Some(entry) = self.appender.queue(slot.shard).pop_ready() {
             match entry {
                 LogEntry::Message {
-                    message,
-                    source,
-                    ack_id,
+                    topic,
+                    filters,
+                    mut append,
                 } => {
-                    let message = MessageRef::from_shared(&message);
-                    if let Some(view_revision) =
-                        forwarder.routes().log_revision(self.shared, message.topic)
-                    {
-                        self.write_message(&message, source, view_revision, ack_id);
-                    } else if let Some(ack_id) = ack_id {
-                        // No subscription needs the topic logged, so the ack need not wait.
-                        self.turn.emit(Effect::ConfirmPublish {
-                            ack_id,
-                            fallback_peers: 0,
-                        });
+                    let routes = forwarder.routes();
+                    let current = routes.find_log_routes(self.shared, &topic);
+                    if current.is_unknown || current.filter_bytes > MAX_FILTER_BYTES {
+                        self.write_message(&topic, filters.get(), &append);
+                    } else {
+                        append.view_revision = current.log_revision;
+                        self.write_message(&topic, routes.logged_for(), &append);
                     }
                 }
                 LogEntry::Release { id, waiter } => {
@@ -467,16 +499,30 @@ impl AppendHandler<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::fixture::{Fixture, message};
+    use crate::runtime::fixture::Fixture;
+
+    fn queue_retained(
+        appender: &mut Appender,
+        record: &[u8],
+        source: AppendSource,
+        ack_id: Option<PendingAckId>,
+    ) -> AppendSlot {
+        let append = Append {
+            record: record.to_vec(),
+            source,
+            view_revision: None,
+            is_will_or_event: false,
+            ack_id,
+        };
+        appender.queue_retained("t", LoggedFor::default(), append)
+    }
 
     #[test]
     fn appends_keep_their_order_when_retain_commands_finish_out_of_order() {
         let mut appender = Appender::default();
         let large = vec![0; APPEND_QUEUE_FULL_BYTES];
-        let [first, second] = [&large[..], b"2"].map(|payload| {
-            let message = message(QoS::AtLeastOnce, payload);
-            appender.queue_retained(&message, AppendSource::default(), None)
-        });
+        let [first, second] = [&large[..], b"2"]
+            .map(|payload| queue_retained(&mut appender, payload, AppendSource::default(), None));
         let queue = appender.queue(0);
         queue.mark_ready(second.sequence);
         assert!(queue.pop_ready().is_none() && queue.is_full());
@@ -498,7 +544,7 @@ mod tests {
                 session,
                 ..AppendSource::default()
             };
-            appender.queue_retained(&message(QoS::AtLeastOnce, b"x"), source, Some(ack_id))
+            queue_retained(&mut appender, b"x", source, Some(ack_id))
         });
         let queue = appender.queue(0);
         let mut waiters = Vec::new();

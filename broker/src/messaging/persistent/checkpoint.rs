@@ -493,10 +493,10 @@ mod tests {
             result
         };
         assert_eq!(
-            period(ReadState::Tailing, 5, false),
+            period(ReadState::tailing(), 5, false),
             (Some(Some(0)), Some(5))
         );
-        assert_eq!(period(ReadState::Tailing, 9, true), (None, Some(9)));
+        assert_eq!(period(ReadState::tailing(), 9, true), (None, Some(9)));
         // A lagging session limits the reactor's cursor until its own checkpoint has committed.
         let behind = ReadState::catching_up(Offset::new(12));
         assert_eq!(period(behind, 20, false), (Some(None), Some(12)));

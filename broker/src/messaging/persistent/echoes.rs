@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use quorate_model::ids::Offset;
 
-use crate::state::session::ReadState;
+use crate::state::session::{PersistentSession, Reading};
 use crate::util::ids::SessionKey;
 
 /// The sessions of one reactor that expect an echo.
@@ -46,16 +46,15 @@ impl Echoes {
     /// Stops waiting for the echo once the session has read past it, or once the session's outbound
     /// queue is full. Call only after all of the session's publishes are acknowledged.
     ///
-    /// The other arguments are indexed by shard:
+    /// The last two arguments are indexed by shard:
     ///
-    /// - `cursors`: how far the session has read.
     /// - `dispatched`: the offset up to which the reactor has delivered new messages to the
     ///   sessions that are up to date.
     /// - `appended_end`: returns the offset after this node's last append.
     pub(crate) fn remove_if_caught_up(
         &mut self,
         session: SessionKey,
-        cursors: &[ReadState],
+        persistent: &PersistentSession,
         dispatched: &[Offset],
         appended_end: impl FnOnce(usize) -> Offset,
     ) {
@@ -64,17 +63,10 @@ impl Echoes {
         };
         let shard = usize::from(echo.shard);
         let end = *echo.end.get_or_insert_with(|| appended_end(shard));
-        // A session that is behind but is not waiting for a read of the log (`is_queued: false`) is
-        // paused by a full outbound queue. That queue drains only on acks from the client, so
-        // waiting for the echo could deadlock.
-        let is_paused = matches!(
-            cursors[shard],
-            ReadState::CatchingUp {
-                is_queued: false,
-                ..
-            }
-        );
-        if is_paused || cursors[shard].next_offset(dispatched[shard]) >= end {
+        // A full outbound queue drains only on acks from the client, so waiting for the echo could
+        // deadlock.
+        let is_paused = persistent.reading != Reading::Active;
+        if is_paused || persistent.read_states[shard].next_offset(dispatched[shard]) >= end {
             self.remove(session);
         }
     }

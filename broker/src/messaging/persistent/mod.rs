@@ -14,7 +14,7 @@ mod groups;
 mod read;
 mod record;
 
-pub(crate) use append::{AppendHandler, AppendSource, Appender, fits_into_log};
+pub(crate) use append::{Append, AppendHandler, AppendSource, Appender, fits_into_log};
 pub(crate) use checkpoint::{CheckpointHandler, Checkpoints, checkpoint};
 pub(crate) use groups::{GroupConsumers, GroupHandler};
 pub(crate) use read::{LogReader, ReadHandler};

@@ -1,71 +1,61 @@
 //! Delivers messages from the message log to the connected persistent sessions of one reactor.
 //!
-//! A core returns only the messages for sessions that it knows this node to own. A read therefore
-//! serves a session only if that core has applied the session's claim, whose Raft index is
-//! `claim_revision`.
-//!
 //! The node fetches the *tail* (the newest messages) of each shard once for all its sessions, and
-//! passes each resulting *tail batch* to every reactor. A session that is further behind catches up
-//! through separate reads. A session has one `ReadState` per shard:
+//! passes each resulting *tail batch* to every reactor. A session that is behind catches up through
+//! separate reads, which merge the shards in the order in which the messages were appended. Its
+//! [`ReadState`] for each shard says which of the two applies.
 //!
-//! ```text
-//! connect --> catching up --near the tail--> joining --covered by a tail batch--> tailing
-//!                  ^                                                                 |
-//!                  `------------------ session's queue was full ---------------------'
-//! ```
-//!
-//! A tail batch *covers* a session if it starts at or before the session's next offset and was read
-//! after its claim, so that none of the session's messages is missing. A joining session is waiting
-//! for such a batch.
-//!
-//! Just after a reconnect, a session *merges* the shards: its messages are buffered until every
-//! shard has responded, the buffer is full or a timeout passes, and then delivered in timestamp
-//! order. Later messages are delivered as they are read.
+//! There are two queues for these reads. A session starts in the one for recent messages, and moves
+//! to the other if it has more than a quick read returns. The backlog of one session thus delays
+//! neither the tail, nor a session that resumes without a backlog.
 
+use std::collections::BTreeMap;
 use std::mem;
 
 use quorate_model::ids::{Offset, Timestamp};
-use quorate_model::message_log::{FetchedMessage, MessageBatch};
+use quorate_model::message_log::{CatchUpBatch, FetchedMessage, MessageId, ReadDepth};
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::{DeliveryOutcome, LogPosition};
 
 use super::checkpoint::{self, Checkpoints};
 use super::echoes::Echoes;
 use super::record::{self, LoggedMessage};
-use crate::internode::message_log::{CatchUpCursor, CatchUpQueue, TailBatch};
+use crate::internode::message_log::{CatchUpCursor, CatchUpQueue, MergedReads, TailBatch};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::routing::Recipients;
-use crate::state::session::{LogStamp, ReadState, ResumeMerge, Sessions, Target};
-use crate::state::turn::{Effect, Timer, Turn};
+use crate::state::session::{PersistentSession, ReadState, Reading, Sessions, Target};
+use crate::state::turn::{Effect, Turn};
 use crate::util::handler;
 use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
 
-/// The number of deliveries after which the rest of a catch-up response is discarded and read
-/// again. Bounds the work of one turn of the event loop.
-const MAX_CATCH_UP_DELIVERIES: usize = 32_768;
-/// How long to wait for all shards. Messages read later are delivered after the merged ones.
-const MERGE_TIMEOUT_MS: u64 = 100;
-
 /// How far a reactor's sessions have read the message log.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct LogReader {
     /// For each shard, the offset before which all messages have been delivered to tailing
     /// sessions.
     dispatched: Vec<Offset>,
-    /// Sessions that are joining the tail, by shard.
-    joining: Vec<Vec<SessionHandle>>,
-    /// Sessions that lag behind the tail, by shard.
-    catch_up: Vec<CatchUpQueue<SessionKey>>,
+    /// For each shard, the sessions that wait for a tail batch that covers them.
+    uncovered: Vec<Vec<SessionHandle>>,
+    recent_reads: CatchUpQueue<SessionKey>,
+    backlog_reads: CatchUpQueue<SessionKey>,
     echoes: Echoes,
-    /// The shard whose tail batch is being delivered.
-    delivering_shard: Option<u8>,
-    /// Sessions that asked to resume reading `delivering_shard` in the middle of its batch. They
-    /// resume once the batch is finished.
-    postponed_reads: Vec<SessionHandle>,
     /// Reused for routing each message.
     recipients: Recipients,
+}
+
+impl Default for LogReader {
+    fn default() -> Self {
+        Self {
+            dispatched: Vec::new(),
+            uncovered: Vec::new(),
+            recent_reads: CatchUpQueue::new(ReadDepth::Recent),
+            backlog_reads: CatchUpQueue::new(ReadDepth::All),
+            echoes: Echoes::default(),
+            recipients: Recipients::default(),
+        }
+    }
 }
 
 impl LogReader {
@@ -79,8 +69,7 @@ impl LogReader {
 
     fn init_shards(&mut self, shard_count: usize) {
         self.dispatched.resize(shard_count, Offset::default());
-        self.joining.resize_with(shard_count, Vec::new);
-        self.catch_up.resize_with(shard_count, CatchUpQueue::new);
+        self.uncovered.resize_with(shard_count, Vec::new);
     }
 
     pub(crate) fn dispatched(&self) -> &[Offset] {
@@ -95,38 +84,31 @@ impl LogReader {
 
     /// Must be called when a session's read positions are reset.
     pub(crate) fn cancel_catch_up(&mut self, session: SessionKey) {
-        for queue in &mut self.catch_up {
-            queue.remove(session);
-        }
+        self.recent_reads.remove(session);
+        self.backlog_reads.remove(session);
     }
 
-    /// Starts or resumes reading all shards for a connected persistent session.
+    /// Starts or resumes reading for a connected persistent session.
     pub(crate) fn resume(&mut self, session: SessionKey, sessions: &mut Sessions, shared: &Shared) {
-        for shard in 0..self.dispatched.len() {
-            self.resume_shard(session, shard as u8, sessions, shared);
-        }
-    }
-
-    /// Buffers the messages of a client that has just reconnected, in order to merge the shards.
-    pub(crate) fn start_merge(
-        &self,
-        session: SessionKey,
-        sessions: &mut Sessions,
-        turn: &mut Turn,
-    ) {
-        let shard_count = self.dispatched.len();
         let handle = sessions.handle(session);
-        let Some(persistent) = &mut sessions[session].persistent else {
+        let entry = &mut sessions[session];
+        let claim_revision = entry.epoch.revision();
+        let is_connected = entry.connection.is_some();
+        let Some(persistent) = entry.persistent.as_mut().filter(|_| is_connected) else {
             return;
         };
-        // Merge only if the session is near the tail of every shard. A session that lags far behind
-        // gets its messages as they are read.
-        let is_near_tail = |read_state: &ReadState| matches!(read_state, ReadState::JoiningTail(_));
-        if shard_count > 1 && persistent.read_states.iter().all(is_near_tail) {
-            let deadline = turn.now().plus_millis(MERGE_TIMEOUT_MS);
-            persistent.resume_merge = Some(Box::new(ResumeMerge::new(shard_count, deadline)));
-            turn.set_timer(deadline, Timer::resume_merge(handle));
-        }
+        let depth = match mem::replace(&mut persistent.reading, Reading::Active) {
+            Reading::Active => return,
+            Reading::Paused => ReadDepth::All,
+            Reading::Stopped => {
+                for (shard, uncovered) in shared.log.shards().iter().zip(&mut self.uncovered) {
+                    shard.tail.cover(claim_revision);
+                    uncovered.push(handle);
+                }
+                ReadDepth::Recent
+            }
+        };
+        self.queue_read(session, depth, sessions);
     }
 
     /// Restarts the session's reads after this node has claimed the session again, so that they are
@@ -189,7 +171,7 @@ impl LogReader {
         }
     }
 
-    /// Cancels the session's reads and any merge. Reading will resume from its read offsets, or
+    /// Cancels the session's reads. Reading will resume from its read offsets, or
     /// from the positions in `deferred` where those are lower.
     fn rewind(&mut self, session: SessionKey, deferred: &[LogPosition], sessions: &mut Sessions) {
         let Some(persistent) = &mut sessions[session].persistent else {
@@ -202,78 +184,80 @@ impl LogReader {
             let next = deferred.map_or(read_offset, |position| position.offset.min(read_offset));
             persistent.read_states[shard] = ReadState::catching_up(next);
         }
-        persistent.resume_merge = None;
+        persistent.reading = Reading::Stopped;
         persistent.follows = false;
         self.cancel_catch_up(session);
     }
 
-    /// Resumes a session that is behind in `shard` and not yet queued for a read. It joins the tail
-    /// if it is close enough, or else enters the catch-up queue.
-    fn resume_shard(
-        &mut self,
-        session: SessionKey,
-        shard: u8,
-        sessions: &mut Sessions,
-        shared: &Shared,
-    ) {
-        let handle = sessions.handle(session);
-        let entry = &mut sessions[session];
-        let claim_revision = entry.epoch.revision();
-        if self.delivering_shard == Some(shard) {
-            // The session may have skipped a message of the current batch, so it must not join
-            // midway.
-            return self.postponed_reads.push(handle);
+    const fn queue(&mut self, depth: ReadDepth) -> &mut CatchUpQueue<SessionKey> {
+        match depth {
+            ReadDepth::Recent => &mut self.recent_reads,
+            ReadDepth::All => &mut self.backlog_reads,
         }
-        let is_connected = entry.connection.is_some();
-        let Some(persistent) = entry.persistent.as_mut().filter(|_| is_connected) else {
-            return;
-        };
-        let read_state = &mut persistent.read_states[usize::from(shard)];
-        let ReadState::CatchingUp {
-            next,
-            is_queued: false,
-        } = *read_state
-        else {
-            return;
-        };
-        let tail = &shared.log.shards()[usize::from(shard)].tail;
-        if tail.is_near(next) {
-            *read_state = ReadState::JoiningTail(next);
-            self.joining[usize::from(shard)].push(handle);
-            if let Some(request) = tail.join(next, claim_revision) {
-                shared.log.send_tail_fetch(shard, request);
-            }
-            return;
-        }
-        self.queue_catch_up(session, shard, next, sessions);
     }
 
-    fn queue_catch_up(
-        &mut self,
-        session: SessionKey,
-        shard: u8,
-        next: Offset,
-        sessions: &mut Sessions,
-    ) {
-        let entry = &mut sessions[session];
-        let Some(persistent) = &mut entry.persistent else {
+    fn is_queued(&self, session: SessionKey) -> bool {
+        self.recent_reads.contains(session) || self.backlog_reads.contains(session)
+    }
+
+    /// Queues a read of the shards that the session does not tail.
+    fn queue_read(&mut self, session: SessionKey, depth: ReadDepth, sessions: &Sessions) {
+        let entry = &sessions[session];
+        let Some(persistent) = &entry.persistent else {
             return;
         };
-        let is_queued = true;
-        persistent.read_states[usize::from(shard)] = ReadState::CatchingUp { next, is_queued };
+        let states = (0..).zip(&persistent.read_states).zip(&self.dispatched);
+        let lagging = states.filter(|((_, state), _)| !state.is_tailing());
+        let next = lagging.map(|((shard, state), dispatched)| MessageId {
+            shard,
+            offset: state.next_offset(*dispatched),
+        });
         let cursor = CatchUpCursor {
             client: entry.session.client_id().clone(),
-            offset: next,
+            next: next.collect(),
             claim_revision: entry.epoch.revision(),
         };
-        self.catch_up[usize::from(shard)].push(session, cursor);
+        if !cursor.next.is_empty() {
+            self.queue(depth).push(session, cursor);
+        }
     }
 
-    /// Sends a read for each shard whose catch-up queue is ready for one. Runs at the end of a
-    /// turn, so that the sessions queued during the turn share a read.
+    /// Lets a session that has read to the end of the log, and waits for nothing else, join the
+    /// tail wherever it can. Queues another read if the tail has moved on meanwhile.
+    fn join_tail_or_read(&mut self, session: SessionKey, sessions: &mut Sessions) {
+        let Some(persistent) = &mut sessions[session].persistent else {
+            return;
+        };
+        if persistent.reading != Reading::Active || self.is_queued(session) {
+            return;
+        }
+        for (shard, dispatched) in self.dispatched.iter().enumerate() {
+            persistent.try_join_tail(shard, *dispatched);
+        }
+        if persistent.read_states.iter().any(|state| state.has_gap()) {
+            self.queue_read(session, ReadDepth::Recent, sessions);
+        }
+    }
+
+    /// Stops reading until the session's queue has room. That includes the shards whose tail it
+    /// follows, whose new messages would otherwise overtake the older ones of the others.
+    fn pause(&mut self, session: SessionKey, sessions: &mut Sessions) {
+        self.cancel_catch_up(session);
+        if let Some(persistent) = &mut sessions[session].persistent
+            && persistent.reading == Reading::Active
+        {
+            persistent.reading = Reading::Paused;
+            for (state, dispatched) in persistent.read_states.iter_mut().zip(&self.dispatched) {
+                state.leave_tail(*dispatched);
+            }
+        }
+    }
+
+    /// Starts a round for each queue that is ready for one. Runs at the end of a turn, so that the
+    /// sessions queued during the turn share a round.
     pub(crate) fn start_catch_up_reads(&mut self, reactor: ReactorNumber, shared: &Shared) {
-        for (shard, queue) in (0..).zip(&mut self.catch_up) {
-            if let Some(read) = queue.start_read(shard) {
+        for queue in [&mut self.recent_reads, &mut self.backlog_reads] {
+            for read in queue.start_round(&self.dispatched) {
                 shared.log.send_catch_up_read(reactor, read);
             }
         }
@@ -316,12 +300,8 @@ impl LogReader {
             && !entry.session.has_unsent_acks()
         {
             let appended = |shard: usize| shared.log.shards()[shard].appended();
-            self.echoes.remove_if_caught_up(
-                session,
-                &persistent.read_states,
-                &self.dispatched,
-                appended,
-            );
+            self.echoes
+                .remove_if_caught_up(session, persistent, &self.dispatched, appended);
             if let Some(key) = entry.connection {
                 connections.wake(key);
             }
@@ -343,12 +323,39 @@ impl ReadHandler<'_> {
     /// Starts a tail batch. Call `deliver_tail_message` for each of its messages, then
     /// `finish_tail_batch`. That may take several turns, but no other batch may start meanwhile.
     pub(crate) fn start_tail_batch(&mut self, batch: &TailBatch) {
-        self.log_reader.open(self.shared);
-        self.log_reader.delivering_shard = Some(batch.shard);
+        let reader = &mut *self.log_reader;
+        reader.open(self.shared);
+        let shard = usize::from(batch.request.shard);
+        let from = reader.dispatched[shard].max(batch.request.from);
+        reader.dispatched[shard] = from;
+        let uncovered = mem::take(&mut reader.uncovered[shard]);
+        self.turn.add_work(uncovered.len());
+        for session in uncovered {
+            let Some(entry) = self.sessions.resolve_mut(session) else {
+                continue;
+            };
+            let claim_revision = entry.epoch.revision();
+            let persistent = entry.persistent.as_mut();
+            let is_reading =
+                |state: &&mut Box<PersistentSession>| state.reading != Reading::Stopped;
+            let Some(persistent) = persistent.filter(is_reading) else {
+                continue;
+            };
+            if batch.covers(claim_revision) {
+                persistent.read_states[shard].cover(from);
+                reader.join_tail_or_read(session.key, self.sessions);
+            } else {
+                reader.uncovered[shard].push(session);
+            }
+        }
     }
 
     pub(crate) fn deliver_tail_message(&mut self, batch: &TailBatch, fetched: &FetchedMessage<'_>) {
-        if let Some(logged) = record::decode(self.shared, batch.shard, fetched, self.turn.now()) {
+        let shard = batch.request.shard;
+        let index = usize::from(shard);
+        // If a session defers this message, it continues here.
+        self.log_reader.dispatched[index] = fetched.offset;
+        if let Some(logged) = record::decode(self.shared, shard, fetched, self.turn.now()) {
             let mut recipients = mem::take(&mut self.log_reader.recipients);
             self.shared.router.read().route_from_log(
                 &logged.message,
@@ -358,309 +365,167 @@ impl ReadHandler<'_> {
                 self.sessions,
                 &mut recipients,
             );
-            self.deliver_to_tail_readers(batch, &logged, &mut recipients);
+            self.turn.add_work(recipients.targets.len());
+            for target in recipients.targets.drain(..) {
+                self.offer_tail_message(&logged, target);
+            }
+            // The cores count the message in its publisher's backlog until the cursor has passed it.
+            if let Some(session) = recipients.suppressed.take() {
+                self.checkpoints.schedule(session, self.sessions, self.turn);
+            }
             self.log_reader.recipients = recipients;
         }
-        let dispatched = &mut self.log_reader.dispatched[usize::from(batch.shard)];
-        *dispatched = fetched.offset.next().max(*dispatched);
+        self.log_reader.dispatched[index] = fetched.offset.next();
     }
 
-    /// Delivers a message of a tail batch to those `recipients` that are tailing, or that are
-    /// joining and covered by the batch. Sessions that are catching up get it from their own reads.
-    fn deliver_to_tail_readers(
-        &mut self,
-        batch: &TailBatch,
-        logged: &LoggedMessage<'_>,
-        recipients: &mut Recipients,
-    ) {
-        let shard = usize::from(batch.shard);
-        let offset = logged.stamp.position.offset;
-        self.turn.add_work(recipients.targets.len());
-        for target in recipients.targets.drain(..) {
-            let entry = &mut self.sessions[target.session];
-            let claim_revision = entry.epoch.revision();
-            let Some(persistent) = &mut entry.persistent else {
-                continue;
-            };
-            // Whether a joining session whose next offset is `next` gets the message now.
-            let is_due = |next| offset >= next && batch.covers(next, claim_revision);
-            match (persistent.read_states[shard], &mut persistent.resume_merge) {
-                (ReadState::JoiningTail(next), Some(merge)) => {
-                    if is_due(merge.end_or(shard, next)) {
-                        merge.add(&logged.message, logged.stamp, target);
-                    }
-                }
-                (ReadState::JoiningTail(next), None) if !is_due(next) => {}
-                // The session has already received this message.
-                (ReadState::Tailing, _) if offset < self.log_reader.dispatched[shard] => {}
-                (ReadState::CatchingUp { .. }, _) => {}
-                (ReadState::Tailing | ReadState::JoiningTail(_), _) => {
-                    self.deliver_logged(&logged.message, logged.stamp, target);
-                }
+    /// A session that is not tailing gets the message from a catch-up read instead.
+    fn offer_tail_message(&mut self, logged: &LoggedMessage<'_>, target: Target) {
+        let session = target.session;
+        let position = logged.stamp.position;
+        let Some(persistent) = &mut self.sessions[session].persistent else {
+            return;
+        };
+        let state = &mut persistent.read_states[usize::from(position.shard)];
+        if !state.on_tail_message(position.offset) {
+            if state.has_gap() {
+                self.log_reader.join_tail_or_read(session, self.sessions);
             }
+            return;
+        }
+        if self.deliver_logged(logged, target) {
+            return;
+        }
+        self.log_reader.pause(session, self.sessions);
+        // Now that the session has left the tail, this records that it has missed the message.
+        if let Some(persistent) = &mut self.sessions[session].persistent {
+            persistent.read_states[usize::from(position.shard)].on_tail_message(position.offset);
         }
     }
 
-    /// Advances the sessions that are joining the tail, and fetches the next batch.
+    /// Ends a tail batch, and fetches the next.
     pub(crate) fn finish_tail_batch(&mut self, batch: &TailBatch) {
-        let shard = usize::from(batch.shard);
-        self.log_reader.delivering_shard = None;
-        // `end` is where this batch stops, and `dispatched` is how far the tailing sessions have
-        // got. `end` can be lower, because a fetch for joining sessions starts behind the tail.
-        let end = batch.batch.next;
-        let dispatched = batch.tail_offset.max(self.log_reader.dispatched[shard]);
-        self.log_reader.dispatched[shard] = dispatched;
-        let tail = &self.shared.log.shards()[shard].tail;
-        let mut completed_merges = Vec::new();
-        let mut lagging = Vec::new();
-        for session in mem::take(&mut self.log_reader.joining[shard]) {
-            let entry = self.sessions.resolve_mut(session);
-            let Some(entry) = entry else { continue };
-            let claim_revision = entry.epoch.revision();
-            let Some(persistent) = &mut entry.persistent else {
-                continue;
-            };
-            // The session may have disconnected or filled its queue since it began to join.
-            let ReadState::JoiningTail(next) = persistent.read_states[shard] else {
-                continue;
-            };
-            // A session with a `resume_merge` stays in the joining state until its buffered
-            // messages are delivered.
-            if let Some(merge) = &mut persistent.resume_merge {
-                let next = merge.end_or(shard, next);
-                if batch.covers(next, claim_revision) {
-                    merge.set_end(shard, next.max(end));
-                } else {
-                    _ = tail.join(next, claim_revision);
-                }
-                if merge.is_complete() {
-                    completed_merges.push(session);
-                }
-                self.log_reader.joining[shard].push(session);
-                continue;
-            }
-            // The batch leaves a gap for this session, so ask for one that covers it. Here and
-            // above, `join` returns no request, because no fetch is sent while a batch is being
-            // delivered.
-            if !batch.covers(next, claim_revision) {
-                self.log_reader.joining[shard].push(session);
-                tail.join(next, claim_revision);
-                continue;
-            }
-            let reached = next.max(end);
-            // The session advanced but is still behind the tailing sessions, so it goes back to
-            // catching up.
-            if reached < dispatched && batch.made_progress() {
-                persistent.read_states[shard] = ReadState::catching_up(reached);
-                lagging.push((session, reached));
-                continue;
-            }
-            // The session starts tailing if it is level with the tailing sessions. The exception is
-            // an empty response to an *urgent* fetch, which is made for a joining session and
-            // answered without waiting for messages. The core that answered may lag behind the
-            // other cores, so such a response does not prove that there are no newer messages.
-            if reached == dispatched && !batch.is_empty_urgent_response() {
-                persistent.read_states[shard] = ReadState::Tailing;
-                // Messages from `end` on cannot be duplicates.
-                persistent.maybe_sent[shard] = persistent.maybe_sent[shard].min(end);
-                continue;
-            }
-            // The session is not yet known to be at the tail, so it stays in the joining state
-            // until the next batch.
-            persistent.read_states[shard] = ReadState::JoiningTail(reached);
-            self.log_reader.joining[shard].push(session);
-        }
-        for (session, next) in lagging {
-            self.log_reader
-                .queue_catch_up(session.key, batch.shard, next, self.sessions);
-        }
-        for session in completed_merges {
-            if self.sessions.contains(session) {
-                self.flush_merge(session.key);
-            }
-        }
+        let shard = batch.request.shard;
         let reader = &mut *self.log_reader;
-        for session in mem::take(&mut reader.postponed_reads) {
-            if self.sessions.contains(session) {
-                reader.resume_shard(session.key, batch.shard, self.sessions, self.shared);
-            }
-        }
+        reader.dispatched[usize::from(shard)] = batch.batch.next;
         // An UNSUBSCRIBE must not take effect before the client's earlier messages have echoed back
         // to it, and this batch may have delivered the echo.
-        for session in reader.echoes.sessions_in(batch.shard) {
+        for session in reader.echoes.sessions_in(shard) {
             reader.wake_if_acked(session, self.sessions, self.connections, self.shared);
         }
         // The last reactor to finish the batch fetches the next one.
-        if let Some(request) = tail.finish_dispatch() {
-            self.shared.log.send_tail_fetch(batch.shard, request);
+        let tail = &self.shared.log.shards()[usize::from(shard)].tail;
+        if let Some(request) = tail.finish_dispatch(shard) {
+            self.shared.log.send_tail_fetch(request);
         }
     }
 
-    /// Delivers a message and updates the session's read state. Returns false if the session
-    /// deferred the message because its queue is full; the message is then read again later.
-    fn deliver_logged(
-        &mut self,
-        message: &MessageRef<'_>,
-        stamp: LogStamp,
-        mut target: Target,
-    ) -> bool {
+    /// Returns false if the session has deferred the message because its queue is full. The caller
+    /// must then pause it, and arrange for the message to be read again.
+    fn deliver_logged(&mut self, logged: &LoggedMessage<'_>, mut target: Target) -> bool {
         let session = target.session;
-        let position = stamp.position;
-        let stored_at = || StoredAt::Log {
-            shard: position.shard,
-            offset: position.offset,
-        };
-        let copy = self.delivery.copies().share(message, stored_at);
+        let stored_at = || StoredAt::Log(logged.id());
+        let copy = self.delivery.copies().share(&logged.message, stored_at);
         let shared_message = copy.as_ref().map(MessageRef::from_shared);
-        let message = shared_message.as_ref().unwrap_or(message);
+        let message = shared_message.as_ref().unwrap_or(&logged.message);
         let mut delivery = handler!(self => DeliveryHandler {
             shared, turn, connections, sessions, delivery
         });
-        let outcome = delivery.deliver_to_session(message, &mut target, Some(stamp));
+        let outcome = delivery.deliver_to_session(message, &mut target, Some(logged.stamp));
         delivery.count_dropped(session, outcome);
-        let is_deferred = outcome == DeliveryOutcome::Deferred;
-        if let Some(persistent) = &mut self.sessions[session].persistent {
-            let read_state = &mut persistent.read_states[usize::from(position.shard)];
-            match read_state {
-                // Reading resumes from this message once the session's queue has drained.
-                _ if is_deferred => *read_state = ReadState::catching_up(position.offset),
-                ReadState::JoiningTail(next) => *next = position.offset.next(),
-                ReadState::Tailing | ReadState::CatchingUp { .. } => {}
-            }
-        }
         // A session that has deferred a message must stop following the reactor's cursor.
         self.checkpoints.schedule(session, self.sessions, self.turn);
-        !is_deferred
+        outcome != DeliveryOutcome::Deferred
     }
 
-    /// Delivers a catch-up response, which is `None` if the read failed, and schedules the next
-    /// read of each session that it advances.
-    pub(crate) fn on_catch_up(&mut self, shard: u8, response: Option<&MessageBatch>) {
-        let index = usize::from(shard);
-        // The sessions that the response advances, each with the first offset that it needs.
-        let mut readers = self.log_reader.catch_up[index].finish_read(response);
-        let Some(response) = response else { return };
-        // Keep only the sessions that are still waiting at the offset for which they were queued.
-        readers.retain(|session, &mut next| {
-            let persistent = self
-                .sessions
-                .get(*session)
-                .and_then(|entry| entry.persistent.as_ref());
-            let is_queued = true;
-            persistent.is_some_and(|persistent| {
-                persistent.read_states[index] == ReadState::CatchingUp { next, is_queued }
-            })
-        });
-        let mut end = response.next;
-        let mut deliveries = 0;
-        let mut recipients = mem::take(&mut self.log_reader.recipients);
-        for fetched in response.messages() {
-            if readers.is_empty() || deliveries >= MAX_CATCH_UP_DELIVERIES {
-                end = fetched.offset;
+    /// Handles the response to a catch-up read, which is `None` if the read has failed. The last
+    /// response of a round delivers the messages of all.
+    pub(crate) fn on_catch_up(
+        &mut self,
+        depth: ReadDepth,
+        shard: u8,
+        response: Option<CatchUpBatch>,
+    ) {
+        let Some(mut round) = self.log_reader.queue(depth).on_response(shard, response) else {
+            return;
+        };
+        let mut messages = BTreeMap::new();
+        for (&shard, batch) in &round.batches {
+            for fetched in batch.messages.messages() {
+                let logged = record::decode(self.shared, shard, &fetched, self.turn.now());
+                messages.extend(logged.map(|logged| (logged.id(), logged)));
+            }
+        }
+        // The first session had precedence. It is queued last, so that each gets that in turn.
+        let served_first = round.sessions.len().min(1);
+        round.sessions.rotate_left(served_first);
+        for (session, reads) in round.sessions {
+            self.turn.add_work(1 + reads.messages.len());
+            self.catch_up_session(session, reads, &messages);
+            let reader = &mut *self.log_reader;
+            if reader.echoes.contains(session) {
+                reader.wake_if_acked(session, self.sessions, self.connections, self.shared);
+            }
+        }
+    }
+
+    /// Delivers what one session gets from a round, and decides how it reads on.
+    fn catch_up_session(
+        &mut self,
+        session: SessionKey,
+        reads: MergedReads,
+        messages: &BTreeMap<MessageId, LoggedMessage<'_>>,
+    ) {
+        let mut deferred = reads.messages.as_slice();
+        while let [id, later @ ..] = deferred {
+            let logged = messages.get(id);
+            if logged.is_some_and(|logged| !self.deliver_caught_up(session, logged)) {
                 break;
             }
-            let Some(logged) = record::decode(self.shared, shard, &fetched, self.turn.now()) else {
-                continue;
-            };
-            self.shared.router.read().route_from_log_among(
-                &logged.message,
-                logged.origin,
-                (self.turn.reactor(), &readers),
-                self.delivery.router_cache(),
-                self.sessions,
-                &mut recipients,
-            );
-            for target in recipients.targets.drain(..) {
-                let session = target.session;
-                // The read is shared, so it may start before this session's next offset.
-                if fetched.offset < readers[&session] {
-                    continue;
-                }
-                deliveries += 1;
-                if !self.deliver_logged(&logged.message, logged.stamp, target) {
-                    // The session resumes from this message once its outbound queue has drained.
-                    readers.remove(&session);
-                }
-            }
+            deferred = later;
         }
-        self.turn.add_work(deliveries);
-        self.log_reader.recipients = recipients;
-        for (session, offset) in readers {
-            if let Some(persistent) = &mut self.sessions[session].persistent {
-                persistent.read_states[index] = ReadState::catching_up(offset.max(end));
-            }
-            self.log_reader
-                .resume_shard(session, shard, self.sessions, self.shared);
+        if !reads.messages.is_empty() {
+            // The cursor must also pass the messages that were skipped.
+            self.checkpoints.schedule(session, self.sessions, self.turn);
         }
-    }
-
-    pub(crate) fn on_merge_timer(&mut self, session: SessionKey, timer: Timer) {
-        let entry = self.sessions.get(session);
-        let merge = entry.and_then(|entry| entry.persistent.as_ref()?.resume_merge.as_ref());
-        // The timer is stale if the merge has finished, or a later reconnect or session has started
-        // another.
-        if merge.is_none_or(|merge| merge.deadline > self.turn.now())
-            || timer != Timer::resume_merge(self.sessions.handle(session))
-        {
+        let Some(persistent) = &mut self.sessions[session].persistent else {
             return;
+        };
+        for next in &reads.next {
+            let first_deferred = deferred.iter().find(|id| id.shard == next.shard);
+            let offset = first_deferred.map_or(next.offset, |id| id.offset);
+            persistent.read_states[usize::from(next.shard)].advance(offset);
         }
-        if self.turn.is_fenced() {
-            // The session may have moved to another node, so deliver nothing yet.
-            self.turn.set_timer_in(MERGE_TIMEOUT_MS, timer);
+        let reader = &mut *self.log_reader;
+        if !deferred.is_empty() {
+            reader.pause(session, self.sessions);
+        } else if reads.is_at_end && !reads.has_failed_read {
+            reader.join_tail_or_read(session, self.sessions);
         } else {
-            self.flush_merge(session);
+            if reads.is_at_end {
+                // The shards that have responded need not wait for one that is unavailable.
+                for shard in reads.next.iter().map(|next| usize::from(next.shard)) {
+                    persistent.try_join_tail(shard, reader.dispatched[shard]);
+                }
+            }
+            reader.queue_read(session, ReadDepth::All, self.sessions);
         }
     }
 
-    /// Delivers the buffered messages in timestamp order and ends the merge.
-    pub(crate) fn flush_merge(&mut self, session: SessionKey) {
-        let persistent = self.sessions[session].persistent.as_mut();
-        let Some(mut merge) = persistent.and_then(|persistent| persistent.resume_merge.take())
-        else {
-            return;
-        };
-        let mut messages = merge.take_messages().into_iter();
-        while let Some(merged) = messages.next() {
-            let message = MessageRef::from_shared(&merged.message);
-            if self.deliver_logged(&message, merged.stamp, merged.target) {
-                continue;
-            }
-            // The session's queue is full. `deliver_logged` has arranged for this message to be
-            // read again. Do the same for the rest, by rewinding each shard to its first
-            // undelivered message.
-            for undelivered in messages {
-                merge.rewind_to(undelivered.stamp.position);
-            }
-            break;
-        }
-        let handle = self.sessions.handle(session);
-        let entry = &mut self.sessions[session];
-        let claim_revision = entry.epoch.revision();
-        let Some(persistent) = &mut entry.persistent else {
-            return;
-        };
-        for (shard, read_state) in persistent.read_states.iter_mut().enumerate() {
-            // Continue from where the merge ended. The session is still registered as joining the
-            // tail, so only its offset changes.
-            if let (ReadState::JoiningTail(_), Some(merged_offset)) =
-                (*read_state, merge.end(shard))
-            {
-                if self.log_reader.delivering_shard == Some(shard as u8) {
-                    // The rest of the current batch must not overtake messages that were rewound.
-                    *read_state = ReadState::catching_up(merged_offset);
-                    self.log_reader.postponed_reads.push(handle);
-                    continue;
-                }
-                *read_state = ReadState::JoiningTail(merged_offset);
-                let tail = &self.shared.log.shards()[shard].tail;
-                // If the tail has moved on during the merge, the gap must be fetched.
-                if merged_offset < self.log_reader.dispatched[shard]
-                    && let Some(request) = tail.join(merged_offset, claim_revision)
-                {
-                    self.shared.log.send_tail_fetch(shard as u8, request);
-                }
-            }
-        }
+    /// Like `deliver_logged`. Skips a message that the session no longer subscribes to.
+    fn deliver_caught_up(&mut self, session: SessionKey, logged: &LoggedMessage<'_>) -> bool {
+        let mut recipients = mem::take(&mut self.log_reader.recipients);
+        self.shared.router.read().route_from_log_to(
+            &logged.message,
+            logged.origin,
+            self.turn.addr(session),
+            self.delivery.router_cache(),
+            self.sessions,
+            &mut recipients,
+        );
+        let target = recipients.targets.pop();
+        recipients.suppressed = None;
+        self.log_reader.recipients = recipients;
+        target.is_none_or(|target| self.deliver_logged(logged, target))
     }
 }
 
@@ -679,11 +544,8 @@ mod tests {
         let session = fixture.persistent_session("a");
         reader.init_shards(1);
         reader.dispatched[0] = Offset::new(9);
-        fixture.sessions[session]
-            .persistent
-            .as_mut()
-            .unwrap()
-            .read_states[0] = ReadState::Tailing;
+        let persistent = fixture.sessions[session].persistent.as_mut().unwrap();
+        persistent.read_states[0] = ReadState::tailing();
         let offset = Offset::new(4);
         let packet_id = PacketId::for_log_message(0, 1, offset);
         let unsent = LogPosition {

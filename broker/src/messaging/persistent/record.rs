@@ -1,6 +1,6 @@
 //! Decodes the messages that the log returns.
 
-use quorate_model::message_log::{FetchedMessage, Record};
+use quorate_model::message_log::{FetchedMessage, MessageId, Record};
 use quorate_mqtt::message::{MessageMeta, MessageRef};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::session::LogPosition;
@@ -18,6 +18,15 @@ pub(super) struct LoggedMessage<'a> {
     pub(super) stamp: LogStamp,
 }
 
+impl LoggedMessage<'_> {
+    pub(super) const fn id(&self) -> MessageId {
+        MessageId {
+            shard: self.stamp.position.shard,
+            offset: self.stamp.position.offset,
+        }
+    }
+}
+
 /// Returns `None`, and logs a warning, if the record is malformed.
 pub(super) fn decode<'a>(
     shared: &Shared,
@@ -26,7 +35,11 @@ pub(super) fn decode<'a>(
     now: MonotonicTime,
 ) -> Option<LoggedMessage<'a>> {
     let Some(record) = Record::decode(fetched.body) else {
-        tracing::warn!(shard, offset = %fetched.offset, "skipping malformed log record");
+        let id = MessageId {
+            shard,
+            offset: fetched.offset,
+        };
+        tracing::warn!(%id, "skipping malformed log record");
         return None;
     };
     let meta = MessageMeta {

@@ -20,6 +20,8 @@ use std::sync::atomic::Ordering;
 use pending_acks::PendingAcks;
 use plan::{Plan, Refusal, RetainAction};
 use quorate_conf::DenyAction;
+use quorate_model::access::UserName;
+use quorate_model::message_log::{Author, Record};
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::will::WillId;
@@ -41,7 +43,7 @@ use crate::internode::proposals::{AppendSlot, ClientWill, Continuation, Forwarde
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::messaging::forwarding::{ForwardHandler, Forwarder};
-use crate::messaging::persistent::{AppendHandler, Appender, LogReader};
+use crate::messaging::persistent::{Append, AppendHandler, Appender, LogReader};
 use crate::messaging::retained;
 use crate::shared::Shared;
 use crate::state::connection::Connections;
@@ -296,7 +298,7 @@ impl PublishHandler<'_> {
             self.trace(message, origin, will, &plan, &router);
         }
         match plan {
-            Ok(plan) => self.execute(message, origin, &plan, retain, router),
+            Ok(plan) => self.execute(message, origin, will, &plan, retain, router),
             Err(refusal) => {
                 drop(router);
                 self.refuse(origin, refusal);
@@ -345,12 +347,14 @@ impl PublishHandler<'_> {
         let shared = self.shared;
         let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
         if origin.is_delivered {
-            let log_revision = self.forwarder.routes().log_revision(shared, message.topic);
+            let log_routes = self
+                .forwarder
+                .routes()
+                .find_log_routes(shared, message.topic);
             let source = self
                 .append_handler()
                 .source(message, origin.session, ack_token);
-            let plan = Plan::for_retransmission(message, retain_action, log_revision, source);
-            return Ok(plan);
+            return Plan::for_retransmission(message, retain_action, log_routes, source);
         }
         // Without peers or a message log, only local subscribers can need the message.
         let has_peers_or_log = shared.peers.has_peers() || shared.log.is_used();
@@ -373,6 +377,7 @@ impl PublishHandler<'_> {
         &mut self,
         message: &MessageRef<'_>,
         origin: &PublishOrigin,
+        will: Option<&ClientWill>,
         plan: &Plan,
         retain: Option<Command>,
         router: ReadGuard<'_, Router>,
@@ -386,11 +391,25 @@ impl PublishHandler<'_> {
         if let Some(detached_ack) = origin.detached_ack {
             self.expect_detached_confirmations(detached_ack, plan, is_matched);
         }
+        let mut append = plan.append.map(|source| Append {
+            record: self.encode_record(message, origin, will),
+            source,
+            view_revision: plan.log_revision,
+            is_will_or_event: origin.detached_ack.is_some() && !origin.is_request,
+            ack_id,
+        });
         if let Some(command) = retain.filter(|_| plan.retain_action == RetainAction::Propose) {
             // Propose while holding the router lock. A client that subscribes later misses the live
             // message, but its subscription then commits after this command, so it finds the
             // retained message.
-            self.propose_retain(message, plan, command, publisher, origin.detached_ack);
+            self.propose_retain(
+                message,
+                plan,
+                command,
+                append.take(),
+                publisher,
+                origin.detached_ack,
+            );
         }
         drop(router);
         // `route` left the local recipients in `self.delivery`, and `plan` left the peers in
@@ -408,17 +427,16 @@ impl PublishHandler<'_> {
             })
             .forward(message, origin.transmission, ack_id, origin.session);
         }
-        if let Some(source) = plan.append {
-            let mut appender = self.append_handler();
-            if let Some(publisher) = publisher.filter(|_| source.id.is_some()) {
-                appender.mark_unreleased(publisher.session.key, publisher.ack_token.packet_id());
-            }
-            if let Some(view_revision) = plan
-                .log_revision
-                .filter(|_| plan.retain_action != RetainAction::Propose)
-            {
-                appender.append(message, source, view_revision, ack_id);
-            }
+        let has_publish_id = plan.append.is_some_and(|source| source.id.is_some());
+        if let Some(publisher) = publisher.filter(|_| has_publish_id) {
+            let packet_id = publisher.ack_token.packet_id();
+            self.append_handler()
+                .mark_unreleased(publisher.session.key, packet_id);
+        }
+        if let Some(append) = append {
+            let filters = self.forwarder.routes().logged_for();
+            handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
+                .append(message.topic, filters, append);
         }
         match plan.retain_action {
             // Sends the ack now, unless it waits for peers, the log or the lease.
@@ -427,6 +445,44 @@ impl PublishHandler<'_> {
             RetainAction::Propose => {}
             RetainAction::OverQuota | RetainAction::Overloaded => self.on_not_retained(publisher),
         }
+    }
+
+    /// Encodes the message for the log, with the client that it comes from.
+    fn encode_record(
+        &self,
+        message: &MessageRef<'_>,
+        origin: &PublishOrigin,
+        will: Option<&ClientWill>,
+    ) -> Vec<u8> {
+        let (client, user) = match (origin.session, will) {
+            (Some(session), _) => {
+                let entry = &self.sessions[session];
+                (Some(entry.session.client_id()), entry.access.user())
+            }
+            (None, Some(will)) => {
+                let author = will.author.as_ref();
+                (
+                    will.publisher(),
+                    author.and_then(|author| author.user.as_ref()),
+                )
+            }
+            (None, None) => (None, None),
+        };
+        let record = Record {
+            qos: message.meta.qos,
+            retain: message.meta.retain,
+            publisher: message.meta.publisher,
+            expires: self
+                .shared
+                .stored_expiry(message.meta.expires, self.turn.now()),
+            author: Author {
+                client_id: client.map(ClientId::as_str),
+                principal: user.map(UserName::as_str),
+            },
+            properties: message.properties,
+            payload: message.payload,
+        };
+        record.to_bytes()
     }
 
     /// Skips the local recipients that already have a QoS 2 message, and records which peers will
@@ -494,6 +550,7 @@ impl PublishHandler<'_> {
         message: &MessageRef<'_>,
         plan: &Plan,
         command: Command,
+        append: Option<Append>,
         publisher: Option<Publisher>,
         detached_ack: Option<PendingAckId>,
     ) {
@@ -507,11 +564,9 @@ impl PublishHandler<'_> {
                 .record_local(message, control, self.turn.now());
             forwarded_to = self.forwarder.routes().forwarded_to(&command);
         }
-        let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
-        let ack_id = ack_id.or(detached_ack);
-        let append_slot = plan
-            .append
-            .map(|source| self.appender.queue_retained(message, source, ack_id));
+        let filters = self.forwarder.routes().logged_for();
+        let append_slot =
+            append.map(|append| self.appender.queue_retained(message.topic, filters, append));
         let continuation = Continuation::Retain {
             append_slot,
             publisher,
@@ -527,9 +582,15 @@ impl PublishHandler<'_> {
         }
         let reason = match refusal {
             Refusal::Temporary => ReasonCode::ServerBusy,
-            Refusal::OverRetainedQuota | Refusal::TooLargeForLog => ReasonCode::QuotaExceeded,
+            Refusal::OverRetainedQuota | Refusal::BacklogFull | Refusal::TooLargeForLog => {
+                ReasonCode::QuotaExceeded
+            }
         };
         match (&origin.publisher, origin.detached_ack) {
+            (Some(publisher), _) if origin.is_delivered => {
+                let input = Input::DeliveredNotStored(publisher.ack_token, reason);
+                self.answer(publisher, input);
+            }
             (Some(publisher), _) => self.answer(
                 publisher,
                 Input::PublishResult(publisher.ack_token, Err(reason)),

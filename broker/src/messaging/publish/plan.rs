@@ -39,6 +39,8 @@ pub(super) enum Refusal {
     /// Delivering the message anyway would duplicate it each time that an MQTT 3 client, which
     /// cannot be told of the refusal, retransmits it.
     OverRetainedQuota,
+    /// `sessions.refuse_when_full` applies to one of the message's consumers.
+    BacklogFull,
     TooLargeForLog,
 }
 
@@ -47,6 +49,7 @@ impl Refusal {
         match self {
             Self::Temporary => "a queue is full, or the node has not loaded the cluster state",
             Self::OverRetainedQuota => "over the quota for retained messages",
+            Self::BacklogFull => "the message log has no room for one of its subscribers",
             Self::TooLargeForLog => "too large for the message log",
         }
     }
@@ -71,17 +74,21 @@ impl Plan {
         let append = may_need_log(retain_action, log_revision)
             .then(source)
             .flatten();
-        // A QoS 1 or 2 message without an ack is a will. It is appended even if the log is full,
-        // because a retry would duplicate it for the live subscribers.
+        // A QoS 1 or 2 message without an ack is a will or an event, for which a full log keeps a
+        // reserve.
         let is_will = !has_ack && message.meta.qos != QoS::AtMostOnce;
-        let is_unloggable =
-            append.is_some() && (destinations.is_log_full && !is_will || !fits_into_log(message));
+        let is_too_large = !fits_into_log(message, destinations.filter_bytes);
+        let has_no_room = destinations.is_log_full || destinations.is_backlog_full;
+        let is_unloggable = append.is_some() && (has_no_room && !is_will || is_too_large);
         if has_ack {
             if retain_action == RetainAction::OverQuota {
                 return Err(Refusal::OverRetainedQuota);
             }
-            if is_unloggable && !fits_into_log(message) {
+            if is_unloggable && is_too_large {
                 return Err(Refusal::TooLargeForLog);
+            }
+            if is_unloggable && destinations.is_backlog_full {
+                return Err(Refusal::BacklogFull);
             }
             if destinations.is_unknown
                 || retain_action == RetainAction::Overloaded
@@ -105,18 +112,23 @@ impl Plan {
     pub(super) fn for_retransmission(
         message: &MessageRef<'_>,
         retain_action: RetainAction,
-        log_revision: Option<Revision>,
+        log_routes: Destinations,
         source: Option<AppendSource>,
-    ) -> Self {
+    ) -> Result<Self, Refusal> {
+        let log_revision = log_routes.log_revision;
+        let fits = fits_into_log(message, log_routes.filter_bytes);
         // Without a deduplication ID, the log could store the message twice.
-        let append = source.filter(|source| source.id.is_some() && fits_into_log(message));
-        Self {
+        let append = source.filter(|source| source.id.is_some() && fits);
+        if append.is_some() && log_routes.is_unknown {
+            return Err(Refusal::Temporary);
+        }
+        Ok(Self {
             is_live: false,
             peer_count: 0,
             retain_action,
             append: append.filter(|_| may_need_log(retain_action, log_revision)),
             log_revision,
-        }
+        })
     }
 
     /// Lists the message's destinations, for a trace.
@@ -204,7 +216,8 @@ mod tests {
     fn retransmission_is_not_appended_without_a_deduplication_id() {
         let message = message(QoS::ExactlyOnce, b"");
         let source = Some(AppendSource::default());
-        let plan = Plan::for_retransmission(&message, RetainAction::Propose, None, source);
+        let none = Destinations::default();
+        let plan = Plan::for_retransmission(&message, RetainAction::Propose, none, source).unwrap();
         assert!(!plan.is_live && plan.append.is_none());
     }
 }

@@ -338,7 +338,8 @@ impl SubscribeHandler<'_> {
         if needs_route_command {
             // Propose under the router lock, so that a filter's `AddRoute` and `RemoveRoute`
             // commands are ordered like its first subscribe and last unsubscribe.
-            let command = routes::route_command(&router, filter.clone());
+            let user = self.sessions[session].access.user();
+            let command = routes::route_command(&router, filter.clone(), user);
             self.turn.propose(command, Continuation::Route(slot));
         }
         drop(router);

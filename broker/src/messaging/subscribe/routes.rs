@@ -5,6 +5,7 @@
 
 use std::num::NonZeroU32;
 
+use quorate_model::access::UserName;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::retained::QoS;
 use quorate_model::session::{SessionGrant, Subscription};
@@ -78,13 +79,19 @@ fn add_route(router: &Router, filter: TopicFilter, guard: Option<ResyncGuard>, t
         filter: filter.clone(),
         guard,
     };
-    turn.propose(route_command(router, filter), continuation);
+    turn.propose(route_command(router, filter, None), continuation);
 }
 
-/// The command that adds this node's route for the local subscribers of `filter`.
-pub(super) fn route_command(router: &Router, filter: TopicFilter) -> Command {
+/// The command that adds this node's route for the local subscribers of `filter`. `user` is the
+/// principal of the one that has just subscribed, if any.
+pub(super) fn route_command(
+    router: &Router,
+    filter: TopicFilter,
+    user: Option<&UserName>,
+) -> Command {
     if router.has_reliable_member(&filter) {
-        Command::AddGroupRoute { filter }
+        let user = user.cloned();
+        Command::AddGroupRoute { filter, user }
     } else {
         Command::AddRoute { filter }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_auth::Verdict;
 use quorate_listener::Socket;
 use quorate_model::ids::Revision;
-use quorate_model::message_log::{Assignment, MessageBatch};
+use quorate_model::message_log::{Assignment, CatchUpBatch, ReadDepth};
 
 use quorate_model::state::notice::Notice;
 use quorate_model::topic::filter::TopicFilter;
@@ -74,8 +74,9 @@ pub(crate) enum ReactorEvent {
     TailRemainder(Arc<TailBatch>, usize),
     /// The response to a log read for sessions that lag behind; `None` if the read failed.
     CatchUp {
+        depth: ReadDepth,
         shard: u8,
-        response: Option<MessageBatch>,
+        response: Option<Box<CatchUpBatch>>,
     },
     /// A shard's response to this reactor's long poll for messages of its logged groups, or to its
     /// report of their acks and returned messages.

@@ -49,7 +49,7 @@ pub(crate) use subscriber::Subscriber;
 
 use crate::state::session::Sessions;
 use crate::util::Slab;
-use crate::util::ids::{ReactorNumber, SessionAddr, SessionHandle, SessionKey};
+use crate::util::ids::{ReactorNumber, SessionAddr, SessionHandle};
 
 /// How many topics each reactor caches with their matching patterns.
 const MATCH_CACHE_CAPACITY: usize = 4096;
@@ -431,50 +431,28 @@ impl Router {
         });
     }
 
-    /// Like [`Self::route_from_log`], but considers only the sessions for which the message was
-    /// read. Those are the keys of `readers`; its values are ignored.
-    pub(crate) fn route_from_log_among<V>(
+    /// Like [`Self::route_from_log`], but considers only the session at `addr`.
+    pub(crate) fn route_from_log_to(
         &self,
         message: &MessageRef<'_>,
         origin: LogOrigin,
-        (this_reactor, readers): (ReactorNumber, &BTreeMap<SessionKey, V>),
+        addr: SessionAddr,
         cache: &mut RouterCache,
         sessions: &mut Sessions,
         recipients: &mut Recipients,
     ) {
-        let addr = |session| SessionAddr {
-            reactor: this_reactor,
-            session,
-        };
         let matching = cache.matches(&self.index, message.topic);
+        let client = sessions[addr.session].session.client_id();
+        if !self.wants_logged_message(matching, addr, origin, client) {
+            return;
+        }
         let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
-        let mut add = |subscriber| {
-            recipients.add(
-                std::slice::from_ref(subscriber),
-                message,
-                match_stamp,
-                sessions,
-            );
-        };
         for key in matching {
-            let all_subscribers = self.patterns[key.0].subscribers();
-            let local = || all_subscribers.on_reactor(this_reactor).flatten();
-            // Either set can have thousands of members, so iterate over the smaller one.
-            if local().nth(readers.len()).is_none() {
-                let is_reader =
-                    |subscriber: &&Subscriber| readers.contains_key(&subscriber.addr.session);
-                local().filter(is_reader).for_each(&mut add);
-            } else {
-                let subscribers = readers
-                    .keys()
-                    .filter_map(|session| all_subscribers.get(addr(*session)));
-                subscribers.for_each(&mut add);
+            if let Some(subscriber) = self.patterns[key.0].subscribers().get(addr) {
+                let subscriber = std::slice::from_ref(subscriber);
+                recipients.add(subscriber, message, match_stamp, sessions);
             }
         }
-        recipients.targets.retain(|target| {
-            let client = sessions[target.session].session.client_id();
-            self.wants_logged_message(matching, addr(target.session), origin, client)
-        });
     }
 
     /// Returns whether the session has a logged subscription to one of the `matching` patterns that

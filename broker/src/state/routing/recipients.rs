@@ -10,12 +10,14 @@ use quorate_mqtt::session::{DeliveryLease, GroupIdentity, GroupNumber};
 use super::group::Member;
 use super::subscriber::Subscriber;
 use crate::state::session::{Sessions, Target};
-use crate::util::ids::{ReactorNumber, ReactorSet};
+use crate::util::ids::{ReactorNumber, ReactorSet, SessionKey};
 
 #[derive(Debug, Default)]
 pub(crate) struct Recipients {
     /// The sessions of this reactor, each with the options under which it gets the message.
     pub(crate) targets: Vec<Target>,
+    /// The session from which No Local has last kept a message.
+    pub(crate) suppressed: Option<SessionKey>,
     /// Other reactors with matching non-shared subscribers.
     pub(crate) other_reactors: ReactorSet,
     /// The chosen shared subscription members that live on other reactors.
@@ -58,6 +60,7 @@ impl Recipients {
                         sessions[session].session.client_id(),
                     ))
             {
+                self.suppressed = Some(session);
                 continue;
             }
             // `Sessions::stamp` returns the index of the session's target if it already has one

@@ -16,6 +16,7 @@ use quorate_mqtt::version::Version;
 
 use super::*;
 use crate::state::session::Target;
+use crate::util::ids::SessionKey;
 
 const THIS_REACTOR: ReactorNumber = ReactorNumber(1);
 const OTHER_REACTOR: ReactorNumber = ReactorNumber(2);

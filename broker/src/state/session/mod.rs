@@ -9,8 +9,8 @@ mod filter_set;
 mod forwarded_qos2;
 mod packet_trace;
 mod persistent;
+mod read_state;
 mod replay_window;
-mod resume_merge;
 mod retained_cursor;
 mod target;
 
@@ -28,7 +28,7 @@ use hashbrown::HashTable;
 use packet_trace::TracingOutbox;
 pub(crate) use packet_trace::trace_packet;
 pub(crate) use persistent::{
-    PendingPubcomp, PersistentSession, ReadState, awaiting_pubrel, qos2_positions,
+    LogStamp, PendingPubcomp, PersistentSession, awaiting_pubrel, qos2_positions,
 };
 use quorate_auth::scram::Exchange;
 use quorate_model::ids::{Epoch, Timestamp};
@@ -43,8 +43,8 @@ use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Context, DisconnectReason, Input, Output, Session};
 use quorate_mqtt::time::MonotonicTime;
+pub(crate) use read_state::{ReadState, Reading};
 pub(crate) use replay_window::ReplayWindow;
-pub(crate) use resume_merge::{LogStamp, ResumeMerge};
 use retained_cursor::RetainedCursors;
 pub(crate) use retained_cursor::{DeliveredLive, RetainedCursor};
 pub(crate) use target::Target;

@@ -18,8 +18,8 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{AckToken, LogPosition};
 
 use super::forwarded_qos2::ForwardedQos2;
+use super::read_state::{ReadState, Reading};
 use super::replay_window::ReplayWindow;
-use super::resume_merge::ResumeMerge;
 use crate::internode::proposals::Continuation;
 
 /// The assumed maximum difference between two cores' estimates of cluster time.
@@ -31,6 +31,7 @@ pub(crate) struct PersistentSession {
     pub(crate) id: SessionId,
     /// The read position in each shard of the message log.
     pub(crate) read_states: Vec<ReadState>,
+    pub(crate) reading: Reading,
     /// Per shard, the offset below which a previous node may have sent messages to the client. It
     /// starts as the cursor's `sent`. When the session reaches the tail, the reactor caps it at the
     /// end of the shard, because later messages cannot have been sent yet. That end is reported by
@@ -46,9 +47,6 @@ pub(crate) struct PersistentSession {
     pub(crate) unreleased: BTreeSet<PacketId>,
     /// The client's QoS 2 publishes that nodes remember in order to discard retransmissions.
     pub(crate) forwarded: ForwardedQos2,
-    /// Present after a reconnect, while the messages that arrived when the client was offline are
-    /// collected from the shards, so that they can be delivered in timestamp order.
-    pub(crate) resume_merge: Option<Box<ResumeMerge>>,
     /// Present while retained messages for new subscriptions are unsent or unacknowledged.
     pub(crate) replay: Option<Box<ReplayWindow>>,
     /// The client has disconnected, but the cluster has not been notified yet.
@@ -82,33 +80,11 @@ pub(crate) struct PendingPubcomp {
     pub(crate) reason: ReasonCode,
 }
 
-/// How a session reads one shard of the message log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadState {
-    /// Up to date: it receives new messages as its reactor dispatches them from the shard's tail.
-    Tailing,
-    /// Has all messages before this offset and is about to start tailing.
-    JoiningTail(Offset),
-    /// Behind the tail at offset `next`, so it needs separate reads of older messages. `is_queued`
-    /// is set while the session waits for such a read. Otherwise reading is paused, because the
-    /// client is offline or the session's outbound queue is full.
-    CatchingUp { next: Offset, is_queued: bool },
-}
-
-impl ReadState {
-    pub(crate) const fn catching_up(next: Offset) -> Self {
-        let is_queued = false;
-        Self::CatchingUp { next, is_queued }
-    }
-
-    /// Returns the offset of the next message to read. `dispatched` is the offset up to which the
-    /// reactor has dispatched the shard's tail.
-    pub(crate) const fn next_offset(self, dispatched: Offset) -> Offset {
-        match self {
-            Self::Tailing => dispatched,
-            Self::JoiningTail(next) | Self::CatchingUp { next, .. } => next,
-        }
-    }
+/// A message's position in the log and the time at which it was appended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogStamp {
+    pub(crate) position: LogPosition,
+    pub(crate) time: Timestamp,
 }
 
 impl PersistentSession {
@@ -131,12 +107,12 @@ impl PersistentSession {
         Self {
             id,
             read_states,
+            reading: Reading::Stopped,
             checkpointed_sent: maybe_sent.clone(),
             maybe_sent,
             last_served_at,
             unreleased: awaiting_pubrel(&checkpoint).collect(),
             forwarded: ForwardedQos2::new(checkpoint.dedup_since),
-            resume_merge: None,
             replay: None,
             is_going_offline: false,
             is_checkpoint_scheduled: false,
@@ -151,9 +127,17 @@ impl PersistentSession {
     }
 
     pub(crate) fn is_tailing(&self) -> bool {
-        self.read_states
-            .iter()
-            .all(|state| *state == ReadState::Tailing)
+        self.read_states.iter().all(|state| state.is_tailing())
+    }
+
+    /// Starts tailing `shard`, if that leaves no gap. The session must have read to its end.
+    pub(crate) fn try_join_tail(&mut self, shard: usize, dispatched: Offset) {
+        let state = &mut self.read_states[shard];
+        if state.try_join_tail() {
+            // Later messages cannot be duplicates.
+            let end = state.next_offset(dispatched);
+            self.maybe_sent[shard] = self.maybe_sent[shard].min(end);
+        }
     }
 
     /// Returns whether another node may already have sent this message to the client, in which case

@@ -22,9 +22,6 @@ pub(crate) enum Timer {
     /// A session's timeout. Keys are reused but session numbers are not, so the `u32` holds the low
     /// 32 bits of the number to detect reuse. A rare collision only causes a harmless extra check.
     Session(SessionKey, u32),
-    /// Ends a resumed session's wait for all log shards to return its offline messages, which it
-    /// merges before sending them. The fields are as for `Session`.
-    ResumeMerge(SessionKey, u32),
     /// Resumes reading from a connection that exceeded its rate limit.
     RateLimit(ConnectionKey),
     /// Ends the wait for a disconnected client's queued packets to be processed.
@@ -59,10 +56,6 @@ const _: () = assert!(size_of::<Timer>() <= 12);
 impl Timer {
     pub(crate) const fn session(session: SessionHandle) -> Self {
         Self::Session(session.key, session.number.0 as u32)
-    }
-
-    pub(crate) const fn resume_merge(session: SessionHandle) -> Self {
-        Self::ResumeMerge(session.key, session.number.0 as u32)
     }
 }
 

@@ -12,8 +12,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_broker::{
-    AssignmentCallback, Committed, ControlPlane, Peers, ProposalCallback, ReadCallback,
-    Unavailable, WriteCallback,
+    AssignmentCallback, CatchUpCallback, Committed, ControlPlane, Peers, ProposalCallback,
+    ReadCallback, Unavailable, WriteCallback,
 };
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::candidate::{Candidate, JoinCredential};
@@ -22,7 +22,7 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
-use quorate_model::message_log::{GroupFetch, LogRead, ShardCommand};
+use quorate_model::message_log::{CatchUpRead, GroupFetch, LogRead, ShardCommand};
 use quorate_model::protocol::control::SessionReport;
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
@@ -389,5 +389,10 @@ impl ControlPlane for LocalControlPlane {
 
     fn read_log(&self, read: LogRead, done: ReadCallback) {
         self.log.read(read, done);
+    }
+
+    fn catch_up(&self, read: CatchUpRead, done: CatchUpCallback) {
+        let sessions = self.read(ClusterState::sessions_snapshot);
+        self.log.catch_up(read, sessions, done);
     }
 }

@@ -6,13 +6,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use quorate_broker::{AssignmentCallback, ReadCallback, Unavailable, WriteCallback};
+use quorate_broker::{
+    AssignmentCallback, CatchUpCallback, ReadCallback, Unavailable, WriteCallback,
+};
 use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{
-    Assignment, FetchedMessage, GroupDelivery, GroupFetch, LogRead, MessageBatch,
-    MessageBatchWriter, ShardCommand, ShardReply, ShardState, delivery_cost, read_messages,
+    Assignment, CatchUpBatch, CatchUpRead, FetchedMessage, GroupDelivery, GroupFetch, LogRead,
+    LoggedForBuf, MessageBatch, MessageBatchWriter, SessionProgress, ShardCommand, ShardReply,
+    ShardState, delivery_cost, read_messages,
 };
 use quorate_model::protocol::wire;
+use quorate_model::session::reader_id::ReaderId;
+use quorate_model::state::SessionsSnapshot;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
@@ -36,6 +41,7 @@ struct State {
     messages: Vec<StoredMessage>,
     /// Reads that wait for the next write.
     pending_reads: Vec<(LogRead, ReadCallback)>,
+    pending_catch_ups: Vec<(CatchUpRead, SessionsSnapshot, CatchUpCallback)>,
     groups: BTreeMap<TopicFilter, Group>,
 }
 
@@ -55,12 +61,17 @@ struct StoredMessage {
     /// receive the message.
     view_revision: Revision,
     topic: String,
+    filters: LoggedForBuf,
     body: Vec<u8>,
 }
 
 impl LocalLog {
     pub(crate) fn next_offset(&self) -> Offset {
         self.0.lock().unwrap().shard.next_offset()
+    }
+
+    pub(crate) fn messages(&self) -> MessageBatch {
+        self.0.lock().unwrap().read_batch(Offset::default())
     }
 
     /// Leaves all reads unanswered until the next write.
@@ -73,7 +84,8 @@ impl LocalLog {
     }
 
     pub(crate) fn pending_read_count(&self) -> usize {
-        self.0.lock().unwrap().pending_reads.len()
+        let state = self.0.lock().unwrap();
+        state.pending_reads.len() + state.pending_catch_ups.len()
     }
 
     pub(crate) fn released_id_count(&self) -> usize {
@@ -92,6 +104,25 @@ impl LocalLog {
         for (batch, done) in completed_reads {
             done(Ok(batch));
         }
+        let catch_ups = std::mem::take(&mut self.0.lock().unwrap().pending_catch_ups);
+        for (read, sessions, done) in catch_ups {
+            self.catch_up(read, sessions, done);
+        }
+    }
+
+    pub(crate) fn catch_up(
+        &self,
+        read: CatchUpRead,
+        sessions: SessionsSnapshot,
+        done: CatchUpCallback,
+    ) {
+        let mut state = self.0.lock().unwrap();
+        if state.is_stalled {
+            return state.pending_catch_ups.push((read, sessions, done));
+        }
+        let batch = state.catch_up_batch(&read, &sessions);
+        drop(state);
+        done(Ok(batch));
     }
 
     /// Applies a report, or responds to a poll without waiting. Assumes that each group has existed
@@ -121,7 +152,7 @@ impl LocalLog {
 
     pub(crate) fn read(&self, read: LogRead, done: ReadCallback) {
         let mut state = self.0.lock().unwrap();
-        let batch = state.read_batch(&read);
+        let batch = state.read_batch(read.from);
         // A read from `LogRead::END` asks only for the end offset, so it never waits.
         if (state.is_stalled || batch.is_empty()) && read.from != LogRead::END {
             return state.pending_reads.push((read, done));
@@ -138,6 +169,7 @@ impl StoredMessage {
             view_revision: self.view_revision,
             time: Timestamp::new(1_000),
             topic: &self.topic,
+            filters: self.filters.get(),
             body: &self.body,
         }
     }
@@ -176,6 +208,7 @@ impl State {
                         offset,
                         view_revision: *view_revision,
                         topic: message.topic.to_owned(),
+                        filters: message.filters.into(),
                         body: message.body.to_owned(),
                     });
                 }
@@ -185,7 +218,7 @@ impl State {
         let outcome = applied.outcomes.into_iter().next().unwrap();
         let replies = outcome.unwrap();
         let pending_reads = std::mem::take(&mut self.pending_reads).into_iter();
-        let completed_reads = pending_reads.map(|(read, done)| (self.read_batch(&read), done));
+        let completed_reads = pending_reads.map(|(read, done)| (self.read_batch(read.from), done));
         let completed_reads = completed_reads.collect();
         (replies, completed_reads)
     }
@@ -224,13 +257,42 @@ impl State {
         }
     }
 
-    fn read_batch(&self, read: &LogRead) -> MessageBatch {
+    fn catch_up_batch(&self, read: &CatchUpRead, sessions: &SessionsSnapshot) -> CatchUpBatch {
+        let end = self.shard.next_offset();
+        let mut progress = vec![
+            SessionProgress {
+                next: end,
+                ..SessionProgress::default()
+            };
+            read.sessions.len()
+        ];
         let mut batch = MessageBatchWriter::default();
-        for stored in self
-            .messages
-            .iter()
-            .filter(|stored| stored.offset >= read.from)
-        {
+        for stored in &self.messages {
+            let topic = TopicName::new(stored.topic.as_str()).unwrap();
+            let mut is_needed = false;
+            for ((client, next), progress) in read.sessions.iter().zip(&mut progress) {
+                let reader = ReaderId::Session(client.clone());
+                let is_subscribed = sessions.positions(&reader, 0).any(|(filter, position)| {
+                    filter.matches(&topic) && position.since <= stored.view_revision
+                });
+                if is_subscribed && stored.offset >= *next {
+                    progress.offsets.push(stored.offset);
+                    is_needed = true;
+                }
+            }
+            if is_needed {
+                batch.add(&stored.as_fetched());
+            }
+        }
+        CatchUpBatch {
+            messages: batch.finish(end),
+            sessions: progress,
+        }
+    }
+
+    fn read_batch(&self, from: Offset) -> MessageBatch {
+        let mut batch = MessageBatchWriter::default();
+        for stored in self.messages.iter().filter(|stored| stored.offset >= from) {
             batch.add(&stored.as_fetched());
         }
         batch.finish(self.shard.next_offset())

@@ -1,66 +1,46 @@
-//! The shard leader's garbage collector. It removes only messages that no session needs, or that
-//! have expired.
+//! The shard leader's garbage collector. It removes only messages that no consumer needs, or that
+//! have expired. It decides from the index, and reads only the messages that it copies.
 //!
-//! 1. Every second it *trims* the shard up to the oldest message that is needed.
-//! 2. When the shard has grown, it *surveys* the remainder to learn how much is needed, and by
-//!    which filters. Sessions that exceed a quota then lose their oldest messages.
-//! 3. If most of the shard is garbage, it *compacts* it: the needed messages are appended again,
-//!    so that the entries in which they were can be purged.
-//! 4. If the needed messages fill the shard, it raises an alarm, and brokers refuse publishes.
+//! 1. It counts the backlogs of the consumers that have ended.
+//! 2. It *trims* the shard up to the oldest message that is needed.
+//! 3. If enough of the oldest entries is garbage, it *compacts* them: their needed messages are
+//!    appended again, so that the entries can be purged.
+//!
+//! It runs every second, but does nothing unless the shard or the sessions have changed, or a
+//! message has expired.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
-use quorate_conf::HumanDuration;
-use quorate_model::ids::{NodeId, Offset, Revision, SessionId, Timestamp};
-use quorate_model::message_log::{
-    BacklogSpan, Compaction, FetchedMessage, LogAlarm, MessageBatchWriter, Record, ShardCommand,
-    ShardState,
-};
-use quorate_model::session::reader_id::ReaderId;
-use quorate_model::state::command::Command;
+use quorate_model::ids::{Digest, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
+use quorate_model::message_log::{Compaction, MessageBatchWriter, ShardCommand, ShardState};
 use quorate_model::state::{ClusterState, SessionsSnapshot};
-use quorate_model::topic::filter::TopicFilter;
 use tokio::time::Instant;
 
-use crate::config::millis;
 use crate::leader_task::leader_task;
-use crate::message_log::Shard;
-use crate::message_log::backlog::{self, READERS_PER_SCAN, span_of};
-use crate::message_log::retention::backlog_quota::{Dropped, Enforcer, Quota};
-use crate::message_log::retention::backpressure::{min_garbage_bytes, shard_capacity};
+use crate::message_log::index::{
+    Coverage, Expiry, FilterSet, IndexError, IndexSnapshot, Period, Posting, Subscriptions,
+};
+use crate::message_log::retention::budget::{self, Budget, SETTLING_MS, min_garbage_bytes};
+use crate::message_log::retention::compaction;
+use crate::message_log::retention::drops::{DropCause, Dropped};
 use crate::message_log::retention::error::RetentionError;
 use crate::message_log::retention::liveness::Liveness;
 use crate::message_log::server::LogServer;
-use crate::message_log::shard::{Flow, Provenance};
-use crate::message_log::topic_index::MAX_BLOCK_MESSAGES;
+use crate::message_log::survey::Survey;
+use crate::message_log::{Shard, backlog};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Bounds the time spent counting the backlogs of expired sessions, because trimming waits for it.
-const EXPIRY_COUNT_TIME_LIMIT: Duration = Duration::from_secs(1);
-/// A message is kept this long beyond its Message Expiry Interval, because a broker's
-/// estimate of cluster time can be behind.
-const MESSAGE_EXPIRY_GRACE_MS: u64 = 60_000;
-/// A run is closed once it holds this much, or has replaced `MAX_REPLACED_BYTES`.
-const RUN_BYTES: usize = 256 * 1024;
-const MAX_REPLACED_BYTES: u64 = 16 << 20;
-/// Unless the shard has grown, the pause after a survey is this many times its duration.
-const SURVEY_PAUSE_FACTOR: u32 = 200;
-/// The same while a quota depends on the next survey.
-const QUOTA_SURVEY_PAUSE_FACTOR: u32 = 10;
-/// The same while the shard is full, or may have become full.
-const ALARM_SURVEY_PAUSE_FACTOR: u32 = 1;
+/// The pause after a survey or a scan of all sessions is this many times its duration.
+const PAUSE_FACTOR: u32 = 100;
+/// A compaction is interrupted after this time, so that trimming goes on.
+const COMPACTION_TIME_LIMIT: Duration = Duration::from_secs(3);
 /// Bounds the size of a trim command. Any further ended sessions go into a later one.
 const MAX_ENDED_SESSIONS: usize = 100_000;
-const SESSIONS_PER_YIELD: usize = 16_384;
-/// Bounds the search for the sessions with the largest backlogs.
-const MAX_RANKED_SUBSCRIBERS: usize = 4_096;
 
 /// Collects the shard's garbage while this node leads it.
 pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
@@ -77,490 +57,361 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
 
 #[derive(Default)]
 struct Collector {
-    /// The sessions of the previous step, whose messages the shard still has.
-    previous: Option<SessionsSnapshot>,
-    /// The shard's end and `total_bytes` at the previous step. The newer messages are left alone,
-    /// because even sessions that keep up have not committed their progress through them.
-    horizon: (Offset, u64),
-    last_survey: Option<Survey>,
-    quota_resumes_at: Option<ReaderId>,
-    /// When each kind of drop was last logged.
-    warned: [Option<Instant>; 3],
+    /// Those of the previous step, unless it has left work undone.
+    completed: Option<Inputs>,
+    /// The consumers that ended up to this revision have been counted.
+    counted_through: Revision,
+    oldest_needed: Option<NeededMessage>,
+    /// The snapshot point up to which the shard is being compacted.
+    compacting_to: Option<ShardIndex>,
+    /// The shard's `total_bytes` at the previous survey.
+    surveyed_bytes: u64,
+    next_survey: Option<Instant>,
+    next_publisher_scan: Option<Instant>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Survey {
-    finished: Instant,
-    duration: Duration,
-    /// The end of the surveyed messages, and the revision of the sessions.
-    inputs: (Offset, Revision),
-    /// The size of the needed messages, and of all surveyed ones that remain after any compaction.
-    live_bytes: u64,
-    shard_bytes: u64,
+/// Everything that the result of a step depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Inputs {
+    last_applied: ShardIndex,
+    sessions: Digest,
+    members_version: u64,
+    is_short_of_space: bool,
+    /// The number of extents in which some message has expired, plus those in which all have.
+    expired_extents: usize,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum DropCause {
-    SessionExpiry,
-    MessageExpiry,
-    Quota,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    /// There is nothing more to do, unless the inputs change.
+    Done,
+    RunAgain,
 }
 
-/// What one step knows about the shard and the cluster.
 #[derive(Clone)]
-struct Step<'a> {
-    log: &'a LogServer,
-    shard: &'a Shard,
+struct NeededMessage {
+    posting: Posting,
+    filters: Arc<FilterSet>,
+}
+
+/// What one step knows about the shard and the cluster. `sessions` was read linearizably after
+/// `state` and `index` were copied, so it has every subscription that needs one of their messages.
+struct Step {
+    shard: Shard,
     state: ShardState,
+    index: IndexSnapshot,
     sessions: SessionsSnapshot,
     revision: Revision,
     members: BTreeSet<NodeId>,
-    shard_count: u8,
-    /// The shard's part of `sessions.max_log_bytes`.
-    capacity: u64,
-    max_age: Option<Duration>,
-    is_alarm_raised: bool,
-    horizon: Offset,
-    /// The shard's `total_bytes` at the horizon.
-    horizon_bytes: u64,
-    /// By the clock that timestamps the shard's entries.
     now: Timestamp,
+    expiry: Expiry,
 }
 
 impl Collector {
     async fn step(&mut self, log: &LogServer, shard: &Shard) -> Result<(), RetentionError> {
-        let state = shard.state();
-        let total_bytes = shard.total_bytes();
-        let (horizon, horizon_bytes) =
-            std::mem::replace(&mut self.horizon, (state.next_offset(), total_bytes));
         let core = log.peers.core();
-        let alarm = LogAlarm::FullShard(shard.number);
-        let is_idle = |cluster: &ClusterState| {
-            state.trim_offset() == state.next_offset()
-                && state.publishers().next().is_none()
-                && state
-                    .nodes()
-                    .all(|node| cluster.view().member(node).is_some())
-                && !cluster.view().has_alarm(alarm)
-        };
-        let idle = core.read_local(|cluster| is_idle(cluster).then(|| cluster.sessions_snapshot()));
-        if idle.is_some() {
-            self.previous = idle;
+        let state = shard.state();
+        let index = shard.index()?;
+        let now = shard.replica.entry_time();
+        let expiry = budget::expiry(core.config(), now);
+        let inputs = Inputs::new(log, &state, &index, expiry);
+        let oldest = self.oldest_needed.as_ref();
+        let has_oldest_expired = oldest.is_some_and(|oldest| expiry.has_expired(&oldest.posting));
+        let is_unchanged = self.completed == Some(inputs) && !has_oldest_expired;
+        if is_unchanged || core.read_local(|cluster| is_empty(&state, cluster)) {
             return Ok(());
         }
-        // Read linearizably, and only after copying `state`, so that the result includes every
-        // subscription that may need one of its messages.
+        self.completed = None;
         let read = core.read_with_timeout(READ_TIMEOUT, |cluster| {
             let view = cluster.view();
-            let layout = cluster.view().log_layout()?;
-            if !core.config().has_current_limits(view) {
-                return None;
-            }
-            Some(Step {
-                max_age: core
-                    .config()
-                    .sessions()
-                    .max_message_age
-                    .map(HumanDuration::get),
-                log,
-                shard,
+            core.config().has_current_limits(view).then(|| Step {
+                shard: shard.clone(),
                 state,
+                index,
                 sessions: cluster.sessions_snapshot(),
                 revision: cluster.revision(),
                 members: view.members().map(|member| member.id).collect(),
-                shard_count: layout.shard_count(),
-                capacity: shard_capacity(core.config(), layout),
-                is_alarm_raised: view.has_alarm(alarm),
-                horizon,
-                horizon_bytes,
-                now: Timestamp::default(),
+                now,
+                // The limits may have become current only now.
+                expiry: budget::expiry(core.config(), now),
             })
         });
-        let Some(mut step) = read.await?.value else {
+        let Some(step) = read.await?.value.map(Arc::new) else {
             return Ok(());
         };
-        step.now = shard.replica.entry_time();
-        if let Some(previous) = self.previous.replace(step.sessions.clone()) {
-            let dropped = step.count_expired_backlogs(&previous).await?;
-            self.report(&step, DropCause::SessionExpiry, &dropped);
-        }
-        let mut liveness = Liveness::new(&step.sessions, shard.number);
-        let dropped = step.trim(&mut liveness).await?;
-        self.report(&step, DropCause::MessageExpiry, &dropped);
-        if self.is_survey_due(&step) {
-            self.survey(&step, &mut liveness).await?;
-        }
-        Ok(())
-    }
-
-    fn is_survey_due(&self, step: &Step<'_>) -> bool {
-        let Some(last) = self.last_survey else {
-            return true;
-        };
-        let bytes = step.old_bytes();
-        let has_grown = bytes >= 2 * last.shard_bytes + step.min_garbage_bytes()
-            || bytes >= (step.capacity / 2).max(last.shard_bytes + step.capacity / 16);
-        let max_live_bytes = last.live_bytes + bytes.saturating_sub(last.shard_bytes);
-        let may_be_full = step.is_alarm_raised || max_live_bytes >= step.alarm_threshold();
-        let is_urgent = may_be_full
-            || self.quota_resumes_at.is_some()
-            || last.live_bytes > step.capacity / 2
-            || Quota::offline(&step.log.peers.core().config().sessions()).is_some();
-        let factor = if may_be_full {
-            ALARM_SURVEY_PAUSE_FACTOR
-        } else if is_urgent {
-            QUOTA_SURVEY_PAUSE_FACTOR
-        } else {
-            SURVEY_PAUSE_FACTOR
-        };
-        let may_differ = is_urgent || last.inputs != (step.horizon, step.revision);
-        has_grown || may_differ && last.finished.elapsed() >= last.duration * factor
-    }
-
-    async fn survey(
-        &mut self,
-        step: &Step<'_>,
-        liveness: &mut Liveness<'_>,
-    ) -> Result<(), RetentionError> {
-        let started = Instant::now();
-        let live = step.measure_live(liveness).await?;
-        let mut filters = liveness.backlogs();
-        *step.shard.largest_backlogs.lock() = step.largest_backlogs(&mut filters);
-        step.forget_ended_publishers().await?;
-        let enforcer = Enforcer {
-            log: step.log,
-            shard: step.shard,
-            shard_count: step.shard_count,
-            capacity: step.capacity,
-            sessions: &step.sessions,
-        };
-        let mut dropped = Dropped::default();
-        let enforced = enforcer.run(live, &filters, &mut self.quota_resumes_at, &mut dropped);
-        let result = enforced.await;
-        self.report(step, DropCause::Quota, &dropped);
-        result?;
-        if dropped.messages == 0 {
-            return self
-                .finish_survey(step, liveness, live.stored_bytes, started)
-                .await;
-        }
-        // The dropped messages are garbage now, unless other sessions need them too.
-        let step = &step.with_latest_sessions();
-        let liveness = &mut Liveness::new(&step.sessions, step.shard.number);
-        let live = step.measure_live(liveness).await?;
-        self.finish_survey(step, liveness, live.stored_bytes, started)
-            .await
-    }
-
-    /// Compacts the shard if that is worthwhile, and raises or clears its alarm.
-    async fn finish_survey(
-        &mut self,
-        step: &Step<'_>,
-        liveness: &mut Liveness<'_>,
-        live_bytes: u64,
-        started: Instant,
-    ) -> Result<(), RetentionError> {
-        let duration = started.elapsed();
-        let mut shard_bytes = step.old_bytes();
-        let garbage = shard_bytes.saturating_sub(live_bytes);
-        if garbage >= step.min_garbage_bytes()
-            && is_worth_compacting(live_bytes, garbage, step.capacity)
-        {
-            let dropped = step.compact(liveness, live_bytes).await?;
-            self.report(step, DropCause::MessageExpiry, &dropped);
-            shard_bytes = live_bytes;
-        }
-        self.last_survey = Some(Survey {
-            finished: Instant::now(),
-            duration,
-            inputs: (step.horizon, step.revision),
-            live_bytes,
-            shard_bytes,
-        });
-        step.set_alarm(live_bytes >= step.alarm_threshold()).await
-    }
-
-    fn report(&mut self, step: &Step<'_>, cause: DropCause, dropped: &Dropped) {
-        step.log.shards.record_dropped(dropped.messages);
-        let warned = &mut self.warned[cause as usize];
-        if dropped.messages == 0 || warned.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
-            return;
-        }
-        *warned = Some(Instant::now());
-        let text = match cause {
-            DropCause::SessionExpiry => "sessions expired; dropping their backlogs",
-            DropCause::MessageExpiry => {
-                "undelivered messages expired (Message Expiry Interval or \
-                 sessions.max_message_age); dropping them"
-            }
-            DropCause::Quota => {
-                "backlog quota reached (sessions.max_backlog_messages, \
-                 sessions.max_backlog_bytes or half of a shard); dropping the oldest messages"
-            }
-        };
-        tracing::warn!(
-            shard = step.shard.number,
-            messages = dropped.messages,
-            sessions = (dropped.sessions > 0).then_some(dropped.sessions),
-            client = dropped.example.as_ref().map(ReaderId::name),
-            "{text}"
-        );
-    }
-}
-
-/// Copying at most as much as it frees bounds the cost per appended byte. Near its capacity, a
-/// shard accepts a higher cost.
-fn is_worth_compacting(live_bytes: u64, garbage_bytes: u64, capacity: u64) -> bool {
-    let is_nearly_full = live_bytes + garbage_bytes >= capacity / 8 * 7;
-    garbage_bytes >= live_bytes || is_nearly_full && garbage_bytes >= capacity / 8
-}
-
-impl Step<'_> {
-    fn with_latest_sessions(&self) -> Self {
-        let core = self.log.peers.core();
-        let latest = core.read_stale(ClusterState::sessions_snapshot);
-        Self {
-            sessions: latest.value,
-            revision: latest.revision,
-            ..self.clone()
-        }
-    }
-
-    /// The size of the needed messages from which the shard counts as full, with hysteresis.
-    const fn alarm_threshold(&self) -> u64 {
-        if self.is_alarm_raised {
-            self.capacity / 4 * 3
-        } else {
-            self.capacity / 8 * 7
-        }
-    }
-
-    /// The size of the entries before the horizon.
-    fn old_bytes(&self) -> u64 {
-        let retained = self.shard.retained_bytes();
-        retained.saturating_sub(self.shard.total_bytes().saturating_sub(self.horizon_bytes))
-    }
-
-    fn min_garbage_bytes(&self) -> u64 {
-        min_garbage_bytes(self.log.peers.core().config())
-    }
-
-    fn has_expired(&self, message: &FetchedMessage<'_>) -> bool {
-        let expires = Record::decode(message.body).and_then(|record| record.expires);
-        self.max_age
-            .is_some_and(|age| message.time < self.now.minus_millis(millis(age)))
-            || expires.is_some_and(|time| time < self.now.minus_millis(MESSAGE_EXPIRY_GRACE_MS))
-    }
-
-    async fn commit(&self, command: ShardCommand) -> Result<(), RetentionError> {
-        let write = self.log.write(self.shard.number, vec![command]);
-        tokio::time::timeout(COMMIT_TIMEOUT, write).await??;
-        Ok(())
-    }
-
-    /// Counts the backlogs of the sessions that have expired since `previous`.
-    async fn count_expired_backlogs(
-        &self,
-        previous: &SessionsSnapshot,
-    ) -> Result<Dropped, RetentionError> {
-        // A session's owner deletes it by its own clock, which may be slightly earlier.
-        let expired = previous.expired(&self.sessions, self.now.plus_millis(2 * millis(INTERVAL)));
-        let mut dropped = Dropped::default();
-        let deadline = Instant::now() + EXPIRY_COUNT_TIME_LIMIT;
-        for readers in expired.chunks(16 * READERS_PER_SCAN) {
-            let time_left = Some(deadline.saturating_duration_since(Instant::now()));
-            let scan =
-                backlog::measure(self.shard, (previous, self.revision), readers, 2, time_left);
-            let backlogs = scan.await?.sessions;
-            for (reader, spans) in readers.iter().zip(backlogs).filter(|(_, s)| !s.is_empty()) {
-                dropped.messages += BacklogSpan::total(&spans).messages;
-                dropped.sessions += 1;
-                dropped.example.get_or_insert_with(|| reader.clone());
-            }
-        }
-        Ok(dropped)
-    }
-
-    /// Trims the shard up to its oldest needed message. Returns the needed ones that had expired.
-    async fn trim(&self, liveness: &mut Liveness<'_>) -> Result<Dropped, RetentionError> {
-        let stored = self.state.trim_offset()..self.state.next_offset();
-        let mut dropped = Dropped::default();
-        let visit = |_, message: FetchedMessage<'_>| match liveness.is_needed(&message) {
-            Poll::Pending => Flow::Retry,
-            Poll::Ready(true) if !self.has_expired(&message) => Flow::Stop,
-            Poll::Ready(is_needed) => {
-                dropped.messages += u64::from(is_needed);
-                Flow::Continue
-            }
-        };
-        let before = self
-            .shard
-            .walk(stored.clone(), self.revision, None, visit)
+        self.count_ended_consumers(log, &step).await?;
+        let trim_offset = self.trim(log, &step).await?;
+        let publishers = self.forget_ended_publishers(log, &step).await?;
+        let is_short_of_space = inputs.is_short_of_space;
+        let compaction = self
+            .compact(log, &step, trim_offset, is_short_of_space)
             .await?;
-        let removed_nodes = self
-            .state
-            .nodes()
-            .filter(|node| !self.members.contains(node));
-        let removed_nodes: Vec<NodeId> = removed_nodes.collect();
-        if before > stored.start || !removed_nodes.is_empty() {
-            let ended_sessions = Vec::new();
-            self.commit(ShardCommand::Trim {
+        if publishers == Outcome::Done && compaction == Outcome::Done {
+            self.completed = Some(inputs);
+        }
+        Ok(())
+    }
+
+    async fn count_ended_consumers(
+        &mut self,
+        log: &LogServer,
+        step: &Arc<Step>,
+    ) -> Result<(), RetentionError> {
+        let after = self.counted_through.max(step.state.counted_through());
+        if step.sessions.ended_after(after).next().is_some() {
+            let dropped = step.offload(move |step| step.lost_backlogs(after)).await?;
+            if dropped.messages > 0 {
+                let through = step.revision;
+                commit(log, step, ShardCommand::MarkCounted { through }).await?;
+                log.shards.drops.record(DropCause::ConsumerEnded, &dropped);
+            }
+        }
+        self.counted_through = step.revision;
+        Ok(())
+    }
+
+    /// Trims the shard up to its oldest needed message, and returns that message's offset.
+    async fn trim(&mut self, log: &LogServer, step: &Arc<Step>) -> Result<Offset, RetentionError> {
+        let previous = self.oldest_needed.take();
+        let (oldest, expired) = step.offload(|step| step.oldest_needed(previous)).await?;
+        let before = oldest
+            .as_ref()
+            .map_or(step.index.end(), |oldest| oldest.posting.offset);
+        let nodes = step.state.nodes();
+        let removed_nodes: Vec<_> = nodes.filter(|node| !step.members.contains(node)).collect();
+        if before > step.state.trim_offset() || !removed_nodes.is_empty() {
+            let trim = ShardCommand::Trim {
                 before,
                 removed_nodes,
-                ended_sessions,
-            })
-            .await?;
-        }
-        Ok(dropped)
-    }
-
-    /// Sums the needed messages before the horizon, and records them in `liveness`.
-    async fn measure_live(
-        &self,
-        liveness: &mut Liveness<'_>,
-    ) -> Result<BacklogSpan, RetentionError> {
-        let mut live = BacklogSpan::default();
-        let visit = |provenance, message: FetchedMessage<'_>| {
-            let Poll::Ready(is_needed) = liveness.is_needed(&message) else {
-                return Flow::Retry;
+                ended_sessions: Vec::new(),
             };
-            if is_needed && !self.has_expired(&message) {
-                let span = span_of(provenance, &message);
-                liveness.record(&message, span);
-                live = live.followed_by(span);
-            }
-            Flow::Continue
-        };
-        let old = self.shard.trim_offset()..self.horizon;
-        self.shard.walk(old, self.revision, None, visit).await?;
-        Ok(live)
-    }
-
-    fn largest_backlogs(&self, filters: &mut [(&TopicFilter, BacklogSpan)]) -> Vec<ReaderId> {
-        filters.sort_by_key(|(_, backlog)| Reverse(backlog.messages));
-        let readers = filters.iter().flat_map(|(filter, backlog)| {
-            let readers = self.sessions.readers(filter, self.shard.number);
-            readers.map(|(reader, position)| (position.next < backlog.end).then_some(reader))
-        });
-        let lagging = readers.take(MAX_RANKED_SUBSCRIBERS).flatten();
-        lagging.take(READERS_PER_SCAN / 4).collect()
+            commit(log, step, trim).await?;
+        }
+        let dropped = Dropped::unattributed(expired);
+        log.shards.drops.record(DropCause::MessageExpired, &dropped);
+        self.oldest_needed = oldest;
+        Ok(before)
     }
 
     /// Drops the QoS 2 deduplication state of sessions that no longer exist.
-    async fn forget_ended_publishers(&self) -> Result<(), RetentionError> {
+    async fn forget_ended_publishers(
+        &mut self,
+        log: &LogServer,
+        step: &Arc<Step>,
+    ) -> Result<Outcome, RetentionError> {
+        if step.state.publishers().next().is_none() {
+            return Ok(Outcome::Done);
+        }
+        let started = Instant::now();
+        if self.next_publisher_scan.is_some_and(|next| started < next) {
+            return Ok(Outcome::RunAgain);
+        }
+        let ended_sessions = step.offload(|step| Ok(step.ended_publishers())).await?;
+        self.next_publisher_scan = Some(Instant::now() + started.elapsed() * PAUSE_FACTOR);
+        if !ended_sessions.is_empty() {
+            let trim = ShardCommand::Trim {
+                before: Offset::default(),
+                removed_nodes: Vec::new(),
+                ended_sessions,
+            };
+            commit(log, step, trim).await?;
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Compacts the messages from `trim_offset` on, as far as that is worthwhile.
+    async fn compact(
+        &mut self,
+        log: &LogServer,
+        step: &Arc<Step>,
+        trim_offset: Offset,
+        is_short_of_space: bool,
+    ) -> Result<Outcome, RetentionError> {
+        let min_garbage = min_garbage_bytes(log.peers.core().config());
+        let mut outcome = Outcome::Done;
+        if self.compacting_to.is_none() {
+            if step.shard.retained_bytes() < min_garbage {
+                return Ok(Outcome::Done);
+            }
+            if !self.is_survey_due(log, &step.shard, is_short_of_space) {
+                return Ok(Outcome::RunAgain);
+            }
+            let started = Instant::now();
+            self.surveyed_bytes = step.shard.total_bytes();
+            let choose = move |step: &Step| step.choose_point(min_garbage, is_short_of_space);
+            (self.compacting_to, outcome) = step.offload(choose).await?;
+            self.next_survey = Some(Instant::now() + started.elapsed() * PAUSE_FACTOR);
+        }
+        let Some(point) = self.compacting_to else {
+            return Ok(outcome);
+        };
+        let deadline = Instant::now() + COMPACTION_TIME_LIMIT;
+        for mut range in compaction::ranges(&step.index, point) {
+            range.start = range.start.max(trim_offset);
+            while !range.is_empty() {
+                if Instant::now() >= deadline || step.shard.replica.leader_term().is_none() {
+                    return Ok(Outcome::RunAgain);
+                }
+                let remaining = range.clone();
+                let (run, expired) = step.offload(|step| step.next_run(remaining)).await?;
+                range.start = run.kept.next;
+                commit(log, step, ShardCommand::Compact(Box::new(run))).await?;
+                let dropped = Dropped::unattributed(expired);
+                log.shards.drops.record(DropCause::MessageExpired, &dropped);
+            }
+        }
+        self.compacting_to = None;
+        Ok(Outcome::RunAgain)
+    }
+
+    fn is_survey_due(&self, log: &LogServer, shard: &Shard, is_short_of_space: bool) -> bool {
+        let budget = Budget::of_sessions(log.peers.core().config());
+        let growth = shard.total_bytes().saturating_sub(self.surveyed_bytes);
+        let is_pause_over = self.next_survey.is_none_or(|next| Instant::now() >= next);
+        is_short_of_space || growth > budget.bytes / 32 || is_pause_over
+    }
+}
+
+impl Inputs {
+    fn new(log: &LogServer, state: &ShardState, index: &IndexSnapshot, expiry: Expiry) -> Self {
+        let core = log.peers.core();
+        let stored_bytes = log.shards.all().iter().map(Shard::retained_bytes).sum();
+        let expired_extents =
+            index
+                .extents()
+                .map(|extent| match expiry.unexpired(&extent.block.bounds) {
+                    Coverage::Everything => 0,
+                    Coverage::Unknown => 1,
+                    Coverage::Nothing => 2,
+                });
+        let expired_extents = expired_extents.sum();
+        core.read_local(|cluster| Self {
+            last_applied: state.last_applied(),
+            sessions: cluster.sessions_snapshot().digest(),
+            members_version: cluster.view().members_version(),
+            is_short_of_space: Budget::of_sessions(core.config()).is_short(stored_bytes),
+            expired_extents,
+        })
+    }
+}
+
+/// Whether the shard holds nothing that could be removed.
+fn is_empty(state: &ShardState, cluster: &ClusterState) -> bool {
+    let is_member = |node| cluster.view().member(node).is_some();
+    state.trim_offset() == state.next_offset()
+        && state.publishers().next().is_none()
+        && state.nodes().all(is_member)
+}
+
+async fn commit(log: &LogServer, step: &Step, command: ShardCommand) -> Result<(), RetentionError> {
+    let write = log.write(step.shard.number, vec![command]);
+    tokio::time::timeout(COMMIT_TIMEOUT, write).await??;
+    Ok(())
+}
+
+/// Apart from `offload`, these methods may wait for the disk.
+impl Step {
+    async fn offload<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> Result<T, IndexError> + Send + 'static,
+    ) -> Result<T, IndexError> {
+        let step = Arc::clone(self);
+        self.shard.offload(move || work(&step)).await
+    }
+
+    /// Counts the backlogs of the consumers that ended after the revision `after`.
+    fn lost_backlogs(&self, after: Revision) -> Result<Dropped, IndexError> {
+        let mut dropped = Dropped::default();
+        let ended = self.sessions.ended_after(after);
+        let mut ended: Vec<(_, Subscriptions)> = ended
+            .map(|ended| (ended, ended.positions(self.shard.number).collect()))
+            .collect();
+        // Consumers with nearby cursors need the same postings, of which only a few are cached.
+        ended.sort_by_key(|(_, subscriptions)| subscriptions.next());
+        for (ended, subscriptions) in ended {
+            // Nobody counts the expired messages once no consumer needs them, so they count here.
+            let period = Period {
+                expiry: Expiry::default(),
+                until: ended.time,
+            };
+            let backlogs = backlog::measure(&self.index, &[subscriptions], period, 1)?;
+            let messages = backlogs.iter().flatten().map(|span| span.size.messages);
+            dropped.add(&ended.reader, None, messages.sum());
+        }
+        Ok(dropped)
+    }
+
+    /// Returns the oldest needed message that has not expired, and the number of those before it
+    /// that have. `previous` is the result of the previous step.
+    fn oldest_needed(
+        &self,
+        previous: Option<NeededMessage>,
+    ) -> Result<(Option<NeededMessage>, u64), IndexError> {
+        let mut liveness = Liveness::new(&self.sessions, self.shard.number);
+        if let Some(NeededMessage { posting, filters }) = &previous
+            && !self.expiry.has_expired(posting)
+            && liveness.is_needed(filters, posting.offset, posting.view_revision)
+        {
+            return Ok((previous, 0));
+        }
+        let mut expired = 0;
+        for extent in self.index.extents() {
+            for (posting, list) in liveness.needed_in(&self.index, extent)? {
+                if !self.expiry.has_expired(&posting) {
+                    let filters = Arc::clone(&list.filters);
+                    return Ok((Some(NeededMessage { posting, filters }), expired));
+                }
+                expired += 1;
+            }
+        }
+        Ok((None, expired))
+    }
+
+    fn ended_publishers(&self) -> Vec<SessionId> {
         let mut ended: BTreeSet<SessionId> = self.state.publishers().collect();
-        for (index, session) in self.sessions.ids().enumerate() {
+        for session in self.sessions.ids() {
             ended.remove(&session);
             if ended.is_empty() {
                 break;
             }
-            if index % SESSIONS_PER_YIELD == 0 {
-                tokio::task::yield_now().await;
-            }
         }
-        if ended.is_empty() {
-            return Ok(());
-        }
-        let trim = ShardCommand::Trim {
-            before: Offset::default(),
-            removed_nodes: Vec::new(),
-            ended_sessions: ended.into_iter().take(MAX_ENDED_SESSIONS).collect(),
-        };
-        self.commit(trim).await
+        ended.into_iter().take(MAX_ENDED_SESSIONS).collect()
     }
 
-    /// Rewrites the needed messages of the oldest entries, until the garbage is gone. The space is
-    /// freed as it goes. Returns the needed messages that had expired.
-    async fn compact(
+    /// Returns the snapshot point up to which to compact, if any. The choice is to be repeated if
+    /// some messages were too new for it.
+    fn choose_point(
         &self,
-        liveness: &mut Liveness<'_>,
-        mut live_bytes: u64,
-    ) -> Result<Dropped, RetentionError> {
-        let mut dropped = Dropped::default();
-        while self.old_bytes() > live_bytes + self.min_garbage_bytes() / 2
-            && self.shard.replica.leader_term().is_some()
-            && let Some((entry, from)) = self.shard.oldest_entry()
-            && entry <= self.state.last_applied()
-            && from < self.horizon
-        {
-            let mut kept = MessageBatchWriter::default();
-            let mut replaced_bytes = 0;
-            let mut expired = 0;
-            let visit = |provenance: Provenance, message: FetchedMessage<'_>| {
-                if kept.len() >= RUN_BYTES
-                    || kept.count() >= MAX_BLOCK_MESSAGES as usize
-                    || replaced_bytes >= MAX_REPLACED_BYTES
-                {
-                    return Flow::Stop;
-                }
-                match liveness.is_needed(&message) {
-                    Poll::Pending => return Flow::Retry,
-                    Poll::Ready(true) if self.has_expired(&message) => expired += 1,
-                    Poll::Ready(true) => {
-                        kept.add(&message);
-                        // The copy is appended after the horizon.
-                        live_bytes = live_bytes.saturating_sub(provenance.stored_bytes);
-                    }
-                    Poll::Ready(false) => {}
-                }
-                replaced_bytes += provenance.stored_bytes;
-                Flow::Continue
-            };
-            let end = self
-                .shard
-                .walk(from..self.horizon, self.revision, None, visit)
-                .await?;
-            if end <= from {
-                break;
-            }
-            let kept = kept.finish(end);
-            self.commit(ShardCommand::Compact(Box::new(Compaction { from, kept })))
-                .await?;
-            dropped.messages += expired;
-        }
-        Ok(dropped)
-    }
-
-    async fn set_alarm(&self, is_full: bool) -> Result<(), RetentionError> {
-        let shard = self.shard.number;
-        let alarm = LogAlarm::FullShard(self.shard.number);
-        let command = match (self.is_alarm_raised, is_full) {
-            (false, true) => {
-                tracing::warn!(
-                    shard,
-                    "message log is full (sessions.max_log_bytes); refusing messages for \
-                     persistent sessions until backlogs are consumed or expire"
-                );
-                Command::RaiseAlarm(alarm)
-            }
-            (true, false) => {
-                tracing::info!(shard, "message log has room again");
-                Command::ClearAlarm(alarm)
-            }
-            _ => return Ok(()),
+        min_garbage: u64,
+        is_short_of_space: bool,
+    ) -> Result<(Option<ShardIndex>, Outcome), IndexError> {
+        let period = Period {
+            expiry: self.expiry,
+            until: self.now.minus_millis(SETTLING_MS),
         };
-        let commit = self
-            .log
-            .peers
-            .core()
-            .propose_with_timeout(command, COMMIT_TIMEOUT);
-        commit.await?;
-        Ok(())
+        let survey = Survey::run(&self.index, &self.sessions, self.shard.number, period)?;
+        let mut points = self.shard.point_sizes();
+        points.retain(|(point, _)| *point <= self.state.last_applied());
+        let live_bytes = &survey.live_bytes_by_point;
+        let point = compaction::choose_point(&points, live_bytes, min_garbage, is_short_of_space);
+        let outcome = if survey.has_newer_messages {
+            Outcome::RunAgain
+        } else {
+            Outcome::Done
+        };
+        Ok((point, outcome))
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn compaction_frees_as_much_as_it_copies_unless_the_shard_is_nearly_full() {
-        let is_worth =
-            |live: u64, garbage: u64| is_worth_compacting(live << 20, garbage << 20, 1 << 30);
-
-        assert!(!is_worth(100, 99));
-        assert!(is_worth(100, 100));
-        assert!(is_worth(768, 128));
-        assert!(!is_worth(896, 100));
+    fn next_run(&self, range: Range<Offset>) -> Result<(Compaction, u64), IndexError> {
+        let mut liveness = Liveness::new(&self.sessions, self.shard.number);
+        let plan = compaction::plan_run(&self.index, &mut liveness, self.expiry, range.clone())?;
+        let mut kept = MessageBatchWriter::default();
+        self.shard
+            .read_messages(&plan.offsets, |message| kept.add(&message))?;
+        let run = Compaction {
+            from: range.start,
+            kept: kept.finish(plan.end),
+        };
+        Ok((run, plan.expired))
     }
 }

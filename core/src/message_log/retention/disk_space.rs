@@ -56,13 +56,13 @@ pub(crate) async fn monitor(
             (true, false) => tracing::info!(free_bytes, "disk space recovered"),
             _ => {}
         }
-        if core.read_local(|state| state.view().has_alarm(full_disk)) == is_low {
+        if core.read_local(|state| state.view().has_alarm(&full_disk)) == is_low {
             continue;
         }
         let command = if is_low {
-            Command::RaiseAlarm(full_disk)
+            Command::RaiseAlarm(full_disk.clone())
         } else {
-            Command::ClearAlarm(full_disk)
+            Command::ClearAlarm(full_disk.clone())
         };
         if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
             tracing::warn!(%error, free_bytes, "failed to update the full-disk flag; will retry");
@@ -79,7 +79,7 @@ async fn is_needed(peers: &Peers, shards: &Shards) -> bool {
     let voters: BTreeSet<NodeId> = shard_voters.iter().flatten().copied().collect();
     let mut available = BTreeSet::new();
     for voter in voters {
-        let is_full = core.read_local(|state| state.view().has_alarm(LogAlarm::FullDisk(voter)));
+        let is_full = core.read_local(|state| state.view().has_alarm(&LogAlarm::FullDisk(voter)));
         if voter != core.node() && !is_full && peers.is_reachable(voter).await {
             available.insert(voter);
         }

@@ -1,17 +1,26 @@
-//! Retention: frees the space of messages that no persistent session needs, and enforces the
-//! configured limits.
+//! Retention: frees the space of messages that no consumer needs, and enforces the configured
+//! limits. See `docs/design/message-log.md`.
 //!
+//! - `budget`: the space that the log may use, and the thresholds within it.
 //! - `collector`: the shard leader's task, which trims and compacts the shard.
-//! - `liveness`: decides whether any session needs a message.
-//! - `backlog_quota`: drops the oldest messages of sessions that exceed their quota.
-//! - `backpressure`: delays appends while the collector is behind.
+//! - `liveness`, `compaction`: which messages are needed, and which are worth copying.
+//! - `accountant`: the metadata leader's task, which enforces the limits on backlogs.
+//! - `fair_share`: who pays when space runs short.
+//! - `drops`: counts and logs what consumers lose.
+//! - `backpressure`: delays appends while retention is behind.
 //! - `purge`: deletes unneeded entries from the shard's Raft log.
 //! - `disk_space`: stops a core from storing messages while its disk is nearly full.
 
-mod backlog_quota;
+pub(crate) mod accountant;
 pub(crate) mod backpressure;
+pub(crate) mod budget;
 pub(crate) mod collector;
+pub(crate) mod compaction;
 pub(crate) mod disk_space;
+pub(crate) mod drops;
 mod error;
+mod fair_share;
 mod liveness;
 pub(crate) mod purge;
+#[cfg(test)]
+mod tests;

@@ -338,6 +338,7 @@ impl GroupDeliveryState {
     ) -> bool {
         let offset = message.offset;
         let is_known = self.acked.remove(&offset)
+            || offset < self.committed
             || self.in_flight.contains_key(&offset)
             || self.queue.contains_key(&offset);
         if !is_known && message.view_revision >= self.since {
@@ -475,6 +476,11 @@ impl GroupDeliveryState {
     pub(super) fn advance(&mut self, position: Offset) {
         self.next = self.next.max(position);
         self.acked = self.acked.split_off(&self.next);
+    }
+
+    /// Forgets the queued messages that retention has moved the stored cursor past.
+    pub(super) fn forget_dropped(&mut self) {
+        self.queue = self.queue.split_off(&self.committed);
     }
 
     /// Takes back the oldest messages if they have held the cursor back for too long.

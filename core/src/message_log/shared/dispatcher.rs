@@ -35,10 +35,10 @@ const SESSION_TIMEOUT: Duration = Duration::from_millis(1_500);
 const MAX_TOTAL_QUEUED: usize = 256 * 1024;
 /// A scan stops after this many matches of a message with a group.
 const MAX_SCAN_MATCHES: usize = 16_384;
-/// A cohort of at most this many groups uses the topic index to skip messages, if it lags by
+/// A cohort of at most this many groups uses the index to skip messages, if it lags by
 /// `MIN_SKIP_LAG` messages.
-const MAX_SKIP_GROUPS: usize = 64;
-const MIN_SKIP_LAG: u64 = 4_096;
+const MAX_SKIP_GROUPS: usize = 1_024;
+const MIN_SKIP_LAG: u64 = 256;
 /// Limits each of the messages, the group names and the cursors in one response.
 const MAX_POLL_BYTES: u64 = 1 << 20;
 const MAX_POLL_DELIVERIES: usize = 4_096;
@@ -503,6 +503,7 @@ impl Dispatcher {
         let mut lag = 0;
         self.update(id, |group| {
             group.advance(position);
+            group.forget_dropped();
             group.is_recovering =
                 group.is_recovering && may_recover && !have_all_registered(source, group);
             lag = group.ack_cursor().get().saturating_sub(stored.get());

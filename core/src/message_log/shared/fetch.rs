@@ -10,8 +10,8 @@ use quorate_model::message_log::{
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::session::reader_id::ReaderId;
-use quorate_model::state::GroupCursor;
 use quorate_model::state::command::Command;
+use quorate_model::state::{GroupCursor, ReadPosition};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_raft_store::StoreError;
 use quorate_transport::Service;
@@ -21,8 +21,8 @@ use tokio::time::Instant;
 use super::consumers::ConsumerId;
 use super::dispatcher::{Dispatcher, Source, Visitor};
 use crate::leader_task::leader_task;
+use crate::message_log::Shard;
 use crate::message_log::server::LONG_POLL_TIMEOUT;
-use crate::message_log::{FilterSet, Shard};
 use crate::peers::client::Peers;
 use crate::state::core::Core;
 use crate::state::members::is_live;
@@ -62,13 +62,23 @@ impl Source for ShardSource<'_> {
     }
 
     fn skip(&self, from: Offset, groups: &[TopicFilter]) -> Offset {
-        let revision = self.core.read_local(|state| state.revision());
-        let filters = FilterSet::new(groups);
-        self.shard.next_candidates(from, revision, &filters).start
+        let Ok(index) = self.shard.index() else {
+            return from;
+        };
+        let position = ReadPosition {
+            next: from,
+            since: Revision::default(),
+        };
+        let filters = groups.iter().map(|group| (group.unshared(), position));
+        index.first_match(&filters.collect()).max(from)
     }
 
     fn first_routed_since(&self, revision: Revision) -> Offset {
-        self.shard.first_routed_since(revision)
+        let index = self.shard.index();
+        index.map_or_else(
+            |_| Offset::default(),
+            |index| index.first_routed_since(revision),
+        )
     }
 
     fn cursor(&self, group: &TopicFilter) -> Option<GroupCursor> {

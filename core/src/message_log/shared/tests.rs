@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Timestamp};
 use quorate_model::message_log::{
-    Assignment, ConsumerReport, FetchedMessage, GroupReport, Placement,
+    Assignment, ConsumerReport, FetchedMessage, GroupReport, LoggedFor, Placement,
 };
 use quorate_model::routing::affinity::{Affinity, RoutingKey};
 use quorate_model::state::GroupCursor;
@@ -30,6 +30,7 @@ struct Log {
     messages: Vec<(String, Revision)>,
     nodes_up: Vec<u64>,
     since: Revision,
+    cursor: Offset,
     visited: Cell<usize>,
 }
 
@@ -53,6 +54,7 @@ impl Source for Log {
                 view_revision: *view_revision,
                 time: Timestamp::default(),
                 topic,
+                filters: LoggedFor::default(),
                 body: b"",
             };
             if !visit(NodeId::new(2), message) {
@@ -74,7 +76,7 @@ impl Source for Log {
     fn cursor(&self, _: &TopicFilter) -> Option<GroupCursor> {
         Some(GroupCursor {
             since: self.since,
-            next: Offset::default(),
+            next: self.cursor,
         })
     }
 
@@ -133,6 +135,7 @@ impl Fixture {
                 messages: Vec::new(),
                 nodes_up: vec![1, 2],
                 since: SINCE,
+                cursor: Offset::default(),
                 visited: Cell::new(0),
             },
             dispatcher: Dispatcher::new(1, Revision::new(2), Offset::default()),
@@ -366,6 +369,20 @@ fn local_placement_prefers_the_node_of_the_publisher() {
     fixture.append("t", 3);
     assert_eq!(fixture.receive_offsets(2), [0]);
     assert_eq!(fixture.receive_offsets(1), [1, 2]);
+}
+
+#[test]
+fn dropped_messages_are_not_delivered_although_they_are_still_stored() {
+    let mut fixture = Fixture::new();
+    fixture.register(1, 0);
+    let dropped = MAX_QUEUED + 10;
+    fixture.append("t", dropped + 1);
+    assert!(fixture.receive(1).is_empty());
+    fixture.log.cursor = Offset::new(dropped as u64);
+    fixture.dispatcher.tick(&fixture.log);
+    assert!(fixture.receive(1).is_empty());
+    fixture.report(1, vec![progress(GROUP, UNLIMITED, &[], &[])]);
+    assert_eq!(fixture.receive_offsets(1), [dropped as u64]);
 }
 
 #[test]

@@ -12,8 +12,8 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::message_log::{
-    LogRead, LogReply, LogRequest, LogResponse, MessageBatch, MessageWriter, ShardCommand,
-    StoredMessage,
+    CatchUpRead, LogRead, LogReply, LogRequest, LogResponse, LoggedFor, MessageBatch,
+    MessageWriter, ReadDepth, SessionProgress, ShardCommand, StoredMessage,
 };
 use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::{FeedRefusal, FeedRequest, FeedResponse};
@@ -251,17 +251,20 @@ fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
     }
 }
 
-fn append(topics: &[&str]) -> ShardCommand {
+/// Messages for the subscribers of `wanted/#`, and others.
+fn append(view_revision: Revision, topics: &[&str]) -> ShardCommand {
     let mut messages = MessageWriter::default();
     for topic in topics {
+        let is_wanted = topic.starts_with("wanted/");
         messages.add(&StoredMessage {
             id: None,
             topic,
+            filters: LoggedFor::new(if is_wanted { "wanted/#\0" } else { "" }),
             body: b"body",
         });
     }
     ShardCommand::Append {
-        view_revision: Revision::new(1),
+        view_revision,
         messages: messages.into_bytes(),
     }
 }
@@ -279,13 +282,12 @@ async fn read_of_an_idle_shard_moves_past_trimmed_messages() {
         removed_nodes: Vec::new(),
         ended_sessions: Vec::new(),
     };
-    core.write_log(0, vec![append(&["t"]), trim]).await.unwrap();
+    let append = append(Revision::new(1), &["t"]);
+    core.write_log(0, vec![append, trim]).await.unwrap();
     let read = LogRequest::Read(LogRead {
         shard: 0,
         from: Offset::new(0),
         min_revision: Revision::new(1),
-        sessions: Vec::new(),
-        no_wait: true,
     });
     let expected = LogResponse::Messages(MessageBatch::empty(Offset::new(1)));
     assert_eq!(fixture.call_log(read).await, expected);
@@ -304,15 +306,16 @@ async fn replicant_has_limited_access_to_the_message_log() {
         panic!("{claim_outcome:?}");
     };
     let subscribe = subscribe(&client, session.epoch, "wanted/#");
-    let replies = fixture.commit(3, subscribe).await.replies;
-    assert!(matches!(replies[..], [Reply::Subscribed { .. }]));
+    let outcome = fixture.commit(3, subscribe).await;
+    assert!(matches!(outcome.replies[..], [Reply::Subscribed { .. }]));
+    let since = outcome.revision;
     let propose_to_log = async |node, sequence, command: ShardCommand| {
         let request = request(node, 1, sequence, command);
         let proposal = LogRequest::Propose { shard: 0, request };
         fixture.call_log(proposal).await
     };
     // Retry until the message log is open.
-    let append_command = append(&["wanted/1", "unwanted", "wanted/2"]);
+    let append_command = append(since, &["wanted/1", "unwanted", "wanted/2"]);
     while !matches!(
         propose_to_log(REPLICANT, 1, append_command.clone()).await,
         LogResponse::Proposed { .. }
@@ -324,7 +327,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
         ended_sessions: Vec::new(),
     };
     for response in [
-        propose_to_log(fixture.core_id, 1, append(&["a"])).await,
+        propose_to_log(fixture.core_id, 1, append(since, &["a"])).await,
         propose_to_log(REPLICANT, 2, trim).await,
     ] {
         let is_refused = matches!(
@@ -333,48 +336,52 @@ async fn replicant_has_limited_access_to_the_message_log() {
         );
         assert!(is_refused, "{response:?}");
     }
-    let read = async |from, sessions| {
+    let read = async |from| {
         let read = LogRead {
             shard: 0,
             from,
-            min_revision: Revision::new(1),
-            sessions,
-            no_wait: false,
+            min_revision: since,
         };
         fixture.call_log(LogRequest::Read(read)).await
     };
     let start = Offset::new(0);
-    // Read for all of the replicant's sessions together, then for a single one.
-    for sessions in [Vec::new(), vec![(client.clone(), start)]] {
-        let LogResponse::Messages(batch) = read(start, sessions).await else {
-            panic!("expected a message batch");
-        };
-        let messages = batch
-            .messages()
-            .map(|message| (message.offset.get(), message.topic));
-        assert!(messages.eq([(0, "wanted/1"), (2, "wanted/2")]));
-        assert_eq!(batch.next, Offset::new(3));
-    }
-    let unowned = (ClientId::new("other").unwrap(), start);
-    // A session that the node does not own is skipped without failing the rest of the batch.
-    let batch = read(start, vec![unowned.clone(), (client, Offset::new(1))]);
-    let LogResponse::Messages(batch) = batch.await else {
-        panic!("the batch was refused");
+    let LogResponse::Messages(batch) = read(start).await else {
+        panic!("expected a message batch");
     };
-    // `skipped` holds indexes into `sessions`.
-    assert_eq!(batch.skipped, [0]);
-    let topics = batch.messages().map(|message| message.topic);
-    assert!(topics.eq(["wanted/2"]));
-    // A read is refused if the node owns none of its sessions.
-    assert!(matches!(
-        read(start, vec![unowned]).await,
-        LogResponse::Refused(FeedRefusal::NotAllowed { .. })
-    ));
+    let messages = batch.messages();
+    let messages = messages.map(|message| (message.offset.get(), message.topic));
+    assert!(messages.eq([(0, "wanted/1"), (2, "wanted/2")]));
+    assert_eq!(batch.next, Offset::new(3));
     // Reading from `END` returns only the offset of the next message.
-    let end_of_log = read(LogRead::END, Vec::new()).await;
     assert_eq!(
-        end_of_log,
+        read(LogRead::END).await,
         LogResponse::Messages(MessageBatch::empty(Offset::new(3)))
     );
+
+    let catch_up = |sessions| {
+        LogRequest::CatchUp(CatchUpRead {
+            shard: 0,
+            min_revision: since,
+            min_end: start,
+            depth: ReadDepth::All,
+            sessions,
+        })
+    };
+    let unowned = (ClientId::new("other").unwrap(), start);
+    // A session that the node does not own is skipped without failing the rest of the batch.
+    let request = catch_up(vec![unowned.clone(), (client, Offset::new(1))]);
+    let LogResponse::CaughtUp(batch) = fixture.call_log(request).await else {
+        panic!("the batch was refused");
+    };
+    assert_eq!(batch.sessions[0], SessionProgress::unread(start));
+    assert_eq!(batch.sessions[1].offsets, [Offset::new(2)]);
+    let topics = batch.messages.messages().map(|message| message.topic);
+    assert!(topics.eq(["wanted/2"]));
+    for request in [catch_up(vec![unowned]), LogRequest::Size { shard: 0 }] {
+        assert!(matches!(
+            fixture.call_log(request).await,
+            LogResponse::Refused(FeedRefusal::NotAllowed { .. })
+        ));
+    }
     fixture.stop().await;
 }

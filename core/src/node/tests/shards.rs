@@ -6,16 +6,18 @@ use std::time::{Duration, Instant};
 
 use quorate_model::ids::{Epoch, NodeId, Offset, Revision, Sequence, SessionId};
 use quorate_model::message_log::{
-    LogAlarm, MessageWriter, PublishId, ShardCommand, ShardReply, StoredMessage, UnreleasedId,
+    LogAlarm, LoggedFor, MessageWriter, PublishId, ShardCommand, ShardReply, StoredMessage,
+    UnreleasedId,
 };
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Request;
+use tokio::runtime::Handle;
 
 use super::support::*;
 use crate::DiskState;
 use crate::membership::reconciler;
-use crate::message_log::Shard;
 use crate::message_log::retention::backpressure;
+use crate::message_log::{EntryRange, Shard};
 use crate::metrics::Role;
 
 const SHARD_COUNT: usize = 2;
@@ -52,6 +54,7 @@ fn append_command(topics: &[impl AsRef<str>]) -> ShardCommand {
         messages.add(&StoredMessage {
             id: topic.starts_with("once").then_some(id),
             topic,
+            filters: LoggedFor::default(),
             body: topic.as_bytes(),
         });
     }
@@ -114,15 +117,20 @@ fn sees_full_disk(node: &Node) -> bool {
     core.read_local(|state| state.view().is_log_full())
 }
 
+fn read_entry(shard: &Shard, from: Offset) -> Option<EntryRange> {
+    let read = || Handle::current().block_on(shard.read(from, 1));
+    tokio::task::block_in_place(read).unwrap()
+}
+
 /// Reads the topics in this replica from offset `from` on, skipping the topic `unwanted`. Limits of
 /// one byte make each step return a single message.
 fn read_topics(shard: &Shard, from: u64) -> Vec<String> {
     let mut topics = Vec::new();
     let mut next = Offset::new(from);
-    while let Some(chunk) = shard.read(next, 1).unwrap() {
-        let batch = chunk.select(Revision::new(5), 1, |topic| topic != "unwanted");
-        let batch = batch.unwrap();
-        for message in batch.messages() {
+    while let Some(chunk) = read_entry(shard, next) {
+        let batch = chunk.collect(Revision::new(5), 1).unwrap();
+        let messages = batch.messages();
+        for message in messages.filter(|message| message.topic != "unwanted") {
             assert_eq!(message.body, message.topic.as_bytes());
             assert_eq!(message.view_revision, Revision::new(5));
             topics.push(message.topic.to_owned());
@@ -142,14 +150,12 @@ async fn read_stops_at_messages_newer_than_the_readers_revision() {
     let shard = first_shard(&node).await;
     write(&shard, &["a", "b"]).await;
     wait_until("both messages are readable", || {
-        shard.read(Offset::new(1), 1).unwrap().is_some()
+        read_entry(&shard, Offset::new(1)).is_some()
     })
     .await;
-    let chunk = shard.read(Offset::new(0), 1).unwrap().unwrap();
+    let chunk = read_entry(&shard, Offset::new(0)).unwrap();
     let count_and_next_offset = |revision, max_bytes| {
-        let batch = chunk
-            .select(Revision::new(revision), max_bytes, |_| true)
-            .unwrap();
+        let batch = chunk.collect(Revision::new(revision), max_bytes).unwrap();
         (batch.messages().count(), batch.next.get())
     };
     // Revision 4 is too old for both messages. Revision 5 sees both, unless the byte limit ends the
@@ -278,7 +284,7 @@ async fn one_full_disk_does_not_stop_the_log() {
     wait_until("the core has raised its flag and leads nothing", || {
         let core = node2.core().unwrap();
         let is_raised =
-            core.read_local(|state| state.view().has_alarm(LogAlarm::FullDisk(full_id)));
+            core.read_local(|state| state.view().has_alarm(&LogAlarm::FullDisk(full_id)));
         let mut groups = node2
             .shards()
             .into_iter()
@@ -463,7 +469,16 @@ async fn raft_log_is_purged_after_trim() {
 async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
     let shard = first_shard(writer).await;
     let commands = vec![append_command(&[0, 1, 2, 3].map(incompressible_string))];
-    while !backpressure::must_wait(&writer.core().unwrap(), &shard, &commands) {
+    let must_wait = |node: &&Node| {
+        let log = Arc::clone(&node.active().unwrap().log_server);
+        backpressure::must_wait(
+            log.peers.core(),
+            &log.shards,
+            &node.open_shards()[0],
+            &commands,
+        )
+    };
+    while !must_wait(&writer) {
         let end = shard.end_offset();
         writer.write_log(0, commands.clone()).await.unwrap();
         let is_applied = |node: &&Node| node.open_shards()[0].end_offset() > end;
@@ -471,16 +486,14 @@ async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
             replicas.iter().all(is_applied)
         })
         .await;
-        assert!(shard.retained_bytes() < 19_000_000);
+        assert!(shard.retained_bytes() < 15_500_000);
     }
-    // A capacity of 1 MB, a quarter of that, and the allowance of 16 MiB.
-    assert!(shard.retained_bytes() > 18_000_000);
+    // The budget of 2 MB, an eighth of that, and the allowance of 12 MiB.
+    assert!(shard.retained_bytes() > 14_800_000);
     // Any replica may relay the append. One that has yet to apply a repeated request, which adds
     // bytes but no messages, would not find the shard overfull.
     wait_until("all replicas are overfull", || {
-        replicas.iter().all(|node| {
-            backpressure::must_wait(&node.core().unwrap(), &node.open_shards()[0], &commands)
-        })
+        replicas.iter().all(must_wait)
     })
     .await;
 

@@ -40,7 +40,7 @@ pub(super) fn claim(
         return Ok(Reply::HandoverPending { holder });
     }
     check_claim(tx, client, expected_epoch, true)?;
-    sessions::delete_session(tx, client);
+    sessions::replace_session(tx, client);
     Ok(grant_without_session(tx, client, None, will))
 }
 

@@ -83,7 +83,9 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             authorities::remove_authority(tx, *serial, renewed)
         }
         Command::AddRoute { filter } => routes_and_retained::add_route(tx, filter),
-        Command::AddGroupRoute { filter } => groups::add_group_route(tx, filter),
+        Command::AddGroupRoute { filter, user } => {
+            groups::add_group_route(tx, filter, user.as_ref())
+        }
         Command::RemoveRoute { filter } => groups::remove_route(tx, filter),
         Command::Claim {
             client,
@@ -108,8 +110,8 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             shards,
             replication,
         } => placement::create_log(tx, *shards, *replication),
-        Command::RaiseAlarm(alarm) => alarms::raise(tx, *alarm),
-        Command::ClearAlarm(alarm) => alarms::clear(tx, *alarm),
+        Command::RaiseAlarm(alarm) => alarms::raise(tx, alarm),
+        Command::ClearAlarm(alarm) => alarms::clear(tx, alarm),
         Command::SetQuotas(quotas) => {
             tx.emit(Change::QuotasSet(*quotas));
             Ok(Reply::Done)

@@ -8,13 +8,16 @@
 //! persistent member holds a reference to that one too.
 //! `NodeId::LOG` is not a node: it stands for the message log in the route table.
 
+use crate::access::UserName;
 use crate::ids::{NodeId, Timestamp};
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::group::LoggedGroup;
+use crate::session::reader_id::ReaderId;
 use crate::session::{Cursor, PersistentSubscription, is_logged_for_group};
 use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::apply::{quotas, routes_and_retained, sessions};
+use crate::state::ended_readers::EndedReader;
 use crate::state::reply::Reply;
 use crate::topic::filter::TopicFilter;
 
@@ -23,7 +26,11 @@ use crate::topic::filter::TopicFilter;
 const GROUP_RECHECK_INTERVAL_MS: u64 = 60_000;
 
 /// Adds the sender's route for a group in which it has a QoS 1 or 2 member.
-pub(super) fn add_group_route(tx: &mut Transaction<'_>, filter: &TopicFilter) -> CommandResult {
+pub(super) fn add_group_route(
+    tx: &mut Transaction<'_>,
+    filter: &TopicFilter,
+    user: Option<&UserName>,
+) -> CommandResult {
     if filter.share_group().is_none() {
         return routes_and_retained::add_route(tx, filter);
     }
@@ -35,6 +42,7 @@ pub(super) fn add_group_route(tx: &mut Transaction<'_>, filter: &TopicFilter) ->
         // Without cursors, each shard's leader finds the group's first message by its revision.
         cursors: CompactCursors::default(),
         expires: tx.time.plus_millis(GROUP_RECHECK_INTERVAL_MS),
+        user: user.cloned(),
     };
     if must_create {
         quotas::check_new_group(tx, filter)?;
@@ -97,7 +105,9 @@ fn join_group(tx: &mut Transaction<'_>, client: &ClientId, filter: &TopicFilter)
         tx.core
             .update_group(filter, |group| group.expires = Timestamp::NEVER);
     } else {
+        let member = tx.core.rows.sessions.get(client);
         let group = LoggedGroup {
+            user: member.and_then(|member| member.user.clone()),
             since: tx.revision,
             cursors: CompactCursors::new(&initial_cursors(tx, client)),
             expires: Timestamp::NEVER,
@@ -132,9 +142,20 @@ fn create_group(tx: &mut Transaction<'_>, filter: &TopicFilter, group: LoggedGro
 }
 
 fn delete_group(tx: &mut Transaction<'_>, filter: &TopicFilter) {
-    if tx.core.remove_group(filter).is_some() {
-        sessions::remove_route_ref(tx, NodeId::LOG, &filter.unshared());
-        sessions::remove_route_ref(tx, NodeId::LOG, filter);
+    let Some(group) = tx.core.remove_group(filter) else {
+        return;
+    };
+    sessions::remove_route_ref(tx, NodeId::LOG, &filter.unshared());
+    sessions::remove_route_ref(tx, NodeId::LOG, filter);
+    // A group that ends earlier has just had members, and its cursors do not show their progress.
+    if group.expires <= tx.time {
+        tx.core.ended_readers.push(EndedReader {
+            reader: ReaderId::Group(filter.clone()),
+            revision: tx.revision,
+            time: tx.time,
+            cursors: group.cursors,
+            filters: Box::new([(filter.unshared(), group.since)]),
+        });
     }
 }
 

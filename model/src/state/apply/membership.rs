@@ -273,7 +273,7 @@ pub(in crate::state) fn forget(tx: &mut Transaction<'_>, member: &Member) {
     tx.core.rows.requests.remove(&node);
     tx.core.rows.tombstones.insert(node, tx.revision);
     let alarm = LogAlarm::FullDisk(node);
-    if tx.view.has_alarm(alarm) {
+    if tx.view.has_alarm(&alarm) {
         tx.emit(Change::AlarmCleared(alarm));
     }
     tx.emit(Change::MemberRemoved { node });

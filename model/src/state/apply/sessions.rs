@@ -15,6 +15,7 @@
 //!   whole. The owner also holds an ordinary route for the filter.
 //! - Any other subscription bypasses the log. It needs an ordinary route, held by the owner itself.
 
+use crate::cluster::alarm::LogAlarm;
 use crate::cluster::rules;
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, SessionId, Timestamp};
 use crate::limits::MAX_SHARDS;
@@ -30,6 +31,7 @@ use crate::session::{
 use crate::state::apply::transaction::{CommandResult, Transaction};
 use crate::state::apply::{clients, groups, routes_and_retained, session_drops};
 use crate::state::change::Change;
+use crate::state::ended_readers::EndedReader;
 use crate::state::notice::Notice;
 use crate::state::reply::{Rejection, Reply};
 use crate::topic::filter::TopicFilter;
@@ -86,7 +88,7 @@ pub(super) fn claim_session(
     // sender with local state is already serving the session, which is therefore created again.
     let needs_session = request.expiry_s > 0 || request.has_local_state;
     if resumed.is_none() {
-        delete_session(tx, client);
+        replace_session(tx, client);
     }
     if resumed.is_none() && !needs_session {
         return Ok(clients::grant_without_session(tx, client, user, will));
@@ -181,6 +183,10 @@ pub(super) fn add_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &T
 /// Removes a reference to a route, deleting the route if it was the last.
 pub(super) fn remove_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &TopicFilter) {
     if !tx.core.sessions.remove_extra_ref(holder, filter) && tx.view.has_route(holder, filter) {
+        if holder == NodeId::LOG && tx.view.refuses_filter(filter) {
+            let alarm = LogAlarm::RefusedFilter(filter.clone());
+            tx.emit(Change::AlarmCleared(alarm));
+        }
         let node = holder;
         let filter = filter.clone();
         tx.emit(Change::RouteRemoved { node, filter });
@@ -385,9 +391,47 @@ pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
     Ok(Reply::Done)
 }
 
+/// Deletes the session of a client that connects without resuming it. The backlog counts as lost
+/// only if the client had no choice.
+pub(super) fn replace_session(tx: &mut Transaction<'_>, client: &ClientId) {
+    let session = tx.core.rows.sessions.get(client);
+    if session.is_some_and(|session| tx.core.has_session_ended(session, tx.time)) {
+        record_lost_backlog(tx, client);
+    }
+    remove_session(tx, client);
+}
+
 /// Deletes a session and its subscriptions, but leaves the client's ownership unchanged.
 /// Returns the number of subscriptions deleted.
 pub(super) fn delete_session(tx: &mut Transaction<'_>, client: &ClientId) -> usize {
+    record_lost_backlog(tx, client);
+    remove_session(tx, client)
+}
+
+/// Leaves what the shards need to count the backlog of an offline session. The cursors of a
+/// connected one do not show its progress.
+fn record_lost_backlog(tx: &mut Transaction<'_>, client: &ClientId) {
+    let Some(session) = tx.core.rows.sessions.get(client) else {
+        return;
+    };
+    let Some(expires) = session.expires else {
+        return;
+    };
+    let subscriptions = tx.core.subscriptions_of(client);
+    let logged = subscriptions.filter(Subscription::is_logged);
+    let ended = EndedReader {
+        reader: ReaderId::Session(client.clone()),
+        revision: tx.revision,
+        time: expires.min(tx.time),
+        cursors: session.cursors.clone(),
+        filters: logged.map(|logged| (logged.filter, logged.since)).collect(),
+    };
+    if !ended.filters.is_empty() {
+        tx.core.ended_readers.push(ended);
+    }
+}
+
+fn remove_session(tx: &mut Transaction<'_>, client: &ClientId) -> usize {
     if !tx.core.rows.sessions.contains(client) {
         return 0;
     }

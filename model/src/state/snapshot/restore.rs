@@ -341,12 +341,13 @@ mod tests {
                     since: Revision::default(),
                     cursors: CompactCursors::default(),
                     expires: Timestamp::NEVER,
+                    user: None,
                 };
                 state.core.add_group(&filter("$share/g/t"), group);
             },
-            // An alarm for a shard that does not exist.
+            // An alarm for a route that does not exist.
             |state| {
-                let change = Change::AlarmRaised(LogAlarm::FullShard(0));
+                let change = Change::AlarmRaised(LogAlarm::RefusedFilter(filter("t")));
                 state.view.apply_change(&change);
             },
             // Too many cores.

@@ -22,20 +22,18 @@ fn log_is_created_once_and_within_the_shard_limit() {
 }
 
 #[test]
-fn log_is_full_only_while_an_alarm_concerns_a_shard_or_its_replicas() {
+fn log_is_full_only_while_an_alarm_concerns_the_replicas_of_a_shard() {
     let mut cluster = TestCluster::formed();
     cluster.accepts(create_log(2));
     for (alarm, is_raised, is_full) in [
-        (LogAlarm::FullShard(1), true, true),
-        (LogAlarm::FullShard(2), false, false),
         (LogAlarm::FullDisk(NodeId::new(1)), true, true),
         // Core 2 has no replica yet.
         (LogAlarm::FullDisk(NodeId::new(2)), true, false),
         (LogAlarm::FullDisk(NodeId::new(9)), false, false),
     ] {
-        cluster.accepts(Command::RaiseAlarm(alarm));
+        cluster.accepts(Command::RaiseAlarm(alarm.clone()));
         let restored = cluster.snapshot_round_trip();
-        assert_eq!(restored.view().has_alarm(alarm), is_raised, "{alarm:?}");
+        assert_eq!(restored.view().has_alarm(&alarm), is_raised, "{alarm:?}");
         assert_eq!(restored.view().is_log_full(), is_full, "{alarm:?}");
         cluster.accepts(Command::ClearAlarm(alarm));
         assert!(!cluster.state.view().is_log_full());
@@ -48,5 +46,28 @@ fn removing_a_core_clears_its_alarm() {
     let node = NodeId::new(2);
     cluster.accepts(Command::RaiseAlarm(LogAlarm::FullDisk(node)));
     cluster.accepts(Command::RemoveMember { node });
-    assert!(!cluster.state.view().has_alarm(LogAlarm::FullDisk(node)));
+    assert!(!cluster.state.view().has_alarm(&LogAlarm::FullDisk(node)));
+}
+
+#[test]
+fn refusal_concerns_one_filter_and_ends_with_its_route() {
+    let mut cluster = TestCluster::formed();
+    cluster.accepts(create_log(1));
+    let epoch = cluster.grant(1, "a", session(None, 60)).epoch;
+    for text in ["refused", "accepted"] {
+        cluster.run(subscribe("a", epoch, text, QoS::AtLeastOnce));
+    }
+    for text in ["refused", "unknown"] {
+        cluster.accepts(Command::RaiseAlarm(LogAlarm::RefusedFilter(filter(text))));
+    }
+    let restored = cluster.snapshot_round_trip();
+    let is_refused = |text| restored.view().refuses_filter(&filter(text));
+    assert_eq!(
+        ["refused", "accepted", "unknown"].map(is_refused),
+        [true, false, false]
+    );
+    assert!(!restored.view().is_log_full());
+
+    cluster.run(unsubscribe("a", epoch, "refused"));
+    assert_eq!(cluster.state.view().alarms().count(), 0);
 }

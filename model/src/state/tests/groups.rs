@@ -25,7 +25,7 @@ fn group_reader() -> ReaderId {
 
 fn add_group_route() -> Command {
     let filter = filter(GROUP);
-    Command::AddGroupRoute { filter }
+    Command::AddGroupRoute { filter, user: None }
 }
 
 fn remove_group_route() -> Command {
@@ -175,11 +175,10 @@ fn group_retains_messages_beside_a_session_with_the_same_filter() {
     let mut cluster = TestCluster::formed();
     let epoch = add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
     let sessions = cluster.state.sessions_snapshot();
-    assert_eq!(sessions.matching_filters("t"), [&filter("t")]);
+    assert_eq!(sessions.readers(&filter("t"), 0).count(), 1);
 
     cluster.run(subscribe("a", epoch, "t", QoS::AtLeastOnce));
     let sessions = cluster.snapshot_round_trip().sessions_snapshot();
-    assert_eq!(sessions.matching_filters("t"), [&filter("t")]);
     let readers = sessions.readers(&filter("t"), 0).map(|(reader, _)| reader);
     assert!(readers.eq([group_reader(), session_reader("a")]));
 }

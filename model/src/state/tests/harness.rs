@@ -147,7 +147,12 @@ impl TestCluster {
     pub(super) fn targets(&self, name: &str) -> Vec<String> {
         let view = self.state.view();
         let mut targets = Vec::new();
-        view.for_each_target(&topic(name), |target| targets.push(format!("{target:?}")));
+        view.for_each_target(&topic(name), |target| {
+            targets.push(match target {
+                Target::Log(_) => String::from("Log"),
+                _ => format!("{target:?}"),
+            });
+        });
         targets.sort();
         targets
     }

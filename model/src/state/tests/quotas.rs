@@ -192,6 +192,7 @@ fn logged_groups_are_charged_for_their_delivery_state() {
     let group = |number: usize| format!("$share/g/{number}");
     let add_group_route = |number| Command::AddGroupRoute {
         filter: filter(&group(number)),
+        user: None,
     };
     for is_persistent in [false, true] {
         // With their routes, two groups fit.

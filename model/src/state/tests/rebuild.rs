@@ -21,7 +21,7 @@ fn failed_cluster() -> TestCluster {
         replication: 3,
     };
     assert_eq!(cluster.execute(2, 1, create_log), Reply::Done);
-    cluster.accepts(Command::RaiseAlarm(LogAlarm::FullShard(1)));
+    cluster.accepts(Command::RaiseAlarm(LogAlarm::FullDisk(NodeId::new(1))));
     cluster.accepts(Command::SetQuotas(QUOTAS));
     cluster.accepts(Command::StartRebalance { rate: 10 });
     cluster.run(retain_bytes("t", 1));

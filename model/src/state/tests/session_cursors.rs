@@ -76,7 +76,7 @@ fn unloading_a_session_does_not_extend_its_life() {
     let mut cluster = TestCluster::formed();
     let epoch = subscriber(&mut cluster, "a");
     cluster.run(leave_session("a", epoch, Some(60)));
-    let before = cluster.state.sessions_snapshot();
+    let expires = cluster.state.time().plus_millis(60_000);
     cluster.time += 59_000;
     cluster.run(leave_session("a", epoch, None));
     assert_eq!(cluster.epoch_of("a"), None);
@@ -84,11 +84,47 @@ fn unloading_a_session_does_not_extend_its_life() {
     cluster.time += 12_000;
     cluster.run(Command::ExpireSessions);
     let after = cluster.state.sessions_snapshot();
-    assert_eq!(
-        before.expired(&after, cluster.state.time()),
-        [session_reader("a")]
+    let ended = after.ended_after(Revision::default());
+    assert!(ended.map(|ended| ended.time).eq([expires]));
+    assert_eq!(after.readers(&filter("t/+"), 0).count(), 0);
+}
+
+#[test]
+fn backlog_counts_as_lost_unless_its_client_gives_it_up() {
+    let mut cluster = TestCluster::formed();
+    for (name, expiry_s) in [("expires", 1), ("returns late", 1), ("starts clean", 600)] {
+        let epoch = subscriber(&mut cluster, name);
+        cluster.run(checkpoint(name, epoch, 9, None));
+        cluster.run(leave_session(name, epoch, Some(expiry_s)));
+    }
+    cluster.time += 30_000;
+    cluster.grant(
+        1,
+        "returns late",
+        session(cluster.epoch_of("returns late"), 60),
     );
-    assert!(after.matching_filters("t/1").is_empty());
+    let clean = SessionRequest {
+        clean_start: true,
+        ..session(cluster.epoch_of("starts clean"), 60)
+    };
+    cluster.grant(1, "starts clean", clean);
+    let before_expiry = cluster.state.revision();
+    cluster.run(Command::ExpireSessions);
+
+    let sessions = cluster.state.sessions_snapshot();
+    let ended_after = |revision| -> Vec<_> {
+        let ended = sessions.ended_after(revision);
+        ended.map(|ended| ended.reader.name()).collect()
+    };
+    assert_eq!(
+        ended_after(Revision::default()),
+        ["expires", "returns late"]
+    );
+    assert_eq!(ended_after(before_expiry), ["expires"]);
+    let ended = sessions.ended_after(before_expiry).next().unwrap();
+    let positions = ended.positions(0);
+    let positions = positions.map(|(filter, position)| (filter, position.next.get()));
+    assert!(positions.eq([(filter("t/+"), 9)]));
 }
 
 #[test]
@@ -104,8 +140,7 @@ fn a_quota_moves_cursors_but_keeps_unfinished_qos_2_deliveries() {
     }
     // The QoS 0 subscription `u` is not served from the log.
     let snapshot = cluster.state.sessions_snapshot();
-    assert!(snapshot.matching_filters("u").is_empty());
-    assert_eq!(snapshot.matching_filters("t/1"), [&filter("t/+")]);
+    assert_eq!(snapshot.readers(&filter("u"), 0).count(), 0);
     assert_eq!(snapshot.readers(&filter("t/+"), 0).count(), 3);
 
     let names = ["offline", "online", "inflight", "unknown"].map(session_reader);

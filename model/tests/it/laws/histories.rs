@@ -220,7 +220,8 @@ fn command() -> impl Strategy<Value = Command> {
     let any_incarnation = || (1..3_u64).prop_map(Incarnation::new);
     prop_oneof![
         12 => filter().prop_map(|filter| Command::AddRoute { filter }),
-        4 => filter().prop_map(|filter| Command::AddGroupRoute { filter }),
+        4 => (filter(), prop::option::of(user()))
+            .prop_map(|(filter, user)| Command::AddGroupRoute { filter, user }),
         4 => filter().prop_map(|filter| Command::RemoveRoute { filter }),
         8 => (client(), prop::option::weighted(0.3, epoch()))
             .prop_map(|(client, expected_epoch)| Command::Claim { client, expected_epoch }),
@@ -471,7 +472,7 @@ fn retained_owner() -> impl Strategy<Value = RetainedOwner> {
 fn alarm() -> impl Strategy<Value = LogAlarm> {
     prop_oneof![
         (1..=5_u64).prop_map(|node| LogAlarm::FullDisk(NodeId::new(node))),
-        (0..3_u8).prop_map(LogAlarm::FullShard),
+        filter().prop_map(LogAlarm::RefusedFilter),
     ]
 }
 

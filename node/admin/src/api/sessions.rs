@@ -64,6 +64,6 @@ pub struct BacklogInfo {
     pub messages: u64,
     /// Total size of the messages, in bytes.
     pub bytes: u64,
-    /// False if counting stopped early, so that `messages` and `bytes` are lower bounds.
+    /// False if a shard did not respond in time, so that `messages` and `bytes` are lower bounds.
     pub complete: bool,
 }

@@ -122,7 +122,7 @@ async fn await_deletion(node: &LocalNode, user: &UserName) -> Result<Option<Revi
     }
 }
 
-/// List the persistent sessions that lag furthest behind, those with a backlog first.
+/// List the persistent sessions with the most waiting messages, largest backlog first.
 #[utoipa::path(
     get,
     path = "/api/v1/sessions/backlog",

@@ -1,6 +1,7 @@
-//! Builds an alarm.
+//! Builds alarms.
 
 use quorate_admin::api::{Alarm, Severity};
+use quorate_model::message_log::LogAlarm;
 
 /// The alarm concerns the whole cluster until a node is set.
 pub(super) fn alarm(
@@ -16,4 +17,39 @@ pub(super) fn alarm(
         summary: summary.into(),
         action: action.into(),
     }
+}
+
+/// `None` for the other alarms of the message log, which the nodes' reports show.
+pub(super) fn backlog_alarm(raised: &LogAlarm) -> Option<Alarm> {
+    let LogAlarm::LargeBacklog(backlog) = raised else {
+        return None;
+    };
+    let name = backlog.consumer.name();
+    let mut holder = if backlog.consumer.is_group() {
+        format!("group {name:?}")
+    } else {
+        format!("session {name:?}")
+    };
+    if let Some(user) = &backlog.user {
+        holder = format!("{holder} of user {:?}", user.as_str());
+    }
+    let remedy = "Bring it online or speed it up, remove it with `quorate session drop`, or raise \
+                  `sessions.max_log_bytes`. `quorate session list --by-backlog` shows all backlogs.";
+    if backlog.is_refusing {
+        return Some(alarm(
+            "large_backlog",
+            Severity::Critical,
+            format!("The message log is nearly full; publishes for {holder} are refused"),
+            remedy,
+        ));
+    }
+    Some(alarm(
+        "large_backlog",
+        Severity::Warning,
+        format!("The message log is filling up; {holder} has one of the largest backlogs"),
+        format!(
+            "When space runs short, it loses its oldest messages, unless \
+             `sessions.refuse_when_full` names it. {remedy}"
+        ),
+    ))
 }

@@ -109,6 +109,7 @@ fn cluster_alarms(topology: &Topology, reports: &BTreeMap<String, &Report>) -> V
         ));
     }
     let core = reports.values().find_map(|report| report.core.as_ref());
+    alarms.extend(core.iter().flat_map(|core| core.backlog_alarms.clone()));
     for (quota, percent) in core.iter().flat_map(|core| &core.quotas) {
         if *percent >= QUOTA_WARNING_PERCENT {
             alarms.push(alarm(

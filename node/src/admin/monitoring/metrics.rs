@@ -17,6 +17,7 @@ use quorate_broker::BrokerAdmin;
 use quorate_core::{CoreMetrics, CoreNode, Role};
 use quorate_model::cluster::member::Roles;
 use quorate_model::limits::Resource;
+use quorate_model::message_log::LogAlarm;
 use quorate_model::protocol::control::DiskState;
 use quorate_model::state::ClusterState;
 use quorate_model::state::view::ClusterView;
@@ -219,8 +220,8 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
     );
     scrape.counter(
         "quorate_message_log_dropped_total",
-        "Total messages that this core, as leader, dropped from the backlogs of offline \
-         persistent sessions because a limit was exceeded or the session expired.",
+        "Total messages that this core, as leader, dropped from the backlogs of persistent \
+         sessions and shared subscriptions because of a limit or expiry.",
         node.dropped_messages(),
     );
 }
@@ -344,9 +345,20 @@ fn replicant_metrics(scrape: &mut Scrape<'_>, node: &Replicant) {
 fn cluster_metrics(scrape: &mut Scrape<'_>, view: &ClusterView) {
     scrape.gauge(
         "quorate_message_log_full",
-        "Whether the message log accepts no messages because a shard, or the disks of its \
-         replicas, are full (1) or not (0).",
+        "Whether the message log accepts no messages because the disks of a shard's \
+         replicas are full (1) or not (0).",
         u64::from(view.is_log_full()),
+    );
+    let alarms = |is_counted: fn(&&LogAlarm) -> bool| view.alarms().filter(is_counted).count();
+    scrape.gauge(
+        "quorate_message_log_large_backlogs",
+        "Number of sessions and shared subscriptions that the alarm large_backlog names.",
+        alarms(|alarm| matches!(alarm, LogAlarm::LargeBacklog(_))),
+    );
+    scrape.gauge(
+        "quorate_message_log_refused_filters",
+        "Number of topic filters whose messages are refused because of sessions.refuse_when_full.",
+        alarms(|alarm| matches!(alarm, LogAlarm::RefusedFilter(_))),
     );
     scrape.gauge(
         "quorate_cluster_routes",
@@ -407,6 +419,12 @@ fn broker_metrics(scrape: &mut Scrape<'_>, admin: &BrokerAdmin) {
         "quorate_client_events_dropped_total",
         "Total connect and disconnect events that may not have reached every subscriber.",
         broker.dropped_events.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_message_log_skipped_total",
+        "Total wills and client events that were not stored for a consumer in \
+         sessions.refuse_when_full, because the message log had no room left for it.",
+        broker.skipped_for_backlog.load(Relaxed),
     );
     scrape.gauge(
         "quorate_subscriptions",

@@ -8,13 +8,14 @@ use quorate_admin::api::{
     ShardReplica,
 };
 use quorate_broker::{BrokerAdmin, LinkFault};
-use quorate_core::{CoreMetrics, CoreNode, Role};
+use quorate_core::{CoreMetrics, CoreNode, DropCause, Role};
 use quorate_model::histogram::Distribution;
 use quorate_model::limits::Resource;
 use quorate_model::state::ClusterState;
 use quorate_wiring::ClusterHandle;
 use serde::{Deserialize, Serialize};
 
+use super::alarm::backlog_alarm;
 use super::{expiry, local_alarms};
 use crate::admin::cluster::{disk_alarm, node_state};
 use crate::admin::local_node::LocalNode;
@@ -70,6 +71,8 @@ pub(super) struct CoreReport {
     pub(super) awaited_cores: u16,
     /// The percentage in use of each quota, by name.
     pub(super) quotas: BTreeMap<String, u64>,
+    /// The alarms that name the largest backlogs.
+    pub(super) backlog_alarms: Vec<Alarm>,
     pub(super) findings: Findings,
 }
 
@@ -127,7 +130,11 @@ pub(in crate::admin) fn local_report(node: &LocalNode) -> Result<Report, Problem
         let (metadata, message_log) = core.latencies();
         report.activity.commit_latency = metadata.commit.plus(message_log.commit);
         report.activity.dropped += core.dropped_messages();
-        report.activity.overflowed += core.dropped_messages();
+        let overflows = DropCause::ALL
+            .into_iter()
+            .filter(|cause| cause.is_overflow());
+        let overflowed = overflows.map(|cause| core.dropped_messages_for(cause));
+        report.activity.overflowed += overflowed.sum::<u64>();
         report.core = core_report(node, core);
     }
     Ok(report)
@@ -206,6 +213,7 @@ fn core_report(node: &LocalNode, core: &CoreNode) -> Option<CoreReport> {
             persistent_sessions: state.session_count() as u64,
             retained: state.view().retained_count() as u64,
             quotas: quota_usage(state).map(percent).into(),
+            backlog_alarms: state.view().alarms().filter_map(backlog_alarm).collect(),
             findings,
         }
     });

@@ -49,6 +49,23 @@ fn backlog_of_an_expired_session_is_counted_and_logged() {
 }
 
 #[test]
+fn backlog_of_a_session_that_expires_at_once_is_counted() {
+    let target = TargetNode::start(&["mqtt.session_expiry_max=1s"]);
+    let subscriber = persistent_subscriber(&target, "brief", "news/#");
+    let mut publisher = target.connect(VERSION, "publisher");
+    for _ in 0..3 {
+        publisher.publish(&message("news/x", QoS::AtLeastOnce, b"x"));
+    }
+    // The client acknowledges nothing, and returns as soon as its session has expired.
+    subscriber.disconnect();
+    thread::sleep(Duration::from_millis(1_500));
+    let _returned = connect_with(target.mqtt_address, &persistent_connect("brief"));
+    wait_for_value("the number of dropped messages", 3_u64, || {
+        target.node.metric("quorate_message_log_dropped_total")
+    });
+}
+
+#[test]
 fn operator_can_find_and_drop_largest_backlog() {
     let target = TargetNode::start(&[]);
     // This session is as far behind in the shared message log as `reader`, but no message matches
@@ -73,6 +90,9 @@ fn operator_can_find_and_drop_largest_backlog() {
         ensure(sessions == ["reader offline"], sessions)
     });
     target.node.cli("session drop reader").expect_success();
+    wait_for_value("the number of dropped messages", 1_u64, || {
+        target.node.metric("quorate_message_log_dropped_total")
+    });
     let sessions = list_sessions("session list");
     assert_eq!(
         sessions[..2],

@@ -241,7 +241,7 @@ pub(crate) fn decode_writes(body: &[u8]) -> Option<Vec<DecodedWrite>> {
     Some(decoded)
 }
 
-/// The byte that identifies `tree` in an encoded write. There are only three trees, so the cast
+/// The byte that identifies `tree` in an encoded write. There are only four trees, so the cast
 /// cannot truncate and the tag never overlaps `REMOVE_FLAG`.
 const fn tree_tag(tree: Tree) -> u8 {
     tree.index() as u8

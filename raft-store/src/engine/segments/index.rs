@@ -1,13 +1,16 @@
 //! The in-memory index of the segment engine. It maps each live key to the location of its newest
-//! value in the segment files, and is rebuilt from them at startup.
+//! value in the segment files, and is rebuilt at startup.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+
+use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::Tree;
 
 /// A key of up to 15 bytes, packed into an integer that sorts like the original bytes. The key is
 /// padded with zeroes, and the last byte holds its length.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key(u128);
 
 const MAX_KEY_BYTES: usize = 15;
@@ -55,11 +58,17 @@ impl ValueLocation {
             length,
         }
     }
+
+    /// The bytes of the segment file that hold the value.
+    pub(crate) fn range(self) -> Range<usize> {
+        let start = self.offset as usize;
+        start..start + self.length as usize
+    }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    trees: [BTreeMap<Key, ValueLocation>; 3],
+    trees: [BTreeMap<Key, ValueLocation>; Tree::ALL.len()],
 }
 
 impl Index {

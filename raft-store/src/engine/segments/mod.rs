@@ -3,22 +3,29 @@
 //!
 //! Writes are buffered in a *frame*, which a sync appends to the newest *segment* file. Segments
 //! are filled with zeroes in advance, so the append is one direct-I/O write that changes no file
-//! system metadata. Once all Raft log entries in the oldest segment have been removed, the values
-//! that it still holds, such as the vote, are copied to the newest segment and its file is reused
-//! or deleted.
+//! system metadata. Once all Raft log entries and snapshot points in the oldest segment have been
+//! removed, the values that it still holds, such as the vote, are copied to the newest segment and
+//! its file is reused or deleted.
+//!
+//! Startup verifies only the newest segments, and reads verify nothing, so every value must carry
+//! its own checksum. Reclamation copies values unchanged, which keeps any damage detectable.
 //!
 //! - `state`: the write path and segment reclamation.
+//! - `values`: the read path.
 //! - `frame`, `file`: the on-disk format and block-aligned file I/O.
 //! - `index`: the in-memory map from keys to value locations.
+//! - `index_file`: the keys of each full segment, saved for the next startup.
 //! - `replay`: rebuilding the index at startup.
 //! - `spares`: preallocating and recycling segment files.
 
 mod file;
 pub(crate) mod frame;
-mod index;
+pub(crate) mod index;
+pub(crate) mod index_file;
 mod replay;
 mod spares;
 mod state;
+mod values;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -42,6 +49,9 @@ pub struct SegmentOptions {
     pub initial_segment_bytes: u32,
     /// Size at which segments stop growing.
     pub max_segment_bytes: u32,
+    /// Startup reads and verifies the newest segment, and older ones while their total size stays
+    /// within this limit. Of the others it reads only the index files.
+    pub verified_bytes: usize,
 }
 
 impl Default for SegmentOptions {
@@ -49,6 +59,7 @@ impl Default for SegmentOptions {
         Self {
             initial_segment_bytes: 1 << 20,
             max_segment_bytes: 64 << 20,
+            verified_bytes: 32 << 20,
         }
     }
 }
@@ -127,12 +138,10 @@ impl SegmentEngine {
     fn read_values(&self, tree: Tree, keys: Vec<Key>) -> Result<Vec<KeyValue>, StoreError> {
         let state = self.state.lock();
         let locate = |key: Key| Some((key, state.locate(tree, key)?));
-        let values: Vec<_> = keys.into_iter().filter_map(locate).collect();
+        let (keys, located): (Vec<_>, Vec<_>) = keys.into_iter().filter_map(locate).unzip();
         drop(state);
-        values
-            .into_iter()
-            .map(|(key, value)| Ok((key.to_bytes(), value.read()?)))
-            .collect()
+        let values = values::read_all(located)?;
+        Ok(keys.into_iter().map(Key::to_bytes).zip(values).collect())
     }
 }
 

@@ -1,21 +1,28 @@
-//! Startup recovery of the segment engine: replays all frames in order to rebuild the index.
+//! Startup recovery of the segment engine: rebuilds the index, segment by segment. The newest
+//! segments are replayed, which verifies every frame. Older ones are loaded from their index files,
+//! so that startup does not read the whole log.
 //!
 //! Frames are numbered consecutively across all segments. A torn (partly written) final frame is
 //! dropped. A gap in the numbers, or the loss of an acknowledged frame, is corruption.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use crate::StoreError;
 use crate::engine::segments::SegmentOptions;
 use crate::engine::segments::file::SegmentFile;
 use crate::engine::segments::frame::{
-    BLOCK_BYTES, DecodedWrite, FrameHeader, HeaderError, SegmentHeader, VERSION, decode_writes,
-    round_up_to_block,
+    BLOCK_BYTES, DecodedWrite, FRAME_HEADER_BYTES, FrameHeader, HeaderError, SegmentHeader,
+    VERSION, decode_writes, round_up_to_block,
 };
 use crate::engine::segments::index::ValueLocation;
+use crate::engine::segments::index_file::{self, IndexFile, IndexedWrite};
 use crate::engine::segments::spares::{SpareSegments, list_segments};
 use crate::engine::segments::state::{Segment, State};
 use crate::engine::watermark::Watermark;
+
+/// Replay reads this much at a time, unless a frame is larger.
+const READ_BYTES: usize = 1 << 20;
 
 /// Recovers the engine state from `directory`, creating the first segment if there is none.
 pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, StoreError> {
@@ -33,7 +40,10 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
     let mut state = State::new(SpareSegments::open(directory, options)?, watermark);
     // The segment number and first frame number that the next file must have.
     let mut expected: Option<(u64, u64)> = None;
-    for segment in files {
+    let first_verified = first_verified(&files, options.verified_bytes);
+    let mut rebuilt_indexes = Vec::new();
+    let mut files = files.into_iter().enumerate().peekable();
+    while let Some((position, segment)) = files.next() {
         let number = segment.header.number;
         let first_frame = segment.header.first_frame;
         if let Some((next_number, next_frame)) = expected
@@ -45,14 +55,46 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
             );
             return Err(StoreError::corrupt(segment.file.path.display(), detail));
         }
-        let following_frame = replay_segment(&mut state, segment)?;
+        let Some((_, next)) = files.peek() else {
+            replay_segment(&mut state, segment)?;
+            break;
+        };
+        let path = &paths[position];
+        let seal = segment.seal(next.header.first_frame);
+        let index = IndexFile::load(path, seal);
+        let has_index = index.is_some();
+        let following_frame = match index {
+            Some(index) if position < first_verified => load_segment(&mut state, segment, index),
+            _ => replay_segment(&mut state, segment)?,
+        };
+        let writes = state.take_newest_writes();
+        if !has_index {
+            rebuilt_indexes.push((path, IndexFile { seal, writes }));
+        }
         expected = Some((number + 1, following_frame));
     }
     // The loop cannot notice that the oldest segments or the newest frames are missing. This call
     // detects both by comparing with the watermark.
     state.check_complete(directory)?;
+    // Only now is it known that the replayed segments hold all the frames that their seals claim.
+    for (path, index) in rebuilt_indexes {
+        index.store(path);
+    }
+    index_file::remove_orphans(directory, &paths)?;
     state.prepare_for_writes()?;
     Ok(state)
+}
+
+/// Returns the position from which the remaining `segments` total at most `max_bytes`.
+fn first_verified(segments: &[Segment], max_bytes: usize) -> usize {
+    let mut total_bytes = 0;
+    for (position, segment) in segments.iter().enumerate().rev() {
+        total_bytes += segment.file.size;
+        if total_bytes > max_bytes {
+            return position + 1;
+        }
+    }
+    0
 }
 
 fn open_segment(path: &Path) -> Result<Segment, StoreError> {
@@ -73,15 +115,25 @@ fn open_segment(path: &Path) -> Result<Segment, StoreError> {
     }
 }
 
+/// Like [`replay_segment`], but takes the writes from `index`. The segment needs no sync, because
+/// its frames were durable before the next segment was created.
+fn load_segment(state: &mut State, segment: Segment, index: IndexFile) -> u64 {
+    state.push_segment(segment);
+    for write in index.writes {
+        state.index_write(write);
+    }
+    index.seal.end_frame
+}
+
 /// Adds `segment` to `state` as its newest segment and applies its frames to the index. Returns the
 /// number of the next frame.
 fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError> {
     let header = segment.header;
-    let file = std::sync::Arc::clone(&segment.file);
+    let file = Arc::clone(&segment.file);
     // If the previous process was killed, some data may be readable but not durable. Sync it before
     // anything relies on it.
     file.sync()?;
-    let bytes = file.read(0, file.size)?;
+    let mut reader = SegmentReader::new(&file, header.salt);
     state.push_segment(segment);
     // The first block holds the segment header, and each frame starts on a block boundary.
     let mut offset = BLOCK_BYTES;
@@ -89,41 +141,82 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
     let corrupt = |detail: String| StoreError::corrupt(file.path.display(), detail);
     // Replay until the first invalid frame. A segment may reuse the file of an obsolete one, but
     // the old frames in it are invalid, because checksums depend on each segment's random `salt`.
-    while let Some(frame) = bytes
-        .get(offset..)
-        .and_then(|rest| FrameHeader::decode(rest, header.salt))
+    while let Some(frame) = reader.frame_header(offset)?
         && frame.number == next_frame
-        && let Some(body) = frame.verified_body(&bytes[offset..], header.salt)
+        && let Some(body) = reader.verified_body(offset, frame)?
     {
         let Some(decoded) = decode_writes(body) else {
             return Err(corrupt(format!("frame {next_frame} is malformed")));
         };
         for DecodedWrite { tree, key, value } in decoded {
-            match value {
-                Some(value) => {
-                    let location =
-                        ValueLocation::new(header.number, offset + value.start, value.len());
-                    state.put(tree, key, location);
-                }
-                None => state.remove(tree, key),
-            }
+            let location = value
+                .map(|value| ValueLocation::new(header.number, offset + value.start, value.len()));
+            state.index_write(IndexedWrite::new(tree, key, location));
         }
         offset += round_up_to_block(frame.length);
         next_frame += 1;
     }
     // Only the last frame can be torn, because each is durable before the next is written. Skip the
     // block at which replay stopped: a valid frame header in any later block means corruption.
-    let rest = bytes.get(offset..).unwrap_or_default().chunks(BLOCK_BYTES);
-    let later_frame = rest
-        .skip(1)
-        .find_map(|block| FrameHeader::decode(block, header.salt));
-    if let Some(later_frame) = later_frame {
-        let detail = format!(
-            "frame {next_frame} is damaged, but the later frame {} exists",
-            later_frame.number
-        );
-        return Err(corrupt(detail));
+    for block in (offset..file.size).step_by(BLOCK_BYTES).skip(1) {
+        if let Some(later_frame) = reader.frame_header(block)? {
+            let detail = format!(
+                "frame {next_frame} is damaged, but the later frame {} exists",
+                later_frame.number
+            );
+            return Err(corrupt(detail));
+        }
     }
     state.set_write_position(offset, next_frame);
     Ok(next_frame)
+}
+
+/// Reads the frames of a segment through a buffer of about `READ_BYTES`.
+struct SegmentReader<'a> {
+    file: &'a SegmentFile,
+    salt: u64,
+    buffer: Vec<u8>,
+    /// The offset in the file at which `buffer` starts.
+    buffer_offset: usize,
+}
+
+impl<'a> SegmentReader<'a> {
+    fn new(file: &'a SegmentFile, salt: u64) -> Self {
+        Self {
+            file,
+            salt,
+            buffer: Vec::new(),
+            buffer_offset: 0,
+        }
+    }
+
+    fn frame_header(&mut self, offset: usize) -> Result<Option<FrameHeader>, StoreError> {
+        let salt = self.salt;
+        let bytes = self.read(offset, FRAME_HEADER_BYTES)?;
+        Ok(FrameHeader::decode(bytes, salt))
+    }
+
+    fn verified_body(
+        &mut self,
+        offset: usize,
+        frame: FrameHeader,
+    ) -> Result<Option<&[u8]>, StoreError> {
+        let salt = self.salt;
+        let bytes = self.read(offset, frame.length)?;
+        Ok(frame.verified_body(bytes, salt))
+    }
+
+    /// Returns `length` bytes at `offset`, or fewer if the file ends before.
+    fn read(&mut self, offset: usize, length: usize) -> Result<&[u8], StoreError> {
+        let remaining = self.file.size.saturating_sub(offset);
+        let length = length.min(remaining);
+        let buffer_end = self.buffer_offset + self.buffer.len();
+        if offset < self.buffer_offset || offset + length > buffer_end {
+            let read_bytes = length.max(READ_BYTES).min(remaining);
+            self.buffer = self.file.read(offset, read_bytes)?;
+            self.buffer_offset = offset;
+        }
+        let start = offset - self.buffer_offset;
+        Ok(&self.buffer[start..start + length])
+    }
 }

@@ -2,8 +2,8 @@
 //! the newest segment, and reclaims old segments.
 //!
 //! A value is *live* until it is overwritten or removed. Segments are *reclaimed* (their files
-//! reused or deleted) strictly oldest first, once they hold no live log entries and their other
-//! live values have been durably copied to the newest segment.
+//! reused or deleted) strictly oldest first, once they hold no live log entries or snapshot points
+//! and their other live values have been durably copied to the newest segment.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
@@ -13,7 +13,9 @@ use std::sync::Arc;
 use crate::engine::segments::file::SegmentFile;
 use crate::engine::segments::frame::{BLOCK_BYTES, Frame, SegmentHeader, round_up_to_block};
 use crate::engine::segments::index::{Index, Key, ValueLocation};
+use crate::engine::segments::index_file::{self, IndexFile, IndexedWrite, Seal};
 use crate::engine::segments::spares::SpareSegments;
+use crate::engine::segments::values::ValueRef;
 use crate::engine::watermark::Watermark;
 use crate::{StoreError, Tree, Write};
 
@@ -28,6 +30,8 @@ pub(crate) struct State {
     /// Oldest first, and numbered consecutively. Never empty once the engine is open.
     segments: VecDeque<Segment>,
     index: Index,
+    /// The writes in the newest segment and the pending frame, for the segment's index file.
+    newest_writes: Vec<IndexedWrite>,
     /// The pending frame: writes that have not reached the disk yet.
     frame: Frame,
     /// The number that the pending frame will be given. Frames are numbered from 0 across all
@@ -43,32 +47,10 @@ pub(crate) struct State {
 pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<SegmentFile>,
-    /// Number of live keys of the `Log` tree whose values are in this segment.
+    /// Number of live keys of the `Log` and `Points` trees whose values are in this segment.
     live_log_keys: usize,
     /// Total size of the live values of the other trees in this segment.
     live_other_bytes: usize,
-}
-
-/// A located value, which can be read without holding the engine's lock.
-pub(crate) enum ValueRef {
-    /// Copied from the pending frame.
-    Buffered(Vec<u8>),
-    /// Holding `file` keeps it from being overwritten, even if its segment is reclaimed meanwhile.
-    OnDisk {
-        file: Arc<SegmentFile>,
-        location: ValueLocation,
-    },
-}
-
-impl ValueRef {
-    pub(crate) fn read(self) -> Result<Vec<u8>, StoreError> {
-        match self {
-            Self::Buffered(value) => Ok(value),
-            Self::OnDisk { file, location } => {
-                file.read(location.offset as usize, location.length as usize)
-            }
-        }
-    }
 }
 
 impl Segment {
@@ -81,16 +63,26 @@ impl Segment {
         }
     }
 
+    /// The seal of this segment, given that the next one starts with frame `end_frame`.
+    pub(crate) fn seal(&self, end_frame: u64) -> Seal {
+        Seal {
+            number: self.header.number,
+            salt: self.header.salt,
+            file_bytes: self.file.size as u64,
+            end_frame,
+        }
+    }
+
     fn add_live_value(&mut self, tree: Tree, location: ValueLocation) {
         match tree {
-            Tree::Log => self.live_log_keys += 1,
+            Tree::Log | Tree::Points => self.live_log_keys += 1,
             Tree::Meta | Tree::Snapshot => self.live_other_bytes += location.length as usize,
         }
     }
 
     fn remove_live_value(&mut self, tree: Tree, location: ValueLocation) {
         match tree {
-            Tree::Log => self.live_log_keys -= 1,
+            Tree::Log | Tree::Points => self.live_log_keys -= 1,
             Tree::Meta | Tree::Snapshot => self.live_other_bytes -= location.length as usize,
         }
     }
@@ -110,6 +102,7 @@ impl State {
         Self {
             segments: VecDeque::new(),
             index: Index::default(),
+            newest_writes: Vec::new(),
             frame: Frame::new(),
             next_frame: 0,
             write_offset: 0,
@@ -127,6 +120,10 @@ impl State {
                 "segments must be numbered consecutively"
             );
         }
+        assert!(
+            self.newest_writes.is_empty(),
+            "the previous segment has not been sealed"
+        );
         self.segments.push_back(segment);
         let sizes = self.segments.iter().map(|segment| segment.file.size);
         self.spares.grow_with(sizes.sum());
@@ -163,20 +160,26 @@ impl State {
         }
     }
 
-    /// Points the index at a value's new location and updates the live counts. Writes nothing to
+    /// Applies a write in the newest segment to the index and the live counts. Writes nothing to
     /// disk.
-    pub(crate) fn put(&mut self, tree: Tree, key: Key, location: ValueLocation) {
-        let previous = self.index.put(tree, key, location);
-        self.mark_dead(tree, previous);
-        if let Some(segment) = self.segment_mut(location.segment) {
-            segment.add_live_value(tree, location);
-        }
+    pub(crate) fn index_write(&mut self, write: IndexedWrite) {
+        let Some(newest) = self.segments.back_mut() else {
+            panic!("there is no segment for {write:?}");
+        };
+        let previous = match write.location(newest.header.number) {
+            Some(location) => {
+                newest.add_live_value(write.tree, location);
+                self.index.put(write.tree, write.key, location)
+            }
+            None => self.index.remove(write.tree, write.key),
+        };
+        self.mark_dead(write.tree, previous);
+        self.newest_writes.push(write);
     }
 
-    /// Removes `key` from the index and updates the live counts. Writes nothing to disk.
-    pub(crate) fn remove(&mut self, tree: Tree, key: Key) {
-        let previous = self.index.remove(tree, key);
-        self.mark_dead(tree, previous);
+    /// Takes the writes of the newest segment, which must be done before another is pushed.
+    pub(crate) fn take_newest_writes(&mut self) -> Vec<IndexedWrite> {
+        std::mem::take(&mut self.newest_writes)
     }
 
     pub(crate) fn locate(&self, tree: Tree, key: Key) -> Option<ValueRef> {
@@ -213,15 +216,15 @@ impl State {
         for write in batch {
             let offset = self.write_offset + self.frame.len();
             self.frame.push(write);
-            match write {
-                Write::Put { tree, key, value } => {
+            let (key, location) = match write {
+                Write::Put { key, value, .. } => {
                     // The value comes last in an encoded write.
                     let offset = offset + Frame::encoded_len(write) - value.len();
-                    let location = ValueLocation::new(segment, offset, value.len());
-                    self.put(*tree, to_index_key(key), location);
+                    (key, Some(ValueLocation::new(segment, offset, value.len())))
                 }
-                Write::Remove { tree, key } => self.remove(*tree, to_index_key(key)),
-            }
+                Write::Remove { key, .. } => (key, None),
+            };
+            self.index_write(IndexedWrite::new(write.tree(), to_index_key(key), location));
         }
         Ok(())
     }
@@ -288,6 +291,15 @@ impl State {
         // The first block holds the segment header.
         let min_bytes = BLOCK_BYTES + round_up_to_block(length);
         let file = self.spares.create_segment(header, min_bytes)?;
+        let writes = self.take_newest_writes();
+        if let Some(sealed) = self.newest() {
+            assert!(
+                self.frame.is_empty(),
+                "sealed a segment with a pending frame"
+            );
+            let seal = sealed.seal(self.next_frame);
+            IndexFile { seal, writes }.store(&sealed.file.path);
+        }
         self.push_segment(Segment::new(header, file));
         self.write_offset = BLOCK_BYTES;
         Ok(())
@@ -325,6 +337,7 @@ impl State {
                 reclaimed.is_empty(),
                 "reclaimed segment still has live values: {reclaimed:?}"
             );
+            index_file::remove(&reclaimed.file.path)?;
             self.spares.recycle(reclaimed.file)?;
         }
         Ok(())

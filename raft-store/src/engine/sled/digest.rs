@@ -50,7 +50,7 @@ impl SledDigest {
     pub(crate) fn prepare(
         &mut self,
         db: &sled::Db,
-        trees: &[sled::Tree; 3],
+        trees: &[sled::Tree; Tree::ALL.len()],
         batch: &[Write],
     ) -> sled::Result<()> {
         let mut hash = self.hash;
@@ -83,7 +83,7 @@ impl SledDigest {
     pub(crate) fn recover(
         path: &Path,
         db: &sled::Db,
-        trees: &[sled::Tree; 3],
+        trees: &[sled::Tree; Tree::ALL.len()],
     ) -> Result<Self, StoreError> {
         let progress = Arc::new(AtomicBool::new(false));
         // Nothing is sent on this channel. It disconnects when the scan thread exits.
@@ -124,7 +124,7 @@ impl SledDigest {
     /// if they match neither. Sets `progress` after each key.
     fn scan(
         db: &sled::Db,
-        trees: &[sled::Tree; 3],
+        trees: &[sled::Tree; Tree::ALL.len()],
         progress: &AtomicBool,
     ) -> sled::Result<Option<Self>> {
         let mut hash = 0;

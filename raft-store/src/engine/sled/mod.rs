@@ -57,7 +57,7 @@ const CACHE_BYTES: u64 = 64 << 20;
 pub struct SledEngine {
     /// Leaked after an error, because sled writes and syncs when dropped and panics if that fails.
     db: ManuallyDrop<sled::Db>,
-    trees: [sled::Tree; 3],
+    trees: [sled::Tree; Tree::ALL.len()],
     disk: SledDisk,
     chunk_files: ChunkFiles,
     /// Locked for the whole of each write and sync.
@@ -161,7 +161,7 @@ impl SledEngine {
         {
             return self.write_one(write);
         }
-        let mut batches = [const { None }; 3];
+        let mut batches = [const { None }; Tree::ALL.len()];
         for write in batch {
             let slot = &mut batches[write.tree().index()];
             let tree_batch = slot.get_or_insert_with(sled::Batch::default);
@@ -230,10 +230,15 @@ impl SledEngine {
     }
 }
 
-fn open_trees(config: &sled::Config) -> sled::Result<(sled::Db, [sled::Tree; 3])> {
+fn open_trees(config: &sled::Config) -> sled::Result<(sled::Db, [sled::Tree; Tree::ALL.len()])> {
     let db = config.open()?;
     let open = |tree: Tree| db.open_tree(tree.name());
-    let trees = [open(Tree::Meta)?, open(Tree::Log)?, open(Tree::Snapshot)?];
+    let trees = [
+        open(Tree::Meta)?,
+        open(Tree::Log)?,
+        open(Tree::Snapshot)?,
+        open(Tree::Points)?,
+    ];
     Ok((db, trees))
 }
 

@@ -24,7 +24,7 @@ use openraft::{EmptyNode, RaftLogReader, RaftSnapshotBuilder as _};
 use quorate_faults::files::wait_until_unlocked;
 use quorate_raft_store::types::{Entry, EntryPayload, LeaderId, LogId, Snapshot, Vote};
 use quorate_raft_store::{
-    Capture, Engine, KeyValue, LogStore, Machine, MachineError, MemoryEngine, Payload,
+    Capture, Engine, KeyValue, LogStore, Machine, MachineError, MemoryEngine, Payload, PointRecord,
     SegmentEngine, SledEngine, SnapshotDecoder, SnapshotEncoder, StateMachineStore, StoreConfig,
     StoreError, Tree, open,
 };
@@ -82,13 +82,23 @@ impl HashChainMachine {
         bytes.extend_from_slice(payload);
         self.chain_hash = xxhash_rust::xxh3::xxh3_64(&bytes);
         self.applied = index + 1;
-        if self.is_snapshot_point() {
-            self.snapshot_point = Some(Box::new(Self {
-                snapshot_point: None,
-                ..self.clone()
-            }));
-        }
     }
+
+    fn keep_snapshot_point(&mut self) {
+        self.snapshot_point = Some(Box::new(Self {
+            snapshot_point: None,
+            ..self.clone()
+        }));
+    }
+}
+
+/// The attachments of the snapshot point at `index`. The last one spans several batches.
+pub fn attachments(index: u64) -> Vec<Vec<u8>> {
+    vec![
+        Vec::new(),
+        vec![index as u8; 100],
+        vec![index as u8; 150_000],
+    ]
 }
 
 impl Machine for HashChainMachine {
@@ -114,9 +124,23 @@ impl Machine for HashChainMachine {
         self.skip(index)
     }
 
-    fn is_snapshot_point(&self) -> bool {
-        self.snapshot_interval
-            .is_some_and(|interval| (self.applied - 1).is_multiple_of(interval))
+    fn take_snapshot_point(&mut self) -> Option<PointRecord> {
+        let index = self.applied - 1;
+        if !index.is_multiple_of(self.snapshot_interval?) {
+            return None;
+        }
+        self.keep_snapshot_point();
+        Some(PointRecord {
+            summary: self.chain_hash.to_le_bytes().to_vec(),
+            attachments: attachments(index),
+        })
+    }
+
+    fn restore_snapshot_point(&mut self, index: u64, summary: &[u8]) -> Result<(), MachineError> {
+        self.applied = index + 1;
+        self.chain_hash = u64::from_le_bytes(summary.try_into().unwrap());
+        self.keep_snapshot_point();
+        Ok(())
     }
 
     fn capture(&self) -> Capture {
@@ -288,7 +312,7 @@ impl TestStore {
 }
 
 /// Every key and value in `engine`, by tree.
-pub fn contents(engine: &dyn Engine) -> [Vec<KeyValue>; 3] {
+pub fn contents(engine: &dyn Engine) -> [Vec<KeyValue>; Tree::ALL.len()] {
     Tree::ALL.map(|tree| engine.range(tree, &[], &[0xff; 16], usize::MAX).unwrap())
 }
 

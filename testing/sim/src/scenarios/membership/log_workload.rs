@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_core::CoreNode;
 use quorate_model::ids::{Epoch, Offset, Revision, SessionId};
 use quorate_model::message_log::{
-    MessageWriter, PublishId, ShardCommand, StoredMessage, UnreleasedId,
+    LoggedFor, MessageWriter, PublishId, ShardCommand, StoredMessage, UnreleasedId,
 };
 
 use crate::engine::runtime::{NodeContext, lock};
@@ -70,6 +70,7 @@ impl LogWorkload {
             messages.add(&StoredMessage {
                 id: Some(message.id),
                 topic: &message.topic,
+                filters: LoggedFor::default(),
                 body: &[7; BODY_BYTES],
             });
         }

@@ -1,0 +1,107 @@
+//! A pattern that selects consumers of the message log by client ID, principal or group name.
+
+use std::fmt;
+use std::str::FromStr;
+
+use quorate_model::access::UserName;
+use quorate_model::session::reader_id::ReaderId;
+
+/// `client:NAME`, `user:NAME`, `group:NAME` or `*`. A name that ends with `*` is a prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConsumerPattern {
+    All,
+    Client(String),
+    User(String),
+    Group(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ConsumerPatternError {
+    #[error("expected client:NAME, user:NAME, group:NAME or *")]
+    Syntax,
+    #[error("`*` may only end a name")]
+    InnerWildcard,
+}
+
+impl ConsumerPattern {
+    /// `user` is the principal to which the consumer's backlog is charged.
+    pub fn matches(&self, consumer: &ReaderId, user: Option<&UserName>) -> bool {
+        let (pattern, name) = match (self, consumer) {
+            (Self::All, _) => return true,
+            (Self::User(pattern), _) => (pattern, user.map(UserName::as_str)),
+            (Self::Client(pattern), ReaderId::Session(client)) => (pattern, Some(client.as_str())),
+            (Self::Group(pattern), ReaderId::Group(filter)) => (pattern, filter.share_group()),
+            (Self::Client(_) | Self::Group(_), _) => return false,
+        };
+        name.is_some_and(|name| match pattern.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => name == pattern,
+        })
+    }
+}
+
+impl FromStr for ConsumerPattern {
+    type Err = ConsumerPatternError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == "*" {
+            return Ok(Self::All);
+        }
+        let (kind, name) = text.split_once(':').ok_or(ConsumerPatternError::Syntax)?;
+        if name.strip_suffix('*').unwrap_or(name).contains('*') {
+            return Err(ConsumerPatternError::InnerWildcard);
+        }
+        match kind {
+            _ if name.is_empty() => Err(ConsumerPatternError::Syntax),
+            "client" => Ok(Self::Client(name.to_owned())),
+            "user" => Ok(Self::User(name.to_owned())),
+            "group" => Ok(Self::Group(name.to_owned())),
+            _ => Err(ConsumerPatternError::Syntax),
+        }
+    }
+}
+
+impl fmt::Display for ConsumerPattern {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::All => formatter.write_str("*"),
+            Self::Client(name) => write!(formatter, "client:{name}"),
+            Self::User(name) => write!(formatter, "user:{name}"),
+            Self::Group(name) => write!(formatter, "group:{name}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::session::client_id::ClientId;
+    use quorate_model::topic::filter::TopicFilter;
+
+    use super::*;
+
+    #[test]
+    fn selects_sessions_and_groups() {
+        let session = ReaderId::Session(ClientId::new("orders-1").unwrap());
+        let group = ReaderId::Group(TopicFilter::new("$share/orders/new/#").unwrap());
+        let user = UserName::new("billing").unwrap();
+        for (text, expected) in [
+            ("*", [true, true]),
+            ("client:orders-1", [true, false]),
+            ("client:orders", [false, false]),
+            ("client:orders*", [true, false]),
+            ("group:orders", [false, true]),
+            ("user:*", [true, false]),
+        ] {
+            let pattern: ConsumerPattern = text.parse().unwrap();
+            assert_eq!(pattern.to_string(), text);
+            let matches = [
+                pattern.matches(&session, Some(&user)),
+                pattern.matches(&group, None),
+            ];
+            assert_eq!(matches, expected, "{text}");
+        }
+        for invalid in ["", "orders", "client:", "topic:a", "user:a*b"] {
+            invalid.parse::<ConsumerPattern>().unwrap_err();
+        }
+    }
+}

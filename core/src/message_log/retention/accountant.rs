@@ -1,0 +1,576 @@
+//! Enforces the limits on backlogs. It runs on the leader of the metadata group, and sees all
+//! shards together.
+//!
+//! Every second it asks each shard for its size. Only if the log is large, or offline sessions have
+//! a quota, and something has changed, does it survey the shards. It then raises the alarms, and
+//! drops messages by advancing their consumers' cursors. The shards' collectors free the space.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use quorate_conf::{ByteSize, ConsumerPattern};
+use quorate_model::access::UserName;
+use quorate_model::ids::{Digest, NodeId, Offset, Revision, Timestamp};
+use quorate_model::message_log::{
+    BacklogQuery, BacklogSize, BacklogSpan, Holder, HolderUsage, LargeBacklog, LogAlarm,
+    ReplicaState, ShardSize, ShardSurvey, SurveyQuery,
+};
+use quorate_model::session::reader_id::ReaderId;
+use quorate_model::state::command::Command;
+use quorate_model::state::{ClusterState, SessionsSnapshot};
+use tokio::time::Instant;
+
+use crate::leader_task::leader_task;
+use crate::message_log::retention::budget::{Budget, SETTLING_MS};
+use crate::message_log::retention::drops::{DropCause, Dropped};
+use crate::message_log::retention::error::RetentionError;
+use crate::message_log::retention::fair_share::{self, Cut};
+use crate::message_log::server::LogServer;
+use crate::state::core::Core;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Unless messages may have to be refused or dropped, the pause after a round is this many times
+/// its duration.
+const PAUSE_FACTOR: u32 = 20;
+/// There is no pause for this long after fast growth or a drop, until the newest messages count.
+const URGENT_TIME: Duration = Duration::from_millis(2 * SETTLING_MS);
+/// How many holders are named for each reason: that they are large, are refused, or pay.
+const MAX_NAMED_HOLDERS: usize = 10;
+/// These limit the size of a query, of its response and of a command.
+const READERS_PER_QUERY: usize = 1_024;
+const NAME_BYTES_PER_QUERY: usize = 256 * 1024;
+const SPANS_PER_QUERY: usize = 1 << 16;
+
+/// Enforces the limits while this core leads the metadata group.
+pub(crate) async fn run(log: Arc<LogServer>) {
+    let core = log.peers.core();
+    if core.config().trims_message_log {
+        let step = |mut accountant: Accountant| async {
+            if let Err(error) = accountant.step(&log).await {
+                tracing::debug!(%error, "failed to enforce the backlog limits; will retry");
+            }
+            accountant
+        };
+        leader_task(core.replica(), INTERVAL, step).await;
+    }
+}
+
+#[derive(Default)]
+struct Accountant {
+    last_round: Option<LastRound>,
+    urgent_until: Option<Instant>,
+}
+
+struct LastRound {
+    /// `None` if the round has left work for the next.
+    inputs: Option<Inputs>,
+    /// The needed and the total size of the fullest core's shards.
+    live_bytes: u64,
+    stored_bytes: u64,
+    pause_until: Instant,
+}
+
+/// Everything that the result of a round depends on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Inputs {
+    sizes: Vec<ShardSize>,
+    sessions: Digest,
+    limits: Limits,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Limits {
+    budget: Budget,
+    /// The consumers whose publishers are refused in place of a drop.
+    protected: Vec<ConsumerPattern>,
+    /// For each offline session, in all shards together.
+    quota: BacklogSize,
+}
+
+/// What one round knows about the cluster.
+struct Round<'a> {
+    log: &'a LogServer,
+    limits: Limits,
+    sessions: SessionsSnapshot,
+    revision: Revision,
+    shard_count: u8,
+    /// The shards that one core stores, for each core that differs from the others.
+    shard_sets: BTreeSet<Vec<u8>>,
+    /// The raised alarms that concern backlogs.
+    alarms: BTreeSet<LogAlarm>,
+    now: Timestamp,
+}
+
+/// What a round has found and done.
+#[derive(Default)]
+struct Outcome {
+    live_bytes: u64,
+    has_dropped: bool,
+    /// Whether another round would do nothing, unless its inputs change.
+    is_final: bool,
+}
+
+/// How much of a backlog may stay.
+#[derive(Clone, Copy, Debug)]
+enum Allowance {
+    Quota(BacklogSize),
+    /// Drop this fraction of its stored size, but at most `max_bytes`.
+    Cut {
+        fraction: f64,
+        max_bytes: u64,
+    },
+}
+
+impl Accountant {
+    async fn step(&mut self, log: &LogServer) -> Result<(), RetentionError> {
+        let core = log.peers.core();
+        let Some(round) = core.read_local(|state| Round::new(log, state)) else {
+            return Ok(());
+        };
+        // A shard that cannot be reached counts as empty, so that the others stay bounded.
+        let sizes = join_all((0..round.shard_count).map(|shard| log.size(shard))).await;
+        let inputs = Inputs {
+            sizes: sizes.into_iter().map(Result::unwrap_or_default).collect(),
+            sessions: round.sessions.digest(),
+            limits: round.limits.clone(),
+        };
+        let (_, stored_bytes) = round.fullest(|shard| inputs.sizes[shard].stored_bytes);
+        let is_large = stored_bytes > round.limits.budget.alarm().start;
+        let has_quota = round.limits.quota != BacklogSize::UNLIMITED;
+        let has_work = is_large || has_quota || !round.alarms.is_empty();
+        if !has_work || !self.is_round_due(&inputs, stored_bytes) {
+            return Ok(());
+        }
+        let started = Instant::now();
+        let mut outcome = Outcome {
+            live_bytes: stored_bytes,
+            has_dropped: false,
+            is_final: true,
+        };
+        if is_large || !round.alarms.is_empty() {
+            outcome = round.enforce_budget(&inputs.sizes).await?;
+        }
+        if has_quota {
+            outcome.is_final &= round.enforce_quota(&inputs.sizes).await?;
+        }
+        if outcome.has_dropped {
+            self.urgent_until = Some(Instant::now() + URGENT_TIME);
+        }
+        self.last_round = Some(LastRound {
+            inputs: outcome.is_final.then_some(inputs),
+            live_bytes: outcome.live_bytes,
+            stored_bytes,
+            pause_until: Instant::now() + started.elapsed() * PAUSE_FACTOR,
+        });
+        Ok(())
+    }
+
+    fn is_round_due(&mut self, inputs: &Inputs, stored_bytes: u64) -> bool {
+        let Some(last) = &self.last_round else {
+            return true;
+        };
+        if last.inputs.as_ref() == Some(inputs) {
+            return false;
+        }
+        let budget = inputs.limits.budget;
+        let now = Instant::now();
+        let growth = stored_bytes.saturating_sub(last.stored_bytes);
+        if growth > budget.bytes / 64 {
+            self.urgent_until = Some(now + URGENT_TIME);
+        }
+        let thresholds = [budget.refusal(), budget.eviction(), budget.reserve()];
+        let possible_live_bytes = last.live_bytes..last.live_bytes + growth;
+        let mut starts = thresholds.iter().map(|threshold| threshold.start);
+        let may_have_crossed = starts.any(|start| possible_live_bytes.contains(&start));
+        let is_urgent = may_have_crossed || self.urgent_until.is_some_and(|until| now < until);
+        is_urgent || now >= last.pause_until
+    }
+}
+
+impl Limits {
+    fn of(core: &Core) -> Self {
+        let config = core.config().sessions();
+        Self {
+            budget: Budget::of_sessions(core.config()),
+            protected: config.refuse_when_full,
+            quota: BacklogSize {
+                messages: config.max_backlog_messages.map_or(u64::MAX, u64::from),
+                bytes: config.max_backlog_bytes.map_or(u64::MAX, ByteSize::bytes),
+                ..BacklogSize::UNLIMITED
+            },
+        }
+    }
+
+    fn is_protected(&self, holder: &Holder, consumer: &ReaderId) -> bool {
+        let mut patterns = self.protected.iter();
+        patterns.any(|pattern| pattern.matches(consumer, holder.user()))
+    }
+
+    /// Returns `holders` without their protected consumers, and how much of `live_bytes` those hold.
+    fn split(&self, mut holders: Vec<HolderUsage>, live_bytes: u64) -> (Vec<HolderUsage>, u64) {
+        // The holders that are not listed are taken to be like the smallest that is.
+        let unlisted_bytes = live_bytes.saturating_sub(fair_share::holders_share(&holders));
+        let are_unlisted_protected = holders.last().is_some_and(|smallest| {
+            let mut consumers = smallest.consumers.iter();
+            consumers.all(|(consumer, _)| self.is_protected(&smallest.holder, consumer))
+        });
+        let is_protected = |holder: &_, consumer: &_| self.is_protected(holder, consumer);
+        let mut protected_bytes = fair_share::remove_consumers(&mut holders, is_protected);
+        if are_unlisted_protected {
+            protected_bytes += unlisted_bytes;
+        }
+        (holders, protected_bytes)
+    }
+}
+
+impl<'a> Round<'a> {
+    /// `None` while there is no log, or this core's limits are outdated.
+    fn new(log: &'a LogServer, state: &ClusterState) -> Option<Self> {
+        let core = log.peers.core();
+        let view = state.view();
+        let layout = view.log_layout()?;
+        if !core.config().has_current_limits(view) {
+            return None;
+        }
+        let mut by_core = BTreeMap::<NodeId, Vec<u8>>::new();
+        for (number, shard) in layout.shards() {
+            for node in shard.nodes(ReplicaState::has_data) {
+                by_core.entry(node).or_default().push(number);
+            }
+        }
+        let alarms = view.alarms();
+        let alarms = alarms.filter(|alarm| !matches!(alarm, LogAlarm::FullDisk(_)));
+        Some(Self {
+            log,
+            limits: Limits::of(core),
+            sessions: state.sessions_snapshot(),
+            revision: state.revision(),
+            shard_count: layout.shard_count(),
+            shard_sets: by_core.into_values().collect(),
+            alarms: alarms.cloned().collect(),
+            now: core.entry_time(),
+        })
+    }
+
+    /// The shards of the core on which they take the most by `bytes`, and that total.
+    fn fullest(&self, bytes: impl Fn(usize) -> u64) -> (&[u8], u64) {
+        let totals = self.shard_sets.iter().map(|shards| {
+            let total = shards.iter().map(|shard| bytes(usize::from(*shard))).sum();
+            (shards.as_slice(), total)
+        });
+        totals.max_by_key(|(_, total)| *total).unwrap_or_default()
+    }
+
+    /// The result is indexed by shard, like `sizes`.
+    async fn survey(
+        &self,
+        sizes: &[ShardSize],
+        until: Timestamp,
+        offline_above: Option<BacklogSize>,
+    ) -> Result<Vec<ShardSurvey>, RetentionError> {
+        let surveys = (0..).zip(sizes).map(|(shard, size)| async move {
+            if size.start == size.end {
+                return Ok(ShardSurvey::default());
+            }
+            let query = SurveyQuery {
+                shard,
+                min_revision: self.revision,
+                until,
+                offline_above,
+            };
+            self.log.survey(query).await
+        });
+        Ok(try_join_all(surveys).await?)
+    }
+
+    /// Keeps the needed messages of the fullest core within the budget.
+    async fn enforce_budget(&self, sizes: &[ShardSize]) -> Result<Outcome, RetentionError> {
+        let budget = self.limits.budget;
+        let until = self.now.minus_millis(SETTLING_MS);
+        let surveys = self.survey(sizes, until, None).await?;
+        let (shards, live_bytes) = self.fullest(|shard| surveys[shard].live_bytes);
+        let holders = fair_share::merge(shards.iter().map(|shard| &surveys[usize::from(*shard)]));
+        let mut alarms = self.alarms_for(&holders, live_bytes);
+
+        let (unprotected, protected_bytes) = self.limits.split(holders, live_bytes);
+        let had_no_reserve = self.alarms.contains(&LogAlarm::NoReserve);
+        if budget.reserve().excess(protected_bytes, had_no_reserve) > 0 {
+            alarms.insert(LogAlarm::NoReserve);
+        }
+        let uncounted = protected_bytes.saturating_sub(budget.max_protected_bytes());
+        let counted = live_bytes.saturating_sub(uncounted);
+        let excess = budget.eviction().excess(counted, false);
+        let unprotected_bytes = live_bytes.saturating_sub(protected_bytes);
+        let cuts = fair_share::cuts(&unprotected, unprotected_bytes, excess);
+        let by_holder = cuts.chunk_by(|a, b| a.holder == b.holder);
+        for holder_cuts in by_holder.take(MAX_NAMED_HOLDERS) {
+            alarms.extend(self.name_holder(&unprotected, holder_cuts[0].holder));
+        }
+
+        self.set_alarms(&alarms).await?;
+        let allowance = |cut: &Cut<'_>| Allowance::Cut {
+            fraction: cut.fraction,
+            max_bytes: excess,
+        };
+        let payers: Vec<_> = cuts
+            .iter()
+            .map(|cut| (cut.consumer, allowance(cut)))
+            .collect();
+        let shards = stored_shards(sizes).filter(|shard| shards.contains(shard));
+        let shards: Vec<u8> = shards.collect();
+        self.drop_oldest(&payers, &shards, until, DropCause::LogFull)
+            .await?;
+        let is_settled = surveys.iter().all(|survey| !survey.has_newer_messages);
+        // A refusal must also end when the messages expire.
+        let is_refusing = alarms.iter().any(is_refusal);
+        Ok(Outcome {
+            live_bytes,
+            has_dropped: !cuts.is_empty(),
+            is_final: is_settled && cuts.is_empty() && !is_refusing,
+        })
+    }
+
+    /// The alarms that name the largest of `holders`, and that refuse the messages of the protected
+    /// consumers among them.
+    fn alarms_for(&self, holders: &[HolderUsage], live_bytes: u64) -> BTreeSet<LogAlarm> {
+        let budget = self.limits.budget;
+        let mut alarms = BTreeSet::new();
+        let was_refusing = self.alarms.iter().any(is_refusal);
+        let excess = budget.refusal().excess(live_bytes, was_refusing);
+        let mut refused = fair_share::cuts(holders, live_bytes, excess);
+        refused.retain(|cut| self.limits.is_protected(cut.holder, cut.consumer));
+        for cut in &refused {
+            let positions = self.sessions.positions(cut.consumer, 0);
+            alarms.extend(positions.map(|(filter, _)| LogAlarm::RefusedFilter(filter)));
+        }
+        for cut in refused.iter().take(MAX_NAMED_HOLDERS) {
+            alarms.insert(large_backlog(cut.consumer, cut.holder.user(), true));
+        }
+        if budget.alarm().excess(live_bytes, !self.alarms.is_empty()) == 0 {
+            return alarms;
+        }
+        let size = |holder: &HolderUsage| holder.usage.size.stored_bytes;
+        let largest = holders.first().map_or(0, size);
+        for holder in holders.iter().take(MAX_NAMED_HOLDERS) {
+            let is_refused = refused.iter().any(|cut| *cut.holder == holder.holder);
+            if size(holder) >= largest / 2 && !is_refused {
+                alarms.extend(self.name_holder(holders, &holder.holder));
+            }
+        }
+        alarms
+    }
+
+    /// An alarm that names a holder and its largest consumer. A consumer that is named already and
+    /// is nearly as large stays named, so that equal ones do not take turns.
+    fn name_holder(&self, holders: &[HolderUsage], holder: &Holder) -> Option<LogAlarm> {
+        let usage = holders.iter().find(|usage| usage.holder == *holder)?;
+        let (_, largest) = usage.consumers.first()?;
+        let consumers = usage.consumers.iter();
+        let large = consumers
+            .take_while(|(_, usage)| usage.size.stored_bytes >= largest.size.stored_bytes / 2);
+        let mut candidates =
+            large.map(|(consumer, _)| large_backlog(consumer, holder.user(), false));
+        let raised = candidates.clone().find(|alarm| self.alarms.contains(alarm));
+        raised.or_else(|| candidates.next())
+    }
+
+    async fn set_alarms(&self, alarms: &BTreeSet<LogAlarm>) -> Result<(), RetentionError> {
+        let raised: Vec<&LogAlarm> = alarms.difference(&self.alarms).collect();
+        for batch in batches(&raised, |alarm| alarm.text_bytes()) {
+            let commands = batch
+                .iter()
+                .map(|&alarm| Command::RaiseAlarm(alarm.clone()));
+            self.commit(commands.collect()).await?;
+            batch.iter().copied().for_each(log_alarm);
+        }
+        let cleared: Vec<&LogAlarm> = self.alarms.difference(alarms).collect();
+        for batch in batches(&cleared, |alarm| alarm.text_bytes()) {
+            let commands = batch
+                .iter()
+                .map(|&alarm| Command::ClearAlarm(alarm.clone()));
+            self.commit(commands.collect()).await?;
+        }
+        if alarms.is_empty() && !cleared.is_empty() {
+            tracing::info!("message log has room again");
+        }
+        Ok(())
+    }
+
+    /// Keeps each unprotected offline session within its quota. Returns whether none exceeded it.
+    async fn enforce_quota(&self, sizes: &[ShardSize]) -> Result<bool, RetentionError> {
+        let quota = self.limits.quota;
+        // A backlog that exceeds the quota exceeds an equal part of it in some shard.
+        let part = BacklogSize {
+            messages: quota.messages / u64::from(self.shard_count),
+            bytes: quota.bytes / u64::from(self.shard_count),
+            ..quota
+        };
+        let surveys = self.survey(sizes, Timestamp::NEVER, Some(part)).await?;
+        let holders = surveys.iter().flat_map(|survey| &survey.holders);
+        let mut candidates = BTreeSet::new();
+        for usage in holders {
+            let consumers = usage.consumers.iter().map(|(consumer, _)| consumer);
+            candidates.extend(consumers.filter(|id| !self.limits.is_protected(&usage.holder, id)));
+        }
+        let candidates = candidates.into_iter();
+        let payers: Vec<_> = candidates.map(|id| (id, Allowance::Quota(quota))).collect();
+        let shards: Vec<u8> = stored_shards(sizes).collect();
+        let dropped = self.drop_oldest(&payers, &shards, Timestamp::NEVER, DropCause::BacklogQuota);
+        Ok(dropped.await? == 0)
+    }
+
+    /// Drops what exceeds the allowance of each consumer, of its messages in `shards` up to the
+    /// time `until`. Returns the number of messages.
+    async fn drop_oldest(
+        &self,
+        payers: &[(&ReaderId, Allowance)],
+        shards: &[u8],
+        until: Timestamp,
+        cause: DropCause,
+    ) -> Result<u64, RetentionError> {
+        let mut total = 0;
+        for batch in batches(payers, |(consumer, _)| consumer.name().len()) {
+            let queries = shards.iter().map(|&shard| {
+                self.log.backlogs(BacklogQuery {
+                    shard,
+                    min_revision: self.revision,
+                    until,
+                    readers: batch
+                        .iter()
+                        .map(|&(consumer, _)| consumer.clone())
+                        .collect(),
+                    max_spans: (SPANS_PER_QUERY / batch.len()) as u32,
+                })
+            });
+            let measured = try_join_all(queries).await?;
+            let mut cursors = vec![Vec::new(); shards.len()];
+            let mut dropped = Dropped::default();
+            for (index, &(consumer, allowance)) in batch.iter().enumerate() {
+                let backlog = measured.iter().map(|shard| shard.readers.get(index));
+                let backlog: Vec<&[BacklogSpan]> = backlog
+                    .map(|spans| spans.map_or(&[][..], Vec::as_slice))
+                    .collect();
+                let limit = allowance.limit(fair_share::total_size(&backlog));
+                let mut messages = 0;
+                for (span, cursors) in fair_share::oldest_spans(&backlog, limit)
+                    .iter()
+                    .zip(&mut cursors)
+                {
+                    if span.size.messages > 0 {
+                        cursors.push((consumer.clone(), span.end));
+                        messages += span.size.messages;
+                    }
+                }
+                dropped.add(consumer, self.sessions.user_of(consumer), messages);
+            }
+            self.advance_cursors(shards, cursors).await?;
+            self.log.shards.drops.record(cause, &dropped);
+            total += dropped.messages;
+        }
+        Ok(total)
+    }
+
+    /// `cursors` has the new cursors for each of `shards`.
+    async fn advance_cursors(
+        &self,
+        shards: &[u8],
+        cursors: Vec<Vec<(ReaderId, Offset)>>,
+    ) -> Result<(), RetentionError> {
+        let moved = shards.iter().zip(cursors);
+        for (&shard, readers) in moved.filter(|(_, readers)| !readers.is_empty()) {
+            let command = Command::AdvanceCursors {
+                shard,
+                readers,
+                drops_messages: true,
+            };
+            self.commit(vec![command]).await?;
+        }
+        Ok(())
+    }
+
+    async fn commit(&self, commands: Vec<Command>) -> Result<(), RetentionError> {
+        let core = self.log.peers.core();
+        // A new leader drops the same messages, so continuing here would count them twice.
+        if core.replica().leader_term().is_none() {
+            return Err(RetentionError::NotLeader);
+        }
+        tokio::time::timeout(COMMIT_TIMEOUT, core.propose_many(commands)).await??;
+        Ok(())
+    }
+}
+
+impl Allowance {
+    /// The limit for a backlog of the given size.
+    fn limit(self, size: BacklogSize) -> BacklogSize {
+        match self {
+            Self::Quota(quota) => quota,
+            Self::Cut {
+                fraction,
+                max_bytes,
+            } => {
+                let cut = (size.stored_bytes as f64 * fraction).ceil() as u64;
+                BacklogSize {
+                    stored_bytes: size.stored_bytes.saturating_sub(cut.min(max_bytes)),
+                    ..BacklogSize::UNLIMITED
+                }
+            }
+        }
+    }
+}
+
+/// The numbers of the shards that have messages.
+fn stored_shards(sizes: &[ShardSize]) -> impl Iterator<Item = u8> {
+    let stored = (0..).zip(sizes).filter(|(_, size)| size.start < size.end);
+    stored.map(|(shard, _)| shard)
+}
+
+/// Splits `items` so that each batch fits into a query or command.
+fn batches<T>(items: &[T], name_bytes: impl Fn(&T) -> usize) -> Vec<&[T]> {
+    let mut batches = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
+    for (index, item) in items.iter().enumerate() {
+        bytes += name_bytes(item);
+        let end = index + 1;
+        let is_full = end - start >= READERS_PER_QUERY || bytes >= NAME_BYTES_PER_QUERY;
+        if is_full || end == items.len() {
+            batches.push(&items[start..end]);
+            start = end;
+            bytes = 0;
+        }
+    }
+    batches
+}
+
+fn large_backlog(consumer: &ReaderId, user: Option<&UserName>, is_refusing: bool) -> LogAlarm {
+    LogAlarm::LargeBacklog(Box::new(LargeBacklog {
+        consumer: consumer.clone(),
+        user: user.cloned(),
+        is_refusing,
+    }))
+}
+
+const fn is_refusal(alarm: &LogAlarm) -> bool {
+    matches!(alarm, LogAlarm::RefusedFilter(_))
+}
+
+fn log_alarm(alarm: &LogAlarm) {
+    let LogAlarm::LargeBacklog(backlog) = alarm else {
+        return;
+    };
+    let text = if backlog.is_refusing {
+        "message log is nearly full (sessions.max_log_bytes); refusing the messages for this \
+         consumer until it has consumed some"
+    } else {
+        "message log is filling up (sessions.max_log_bytes); this consumer has one of the largest \
+         backlogs"
+    };
+    tracing::warn!(
+        client = backlog.consumer.name(),
+        user = backlog.user.as_ref().map(UserName::as_str),
+        "{text}"
+    );
+}

@@ -1,0 +1,121 @@
+//! The space that the message log may use on one core, and what happens as it fills.
+//!
+//! ```text
+//! needed messages:  60% alarm    70% refuse    87.5% drop
+//! all on disk:                                 93.75% compact eagerly    112.5% appends wait
+//! ```
+//!
+//! A budget knows nothing about sessions. Whatever owns a set of shards can have one.
+
+use quorate_model::ids::Timestamp;
+
+use crate::config::{CoreConfig, millis};
+use crate::message_log::index::Expiry;
+
+/// A message is kept this long beyond its Message Expiry Interval, because a broker's estimate of
+/// cluster time can be behind. Until then, it takes the space of messages that are still wanted.
+const MESSAGE_EXPIRY_GRACE_MS: u64 = 2_000;
+/// Newer messages are charged to nobody, because even the consumers that keep up have not committed
+/// their progress through them.
+pub(super) const SETTLING_MS: u64 = 2_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Budget {
+    pub(super) bytes: u64,
+}
+
+/// A state begins when the needed messages exceed `start`, and ends when they are down to `end`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Threshold {
+    pub(super) start: u64,
+    pub(super) end: u64,
+}
+
+impl Budget {
+    pub(super) fn of_sessions(config: &CoreConfig) -> Self {
+        let bytes = config.storage.read().sessions.max_log_bytes.bytes();
+        Self { bytes }
+    }
+
+    const fn part(self, numerator: u64, denominator: u64) -> u64 {
+        (self.bytes / denominator).saturating_mul(numerator)
+    }
+
+    pub(super) const fn alarm(self) -> Threshold {
+        Threshold {
+            start: self.part(60, 100),
+            end: self.part(55, 100),
+        }
+    }
+
+    pub(super) const fn refusal(self) -> Threshold {
+        Threshold {
+            start: self.part(70, 100),
+            end: self.part(65, 100),
+        }
+    }
+
+    pub(super) const fn eviction(self) -> Threshold {
+        Threshold {
+            start: self.part(14, 16),
+            end: self.part(13, 16),
+        }
+    }
+
+    /// For the consumers that refuse publishes. Up to here, they still get wills and events.
+    pub(super) const fn reserve(self) -> Threshold {
+        Threshold {
+            start: self.part(90, 100),
+            end: self.part(85, 100),
+        }
+    }
+
+    /// The most that the consumers which lose no messages count towards [`Self::eviction`]. A flood
+    /// can take them beyond it before it is refused, and the others must not pay for that.
+    pub(super) const fn max_protected_bytes(self) -> u64 {
+        self.part(12, 16)
+    }
+
+    /// Whether the shards take so much that even a costly compaction is worthwhile.
+    pub(super) const fn is_short(self, stored_bytes: u64) -> bool {
+        stored_bytes >= self.part(15, 16)
+    }
+
+    /// The size of the shards above which appends wait. Garbage collection can always get below it.
+    pub(super) const fn max_stored_bytes(self, is_refusing: bool) -> u64 {
+        if is_refusing {
+            // The refused consumers alone may have reached the usual limit.
+            self.part(2, 1)
+        } else {
+            self.part(9, 8)
+        }
+    }
+}
+
+impl Threshold {
+    /// By how much `live_bytes` must fall to end the state, which may be active already.
+    pub(super) const fn excess(self, live_bytes: u64, is_active: bool) -> u64 {
+        if is_active || live_bytes > self.start {
+            live_bytes.saturating_sub(self.end)
+        } else {
+            0
+        }
+    }
+}
+
+/// The least garbage that is worth compacting. The Raft log is purged in steps, so compacting less
+/// might free no space.
+pub(super) const fn min_garbage_bytes(config: &CoreConfig) -> u64 {
+    2 * config.compaction.shard_purge_bytes
+}
+
+/// The messages that may be removed at `now`, although they have not been consumed.
+pub(crate) fn expiry(config: &CoreConfig, now: Timestamp) -> Expiry {
+    let max_age = config.storage.read().sessions.max_message_age;
+    Expiry {
+        appended_before: max_age.map_or_else(Timestamp::default, |age| {
+            now.minus_millis(millis(age.get()))
+        }),
+        expires_before: now.minus_millis(MESSAGE_EXPIRY_GRACE_MS),
+    }
+}

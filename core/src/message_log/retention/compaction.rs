@@ -1,0 +1,147 @@
+//! Plans compactions. A Raft log is purged oldest first, so garbage is freed only by copying the
+//! needed messages of all entries up to it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use quorate_model::ids::{Offset, ShardIndex};
+
+use crate::message_log::index::{Expiry, IndexError, IndexSnapshot};
+use crate::message_log::retention::liveness::Liveness;
+
+/// A run is closed once it holds this much.
+pub(crate) const RUN_BYTES: usize = 512 * 1024;
+pub(crate) const RUN_MESSAGES: usize = 8_192;
+/// A run replaces at most this many extents, so that space is freed as the compaction proceeds.
+const RUN_EXTENTS: usize = 16;
+/// How many bytes may be copied for each that is freed, while the log is short of space. At other
+/// times it is one.
+const SHORT_COPY_RATIO: i128 = 8;
+
+/// The messages of the next run.
+#[derive(Debug)]
+pub(super) struct RunPlan {
+    pub(super) offsets: Vec<Offset>,
+    /// The end of the offsets that the run replaces.
+    pub(super) end: Offset,
+    /// The number of needed messages that are left out, because they have expired.
+    pub(super) expired: u64,
+}
+
+/// Chooses the snapshot point up to which compacting gains the most, if any gains anything.
+/// `points` has the size of the entries since the previous point, oldest first.
+pub(super) fn choose_point(
+    points: &[(ShardIndex, u64)],
+    live_bytes: &BTreeMap<ShardIndex, u64>,
+    min_garbage_bytes: u64,
+    is_short_of_space: bool,
+) -> Option<ShardIndex> {
+    let copy_ratio = if is_short_of_space {
+        SHORT_COPY_RATIO
+    } else {
+        1
+    };
+    let mut best = None;
+    let mut best_gain = -1;
+    let mut copied = 0;
+    let mut freed = 0;
+    for (point, bytes) in points {
+        let live = live_bytes.get(point).copied().unwrap_or(0);
+        copied += live;
+        freed += bytes.saturating_sub(live);
+        let gain = i128::from(freed) * copy_ratio - i128::from(copied);
+        if freed >= min_garbage_bytes && gain > best_gain {
+            best = Some(*point);
+            best_gain = gain;
+        }
+    }
+    best
+}
+
+/// The offsets to compact before the Raft log can be purged up to `point`. Those that hold back the
+/// oldest entries come first.
+pub(super) fn ranges(index: &IndexSnapshot, point: ShardIndex) -> Vec<Range<Offset>> {
+    let mut ranges: Vec<(ShardIndex, Range<Offset>)> = Vec::new();
+    // The point of the previous extent, if that is to be compacted.
+    let mut previous = None;
+    for extent in index.extents() {
+        let current = extent.point().filter(|held_back| *held_back <= point);
+        if let Some(current) = current {
+            let continues = previous.is_some_and(|previous| previous <= current);
+            match ranges.last_mut() {
+                Some((_, range)) if continues => range.end = extent.offsets.end,
+                _ => ranges.push((current, extent.offsets.clone())),
+            }
+        }
+        previous = current;
+    }
+    ranges.sort_by_key(|(oldest, _)| *oldest);
+    ranges.into_iter().map(|(_, range)| range).collect()
+}
+
+/// Selects the needed messages at the start of `range`, which must not be empty. May wait for the
+/// disk.
+pub(super) fn plan_run(
+    index: &IndexSnapshot,
+    liveness: &mut Liveness<'_>,
+    expiry: Expiry,
+    range: Range<Offset>,
+) -> Result<RunPlan, IndexError> {
+    let mut plan = RunPlan {
+        offsets: Vec::new(),
+        end: range.end,
+        expired: 0,
+    };
+    let mut bytes = 0;
+    let extents = index.extents_after(range.start);
+    let extents = extents.take_while(|extent| extent.offsets.start < range.end);
+    for (count, extent) in extents.enumerate() {
+        if count == RUN_EXTENTS {
+            plan.end = extent.offsets.start;
+            break;
+        }
+        for (posting, list) in liveness.needed_in(index, extent)? {
+            if posting.offset < range.start {
+                continue;
+            }
+            if bytes >= RUN_BYTES || plan.offsets.len() >= RUN_MESSAGES {
+                plan.end = posting.offset;
+                return Ok(plan);
+            }
+            if expiry.has_expired(&posting) {
+                plan.expired += 1;
+            } else {
+                bytes += posting.size().bytes as usize + list.filters.encoded_len();
+                plan.offsets.push(posting.offset);
+            }
+        }
+    }
+    Ok(plan)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each point has 100 bytes, of which the given number are needed.
+    fn chosen(live: &[u64], is_short_of_space: bool) -> Option<u64> {
+        let indexes = (1..).map(ShardIndex::new);
+        let live_bytes: BTreeMap<_, _> = indexes.zip(live.iter().copied()).collect();
+        let points: Vec<_> = live_bytes.keys().map(|point| (*point, 100)).collect();
+        choose_point(&points, &live_bytes, 100, is_short_of_space).map(ShardIndex::get)
+    }
+
+    #[test]
+    fn compaction_stops_where_the_backlog_is_dense() {
+        assert_eq!(chosen(&[1, 0, 2, 95, 100, 95], false), Some(3));
+        assert_eq!(chosen(&[1, 0, 2, 95, 100, 95], true), Some(3));
+        assert_eq!(chosen(&[95; 40], true), None);
+    }
+
+    #[test]
+    fn backlog_is_copied_only_to_free_as_much_unless_space_is_short() {
+        assert_eq!(chosen(&[100, 100, 0], false), None);
+        assert_eq!(chosen(&[100, 100, 0, 0], false), Some(4));
+        assert_eq!(chosen(&[100, 100, 100, 100, 0], true), Some(5));
+    }
+}

@@ -1,0 +1,635 @@
+//! Tests the index of a shard, and everything that decides from it, against a plain list of
+//! messages. The state machines run without Raft.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use proptest::prelude::*;
+use quorate_model::Target;
+use quorate_model::access::UserName;
+use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::member::{Liveness as MemberLiveness, Member, Roles};
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::ids::{
+    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
+};
+use quorate_model::message_log::{
+    Author, Compaction, FetchedMessage, Holder, LoggedForBuf, MessageBatchWriter, MessageWriter,
+    ReadDepth, Record, ShardCommand, ShardSurvey, StoredMessage,
+};
+use quorate_model::protocol::wire;
+use quorate_model::retained::QoS;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::reader_id::ReaderId;
+use quorate_model::session::{
+    Cursor, SessionRequest, Subscription, SubscriptionParams, SubscriptionRequest,
+};
+use quorate_model::state::ClusterState;
+use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+use quorate_raft_store::{Machine, PointRecord, StoreError};
+
+use super::liveness::Liveness;
+use super::{budget, compaction};
+use crate::config::CoreConfig;
+use crate::message_log::index::{
+    AttachmentId, Attachments, Expiry, IndexSnapshot, Period, Subscriptions,
+};
+use crate::message_log::machine::ShardMachine;
+use crate::message_log::survey::Survey;
+use crate::message_log::{backlog, catch_up};
+use crate::raft::propose::batch_cache::BatchCache;
+
+const ORIGIN: Origin = Origin {
+    node: NodeId::new(1),
+    incarnation: Incarnation::new(1),
+};
+/// Every fourth entry is a snapshot point.
+const POINT_INTERVAL_BYTES: u64 = 16_384;
+
+/// What the Raft store keeps of the snapshot points.
+#[derive(Default)]
+struct Points {
+    records: Mutex<BTreeMap<u64, PointRecord>>,
+    reads: AtomicUsize,
+}
+
+impl Attachments for Points {
+    fn read(&self, id: AttachmentId) -> Result<Option<Vec<u8>>, StoreError> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        let records = self.records.lock();
+        let record = records.get(&id.point.get());
+        Ok(record.map(|record| record.attachments[id.number as usize].clone()))
+    }
+}
+
+struct Message {
+    view_revision: Revision,
+    time: Timestamp,
+    expires: Option<Timestamp>,
+    topic: TopicName,
+    filters: LoggedForBuf,
+    body: Vec<u8>,
+}
+
+impl Message {
+    fn stored(&self) -> StoredMessage<'_> {
+        StoredMessage {
+            id: None,
+            topic: self.topic.as_str(),
+            filters: self.filters.get(),
+            body: &self.body,
+        }
+    }
+}
+
+/// A cluster state and one shard.
+struct World {
+    cluster: ClusterState,
+    epochs: BTreeMap<ClientId, Epoch>,
+    machine: ShardMachine,
+    points: Arc<Points>,
+    /// The entries of the shard, from index 1 on.
+    entries: Vec<Vec<u8>>,
+    /// Every message that was ever appended, by offset.
+    messages: Vec<Message>,
+}
+
+fn new_machine() -> ShardMachine {
+    ShardMachine::new(Arc::new(BatchCache::new(1)), POINT_INTERVAL_BYTES)
+}
+
+fn client(name: &str) -> ClientId {
+    ClientId::new(name).unwrap()
+}
+
+fn reader(name: &str) -> ReaderId {
+    ReaderId::Session(client(name))
+}
+
+fn batch<C>(sequence: u64, time: Timestamp, command: C) -> Batch<C> {
+    let request = Request {
+        origin: ORIGIN,
+        sequence: Sequence::new(sequence),
+        commands: vec![command],
+    };
+    Batch {
+        time,
+        requests: vec![request],
+    }
+}
+
+impl World {
+    fn new() -> Self {
+        let mut world = Self {
+            cluster: ClusterState::new(1),
+            epochs: BTreeMap::new(),
+            machine: new_machine(),
+            points: Arc::default(),
+            entries: Vec::new(),
+            messages: Vec::new(),
+        };
+        world.machine.skip(0);
+        world.store_point(0);
+        let founder = Member {
+            id: ORIGIN.node,
+            name: NodeName::new("one@localhost").unwrap(),
+            roles: Roles::Core,
+            key: [0; 32],
+            addresses: Vec::new(),
+            max_version: quorate_model::version::NEWEST,
+            version: String::from("test"),
+            incarnation: ORIGIN.incarnation,
+            liveness: MemberLiveness::Up,
+            retiring: false,
+        };
+        world.commit(Command::Form {
+            id: ClusterId::new(1),
+            name: ClusterName::new("test").unwrap(),
+            founders: vec![founder],
+        });
+        world
+    }
+
+    /// Each entry of the shard takes a millisecond.
+    fn now(&self) -> Timestamp {
+        Timestamp::new(1_000 + self.entries.len() as u64)
+    }
+
+    fn expiry(&self) -> Expiry {
+        Expiry {
+            appended_before: Timestamp::default(),
+            expires_before: self.now(),
+        }
+    }
+
+    fn period(&self) -> Period {
+        Period {
+            expiry: self.expiry(),
+            until: Timestamp::NEVER,
+        }
+    }
+
+    fn index(&self) -> IndexSnapshot {
+        self.machine.index(self.points.clone()).unwrap()
+    }
+
+    fn end(&self) -> Offset {
+        Offset::new(self.messages.len() as u64)
+    }
+
+    fn commit(&mut self, command: Command) {
+        let revision = self.cluster.revision().next();
+        let batch = batch(revision.get(), self.now(), command);
+        self.cluster
+            .apply(revision, &batch, &wire::encode_batch(&batch));
+    }
+
+    fn commit_to_shard(&mut self, command: ShardCommand) {
+        let index = self.entries.len() as u64 + 1;
+        let entry = wire::encode_batch(&batch(index, self.now(), command));
+        self.machine.apply(index, &entry).unwrap();
+        self.store_point(index);
+        self.entries.push(entry);
+    }
+
+    fn store_point(&mut self, index: u64) {
+        let mut records = self.points.records.lock();
+        records.extend(self.machine.take_snapshot_point().map(|new| (index, new)));
+    }
+
+    /// Creates the session if necessary. Its principal is the first letter of its name.
+    fn subscribe(&mut self, name: &str, filter: &str) {
+        let client = client(name);
+        if !self.epochs.contains_key(&client) {
+            let cursor = Cursor {
+                shard: 0,
+                next: self.end(),
+                sent: self.end(),
+                received: Vec::new(),
+                unconfirmed: Vec::new(),
+            };
+            let request = SessionRequest {
+                user: Some(UserName::new(&name[..1]).unwrap()),
+                cursors: vec![cursor],
+                ..SessionRequest::new(None, 3_600)
+            };
+            self.commit(Command::ClaimSession {
+                client: client.clone(),
+                request,
+            });
+            let epoch = Epoch::new(self.cluster.revision());
+            self.epochs.insert(client.clone(), epoch);
+        }
+        let subscription = Subscription {
+            filter: TopicFilter::new(filter).unwrap(),
+            since: Revision::default(),
+            params: SubscriptionParams {
+                qos: QoS::AtLeastOnce,
+                no_local: false,
+                retain_as_published: false,
+                was_logged: false,
+                id: 0,
+            },
+        };
+        let request = SubscriptionRequest {
+            epoch: self.epochs[&client],
+            subscription,
+        };
+        self.commit(Command::Subscribe { client, request });
+    }
+
+    fn consume(&mut self, name: &str, next: Offset) {
+        self.commit(Command::AdvanceCursors {
+            shard: 0,
+            readers: vec![(reader(name), next)],
+            drops_messages: false,
+        });
+    }
+
+    /// Appends one entry. Its messages expire after `lifetime` further entries.
+    fn publish<'a>(&mut self, topics: impl IntoIterator<Item = &'a str>, lifetime: Option<u64>) {
+        let view_revision = self.cluster.revision();
+        let expires = lifetime.map(|lifetime| self.now().plus_millis(lifetime));
+        let mut writer = MessageWriter::default();
+        for topic in topics {
+            let topic = TopicName::new(topic).unwrap();
+            let mut filters = LoggedForBuf::default();
+            self.cluster.view().for_each_target(&topic, |target| {
+                if let Target::Log(filter) = target {
+                    filters.push(filter);
+                }
+            });
+            let record = Record {
+                qos: QoS::AtLeastOnce,
+                retain: false,
+                publisher: None,
+                expires,
+                author: Author::default(),
+                properties: &[],
+                payload: &vec![0; self.messages.len() % 7],
+            };
+            let message = Message {
+                view_revision,
+                time: self.now(),
+                expires,
+                topic,
+                filters,
+                body: record.to_bytes(),
+            };
+            writer.add(&message.stored());
+            self.messages.push(message);
+        }
+        self.commit_to_shard(ShardCommand::Append {
+            view_revision,
+            messages: writer.into_bytes(),
+        });
+    }
+
+    /// The offsets of the needed messages that have not expired, as the collector finds them.
+    fn needed(&self) -> Vec<Offset> {
+        let sessions = self.cluster.sessions_snapshot();
+        let mut liveness = Liveness::new(&sessions, 0);
+        let index = self.index();
+        let mut offsets = Vec::new();
+        for extent in index.extents() {
+            let needed = liveness.needed_in(&index, extent).unwrap();
+            let postings = needed.into_iter().map(|(posting, _)| posting);
+            let unexpired = postings.filter(|posting| !self.expiry().has_expired(posting));
+            offsets.extend(unexpired.map(|posting| posting.offset));
+        }
+        offsets
+    }
+
+    fn trim(&mut self) {
+        let before = self.needed().first().copied().unwrap_or(self.end());
+        self.commit_to_shard(ShardCommand::Trim {
+            before,
+            removed_nodes: Vec::new(),
+            ended_sessions: Vec::new(),
+        });
+    }
+
+    /// Compacts the shard up to one of its snapshot points.
+    fn compact(&mut self, choice: usize) {
+        let points = self.machine.point_sizes();
+        let Some(&(point, _)) = points.get(choice % points.len().max(1)) else {
+            return;
+        };
+        let sessions = self.cluster.sessions_snapshot();
+        let mut liveness = Liveness::new(&sessions, 0);
+        let index = self.index();
+        for mut range in compaction::ranges(&index, point) {
+            while !range.is_empty() {
+                let plan =
+                    compaction::plan_run(&index, &mut liveness, self.expiry(), range.clone());
+                let plan = plan.unwrap();
+                let mut kept = MessageBatchWriter::default();
+                for offset in plan.offsets {
+                    let message = &self.messages[offset.get() as usize];
+                    let revision = message.view_revision;
+                    kept.add(&FetchedMessage::new(
+                        offset,
+                        revision,
+                        message.time,
+                        message.stored(),
+                    ));
+                }
+                self.commit_to_shard(ShardCommand::Compact(Box::new(Compaction {
+                    from: range.start,
+                    kept: kept.finish(plan.end),
+                })));
+                range.start = plan.end;
+            }
+        }
+        assert!(self.machine.purge_point() >= point, "nothing can be purged");
+    }
+
+    /// Purges the Raft log and starts a new machine. Returns how many entries that applied.
+    fn restart(&mut self) -> usize {
+        let purge_point = self.machine.purge_point().get();
+        let mut restarted = new_machine();
+        restarted.replace(self.machine.oldest_state().clone());
+        let mut records = self.points.records.lock();
+        records.retain(|index, _| *index > purge_point);
+        for (index, record) in records.iter() {
+            let restored = restarted.restore_snapshot_point(*index, &record.summary);
+            restored.unwrap();
+        }
+        let newest_point = restarted.state().last_applied().get();
+        let remaining = &self.entries[newest_point as usize..];
+        for (index, entry) in (newest_point + 1..).zip(remaining) {
+            restarted.apply(index, entry).unwrap();
+            assert_eq!(restarted.take_snapshot_point(), None);
+        }
+        assert_eq!(restarted.state().digest(), self.machine.state().digest());
+        assert_eq!(restarted.point_sizes(), self.machine.point_sizes());
+        assert_eq!(restarted.retained_bytes(), self.machine.retained_bytes());
+        self.machine = restarted;
+        remaining.len()
+    }
+
+    fn has_expired(&self, offset: Offset) -> bool {
+        let expires = self.messages[offset.get() as usize].expires;
+        expires.is_some_and(|expires| expires < self.now())
+    }
+
+    /// The session's backlog, found by matching every message.
+    fn expected_backlog(&self, name: &str) -> Vec<Offset> {
+        let sessions = self.cluster.sessions_snapshot();
+        let positions: Vec<_> = sessions.positions(&reader(name), 0).collect();
+        let mut offsets = Vec::new();
+        for (offset, message) in (0..).map(Offset::new).zip(&self.messages) {
+            let is_needed = positions.iter().any(|(filter, position)| {
+                filter.matches(&message.topic) && position.needs(offset, message.view_revision)
+            });
+            if is_needed && !self.has_expired(offset) {
+                offsets.push(offset);
+            }
+        }
+        offsets
+    }
+
+    fn subscriptions(&self, name: &str) -> Subscriptions {
+        let sessions = self.cluster.sessions_snapshot();
+        sessions.positions(&reader(name), 0).collect()
+    }
+
+    /// The offsets that catch-up reads return to the session, and the number of reads.
+    fn catch_up(&self, name: &str) -> (Vec<Offset>, usize) {
+        let sessions = self.cluster.sessions_snapshot();
+        let mut positions: Vec<_> = sessions.positions(&reader(name), 0).collect();
+        let mut offsets = Vec::new();
+        for reads in 1.. {
+            let subscriptions: Subscriptions = positions.iter().cloned().collect();
+            let readers = [catch_up::Reader {
+                next: subscriptions.next().min(self.end()),
+                subscriptions: Some(subscriptions),
+            }];
+            let (read, progress) = catch_up::plan(&self.index(), &readers, ReadDepth::All).unwrap();
+            assert_eq!(read, progress[0].offsets);
+            offsets.extend(read);
+            if progress[0].remainder.is_none() {
+                assert_eq!(progress[0].next, self.end());
+                return (offsets, reads);
+            }
+            assert!(progress[0].next > readers[0].next, "the read is stuck");
+            for (_, position) in &mut positions {
+                position.next = progress[0].next;
+            }
+        }
+        unreachable!()
+    }
+
+    fn survey(&self) -> ShardSurvey {
+        let sessions = self.cluster.sessions_snapshot();
+        let index = self.index();
+        let survey = Survey::run(&index, &sessions, 0, self.period()).unwrap();
+        survey.report(|_, _| true)
+    }
+
+    /// The number of times that postings have been read from the disk since the last call.
+    fn take_disk_reads(&self) -> usize {
+        self.points.reads.swap(0, Ordering::Relaxed)
+    }
+
+    fn check(&self) {
+        let survey = self.survey();
+        let holders = survey.holders.iter();
+        let surveyed: BTreeMap<_, _> = holders.flat_map(|h| h.consumers.iter().cloned()).collect();
+        let mut needed = BTreeSet::new();
+        for name in SESSIONS {
+            let expected = self.expected_backlog(name);
+            let (mut read, _) = self.catch_up(name);
+            read.retain(|offset| !self.has_expired(*offset));
+            assert_eq!(read, expected, "catch-up of {name}");
+
+            let readers = [self.subscriptions(name)];
+            for max_spans in [1, 6] {
+                let backlogs = backlog::measure(&self.index(), &readers, self.period(), max_spans);
+                let mut counted = 0;
+                for span in &backlogs.unwrap()[0] {
+                    counted += span.size.messages as usize;
+                    let before_end = expected.partition_point(|offset| *offset < span.end);
+                    assert_eq!(counted, before_end, "backlog of {name}");
+                }
+                assert_eq!(counted, expected.len(), "backlog of {name}");
+            }
+
+            let usage = surveyed.get(&reader(name)).copied().unwrap_or_default();
+            assert!(
+                usage.size.messages >= expected.len() as u64,
+                "survey of {name}"
+            );
+            needed.extend(expected);
+        }
+        assert_eq!(self.needed(), Vec::from_iter(needed));
+        // Each share is rounded up, once for each subscription.
+        let shares: u64 = surveyed.values().map(|usage| usage.share).sum();
+        let rounding = (SESSIONS.len() * FILTERS.len()) as u64;
+        assert!(shares <= survey.live_bytes + rounding, "{survey:?}");
+    }
+}
+
+const SESSIONS: [&str; 4] = ["a1", "a2", "b1", "c1"];
+const FILTERS: [&str; 4] = ["t/1", "t/2", "t/+", "u"];
+const TOPICS: [&str; 5] = ["t/1", "t/2", "t/3", "u", "v"];
+
+#[derive(Clone, Debug)]
+enum Action {
+    Subscribe(&'static str, &'static str),
+    Publish(Vec<&'static str>, Option<u64>),
+    /// Consumes all but this many messages of the shard.
+    Consume(&'static str, u64),
+    Trim,
+    Compact(usize),
+    Restart,
+}
+
+fn action() -> impl Strategy<Value = Action> {
+    let session = || prop::sample::select(&SESSIONS[..]);
+    let filter = prop::sample::select(&FILTERS[..]);
+    let topics = || prop::sample::select(&TOPICS[..]);
+    let few_or_pages = prop_oneof![
+        30 => prop::collection::vec(topics(), 1..6),
+        1 => prop::collection::vec(topics(), 500..600),
+    ];
+    let lifetime = prop::option::weighted(0.2, 0..30_u64);
+    prop_oneof![
+        3 => (session(), filter).prop_map(|(name, filter)| Action::Subscribe(name, filter)),
+        16 => (few_or_pages, lifetime).prop_map(|(topics, life)| Action::Publish(topics, life)),
+        3 => (session(), 0..40_u64).prop_map(|(name, left)| Action::Consume(name, left)),
+        1 => Just(Action::Trim),
+        2 => any::<usize>().prop_map(Action::Compact),
+        1 => Just(Action::Restart),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    #[test]
+    fn index_agrees_with_a_list_of_all_messages(actions in prop::collection::vec(action(), 0..90)) {
+        let mut world = World::new();
+        for action in actions {
+            match action {
+                Action::Subscribe(name, filter) => world.subscribe(name, filter),
+                Action::Publish(topics, lifetime) => {
+                    world.publish(topics, lifetime);
+                    continue;
+                }
+                Action::Consume(name, left) => {
+                    let next = world.end().get().saturating_sub(left);
+                    world.consume(name, Offset::new(next));
+                }
+                Action::Trim => world.trim(),
+                Action::Compact(choice) => world.compact(choice),
+                Action::Restart => _ = world.restart(),
+            }
+            world.check();
+        }
+        world.check();
+    }
+}
+
+/// `archiver` has 4,000 messages in 100 blocks, and `device` has one in their midst. Nothing is
+/// cached.
+fn world_with_a_backlog() -> World {
+    let mut world = World::new();
+    world.subscribe("archiver", "telemetry/#");
+    world.subscribe("device", "command");
+    world.subscribe("idle", "nothing");
+    for entry in 0..400 {
+        let topic = if entry == 200 {
+            "command"
+        } else {
+            "telemetry/2"
+        };
+        world.publish(["telemetry/1"; 9].into_iter().chain([topic]), None);
+    }
+    world.restart();
+    world
+}
+
+#[test]
+fn restart_applies_only_the_entries_after_the_newest_point() {
+    let mut world = world_with_a_backlog();
+    assert!(world.restart() < 4);
+    assert_eq!(world.take_disk_reads(), 0);
+    assert_eq!(world.catch_up("archiver").0.len(), 3_999);
+}
+
+#[test]
+fn catch_up_reads_nothing_of_another_backlog() {
+    let world = world_with_a_backlog();
+    assert_eq!(world.catch_up("idle"), (Vec::new(), 1));
+    assert_eq!(world.take_disk_reads(), 0);
+    assert_eq!(world.catch_up("device"), (vec![Offset::new(2_009)], 1));
+    assert_eq!(world.take_disk_reads(), 1);
+}
+
+#[test]
+fn large_backlog_does_not_crowd_a_small_one_out_of_a_read() {
+    let world = world_with_a_backlog();
+    let readers = ["idle", "archiver", "device"].map(|name| catch_up::Reader {
+        next: Offset::default(),
+        subscriptions: Some(world.subscriptions(name)),
+    });
+    let (_, progress) = catch_up::plan(&world.index(), &readers, ReadDepth::All).unwrap();
+    assert!(progress[1].remainder.is_some());
+    assert_eq!(progress[2].offsets, [Offset::new(2_009)]);
+    assert_eq!(progress[2].remainder, None);
+}
+
+#[test]
+fn retention_reads_nothing_of_an_untouched_or_consumed_backlog() {
+    let mut world = world_with_a_backlog();
+    let survey = world.survey();
+    let holders = survey.holders.iter();
+    let holders = holders.map(|holder| (holder.holder.clone(), holder.usage.size.messages));
+    let principal = |name| Holder::Principal(UserName::new(name).unwrap());
+    assert!(holders.eq([(principal("a"), 3_999), (principal("d"), 1)]));
+
+    world.consume("archiver", world.end());
+    world.consume("device", world.end());
+    assert_eq!(world.needed(), []);
+    assert_eq!(world.survey().live_bytes, 0);
+    assert_eq!(world.take_disk_reads(), 0);
+}
+
+#[test]
+fn expired_messages_soon_stop_counting_against_their_holder() {
+    let mut world = World::new();
+    world.subscribe("a1", "t");
+    world.publish(["t"; 9], Some(1_000));
+    world.publish(["t"], None);
+    let config = CoreConfig::new(ORIGIN.node, ORIGIN.incarnation);
+    let period = Period {
+        expiry: budget::expiry(&config, world.now().plus_millis(4_000)),
+        until: Timestamp::NEVER,
+    };
+    let sessions = world.cluster.sessions_snapshot();
+    let index = world.index();
+    let survey = Survey::run(&index, &sessions, 0, period).unwrap();
+    let holders = survey.report(|_, _| true).holders;
+    assert_eq!(holders[0].usage.size.messages, 1);
+}
+
+#[test]
+fn principal_is_charged_once_for_the_sessions_that_share_a_filter() {
+    let mut world = World::new();
+    for name in ["a1", "a2", "a3"] {
+        world.subscribe(name, "shared");
+    }
+    world.subscribe("b1", "own");
+    for _ in 0..20 {
+        world.publish(["shared", "own", "own"], None);
+    }
+    let survey = world.survey();
+    let holders = survey.holders.iter();
+    let holders = holders.map(|holder| (holder.consumers.len(), holder.usage.size.messages));
+    assert!(holders.eq([(1, 40), (3, 20)]), "{survey:?}");
+}

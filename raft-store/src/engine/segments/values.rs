@@ -1,0 +1,80 @@
+//! The read path of the segment engine: reads located values without holding the engine's lock.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::StoreError;
+use crate::engine::segments::file::SegmentFile;
+use crate::engine::segments::frame::BLOCK_BYTES;
+use crate::engine::segments::index::ValueLocation;
+
+/// Values share one read if at most this many bytes lie between them. This spans the padding of a
+/// frame and the header of the next.
+const MAX_GAP_BYTES: usize = 2 * BLOCK_BYTES;
+
+/// A located value.
+pub(crate) enum ValueRef {
+    /// Copied from the pending frame.
+    Buffered(Vec<u8>),
+    /// Holding `file` keeps it from being overwritten, even if its segment is reclaimed meanwhile.
+    OnDisk {
+        file: Arc<SegmentFile>,
+        location: ValueLocation,
+    },
+}
+
+impl ValueRef {
+    pub(crate) fn read(self) -> Result<Vec<u8>, StoreError> {
+        match self {
+            Self::Buffered(value) => Ok(value),
+            Self::OnDisk { file, location } => {
+                file.read(location.offset as usize, location.length as usize)
+            }
+        }
+    }
+}
+
+/// Reads `values`, and returns them in the same order. Neighbours on disk, such as the parts of a
+/// log entry, take a single read.
+pub(crate) fn read_all(values: Vec<ValueRef>) -> Result<Vec<Vec<u8>>, StoreError> {
+    let mut results = vec![Vec::new(); values.len()];
+    let mut on_disk = Vec::new();
+    for (position, value) in values.into_iter().enumerate() {
+        match value {
+            ValueRef::Buffered(value) => results[position] = value,
+            ValueRef::OnDisk { file, location } => on_disk.push(DiskValue {
+                position,
+                file,
+                segment: location.segment,
+                range: location.range(),
+            }),
+        }
+    }
+    on_disk.sort_unstable_by_key(|value| (value.segment, value.range.start));
+    for run in on_disk.chunk_by(DiskValue::is_close_before) {
+        let first = &run[0];
+        let last = &run[run.len() - 1];
+        let start = first.range.start;
+        let bytes = first.file.read(start, last.range.end - start)?;
+        for value in run {
+            let range = value.range.start - start..value.range.end - start;
+            results[value.position] = bytes[range].to_vec();
+        }
+    }
+    Ok(results)
+}
+
+struct DiskValue {
+    /// The value's position among the results.
+    position: usize,
+    file: Arc<SegmentFile>,
+    segment: u64,
+    /// Never overlaps that of another value in the segment.
+    range: Range<usize>,
+}
+
+impl DiskValue {
+    fn is_close_before(&self, next: &Self) -> bool {
+        self.segment == next.segment && next.range.start <= self.range.end + MAX_GAP_BYTES
+    }
+}
