@@ -143,6 +143,7 @@ fn generate_history() -> Vec<u8> {
             topic: topic.clone(),
             qos: 1,
             retain: true,
+            padding: 0,
         };
         let action = Action::Publish {
             connection,

@@ -205,6 +205,7 @@ fn prepare(
     settings: &mut Settings,
     arguments: &[OsString],
 ) -> anyhow::Result<Binary> {
+    settings.check_overrides()?;
     let mut binary = Binary::open_or_build(arg.path.as_deref(), settings.mutant.is_some())?;
     if let Some(path) = &arg.old_binary {
         binary.upgrade_from(path)?;

@@ -92,6 +92,13 @@ const CASES: &[Case] = &[
         "10",
     ),
     case("shared delivery", "SharedPerNode", "shared", "none", "10"),
+    case(
+        "largest holder pays",
+        "EvictWrongConsumer",
+        "backlog",
+        "none",
+        "40",
+    ),
     case("will delivery", "WillTwice", "will", "none", "15"),
     case("will delivery", "WillNever", "will", "none", "15"),
     case(

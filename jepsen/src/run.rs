@@ -24,6 +24,7 @@ use crate::nemesis::{ActiveFault, PlannedFault};
 use crate::operator::{ABUSER, Operator, SUPERUSER};
 use crate::plan::{Op, Plan};
 use crate::recorder::Recorder;
+use crate::workload;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Twice the time that the checkers allow for recovery, so that the report can show how late a slow
@@ -52,6 +53,9 @@ pub(crate) async fn run(
     cluster: &mut Cluster,
     recorder: &Recorder,
 ) -> anyhow::Result<()> {
+    if let Some(bytes) = workload::log_limit(&plan.settings) {
+        recorder.record(Event::LogLimit { bytes });
+    }
     cluster.form().await?;
     let operator = Arc::new(Operator::new(cluster, recorder));
     let rights = operator.set_up(plan).await?;

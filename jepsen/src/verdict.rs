@@ -17,6 +17,8 @@ use crate::workload;
 
 /// A run is inconclusive if less than this percentage of its planned operations succeeded.
 const MIN_SUCCESS_PERCENT: usize = 50;
+/// The property that only a run with a full message log can test.
+const DROP_PROPERTY: &str = "largest holder pays";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -175,10 +177,15 @@ fn inconclusive_reasons(
     if !plan.rights.is_empty() {
         required.extend(["revocation", "acknowledged delivery"]);
     }
-    // The default workload must exercise every property.
+    if workload::log_limit(&plan.settings).is_some() {
+        required.extend([DROP_PROPERTY, "acknowledged delivery", "shared delivery"]);
+    }
+    // The default workload must exercise every property that the default configuration can.
     let requires_all = plan.settings.workload == workload::ALL;
     for PropertyResult { name, result, .. } in properties {
-        if result.is_untested() && (requires_all || required.contains(&name.as_str())) {
+        let is_required =
+            required.contains(&name.as_str()) || requires_all && name != DROP_PROPERTY;
+        if result.is_untested() && is_required {
             reasons.push(format!("The property {name:?} is untested."));
         }
     }

@@ -88,6 +88,13 @@ const FLEET: &Workload = &Workload {
     generate: fleet,
 };
 
+/// Never combined with other workloads, because it lowers the limit of the message log.
+const BACKLOG: &Workload = &Workload {
+    name: "backlog",
+    help: "offline subscribers are sent more than the message log can hold",
+    generate: backlog,
+};
+
 /// With fewer clients, shared subscriptions would have a single member and publishers would not
 /// contend for topics.
 const MIN_CLIENTS_PER_WORKLOAD: u32 = 6;
@@ -101,14 +108,11 @@ pub(crate) const ALL: &str = "all";
 pub(crate) fn value_parser() -> PossibleValuesParser {
     let names = WORKLOADS
         .iter()
-        .chain([REVOCATION, FLEET])
+        .chain([REVOCATION, FLEET, BACKLOG])
         .map(|workload| (workload.name, workload.help));
     let combinations = [
         (MIXED, "qos and two other workloads chosen by the seed"),
-        (
-            ALL,
-            "all workloads except fleet at once, which exercises every property",
-        ),
+        (ALL, "all workloads except fleet and backlog at once"),
     ];
     let values = names.chain(combinations);
     let values = values.map(|(name, help)| PossibleValue::new(name).help(help));
@@ -130,7 +134,7 @@ fn select(settings: &Settings) -> Vec<&'static Workload> {
         }
         name => WORKLOADS
             .iter()
-            .chain([REVOCATION, FLEET])
+            .chain([REVOCATION, FLEET, BACKLOG])
             .filter(|workload| is_named(workload, name))
             .collect(),
     }
@@ -157,6 +161,11 @@ pub(crate) fn ramp_up_ms(settings: &Settings) -> u64 {
     } else {
         0
     }
+}
+
+/// The value of `sessions.max_log_bytes`, if the workload is meant to fill the message log.
+pub(crate) fn log_limit(settings: &Settings) -> Option<u64> {
+    (settings.workload == BACKLOG.name).then_some(BACKLOG_LOG_BYTES)
 }
 
 /// Generates the scripts of the selected workloads, which share the clients and the rate equally.
@@ -502,6 +511,64 @@ fn fleet(builder: &mut ScriptBuilder<'_>) {
     }
 }
 
+/// The lowest limit that the configuration allows.
+const BACKLOG_LOG_BYTES: u64 = 64_000_000;
+/// The flood amounts to 3 MB/s, which is about three times the limit in a minute.
+const FLOOD_PUBLISHERS: u32 = 3;
+const FLOOD_RATE: f64 = 32.0;
+const FLOOD_PADDING: u32 = 32_000;
+/// Leaves a client time to subscribe before it goes offline.
+const OFFLINE_FROM_MS: u64 = 2_000;
+
+/// Tests that a full message log drops only the oldest messages of its largest holders. One or two
+/// *hogs* stay offline and are flooded, next to the clients of `session` and `shared`. A session
+/// and a group stay offline with small backlogs, which include the oldest messages of the log.
+fn backlog(builder: &mut ScriptBuilder<'_>) {
+    builder.clients = (builder.clients / 2).max(MIN_CLIENTS_PER_WORKLOAD);
+    builder.rate = (builder.rate / 4).max(1);
+    session(builder);
+    shared(builder);
+    for filter in ["session/0", "$share/idle/shared/0"] {
+        add_offline_subscriber(builder, "idle", filter);
+    }
+    let hogs = *builder.rng.pick(&[
+        &["flood/0"][..],
+        &["flood/0", "flood/1"],
+        &["flood/0", "$share/hogs/flood/1"],
+    ]);
+    for filter in hogs {
+        add_offline_subscriber(builder, "hog", filter);
+    }
+    let nodes = builder.settings.serving_nodes();
+    for index in 0..FLOOD_PUBLISHERS {
+        let publisher = builder.add_client("flood");
+        publisher.replicant = index % nodes;
+        publisher.is_persistent = true;
+        publisher.padding = FLOOD_PADDING;
+        builder.add_steps(FLOOD_RATE, |rng| Op::Publish {
+            topic: format!("flood/{}", rng.below(hogs.len() as u64)),
+            qos: 1,
+            retain: false,
+        });
+    }
+}
+
+/// Adds a persistent subscriber that goes offline early and returns when the load ends.
+fn add_offline_subscriber(builder: &mut ScriptBuilder<'_>, role: &str, filter: &str) {
+    let end_ms = builder.settings.time * 1_000;
+    let subscriber = builder.add_client(role).subscribe(filter, 1);
+    subscriber.is_persistent = true;
+    // A client skips the steps that are due while it has no connection, so only one takes effect.
+    for at_ms in (OFFLINE_FROM_MS..end_ms / 2).step_by(1_000) {
+        let op = Op::Disconnect {
+            graceful: true,
+            offline_ms: end_ms - at_ms,
+            next_replicant: None,
+        };
+        subscriber.steps.push(Step { at_ms, op });
+    }
+}
+
 /// Tests that nothing is delivered against a revocation. Each revoked right has a topic of its own,
 /// and each of its users has clients on every replicant, so that any faulty node has some.
 ///
@@ -734,6 +801,17 @@ mod tests {
                 assert!((1..=2).contains(&device.steps.len()));
             }
         }
+    }
+
+    #[test]
+    fn backlog_workload_sends_several_times_the_limit_that_it_sets() {
+        let plan = Plan::new(settings(BACKLOG.name, "all", 1));
+        let plan = plan.validated().unwrap();
+        let scripts = plan.scripts.iter();
+        let sizes = scripts.map(|script| script.steps.len() as u64 * u64::from(script.padding));
+        assert!(sizes.sum::<u64>() > 5 * BACKLOG_LOG_BYTES / 2);
+        let configuration = plan.settings.describe_configuration();
+        assert!(configuration.contains("sessions.max_log_bytes=64000000"));
     }
 
     /// The checker relies on this: a second right would outlast the revocation of the first.

@@ -102,8 +102,11 @@ class Node:
         if len(cluster.nodes) == 1:
             return settings
         seeds = [f"{core.full_name}:{core.transport_port}" for core in cluster.cores]
+        roles = ["core"] if self.is_core else []
+        if self.mqtt_port:
+            roles.append("replicant")
         settings |= {
-            "node.roles": "core" if self.is_core else "replicant",
+            "node.roles": ",".join(roles),
             "node.replicant_secret": cluster.replicant_secret,
             "cluster.discovery_strategy": "static",
             "cluster.static.seeds": ",".join(seeds),
@@ -145,6 +148,14 @@ class Node:
         [value] = [line.split()[-1] for line in lines if line.startswith(f"{series} ")]
         return float(value)
 
+    def metric_sum(self, name):
+        """Adds up the series of a metric with labels."""
+        lines = self.get("/metrics").splitlines()
+        values = [float(line.split()[-1]) for line in lines if line.startswith(name + "{")]
+        if not values:
+            raise LookupError(f"{self.name} has no metric {name}")
+        return sum(values)
+
     def command(self, *arguments):
         return [self.cluster.binary, *arguments, "--dir", self.directory]
 
@@ -156,16 +167,16 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, binary, directory, cleanup, cores, replicants, overrides):
+    def __init__(self, binary, directory, cleanup, cores, replicants, overrides, cores_serve_mqtt):
         self.binary = binary
         self.directory = directory
         self.cleanup = cleanup
         self.overrides = overrides
         self.cookie = secrets.token_hex(16)
         self.replicant_secret = secrets.token_hex(16)
-        is_alone = cores + replicants == 1
+        serves_mqtt = cores_serve_mqtt or cores + replicants == 1
         self.cores = [
-            Node(self, f"core{n + 1}", is_core=True, serves_mqtt=is_alone) for n in range(cores)
+            Node(self, f"core{n + 1}", is_core=True, serves_mqtt=serves_mqtt) for n in range(cores)
         ]
         self.replicants = [
             Node(self, f"rep{n + 1}", is_core=False, serves_mqtt=True) for n in range(replicants)
@@ -242,10 +253,10 @@ class Cluster:
 
 
 @contextmanager
-def local_cluster(binary, cores=3, replicants=2, overrides=()):
+def local_cluster(binary, cores=3, replicants=2, overrides=(), cores_serve_mqtt=False):
     """Yields a cluster whose nodes have not been started, and afterwards removes all of it.
 
-    A sole core also serves MQTT. `overrides` are `KEY=VALUE` settings for all nodes.
+    A sole core always serves MQTT. `overrides` are `KEY=VALUE` settings for all nodes.
     """
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
@@ -255,7 +266,10 @@ def local_cluster(binary, cores=3, replicants=2, overrides=()):
         del os.environ[name]
     with ExitStack() as cleanup:
         directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="quorate-")))
-        cluster = Cluster(Path(binary).resolve(), directory, cleanup, cores, replicants, overrides)
+        binary = Path(binary).resolve()
+        cluster = Cluster(
+            binary, directory, cleanup, cores, replicants, overrides, cores_serve_mqtt
+        )
         try:
             yield cluster
         except (Exception, SystemExit):

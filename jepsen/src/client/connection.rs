@@ -74,7 +74,7 @@ pub(super) fn to_qos(level: u8) -> QoS {
 }
 
 pub(super) fn to_last_will(will: &Message) -> LastWill {
-    let payload = payload::encode(&will.id);
+    let payload = payload::encode(&will.id, will.padding);
     let qos = to_qos(will.qos);
     LastWill::new(will.topic.as_str(), payload, qos, will.retain, None)
 }
@@ -238,7 +238,7 @@ impl Connection {
         };
         let result = match request {
             raw::Request::Publish { message, .. } => {
-                let payload = payload::encode(&message.id);
+                let payload = payload::encode(&message.id, message.padding);
                 client.try_publish(message.topic, to_qos(message.qos), message.retain, payload)
             }
             raw::Request::Subscribe { filter, qos } => client.try_subscribe(filter, to_qos(qos)),

@@ -125,6 +125,7 @@ impl Client {
                 run_id: recorder.run_id().to_owned(),
                 client_id: script.client_id.clone(),
                 sequence: 0,
+                padding: script.padding,
             },
             script,
             endpoints,
@@ -355,6 +356,7 @@ struct MessageGenerator {
     run_id: String,
     client_id: String,
     sequence: u64,
+    padding: u32,
 }
 
 impl MessageGenerator {
@@ -365,6 +367,7 @@ impl MessageGenerator {
             topic,
             qos,
             retain,
+            padding: self.padding,
         }
     }
 }

@@ -295,7 +295,7 @@ impl Driver {
         let packet_id = session.next_packet_id();
         let packet = match request {
             Request::Publish { operation, message } => {
-                let payload = payload::encode(&message.id);
+                let payload = payload::encode(&message.id, message.padding);
                 let properties = Some(PublishProperties {
                     message_expiry_interval: Some(MESSAGE_EXPIRY_S),
                     ..PublishProperties::default()

@@ -63,7 +63,7 @@ pub(super) fn keys(node: usize, layout: &Layout, run: &Settings, work_dir: &Path
             keys.extend(tls::listener_settings(node, layout, work_dir));
         }
     }
-    keys.extend(run.all_overrides().into_iter().map(str::to_owned));
+    keys.extend(run.all_overrides());
     keys
 }
 

@@ -58,6 +58,7 @@ impl<'a> ScriptBuilder<'a> {
             subscriptions: Vec::new(),
             is_persistent: false,
             has_will: false,
+            padding: 0,
             steps: Vec::new(),
         });
         let last = self.scripts.last_mut();

@@ -24,9 +24,10 @@ use crate::nemesis::{self, DiskFault, FaultKind, PlannedFault, Target};
 use crate::tier::Tier;
 use crate::workload;
 
-/// The only keys that the harness sets besides addresses, paths, credentials, roles and discovery.
+/// The only keys that every run sets besides addresses, paths, credentials, roles and discovery.
 /// It reads the logs, in which `quorate_views` reports hashes of the replicated state.
 const LOG_OVERRIDES: [&str; 2] = ["log.format=json", "log.level=info,quorate_views=trace"];
+const LOG_LIMIT_KEY: &str = "sessions.max_log_bytes";
 const DEFAULT_FLEET_SIZE: u32 = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
@@ -117,11 +118,24 @@ impl Settings {
     }
 
     /// Every departure of the nodes from the default configuration, as `KEY=VALUE`.
-    pub(crate) fn all_overrides(&self) -> Vec<&str> {
-        let by_user = self.overrides.iter().map(String::as_str);
-        let mut overrides = LOG_OVERRIDES.to_vec();
-        overrides.extend(by_user);
+    pub(crate) fn all_overrides(&self) -> Vec<String> {
+        let mut overrides = LOG_OVERRIDES.map(str::to_owned).to_vec();
+        if let Some(bytes) = workload::log_limit(self) {
+            overrides.push(format!("{LOG_LIMIT_KEY}={bytes}"));
+        }
+        overrides.extend_from_slice(&self.overrides);
         overrides
+    }
+
+    /// Rejects an override of the limit that the checkers take from the workload.
+    pub(crate) fn check_overrides(&self) -> anyhow::Result<()> {
+        let mut overrides = self.overrides.iter();
+        let sets_log_limit = overrides.any(|text| text.starts_with(LOG_LIMIT_KEY));
+        ensure!(
+            !sets_log_limit || workload::log_limit(self).is_none(),
+            "this workload sets {LOG_LIMIT_KEY} itself; remove the override"
+        );
+        Ok(())
     }
 
     /// Describes the nodes' configuration and the optional features of the run.

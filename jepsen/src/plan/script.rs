@@ -31,6 +31,9 @@ pub(crate) struct Script {
     /// Whether the client uses a persistent session and retransmits unacknowledged publishes.
     pub(crate) is_persistent: bool,
     pub(crate) has_will: bool,
+    /// Incompressible bytes in the payload of each message that the client publishes.
+    #[serde(default)]
+    pub(crate) padding: u32,
     /// Sorted by time.
     pub(crate) steps: Vec<Step>,
 }

@@ -199,6 +199,7 @@ impl EventSelector<'_> {
                     topic,
                     qos,
                     retain,
+                    ..
                 } = message;
                 let retain_suffix = if *retain { ", retained" } else { "" };
                 let is_relevant =

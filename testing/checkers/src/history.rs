@@ -25,6 +25,8 @@ pub struct Entry {
 pub enum Event {
     /// Wall-clock time at the start of the run, for correlating the history with node logs.
     Started { unix_ms: u64 },
+    /// The run lowers `sessions.max_log_bytes` to this size, so the cluster may drop messages.
+    LogLimit { bytes: u64 },
     /// A client started an operation. Later events refer to it by the `operation` ID.
     Invoke { operation: u64, action: Action },
     /// The operation took effect.
@@ -173,6 +175,9 @@ pub struct Message {
     pub topic: String,
     pub qos: u8,
     pub retain: bool,
+    /// The number of incompressible bytes that the payload has besides the ID.
+    #[serde(default)]
+    pub padding: u32,
 }
 
 /// A PUBLISH as a subscriber received it.

@@ -66,6 +66,10 @@ impl Script {
         self
     }
 
+    pub(crate) fn log_limit(self, bytes: u64) -> Self {
+        self.record(Event::LogLimit { bytes })
+    }
+
     /// Makes all later connections log in as `user`.
     pub(crate) fn login(mut self, user: &str) -> Self {
         self.user = Some(user.to_owned());
@@ -189,6 +193,24 @@ impl Script {
     /// Like `publish`, with QoS 1 and the RETAIN flag.
     pub(crate) fn publish_retained(self, connection: u32, id: &str, topic: &str) -> Self {
         let message = message(id, topic, 1, true);
+        self.invoke(Action::Publish {
+            connection,
+            message,
+        })
+    }
+
+    /// Like `publish`, with QoS 1 and `padding` incompressible bytes.
+    pub(crate) fn publish_padded(
+        self,
+        connection: u32,
+        id: &str,
+        topic: &str,
+        padding: u32,
+    ) -> Self {
+        let message = Message {
+            padding,
+            ..message(id, topic, 1, false)
+        };
         self.invoke(Action::Publish {
             connection,
             message,
@@ -377,5 +399,6 @@ fn message(id: &str, topic: &str, qos: u8, retain: bool) -> Message {
         topic: topic.to_owned(),
         qos,
         retain,
+        padding: 0,
     }
 }

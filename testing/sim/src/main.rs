@@ -37,6 +37,9 @@ struct Arguments {
     /// Run the full-cluster simulation: cores, replicants, brokers and MQTT clients.
     #[arg(long, alias = "mesh", conflicts_with_all = ["membership", "plan"])]
     full_cluster: bool,
+    /// With --full-cluster: flood offline subscribers with more than the message log's limit.
+    #[arg(long, requires = "full_cluster")]
+    backlog: bool,
     /// Measure replication lag for these numbers of replicants while 10,000 routes are added per
     /// second, with one simulated CPU per node. Checks no invariants.
     #[arg(long, value_name = "REPLICANTS", value_delimiter = ',', conflicts_with_all = ["membership", "full_cluster", "plan"])]
@@ -94,6 +97,8 @@ fn main() -> Result<ExitCode> {
         report::run_seeds(&options, MembershipPlan::bootstrap)
     } else if arguments.membership {
         report::run_seeds(&options, MembershipPlan::new)
+    } else if arguments.backlog {
+        report::run_seeds(&options, FullClusterPlan::backlog)
     } else if arguments.full_cluster {
         report::run_seeds(&options, FullClusterPlan::new)
     } else {

@@ -32,6 +32,8 @@ pub struct IndexedHistory {
     pub subscribe_requests: Vec<SubscribeRequest>,
     pub reads: Vec<RetainedRead>,
     pub rights: Rights,
+    /// The value of `sessions.max_log_bytes`, if the run is meant to reach it.
+    pub log_limit: Option<u64>,
     pub faults: Vec<Fault>,
     pub views: Vec<View>,
     pub state_dumps: Vec<StateDump>,
@@ -155,6 +157,7 @@ impl IndexedHistory {
             Event::Phase(phase) => {
                 self.phases.insert(*phase, at);
             }
+            Event::LogLimit { bytes } => self.log_limit = Some(*bytes),
             Event::StateDump(dump) => self.state_dumps.push(dump.clone()),
             Event::Crashed { node, cause } => {
                 self.crashes.push((at, node.clone(), cause.clone()));

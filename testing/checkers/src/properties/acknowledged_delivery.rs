@@ -1,12 +1,16 @@
 //! Checks that every acknowledged message reached all matching QoS 1 and QoS 2 subscriptions.
 
 use super::{CheckResult, Tolerance, missing_deliveries};
-use crate::indexed::IndexedHistory;
+use crate::history::Micros;
+use crate::indexed::{IndexedHistory, SentMessage, Session, Subscription};
 
 pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
-    missing_deliveries::check(history, tolerance, |sent, _, subscription| {
-        sent.acknowledged_at.filter(|_| subscription.qos > 0)
-    })
+    missing_deliveries::check(history, tolerance, rule)
+}
+
+/// A message is owed from its acknowledgement on.
+pub(super) fn rule(sent: &SentMessage, _: &Session, subscription: &Subscription) -> Option<Micros> {
+    sent.acknowledged_at.filter(|_| subscription.qos > 0)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use super::backlogs::{Backlogs, Consumer};
 use super::{CheckResult, Tolerance, format_seconds};
 use crate::history::{Access, Micros};
 use crate::indexed::{IndexedHistory, MessagesByTopic, SentMessage, Session, Subscription};
@@ -23,18 +24,66 @@ struct Owed<'a> {
     until: Micros,
 }
 
-/// Checks every non-shared subscription against the messages published while it was active.
-///
-/// `required_since` is the checker's rule. It returns the time from which the message is owed to
-/// the subscriber, or `None` if it need not be delivered. It may assume that the subscriber stays
-/// connected.
+/// A message that was owed and never arrived.
+pub(super) struct Missing<'a> {
+    owed: Owed<'a>,
+    /// When the arrival of a later message showed that this one was gone; `Micros::MAX` if never.
+    pub(super) gone_at: Micros,
+}
+
+impl<'a> Missing<'a> {
+    pub(super) const fn session(&self) -> &'a Session {
+        self.owed.session
+    }
+
+    pub(super) const fn sent(&self) -> &'a SentMessage {
+        self.owed.sent
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Findings<'a> {
+    /// The number of messages that were owed and arrived.
+    delivered: u64,
+    pub(super) missing: Vec<Missing<'a>>,
+}
+
+/// Reports each message that [`find`] misses, unless a full message log may have dropped it.
 pub(super) fn check(
     history: &IndexedHistory,
     tolerance: &Tolerance,
     required_since: impl Fn(&SentMessage, &Session, &Subscription) -> Option<Micros>,
 ) -> CheckResult {
+    let findings = find(history, tolerance, required_since);
+    let backlogs = Backlogs::new(history);
+    let mut result = CheckResult {
+        checked: findings.delivered,
+        violations: Vec::new(),
+    };
+    for Missing { owed, gone_at } in &findings.missing {
+        let is_stored = owed.qos() > 0;
+        let consumer = Consumer::session(owed.session);
+        if is_stored && backlogs.may_have_dropped(consumer, owed.sent, *gone_at) {
+            continue;
+        }
+        result.checked += 1;
+        report_violation(&mut result, history, owed);
+    }
+    result
+}
+
+/// Compares every non-shared subscription with the messages published while it was active.
+///
+/// `required_since` is the checker's rule. It returns the time from which the message is owed to
+/// the subscriber, or `None` if it need not be delivered. It may assume that the subscriber stays
+/// connected.
+pub(super) fn find<'a>(
+    history: &'a IndexedHistory,
+    tolerance: &Tolerance,
+    required_since: impl Fn(&SentMessage, &Session, &Subscription) -> Option<Micros>,
+) -> Findings<'a> {
     let messages = MessagesByTopic::new(history.messages.values().filter(|sent| !sent.is_will));
-    let mut result = CheckResult::default();
+    let mut findings = Findings::default();
     for session in &history.sessions {
         let received = session.received.iter();
         let received_ids: BTreeSet<&str> = received.map(|(_, message)| &*message.id).collect();
@@ -60,20 +109,25 @@ pub(super) fn check(
                     until: allowed.end.min(subscription.until.unwrap_or(Micros::MAX)),
                 };
                 if received_ids.contains(sent.message.id.as_str()) {
-                    result.checked += 1;
-                } else if owed.is_overdue(history, tolerance)
-                    || owed.is_skipped(history, tolerance, &arrivals)
-                {
-                    result.checked += 1;
-                    report_violation(&mut result, history, &owed);
+                    findings.delivered += 1;
+                    continue;
+                }
+                let skipped_at = owed.skipped_at(history, tolerance, &arrivals);
+                if skipped_at.is_some() || owed.is_overdue(history, tolerance) {
+                    let gone_at = skipped_at.unwrap_or(Micros::MAX);
+                    findings.missing.push(Missing { owed, gone_at });
                 }
             }
         }
     }
-    result
+    findings
 }
 
 impl Owed<'_> {
+    fn qos(&self) -> u8 {
+        self.sent.message.qos.min(self.subscription.qos)
+    }
+
     fn nodes<'a>(&'a self, history: &'a IndexedHistory) -> [&'a str; 2] {
         let (_, publisher_node) = history.client_and_node(self.sent.connection);
         [publisher_node, self.session.node.as_str()]
@@ -97,26 +151,25 @@ impl Owed<'_> {
         })
     }
 
-    /// Whether a later message of the same stream has arrived. Around a node's failure, a clean
-    /// session may have such a gap shortly before it is disconnected.
-    fn is_skipped(
+    /// When a later message of the same stream arrived. Around a node's failure, a clean session
+    /// may have such a gap shortly before it is disconnected, which does not count.
+    fn skipped_at(
         &self,
         history: &IndexedHistory,
         tolerance: &Tolerance,
         arrivals: &Arrivals<'_>,
-    ) -> bool {
+    ) -> Option<Micros> {
         let sent = self.sent;
         let message = &self.sent.message;
-        let qos = message.qos.min(self.subscription.qos);
+        let qos = self.qos();
         let stream = (sent.connection, message.topic.as_str(), message.qos, qos);
-        let Some(at) = arrivals.first_after(stream, sent.sequence) else {
-            return false;
-        };
+        let at = arrivals.first_after(stream, sent.sequence)?;
         let is_faulty = |node: &str| tolerance.is_faulty(node, sent.sent_at, at);
         let is_stored = self.session.is_persistent && qos > 0;
-        at < self.until
+        let is_skipped = at < self.until
             && sent.retransmitted_at.is_none()
-            && (is_stored || !self.nodes(history).into_iter().any(is_faulty))
+            && (is_stored || !self.nodes(history).into_iter().any(is_faulty));
+        is_skipped.then_some(at)
     }
 }
 

@@ -3,17 +3,19 @@
 //!
 //! [`ALL`] lists the properties. Each has its own module with a `check` function over an
 //! [`IndexedHistory`]: the recorded client operations and injected faults of one test run. The
-//! modules `missing_deliveries` and `contradiction` hold logic that several checkers share. A
-//! [`Tolerance`] tells when each node was faulty. `limits` holds the availability targets of
-//! `docs/guarantees.md`, and `requests` lists the operations that are measured against them.
+//! modules `missing_deliveries`, `backlogs` and `contradiction` hold logic that several checkers
+//! share. A [`Tolerance`] tells when each node was faulty. `limits` holds the availability targets
+//! of `docs/guarantees.md`, and `requests` lists the operations that are measured against them.
 
 mod acknowledged_delivery;
 mod acknowledgement_order;
 mod admin_commands;
 mod availability;
+mod backlogs;
 mod contradiction;
 mod equal_views;
 mod in_order;
+mod largest_holder_pays;
 mod limits;
 mod message_integrity;
 mod missing_deliveries;
@@ -175,6 +177,12 @@ pub const ALL: &[Property] = &[
         description: "An acknowledged message reaches one member of each shared subscription in \
                       which a member stays connected or has a persistent session.",
         checker: shared_delivery::check,
+    },
+    Property {
+        name: "largest holder pays",
+        description: "A full message log drops only the oldest messages of the consumers that hold \
+                      the most.",
+        checker: largest_holder_pays::check,
     },
     Property {
         name: "will delivery",

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::backlogs::{Backlogs, Consumer};
 use super::{CheckResult, Delivery, Tolerance, format_seconds};
 use crate::history::{Access, Micros};
 use crate::indexed::{CloseReason, IndexedHistory, MessagesByTopic, SentMessage, Session};
@@ -17,7 +18,35 @@ struct Group<'a> {
     members: Vec<&'a Session>,
 }
 
+/// Messages that were owed to a group and reached no member, each with the group's filter.
+type LostMessages<'a> = Vec<(&'a str, &'a SentMessage)>;
+
 pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckResult {
+    let (mut result, lost) = check_groups(history, tolerance);
+    let backlogs = Backlogs::new(history);
+    for (filter, sent) in lost {
+        if !backlogs.may_have_dropped(Consumer::Group(filter), sent, Micros::MAX) {
+            result.checked += 1;
+            report_violation(&mut result, filter, sent, &[]);
+        }
+    }
+    result
+}
+
+/// Includes the messages that a full message log may have dropped.
+pub(super) fn lost_messages<'a>(
+    history: &'a IndexedHistory,
+    tolerance: &'a Tolerance,
+) -> LostMessages<'a> {
+    let (_, lost) = check_groups(history, tolerance);
+    lost
+}
+
+/// Checks the messages that were delivered, and returns the lost ones separately.
+fn check_groups<'a>(
+    history: &'a IndexedHistory,
+    tolerance: &'a Tolerance,
+) -> (CheckResult, LostMessages<'a>) {
     let mut groups = BTreeMap::<&str, Vec<&Session>>::new();
     for session in &history.sessions {
         for filter in session.shared_filters() {
@@ -26,6 +55,7 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
     }
     let messages = MessagesByTopic::new(history.messages.values().filter(|sent| !sent.is_will));
     let mut result = CheckResult::default();
+    let mut lost = Vec::new();
     for (filter, members) in groups {
         let group = Group {
             history,
@@ -33,13 +63,14 @@ pub(super) fn check(history: &IndexedHistory, tolerance: &Tolerance) -> CheckRes
             filter,
             members,
         };
-        group.check(&messages, &mut result);
+        lost.extend(group.check(&messages, &mut result));
     }
-    result
+    (result, lost)
 }
 
 impl<'a> Group<'a> {
-    fn check(&self, messages: &MessagesByTopic<'_>, result: &mut CheckResult) {
+    fn check(&self, messages: &MessagesByTopic<'a>, result: &mut CheckResult) -> LostMessages<'a> {
+        let mut lost = Vec::new();
         let deliveries = self.deliveries();
         let stable_since = self.stable_since();
         // A delivery on one of these topics cannot be attributed to the group.
@@ -64,10 +95,10 @@ impl<'a> Group<'a> {
                 && self.was_allowed(sent, acknowledged_at)
                 && !self.may_be_lost_by_member(sent, acknowledged_at)
             {
-                result.checked += 1;
-                report_violation(result, self.filter, sent, &[]);
+                lost.push((self.filter, *sent));
             }
         }
+        lost
     }
 
     /// By message ID.

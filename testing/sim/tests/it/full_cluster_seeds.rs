@@ -29,6 +29,18 @@ fn seeds_hold_invariants_and_are_deterministic() {
 
 #[test]
 #[ignore = "slow: run by .ci/full slow-tests"]
+fn only_hogs_lose_messages_when_the_log_is_full() {
+    let outcomes = assert_seeds_pass(1..=8, FullClusterPlan::backlog);
+    // Long faults can hold back the flood of a seed.
+    let with_drops = outcomes
+        .iter()
+        .filter(|outcome| outcome.checks.get("largest holder pays") > 0);
+    let with_drops = with_drops.count();
+    assert!(with_drops >= 6, "only {with_drops} runs dropped messages");
+}
+
+#[test]
+#[ignore = "slow: run by .ci/full slow-tests"]
 fn more_cores_each_store_fewer_messages() {
     let sizes = [3, 5, 7].into_iter().take(scale::rounds(2, 3) as usize);
     let mean_messages = sizes.map(|cores| {

@@ -107,6 +107,7 @@ const CASES: &[(&str, Detector, &[&str])] = &[
     // The message log mistakes a new message for a duplicate of one with the same ID.
     ("ShardByTopic", FullCluster, &[ACKED]),
     ("NoRedispatch", FullCluster, &["shared delivery"]),
+    ("EvictWrongConsumer", FullCluster, &["largest holder pays"]),
 ];
 
 #[derive(Debug, Clone, Copy)]
@@ -149,7 +150,7 @@ impl Detector {
 }
 
 /// Returns the plan for `seed`, with tailored faults if the mutant needs a rare situation: a long
-/// pause or outage, or a node that dies while partitioned.
+/// pause or outage, a node that dies while partitioned, or a full message log.
 fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
     let mut plan = FullClusterPlan::new(seed);
     // Node IDs start at 1, cores first.
@@ -200,6 +201,7 @@ fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
             plan.load_ms = 12_000;
             plan.faults = vec![fault(1_000, 11_000, FaultKind::Kill(vec![replicant]))];
         }
+        "EvictWrongConsumer" => plan = FullClusterPlan::backlog(seed),
         _ => {}
     }
     plan

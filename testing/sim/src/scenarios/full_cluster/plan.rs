@@ -2,7 +2,7 @@
 //! faults.
 //!
 //! Topics under `t/` carry ordinary messages, `r/` retained messages, `s/` messages for the shared
-//! subscription and `w/` wills.
+//! subscription, `w/` wills and `h/` the flood of a backlog plan.
 
 use std::fmt;
 use std::time::Duration;
@@ -25,6 +25,14 @@ const SESSION_EXPIRY_S: u32 = 60;
 /// their sessions sometimes expire.
 const SHORT_SESSION_EXPIRY_S: u32 = 3;
 
+/// A backlog plan sends 10 MB to its hogs, at 400 kB/s. A faster flood would outrun retention, so
+/// that appends wait and publishers miss the availability limits.
+const BACKLOG_LOG_BYTES: u64 = 8_000_000;
+const BACKLOG_LOAD_MS: u64 = 26_000;
+const FLOOD_PUBLISHERS: u64 = 2;
+const FLOOD_INTERVAL_MS: u64 = 200;
+const FLOOD_PADDING: u32 = 40_000;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FullClusterPlan {
     pub seed: u64,
@@ -34,6 +42,8 @@ pub struct FullClusterPlan {
     pub late_cores: u64,
     pub replicants: u64,
     pub shards: u8,
+    /// The value of `sessions.max_log_bytes`, if the plan lowers it in order to fill the log.
+    pub max_log_bytes: Option<u64>,
     /// Whether brokers drop every offline session from their memory.
     pub unloads_sessions: bool,
     /// Whether cores also serve MQTT clients.
@@ -64,6 +74,8 @@ pub struct ClientPlan {
     pub machine: u64,
     pub subscriptions: Vec<SubscriptionPlan>,
     pub publishing: Option<PublishPlan>,
+    /// Incompressible bytes in each payload. A client with padding never publishes at QoS 0.
+    pub padding: u32,
     pub is_persistent: bool,
     pub has_will: bool,
     pub behaviour: Option<Behaviour>,
@@ -94,6 +106,8 @@ pub enum Behaviour {
     Resubscribe { interval_ms: u64 },
     /// Sends a DISCONNECT and stays offline, sometimes until its session has expired.
     GoOffline { interval_ms: u64 },
+    /// Sends a DISCONNECT once it has subscribed, and stays offline until the load ends.
+    StayOffline { interval_ms: u64 },
 }
 
 impl ClientPlan {
@@ -103,6 +117,7 @@ impl ClientPlan {
             machine,
             subscriptions: Vec::new(),
             publishing: None,
+            padding: 0,
             is_persistent: false,
             has_will: false,
             behaviour: None,
@@ -124,7 +139,8 @@ impl Behaviour {
             Self::Reconnect { interval_ms }
             | Self::Takeover { interval_ms }
             | Self::Resubscribe { interval_ms }
-            | Self::GoOffline { interval_ms } => interval_ms,
+            | Self::GoOffline { interval_ms }
+            | Self::StayOffline { interval_ms } => interval_ms,
         }
     }
 }
@@ -163,6 +179,38 @@ impl FullClusterPlan {
         plan
     }
 
+    /// The seed's usual clients and faults, with a small message log. One or two *hogs* stay
+    /// offline and are sent more than its limit. A session and a group stay offline next to
+    /// them with small backlogs, which include the oldest messages of the log.
+    pub fn backlog(seed: u64) -> Self {
+        let mut plan = Self::new(seed);
+        let rng = &mut Rng::derive(seed, &[207]);
+        plan.max_log_bytes = Some(BACKLOG_LOG_BYTES);
+        plan.load_ms = plan.load_ms.max(BACKLOG_LOAD_MS);
+        let hogs = *rng.pick(&[&["h/0"][..], &["h/0", "h/1"], &["h/0", "$share/hogs/h/1"]]);
+        for filter in hogs.iter().chain(&["t/0", "$share/idle/t/1"]) {
+            let machine = *rng.pick(&plan.serving_machines());
+            let client = plan.add_client(machine);
+            client.subscriptions = vec![SubscriptionPlan {
+                filter: (*filter).to_owned(),
+                qos: QoS::AtLeastOnce,
+            }];
+            client.is_persistent = true;
+            client.behaviour = Some(Behaviour::StayOffline { interval_ms: 100 });
+        }
+        // On different replicants, so that one faulty node does not stop the flood.
+        for index in 0..FLOOD_PUBLISHERS {
+            let client = plan.add_client(plan.cores + 1 + index);
+            client.publishing = Some(PublishPlan {
+                topics: topics(&["h/0", "h/1"][..hogs.len()]),
+                interval_ms: FLOOD_INTERVAL_MS,
+                is_retained: false,
+            });
+            client.padding = FLOOD_PADDING;
+        }
+        plan
+    }
+
     /// A plan without clients or faults, none of which is derived from a seed.
     pub fn idle(cores: u64, replicants: u64) -> Self {
         Self {
@@ -171,6 +219,7 @@ impl FullClusterPlan {
             late_cores: 0,
             replicants,
             shards: 1,
+            max_log_bytes: None,
             unloads_sessions: false,
             cores_serve: false,
             reactors: 1,
@@ -440,6 +489,9 @@ impl fmt::Display for FullClusterPlan {
             self.max_sync_ms,
             self.snapshots,
         )?;
+        if let Some(bytes) = self.max_log_bytes {
+            writeln!(formatter, "  variation: message log of {bytes} bytes")?;
+        }
         for client in &self.clients {
             writeln!(formatter, "  {client:?}")?;
         }

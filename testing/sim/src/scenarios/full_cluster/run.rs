@@ -70,6 +70,10 @@ impl Cluster {
         let plan = &world.plan;
         let rng = Rng::derive(plan.seed, &[204]);
         let mut driver = Driver::new(Arc::clone(&world), rng, plan.max_sync_ms);
+        if plan.max_log_bytes.is_some() {
+            // QUIC takes reordering for loss, and would be too slow for the flood.
+            driver.set_max_latency(TICK);
+        }
         let mut machines = Vec::new();
         for id in plan.machines() {
             let roles = match (id <= plan.cores, plan.cores_serve) {
@@ -167,7 +171,9 @@ impl Cluster {
 
     /// What the planned clients have sent and received so far.
     pub fn history(&self) -> IndexedHistory {
-        IndexedHistory::from_entries(&lock(&self.world.oracle).record.entries)
+        let mut history = IndexedHistory::from_entries(&lock(&self.world.oracle).record.entries);
+        history.log_limit = self.world.plan.max_log_bytes;
+        history
     }
 
     pub(super) fn start_clients(&mut self) {

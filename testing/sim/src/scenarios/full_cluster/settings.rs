@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use quorate_broker::{BrokerConfig, Peers};
 use quorate_checkers::rng::Rng;
-use quorate_conf::Listener;
+use quorate_conf::{ByteSize, Listener};
 use quorate_core::{BootstrapMode, NodeSettings};
 use quorate_model::cluster::ClusterName;
 use quorate_model::timing::Timing;
@@ -22,12 +22,17 @@ use crate::engine::runtime::NodeContext;
 use crate::scenarios::full_cluster::Process;
 
 const CLUSTER_NAME: &str = "mesh";
+/// The purge step of a shard in a small message log. The default is larger than such a log.
+const SMALL_LOG_PURGE_BYTES: u64 = 64 * 1024;
 
 static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER_NAME));
 static REPLICANT_SECRET: LazyLock<CookieKey> =
     LazyLock::new(|| CookieKey::derive_for_replicants("simulated replicants", CLUSTER_NAME));
 
 pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
+    let defaults = process.core_settings(CLUSTER_NAME, |config| config);
+    let adjust_config = defaults.adjust_config;
+    let max_log_bytes = process.world.plan.max_log_bytes;
     NodeSettings {
         cookie: Some(COOKIE.clone()),
         replicant_secret: Some(REPLICANT_SECRET.clone()),
@@ -38,7 +43,15 @@ pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
         },
         shards: process.world.plan.shards,
         forward_handler: Arc::new(peers.clone()),
-        ..process.core_settings(CLUSTER_NAME, |config| config)
+        adjust_config: Box::new(move |config| {
+            let mut config = adjust_config(config);
+            if let Some(bytes) = max_log_bytes {
+                config.storage.write().sessions.max_log_bytes = ByteSize::new(bytes);
+                config.compaction.shard_purge_bytes = SMALL_LOG_PURGE_BYTES;
+            }
+            config
+        }),
+        ..defaults
     }
 }
 

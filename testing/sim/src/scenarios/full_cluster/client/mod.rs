@@ -1,9 +1,11 @@
 //! Simulated MQTT 5 client. It connects, subscribes and publishes according to its plan, reconnects
 //! after failures, and records everything that it sends and receives in the history.
 //!
+//! - `payload` encodes and verifies the payloads of messages.
 //! - `session` tracks packet IDs and unacknowledged packets across connections.
 //! - `socket` encodes and decodes packets on a non-blocking socket.
 
+mod payload;
 mod session;
 mod socket;
 
@@ -78,6 +80,8 @@ pub struct Client {
     /// The ID of the latest SUBSCRIBE or UNSUBSCRIBE for each filter.
     filter_operations: BTreeMap<String, u64>,
     next_connect_ms: u64,
+    /// Whether the client stays offline for as long as the load lasts.
+    is_staying_offline: bool,
     /// When the session may expire, counted from the end of the last established connection.
     session_expires_at_ms: u64,
     /// Whether the previous connection ended before its CONNACK.
@@ -108,6 +112,7 @@ impl Client {
             last_filter_operation: u64::from(plan.id) << 32,
             filter_operations: BTreeMap::new(),
             next_connect_ms: rng.below(200),
+            is_staying_offline: false,
             session_expires_at_ms: u64::MAX,
             was_connect_unanswered: false,
             next_publish_ms: 0,
@@ -157,6 +162,7 @@ impl Client {
         self.poll_old_connections();
         self.poll_connection(now_ms);
         match &self.connection {
+            None if self.is_staying_offline && stage == Stage::Load => {}
             None if now_ms >= self.next_connect_ms => self.connect(now_ms),
             Some(connection)
                 if !connection.is_established
@@ -239,6 +245,7 @@ impl Client {
             topic: format!("w/{}", self.plan.id),
             qos: QoS::AtLeastOnce as u8,
             retain: false,
+            padding: 0,
         });
         // An unanswered CONNECT may have replaced an expired session with an empty one, which
         // Session Present would not tell from the original.
@@ -468,6 +475,7 @@ impl Client {
                 topic: String::from("late"),
                 qos: QoS::AtLeastOnce,
                 is_retained: false,
+                padding: 0,
             };
             session::send_publish(
                 &mut connection.socket,
@@ -501,7 +509,7 @@ impl Client {
         }
         let received = ReceivedMessage {
             connection: connection.id,
-            id: String::from_utf8_lossy(publish.payload).into_owned(),
+            id: payload::decode(publish.payload),
             topic: publish.topic.to_owned(),
             qos: publish.qos as u8,
             retain: publish.retain,
@@ -517,9 +525,12 @@ impl Client {
             self.next_publish_ms = now_ms + self.rng.between(1, 2 * publishing.interval_ms);
             if self.session.in_flight_count() < MAX_IN_FLIGHT {
                 let topic = self.rng.pick(&publishing.topics).clone();
-                let qos = *self
-                    .rng
-                    .pick(&[QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]);
+                let levels: &[QoS] = if self.plan.padding > 0 {
+                    &[QoS::AtLeastOnce, QoS::ExactlyOnce]
+                } else {
+                    &[QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]
+                };
+                let qos = *self.rng.pick(levels);
                 self.publish(topic, qos, &publishing);
             }
         }
@@ -550,6 +561,12 @@ impl Client {
                 self.disconnect(now_ms, CloseReason::Graceful);
                 let expiry_ms = u64::from(self.plan.session_expiry_s()) * 1_000;
                 self.next_connect_ms = now_ms + self.rng.between(100, 2 * expiry_ms);
+            }
+            Behaviour::StayOffline { .. } => {
+                if self.session.is_idle() {
+                    self.disconnect(now_ms, CloseReason::Graceful);
+                    self.is_staying_offline = true;
+                }
             }
             Behaviour::Takeover { .. } => {
                 // Messages on an old connection are not recorded, so the new one must open at once.
@@ -587,6 +604,7 @@ impl Client {
             return;
         };
         let is_retained = publishing.is_retained;
+        let padding = self.plan.padding;
         let action = Action::Publish {
             connection: connection.id,
             message: Message {
@@ -594,6 +612,7 @@ impl Client {
                 topic: topic.clone(),
                 qos: qos as u8,
                 retain: is_retained,
+                padding,
             },
         };
         let publication = Publication {
@@ -601,6 +620,7 @@ impl Client {
             topic,
             qos,
             is_retained,
+            padding,
         };
         self.session.publish(&mut connection.socket, publication);
         self.invoke(message_id.into(), action);

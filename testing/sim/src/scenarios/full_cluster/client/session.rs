@@ -13,6 +13,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
+use crate::scenarios::full_cluster::client::payload;
 use crate::scenarios::full_cluster::client::socket::PacketSocket;
 use crate::scenarios::full_cluster::plan::SubscriptionPlan;
 
@@ -32,13 +33,14 @@ pub(super) struct ClientSession {
     pending_unsubscribes: BTreeMap<PacketId, SubscriptionPlan>,
 }
 
-/// An outgoing message. Its ID is also its payload.
+/// An outgoing message.
 #[derive(Debug)]
 pub(super) struct Publication {
     pub message_id: u32,
     pub topic: String,
     pub qos: QoS,
     pub is_retained: bool,
+    pub padding: u32,
 }
 
 #[derive(Debug)]
@@ -192,14 +194,13 @@ fn success_ack(id: PacketId) -> Acknowledgement<'static> {
     Acknowledgement::new(id, ReasonCode::Success)
 }
 
-/// Sends `publication`. Its payload is its message ID, by which subscribers identify it.
 pub(super) fn send_publish(
     socket: &mut PacketSocket,
     publication: &Publication,
     id: Option<PacketId>,
     duplicate: bool,
 ) {
-    let payload = publication.message_id.to_string();
+    let payload = payload::encode(publication.message_id, publication.padding);
     socket.send(&Packet::Publish(Publish {
         duplicate,
         qos: publication.qos,
@@ -212,6 +213,6 @@ pub(super) fn send_publish(
             expiry_s: Some(MESSAGE_EXPIRY_S),
             ..PublishProperties::default()
         },
-        payload: payload.as_bytes(),
+        payload: &payload,
     }));
 }

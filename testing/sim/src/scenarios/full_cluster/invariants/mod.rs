@@ -23,11 +23,13 @@ use crate::scenarios::full_cluster::record::Failures;
 
 /// The shared properties that apply. `SingleOwner`, `ViewConsistency`, `route_consistency` and
 /// the engine check stricter forms of most others.
-const PROPERTIES: [&str; 11] = [
+const PROPERTIES: [&str; 12] = [
     "no duplicates",
     "in order",
     "acknowledgement order",
     "message integrity",
+    // Precedes the delivery properties, which report a wrong drop too, but not why it is wrong.
+    "largest holder pays",
     "acknowledged delivery",
     "visible after SUBACK",
     "shared delivery",
