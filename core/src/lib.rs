@@ -58,6 +58,8 @@ mod node;
 mod peers;
 mod raft;
 mod runtime;
+#[cfg(test)]
+mod samples;
 mod sessions;
 mod state;
 

@@ -75,7 +75,7 @@ pub struct ShardSurvey {
     pub live_bytes: u64,
     /// Whether `until` has left out any message.
     pub has_newer_messages: bool,
-    /// Largest first, and as many as fit into a response.
+    /// The largest holders that fit into a response, largest first.
     pub holders: Vec<HolderUsage>,
 }
 

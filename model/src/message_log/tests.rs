@@ -181,6 +181,17 @@ fn shard_and_metadata_group_do_not_decode_each_others_input() {
 }
 
 #[test]
+fn entry_takes_no_more_memory_than_its_length() {
+    let encoded = wire::encode_batch(&Batch {
+        time: Timestamp::new(1),
+        requests: vec![request(origin(1, 1), 1, vec![append(&[1, 2, 3])])],
+    });
+    assert!(encoded.capacity() > encoded.len());
+    let entry = wire::compress_batch(encoded);
+    assert_eq!(entry.capacity(), entry.len());
+}
+
+#[test]
 fn trim_offset_is_monotonic_and_capped_at_end() {
     let mut state = ShardState::default();
     send(&mut state, 1, 1, vec![append(&[0; 10])]);

@@ -34,8 +34,13 @@ pub fn encode_batch<C: RaftCommand>(batch: &Batch<C>) -> Vec<u8> {
 }
 
 /// Compresses an encoded batch, unless it is short or would shrink by less than an eighth.
+///
+/// The result has no spare capacity, because the Raft log's cache is bounded by the lengths of its
+/// entries.
 pub fn compress_batch(encoded: Vec<u8>) -> Vec<u8> {
-    compression::compress(encoded)
+    let mut entry = compression::compress(encoded);
+    entry.shrink_to_fit();
+    entry
 }
 
 /// Decodes a batch, whether or not it is compressed.

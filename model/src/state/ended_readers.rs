@@ -27,7 +27,7 @@ pub struct EndedReader {
     /// It was owed no later message.
     pub time: Timestamp,
     pub(super) cursors: CompactCursors,
-    /// Each with the revision at which the reader subscribed to it.
+    /// The reader's filters, each with the revision at which it subscribed.
     pub(super) filters: Box<[(TopicFilter, Revision)]>,
 }
 

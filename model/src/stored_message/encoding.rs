@@ -56,13 +56,9 @@ impl MessageWriter {
     /// If the length of the topic exceeds `u16::MAX` or that of another part exceeds `u32::MAX`.
     pub fn add(&mut self, message: &StoredMessage<'_>) {
         let filters = message.filters.as_str();
-        let topic_len = u16::try_from(message.topic.len());
-        let filters_len = u32::try_from(filters.len());
-        let body_len = u32::try_from(message.body.len());
-        let (Ok(topic_len), Ok(filters_len), Ok(body_len)) = (topic_len, filters_len, body_len)
-        else {
-            panic!("message is too large to encode");
-        };
+        let topic_len: u16 = length_field(message.topic.len());
+        let filters_len: u32 = length_field(filters.len());
+        let body_len: u32 = length_field(message.body.len());
         self.bytes
             .push(if message.id.is_some() { HAS_ID } else { 0 });
         self.bytes.extend_from_slice(&topic_len.to_le_bytes());
@@ -92,6 +88,10 @@ impl MessageWriter {
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
+}
+
+fn length_field<T: TryFrom<usize>>(length: usize) -> T {
+    T::try_from(length).unwrap_or_else(|_| panic!("{length} bytes are too many to encode"))
 }
 
 /// Decodes the messages in order. Yields one error and stops at the first malformed message.

@@ -23,12 +23,9 @@ use quorate_model::protocol::wire;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::reader_id::ReaderId;
-use quorate_model::session::{
-    Cursor, SessionRequest, Subscription, SubscriptionParams, SubscriptionRequest,
-};
+use quorate_model::session::{Cursor, SessionRequest};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::{Batch, Command, Request};
-use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_raft_store::{Machine, PointRecord, StoreError};
 
@@ -42,6 +39,7 @@ use crate::message_log::machine::ShardMachine;
 use crate::message_log::survey::Survey;
 use crate::message_log::{backlog, catch_up};
 use crate::raft::propose::batch_cache::BatchCache;
+use crate::samples;
 
 const ORIGIN: Origin = Origin {
     node: NodeId::new(1),
@@ -224,22 +222,7 @@ impl World {
             let epoch = Epoch::new(self.cluster.revision());
             self.epochs.insert(client.clone(), epoch);
         }
-        let subscription = Subscription {
-            filter: TopicFilter::new(filter).unwrap(),
-            since: Revision::default(),
-            params: SubscriptionParams {
-                qos: QoS::AtLeastOnce,
-                no_local: false,
-                retain_as_published: false,
-                was_logged: false,
-                id: 0,
-            },
-        };
-        let request = SubscriptionRequest {
-            epoch: self.epochs[&client],
-            subscription,
-        };
-        self.commit(Command::Subscribe { client, request });
+        self.commit(samples::subscribe(&client, self.epochs[&client], filter));
     }
 
     fn consume(&mut self, name: &str, next: Offset) {

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
-use quorate_model::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence};
+use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::message_log::{
     CatchUpRead, LogRead, LogReply, LogRequest, LogResponse, LoggedFor, MessageBatch,
     MessageWriter, ReadDepth, SessionProgress, ShardCommand, StoredMessage,
@@ -18,17 +18,15 @@ use quorate_model::message_log::{
 use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::{FeedRefusal, FeedRequest, FeedResponse};
 use quorate_model::protocol::wire::{self, RaftCommand};
-use quorate_model::retained::QoS;
+use quorate_model::session::SessionRequest;
 use quorate_model::session::client_id::ClientId;
-use quorate_model::session::{
-    SessionRequest, Subscription, SubscriptionParams, SubscriptionRequest,
-};
 use quorate_model::state::command::{Command, Request};
 use quorate_model::state::reply::{Replies, Reply};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_transport::{Caller, NodeKey, PeerDirectory, Serve, Service, Transport};
 
 use super::support::*;
+use crate::samples::subscribe;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -226,27 +224,6 @@ fn claim_session(client: &ClientId) -> Command {
         request: SessionRequest {
             clean_start: true,
             ..SessionRequest::new(None, 60)
-        },
-    }
-}
-
-fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
-    let subscription = Subscription {
-        filter: TopicFilter::new(filter).unwrap(),
-        since: Revision::default(),
-        params: SubscriptionParams {
-            qos: QoS::AtLeastOnce,
-            no_local: false,
-            retain_as_published: false,
-            was_logged: false,
-            id: 0,
-        },
-    };
-    Command::Subscribe {
-        client: client.clone(),
-        request: SubscriptionRequest {
-            epoch,
-            subscription,
         },
     }
 }

@@ -58,8 +58,15 @@ fn backlog_of_a_session_that_expires_at_once_is_counted() {
     }
     // The client acknowledges nothing, and returns as soon as its session has expired.
     subscriber.disconnect();
-    thread::sleep(Duration::from_millis(1_500));
-    let _returned = connect_with(target.mqtt_address, &persistent_connect("brief"));
+    let _returned = wait_until("the session has expired", || {
+        thread::sleep(Duration::from_millis(1_500));
+        let mut client = Client::open(target.mqtt_address, VERSION);
+        let connack = client.connect(&persistent_connect("brief"));
+        if connack.as_connack().session_present {
+            return Err(String::from("the session was resumed"));
+        }
+        Ok(client)
+    });
     wait_for_value("the number of dropped messages", 3_u64, || {
         target.node.metric("quorate_message_log_dropped_total")
     });
