@@ -110,6 +110,8 @@ pub struct Driver<S: Scenario> {
     rng: Rng,
     /// Maximum sync latency of a disk without a fault.
     max_sync_ms: u64,
+    /// Maximum latency of the network without a fault.
+    max_latency: Duration,
     /// The times of `faults` are relative to the start of this range.
     load_ms: Range<u64>,
     faults: Vec<Fault>,
@@ -136,6 +138,7 @@ impl<S: Scenario> Driver<S> {
             hosts: Vec::new(),
             rng,
             max_sync_ms,
+            max_latency: MAX_LATENCY,
             load_ms: 0..0,
             faults: Vec::new(),
             conditions: Conditions::default(),
@@ -161,7 +164,14 @@ impl<S: Scenario> Driver<S> {
         self.hosts.push(Arc::<H>::clone(host));
     }
 
-    pub fn set_max_latency(&self, latency: Duration) {
+    /// Sets the maximum latency that applies whenever no fault delays the network.
+    pub fn set_max_latency(&mut self, latency: Duration) {
+        self.max_latency = latency;
+        self.apply_delay(self.conditions.delay_ms);
+    }
+
+    fn apply_delay(&self, delay_ms: Option<u64>) {
+        let latency = delay_ms.map_or(self.max_latency, Duration::from_millis);
         self.sim.set_max_message_latency(latency.max(TICK));
     }
 
@@ -331,7 +341,7 @@ impl<S: Scenario> Driver<S> {
             self.sim.repair_oneway(from, to);
         }
         if next.delay_ms != previous.delay_ms {
-            self.set_max_latency(next.delay_ms.map_or(MAX_LATENCY, Duration::from_millis));
+            self.apply_delay(next.delay_ms);
         }
         let faults = &self.world.network_faults;
         faults
