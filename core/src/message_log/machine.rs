@@ -4,7 +4,7 @@
 //!
 //! - A [`ShardIndex`] is an entry in this shard's Raft log.
 //! - An [`Offset`] is a message in this shard. An entry holds any number of messages.
-//! - A [`Revision`] is an entry in the metadata group's log. Each message records the revision at
+//! - A `Revision` is an entry in the metadata group's log. Each message records the revision at
 //!   which it was routed, and a reader states the one at which it read its topic filters.
 //!
 //! The messages are stored only in the Raft log. A message is at first in the entry that appended
