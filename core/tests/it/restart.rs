@@ -39,10 +39,12 @@ async fn restarted_leader_reads_its_acknowledged_writes() {
     for value in ["older", "old"] {
         write_setting(&leader_core, "key", value).await;
     }
+    // The followers can commit an entry before the leader has stored it.
+    let stored_commit_index = || engine.get(Tree::Meta, COMMIT_INDEX_KEY).unwrap();
     let old_commit_index = Write::Put {
         tree: Tree::Meta,
         key: COMMIT_INDEX_KEY.to_vec(),
-        value: engine.get(Tree::Meta, COMMIT_INDEX_KEY).unwrap().unwrap(),
+        value: wait_until("a stored commit index", stored_commit_index).await,
     };
     // Random, so that compression cannot make the entry small.
     let value = random_letters(LARGE_VALUE_BYTES, 1);
