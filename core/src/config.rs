@@ -206,6 +206,8 @@ impl CoreConfig {
         openraft::Config {
             cluster_name: String::from("quorate"),
             heartbeat_interval: millis(self.heartbeat_interval),
+            // An append counts as a heartbeat.
+            heartbeat_min_interval: Some(millis(self.heartbeat_interval / 2)),
             election_timeout_min: lease - millis(self.heartbeat_interval),
             election_timeout_max: lease,
             enable_pre_vote: Some(true),

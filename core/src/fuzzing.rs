@@ -69,7 +69,7 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
         PeerRequest::TransferLeader { vote, .. } | PeerRequest::LogReverted { vote } => {
             check::check_leader(from, vote)?;
         }
-        PeerRequest::Propose { request } => drop(wire::decode_request::<Command>(&request)?),
+        PeerRequest::Propose { request, .. } => drop(wire::decode_request::<Command>(&request)?),
         PeerRequest::SnapshotChunk(_)
         | PeerRequest::SnapshotFinish { .. }
         | PeerRequest::ReadIndex

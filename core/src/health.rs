@@ -16,9 +16,11 @@ use tokio::time::{Instant, timeout};
 
 use crate::metrics::{CoreMetrics, Role};
 use crate::peers::client::Peers;
-use crate::raft::group::Group;
+use crate::raft::group::{Group, LogPosition};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// Applies to a replica that has nothing to do, until it gets an entry.
+const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A replica that takes this long to receive a committed entry, or to respond, is lagging.
 const LAG_THRESHOLD: Duration = Duration::from_millis(200);
 /// A replica that takes this long to sync a committed entry, or to respond, has a slow disk.
@@ -102,17 +104,40 @@ impl Health {
         let mut sync = Delay::default();
         // Kept across elections, during which openraft reports no synced entry.
         let mut synced: Option<u64> = None;
+        let mut previous_synced: Option<u64> = None;
         let mut blocked_for = Duration::ZERO;
         let mut next_handover = Instant::now();
+        // Set while the replica has nothing to do, to the position at which it stands.
+        let mut idle_at: Option<LogPosition> = None;
         loop {
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            if let Some(position) = idle_at.take() {
+                let first_entry = async {
+                    group.wait_for_entry_after(position.synced).await;
+                    tokio::time::sleep(SAMPLE_INTERVAL).await;
+                };
+                tokio::select! {
+                    biased;
+                    () = first_entry => {}
+                    () = peers.core().sleep_aligned(IDLE_SAMPLE_INTERVAL) => {}
+                }
+            } else {
+                tokio::time::sleep(SAMPLE_INTERVAL).await;
+            }
             let (lag, disk_delay) = match timeout(LAG_THRESHOLD, group.log_position()).await {
                 Ok(Some(position)) => {
                     blocked_for = Duration::ZERO;
+                    // Losing contact with the majority shows in no log index.
+                    let mut watches_contact = false;
                     if is_metadata {
-                        let silence = silence(&peers.core().metrics(), position.leader_silence);
+                        let metrics = peers.core().metrics();
+                        watches_contact = !is_sole_voter(&metrics);
+                        let silence = silence(&metrics, position.leader_silence);
                         self.0.lock().may_be_cut_off = silence >= CUT_OFF_THRESHOLD;
                     }
+                    let indexes = [position.committed, position.received, position.synced];
+                    let is_idle = indexes == [previous_synced; 3];
+                    idle_at = (is_idle && !watches_contact).then_some(position);
+                    previous_synced = position.synced;
                     // Entries that were committed at the first sample may predate this process.
                     synced = position.synced.max(synced.or(position.received));
                     (
@@ -155,10 +180,14 @@ impl Health {
 /// The time since a follower last heard from its leader, or a leader from a majority.
 fn silence(metrics: &CoreMetrics, leader_silence: Duration) -> Duration {
     match metrics.role {
-        Role::Leader if metrics.voters.len() == 1 => Duration::ZERO,
+        Role::Leader if is_sole_voter(metrics) => Duration::ZERO,
         Role::Leader => Duration::from_millis(metrics.millis_since_quorum.unwrap_or_default()),
         _ => leader_silence,
     }
+}
+
+fn is_sole_voter(metrics: &CoreMetrics) -> bool {
+    metrics.role == Role::Leader && metrics.voters.len() == 1
 }
 
 fn is_future(deadline: Option<Instant>) -> bool {

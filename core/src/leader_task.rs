@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_model::protocol::wire::RaftCommand;
+use quorate_transport::sleep_aligned;
 
-use crate::metrics::Role;
 use crate::raft::replica::Replica;
 
 /// Runs `step` every `interval` while `replica` is the leader. Never returns.
@@ -18,8 +18,8 @@ pub(crate) async fn leader_task<S: Default, F: Future<Output = S>>(
 ) {
     let mut state = S::default();
     loop {
-        tokio::time::sleep(interval).await;
-        state = if replica.metrics().role == Role::Leader {
+        sleep_aligned(replica.entry_time(), interval).await;
+        state = if replica.leader_term().is_some() {
             step(state).await
         } else {
             S::default()

@@ -22,6 +22,7 @@ use quorate_discovery::{
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::ClusterId;
 use quorate_transport::admission::ProbeError;
+use quorate_transport::sleep_aligned;
 use quorate_transport::{CookieKey, JoinConnectionError};
 use quorate_wiring::ClusterHandle;
 use tokio::sync::watch;
@@ -81,7 +82,7 @@ impl Discovery {
             self.search.set_joined(is_joined);
             self.search
                 .set_enabled(self.is_enabled.load(Relaxed) && !is_removed);
-            tokio::time::sleep(MEMBERSHIP_POLL_INTERVAL).await;
+            sleep_aligned(cluster.clock().now(), MEMBERSHIP_POLL_INTERVAL).await;
         }
     }
 

@@ -10,12 +10,13 @@ use quorate_admin::api::{ConfigEntry, ConfigReloaded};
 use quorate_conf::{ConfigError, LoadedConfig, Sources};
 use quorate_core::StorageLimits;
 use quorate_model::cluster::config::ConfigOverrides;
+use quorate_transport::sleep_aligned;
 use quorate_wiring::ClusterHandle;
 use tokio::sync::watch;
 
 use crate::logging::SetLevel;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct LiveConfig {
     /// Locked during a reload, so that an older reading cannot replace a newer one.
@@ -85,7 +86,7 @@ impl LiveConfig {
     pub(crate) async fn follow(self: Arc<Self>, cluster: ClusterHandle) {
         loop {
             self.sync(&cluster);
-            tokio::time::sleep(POLL_INTERVAL).await;
+            sleep_aligned(cluster.clock().now(), POLL_INTERVAL).await;
         }
     }
 

@@ -331,7 +331,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
             // Without discovery, a core that is not in a cluster forms one of its own.
             None => BootstrapMode::SingleNode,
         },
-        shards: config.sessions.log_shards,
+        shards: config.sessions.shard_count(config.cluster.bootstrap_expect),
         shard_replicas: config.sessions.log_replicas,
         timing: config.cluster.timing.values(),
         transport: transport_config(config),

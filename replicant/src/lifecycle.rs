@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use quorate_model::cluster::member::Roles;
 use quorate_transport::admission::PeerHint;
+use quorate_transport::sleep_aligned;
 use quorate_transport::{
     ClusterClock, Credentials, Hello, PeerDirectory, Refusal, RefusalLog, Transport,
     TransportError, TransportParts,
@@ -27,7 +28,7 @@ use crate::identity::Membership;
 use crate::identity_store::IdentityStore;
 use crate::join::Joiner;
 use crate::platform::{DiskError, Platform};
-use crate::readiness::{Stage, StageEvent};
+use crate::readiness::{Readiness, Stage, StageEvent};
 use crate::registration::Registration;
 use crate::replication::Replication;
 use crate::services::Services;
@@ -45,6 +46,8 @@ const BIND_RETRY_DELAY: Duration = Duration::from_millis(100);
 const BIND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Readiness is polled because a lease expires without any event.
 const READINESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Applies while the node is ready. The broker does not depend on it to notice that the lease ends.
+const READY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SAVE_CORES_INTERVAL: Duration = Duration::from_secs(2);
 
 enum MembershipEnd {
@@ -143,7 +146,7 @@ impl Lifecycle {
             end = wait_for_eviction(&transport) => return end,
             error = replication.run() => return MembershipEnd::Failed(error.to_string()),
             Err(error) = self.registration.run(&transport) => error,
-            never = monitor_readiness(&self.status) => match never {},
+            never = monitor_readiness(&self.status, &self.clock) => match never {},
             Err(error) = persist_cores(&self.identity, &self.view) => error,
             Err(error) = renewal.run() => error,
         };
@@ -220,10 +223,18 @@ async fn wait_for_eviction(transport: &Transport) -> MembershipEnd {
     }
 }
 
-async fn monitor_readiness(status: &Status) -> Infallible {
+async fn monitor_readiness(status: &Status, clock: &ClusterClock) -> Infallible {
     loop {
         status.update_readiness();
-        tokio::time::sleep(READINESS_CHECK_INTERVAL).await;
+        if status.readiness() != Readiness::Ready {
+            tokio::time::sleep(READINESS_CHECK_INTERVAL).await;
+            continue;
+        }
+        tokio::select! {
+            biased;
+            () = status.wait_for_stage(|stage| stage != Stage::Synced) => {}
+            () = sleep_aligned(clock.now(), READY_CHECK_INTERVAL) => {}
+        }
     }
 }
 

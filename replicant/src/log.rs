@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::{
     Assignment, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogRead, LogReply,
-    LogRequest, MessageBatch, ShardCommand, ShardReply,
+    LogRequest, MessageBatch, ShardCommand, ShardReply, Urgency,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_transport::{LogCores, Service, ShardClient, replicas_in};
@@ -74,10 +74,11 @@ impl MessageLog {
         &self,
         shard: u8,
         commands: Vec<ShardCommand>,
+        urgency: Urgency,
     ) -> Result<Vec<ShardReply>, ProposeError> {
         let write = self
             .client
-            .write(self, || self.identity.origin(), shard, commands);
+            .write(self, || self.identity.origin(), shard, commands, urgency);
         let outcome = write.await.map_err(ProposeError::Refused)?;
         outcome.map_err(ProposeError::Rejected)
     }

@@ -10,7 +10,7 @@ use futures::{StreamExt, stream};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{
     Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
-    ShardReply,
+    ShardReply, Urgency,
 };
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::protocol::feed::FeedRefusal;
@@ -175,8 +175,9 @@ impl Replicant {
         &self,
         shard: u8,
         commands: Vec<ShardCommand>,
+        urgency: Urgency,
     ) -> Result<Vec<ShardReply>, ProposeError> {
-        self.log.write(shard, commands).await
+        self.log.write(shard, commands, urgency).await
     }
 
     /// Long-polls a shard for messages for this node's clients. Makes one attempt; the caller

@@ -36,8 +36,10 @@ impl Proposer {
         }
     }
 
-    /// Commits the commands and waits until the view includes them. Concurrent calls queue.
+    /// Commits the commands and waits until the view includes them, unless they only commit
+    /// cursors, which the feed does not announce. Concurrent calls queue.
     pub(crate) async fn propose(&self, commands: Vec<Command>) -> Result<Replies, ProposeError> {
+        let only_commits_cursors = commands.iter().all(Command::is_cursor_commit);
         let mut sequencer = self.sequencer.lock().await;
         let request = sequencer.encode_next(self.identity.origin(), commands);
         let message = FeedRequest::Propose { request }.encode();
@@ -53,6 +55,9 @@ impl Proposer {
             .await?;
         // The request has its outcome, so the next one may start while this call waits.
         drop(sequencer);
+        if only_commits_cursors {
+            return Ok(replies);
+        }
         self.view
             .wait_until(|| self.view.applied() >= replies.revision)
             .await;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Duration;
 
 use quorate_model::ids::Timestamp;
 use tokio::time::Instant;
@@ -66,11 +67,32 @@ impl ClusterClock {
     }
 }
 
+/// Sleeps until a multiple of `interval` in cluster time, which is `now`. Periodic tasks that sleep
+/// like this share their wake-ups, and those are most of what an idle node costs.
+///
+/// A task that calls this in a loop runs once per `interval`. A single sleep takes at least a quarter
+/// of it, and at most a quarter more.
+pub async fn sleep_aligned(now: Timestamp, interval: Duration) {
+    let interval_ms = (interval.as_millis() as u64).max(1);
+    let mut delay_ms = interval_ms - now.get() % interval_ms;
+    if 4 * delay_ms < interval_ms {
+        delay_ms += interval_ms;
+    }
+    tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+}
+
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn aligned_sleep_ends_at_a_multiple_that_is_not_too_near() {
+        for (now_ms, expected_ms) in [(1_000, 100), (1_030, 70), (1_090, 110)] {
+            let started = Instant::now();
+            sleep_aligned(Timestamp::new(now_ms), Duration::from_millis(100)).await;
+            assert_eq!(started.elapsed().as_millis(), expected_ms);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn estimate_is_corrected_only_as_far_as_a_response_proves_it_wrong() {

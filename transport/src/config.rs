@@ -57,6 +57,7 @@ pub struct TransportLimits {
 pub struct TransportTiming {
     /// A connection that receives nothing for this long is closed.
     pub idle_timeout: Duration,
+    /// Only the dialler pings. The acknowledgements keep its own side alive.
     pub keep_alive_interval: Duration,
     /// Timeout for one connection attempt to one address.
     pub dial_timeout: Duration,
@@ -103,7 +104,8 @@ impl TransportConfig {
     pub(crate) fn outgoing_quic_config(&self) -> Arc<quinn::TransportConfig> {
         let mut quic = self.base_quic_config();
         quic.receive_window(VarInt::from_u32(PEER_WINDOW_BYTES))
-            .max_concurrent_uni_streams(VarInt::from_u32(self.limits.max_streams));
+            .max_concurrent_uni_streams(VarInt::from_u32(self.limits.max_streams))
+            .keep_alive_interval(Some(self.timing.keep_alive_interval));
         Arc::new(quic)
     }
 
@@ -123,7 +125,6 @@ impl TransportConfig {
             .max_concurrent_uni_streams(VarInt::from_u32(0))
             .datagram_receive_buffer_size(None)
             .max_idle_timeout(IdleTimeout::try_from(self.timing.idle_timeout).ok())
-            .keep_alive_interval(Some(self.timing.keep_alive_interval))
             .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
             .send_window(u64::from(PEER_WINDOW_BYTES))
             .mtu_discovery_config(self.enable_mtu_discovery.then(mtu_discovery));

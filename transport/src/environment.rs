@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::{fmt, io};
 
 use futures::FutureExt;
@@ -37,6 +38,8 @@ pub struct Environment {
     pub seed: u64,
     /// Makes quinn's random choices reproducible. Must be `None` in production.
     pub quic_seed: Option<[u8; 32]>,
+    /// Counts the requests that the node sends.
+    pub rpcs: Arc<AtomicU64>,
 }
 
 impl Environment {
@@ -48,6 +51,7 @@ impl Environment {
             resolver: Arc::new(SystemResolver),
             seed,
             quic_seed: None,
+            rpcs: Arc::default(),
         }
     }
 }

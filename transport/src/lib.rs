@@ -41,7 +41,7 @@ pub use admission::connection::{JoinConnection, JoinConnectionError};
 pub use admission::cookie::{CookieKey, Prover};
 pub use admission::rediscovery::find_members;
 pub use admission::token::{JoinToken, TokenError, verify_token_proof};
-pub use cluster_clock::ClusterClock;
+pub use cluster_clock::{ClusterClock, sleep_aligned};
 pub use config::{TransportConfig, TransportLimits, TransportTiming};
 pub use connection::backoff::Backoff;
 pub use connection::directory::{PeerDirectory, PeerEntry};

@@ -16,7 +16,7 @@ use quorate_model::ids::{NodeId, Origin};
 use quorate_model::message_log::{
     Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetchRequest, LogRead, LogReply,
     LogRequest, LogResponse, MessageBatch, ReadDepth, ReplicaState, ShardBacklogs, ShardCommand,
-    ShardOutcome, ShardSize, ShardSurvey, SurveyQuery,
+    ShardOutcome, ShardSize, ShardSurvey, SurveyQuery, Urgency,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire::{self, Sequencer};
@@ -51,7 +51,8 @@ pub trait LogCores: Sync {
     /// The cores that store `shard`; see [`replicas_in`].
     fn replicas(&self, shard: u8) -> Vec<NodeId>;
 
-    /// The caller, if it is a core. Its own replica is preferred to the leader.
+    /// The caller, if it is a core. Its own replica is preferred to the leader, except for reads of
+    /// the newest messages.
     fn local_node(&self) -> Option<NodeId>;
 
     /// Fails if the core does not respond.
@@ -124,12 +125,14 @@ impl ShardClient {
         origin: impl FnOnce() -> Origin,
         shard: u8,
         commands: Vec<ShardCommand>,
+        urgency: Urgency,
     ) -> Result<ShardOutcome, FeedRefusal> {
         let sequencer = Arc::clone(self.sequencers.lock().entry(shard).or_default());
         let mut sequencer = sequencer.lock().await;
         let request = LogRequest::Propose {
             shard,
             request: sequencer.encode_next(origin(), commands),
+            urgency,
         };
         let mut backoff = Backoff::default();
         loop {
@@ -254,7 +257,7 @@ impl ShardClient {
     ) -> Result<LogResponse, FeedRefusal> {
         let shard = request.shard();
         let mut replicas = cores.replicas(shard);
-        let local = cores.local_node();
+        let local = cores.local_node().filter(|_| !needs_newest(request));
         self.routes
             .lock()
             .rank(shard, &mut replicas, local, Instant::now());
@@ -291,8 +294,11 @@ impl ShardClient {
                     refusal = Some(refused);
                 }
                 Ok(LogReply { leader, response }) => {
-                    for overtaken in awaited.iter().take_while(|earlier| **earlier != core) {
-                        routes.suspect(*overtaken, now);
+                    // A catch-up read can be slow on a core that is well.
+                    if !matches!(request, LogRequest::CatchUp(_)) {
+                        for overtaken in awaited.iter().take_while(|earlier| **earlier != core) {
+                            routes.suspect(*overtaken, now);
+                        }
                     }
                     routes.on_reply(shard, core, leader);
                     return Ok(response);
@@ -304,6 +310,15 @@ impl ShardClient {
             }
             awaited.retain(|other| *other != core);
         }
+    }
+}
+
+/// Whether a client waits for the newest messages. Followers learn late that those are committed.
+fn needs_newest(request: &LogRequest) -> bool {
+    match request {
+        LogRequest::Read(_) => true,
+        LogRequest::CatchUp(read) => read.depth == ReadDepth::Recent,
+        _ => false,
     }
 }
 

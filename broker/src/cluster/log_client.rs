@@ -117,17 +117,24 @@ impl LogClient {
 
     /// Sends the next queued batch of each shard that has no write in flight. Returns the time at
     /// which to call this again for the batches that linger.
-    pub(crate) fn write(self: &Arc<Self>, now: MonotonicTime) -> MonotonicTime {
+    pub(crate) fn write(self: &Arc<Self>) -> MonotonicTime {
+        let shards = self.shards();
+        if shards.is_empty() {
+            return MonotonicTime::NEVER;
+        }
+        let now = self.clock.now();
+        let cluster_time = || self.control.cluster_time();
         let mut retry_at = MonotonicTime::NEVER;
-        for (shard_index, shard) in (0..).zip(self.shards()) {
-            if let Some(mut batch) = shard.writer.start_write(now, &mut retry_at) {
+        for (shard_index, shard) in (0..).zip(shards) {
+            if let Some(mut batch) = shard.writer.start_write(now, cluster_time, &mut retry_at) {
                 let bytes = batch.bytes;
                 let waiters = std::mem::take(&mut batch.waiters);
                 let client = Arc::clone(self);
                 let done = move |outcome| client.on_written(shard_index, bytes, waiters, outcome);
+                let urgency = batch.urgency();
                 let commands = batch.into_commands();
                 self.control
-                    .write_log(shard_index, commands, Box::new(done));
+                    .write_log(shard_index, commands, urgency, Box::new(done));
             }
         }
         retry_at
@@ -162,6 +169,7 @@ impl LogClient {
         for reply in outcome.iter().flatten() {
             if let ShardReply::Appended { end } = reply {
                 log_shard.appended.store(end.get(), Ordering::Release);
+                log_shard.writer.record_end(*end, self.clock.now());
             }
         }
         for (reactor, mailbox) in self.mailboxes.iter().enumerate() {
@@ -180,7 +188,7 @@ impl LogClient {
                 .broadcast(|| ReactorEvent::BackpressureChanged);
         }
         // The reactors that appended lingering messages come back for them.
-        self.write(self.clock.now());
+        self.write();
     }
 
     /// Starts following the end of each shard, unless that has already been started.

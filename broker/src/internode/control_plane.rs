@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::message_log::{
     Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
-    ShardReply,
+    ShardReply, Urgency,
 };
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
@@ -21,8 +21,8 @@ pub const BRIEF_VISIBILITY_WAIT: Duration = Duration::from_millis(250);
 pub trait ControlPlane: Send + Sync + 'static {
     /// Commits and applies `commands` in order, after everything the same caller proposed before,
     /// then calls `done` from any thread. `done` is called exactly once per call, in call order,
-    /// and after a commit only once the view includes it. There is no timeout: without a quorum,
-    /// the call stays pending.
+    /// and after a commit only once the view includes it; cursor commits are not part of the view.
+    /// There is no timeout: without a quorum, the call stays pending.
     fn propose(&self, commands: Vec<Command>, done: ProposalCallback);
 
     /// Calls `read` with the view, this node's local copy of the cluster state. A lock is held
@@ -44,7 +44,13 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// Commits `commands` to a shard of the message log, then calls `done` from any thread. At most
     /// one call per shard may be in flight. Must not be called until the view shows that the log
     /// has been created.
-    fn write_log(&self, _shard: u8, _commands: Vec<ShardCommand>, done: WriteCallback) {
+    fn write_log(
+        &self,
+        _shard: u8,
+        _commands: Vec<ShardCommand>,
+        _urgency: Urgency,
+        done: WriteCallback,
+    ) {
         done(Err(no_log_error()));
     }
 

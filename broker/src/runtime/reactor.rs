@@ -672,7 +672,7 @@ impl Reactor {
     /// Sends what the turn has queued for the cluster state, the log, other reactors and peers.
     fn send_queued(&mut self) {
         self.shared.proposer.submit();
-        self.log_write_due = self.shared.log.write(self.turn.now());
+        self.log_write_due = self.shared.log.write();
         self.delivery.dispatches().flush(&self.shared.mailboxes);
         self.forward_handler().send_batches();
         self.run_effects();
@@ -747,6 +747,9 @@ impl Reactor {
                     );
                     self.ownership_handler().on_offline(session);
                 }
+            }
+            Effect::SetCheckpointTimer => {
+                Checkpoints::set_timer(self.shared.control.cluster_time(), &mut self.turn);
             }
             Effect::ResumePublishers => {
                 self.forwarder.forget_congestion();

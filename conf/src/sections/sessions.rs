@@ -8,17 +8,19 @@ use crate::value::consumer_pattern::ConsumerPattern;
 use crate::value::human_duration::HumanDuration;
 use crate::value::syntax::{duration, integer, list, parsed, size};
 
-/// With the default number of shards, leaves room for a few maximum-size entries in each.
+/// Leaves room for a few maximum-size entries in each of four shards.
 const MIN_LOG_BYTES: u64 = 64_000_000;
 
 section! {
     /// Limits of the message log, in which cores store messages for persistent sessions.
     pub struct SessionsConfig {
         /// Number of shards in the message log, each a Raft group. More shards let more core nodes
-        /// share the load: use at least as many as you expect to have core nodes. Takes effect only
-        /// on the node that forms the cluster, and cannot be changed afterwards.
-        #[key(integer(1..=MAX_SHARDS as u32), default = 4)]
-        pub log_shards: u8,
+        /// share the load, but each costs CPU time at low rates. By default there is one, or one
+        /// per core node if `cluster.bootstrap_expect` exceeds `log_replicas`. Set it if the cluster
+        /// will grow beyond that. Takes effect only on the node that forms the cluster, and cannot
+        /// be changed afterwards.
+        #[key(integer(1..=MAX_SHARDS as u32).optional(), example = 5)]
+        pub log_shards: Option<u8>,
 
         /// Replication factor of each shard, capped at the number of core nodes. A shard accepts
         /// writes while a majority of its replicas is up. Takes effect only on the node that forms
@@ -65,5 +67,15 @@ section! {
         /// replicas has this much. Use the same value on all cores.
         #[key(size(1..=u64::MAX), default = "500MB", live = true)]
         pub min_free_disk: ByteSize,
+    }
+}
+
+impl SessionsConfig {
+    /// The number of shards of a cluster that this node forms. Cores that all store the whole log
+    /// gain little from dividing it, and would pay for a Raft entry in each shard.
+    pub fn shard_count(&self, expected_cores: Option<u16>) -> u8 {
+        let cores = expected_cores.unwrap_or(1).min(MAX_SHARDS as u16) as u8;
+        let automatic = if cores > self.log_replicas { cores } else { 1 };
+        self.log_shards.unwrap_or(automatic)
     }
 }

@@ -1,5 +1,6 @@
 //! Records the changes of each applied Raft entry in the feed's ring buffer.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -24,8 +25,9 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 pub(crate) struct FeedLog {
     /// `None` while the cluster has no replicants, which saves the ring's memory.
     ring: Mutex<Option<Ring>>,
-    /// Incremented for every applied entry and restored snapshot, to wake long polls.
-    changed: watch::Sender<u64>,
+    /// The revision of the last restored snapshot or entry that is not [quiet](Applied::is_quiet).
+    /// Only those wake the long polls. It changes while `ring` is locked.
+    announced: watch::Sender<Revision>,
     inner: Arc<dyn ApplyObserver>,
 }
 
@@ -33,13 +35,21 @@ impl FeedLog {
     pub(crate) fn new(inner: Arc<dyn ApplyObserver>) -> Self {
         Self {
             ring: Mutex::default(),
-            changed: watch::Sender::new(0),
+            announced: watch::Sender::default(),
             inner,
         }
     }
 
-    pub(crate) fn watch(&self) -> watch::Receiver<u64> {
-        self.changed.subscribe()
+    pub(crate) fn watch_announced(&self) -> watch::Receiver<Revision> {
+        self.announced.subscribe()
+    }
+
+    /// The newest revisions, between which there are only quiet entries.
+    pub(crate) fn quiet_revisions(&self) -> RangeInclusive<Revision> {
+        let ring = self.ring.lock();
+        let announced = *self.announced.borrow();
+        let end = ring.as_ref().map_or(announced, |ring| ring.end().revision);
+        announced..=end
     }
 
     /// Captures a snapshot for `node` and pins the entries that follow it. No entry can be applied
@@ -90,6 +100,9 @@ impl FeedLog {
     /// and go. `applied` is `None` for blank and Raft membership entries.
     fn record(&self, state: &ClusterState, applied: Option<&Applied>) {
         let mut ring = self.ring.lock();
+        if !applied.is_some_and(Applied::is_quiet) {
+            self.announced.send_replace(state.revision());
+        }
         if !state.view().has_replicants() {
             *ring = None;
         } else if let Some(ring) = &mut *ring {
@@ -108,11 +121,6 @@ impl FeedLog {
             *ring = Some(Ring::new(position_of(state), RING_BYTES));
         }
     }
-
-    fn notify_changed(&self) {
-        self.changed
-            .send_modify(|count| *count = count.wrapping_add(1));
-    }
 }
 
 impl ApplyObserver for FeedLog {
@@ -124,7 +132,6 @@ impl ApplyObserver for FeedLog {
             "applied"
         );
         self.record(state, applied);
-        self.notify_changed();
         self.inner.applied(state, applied);
     }
 
@@ -132,8 +139,10 @@ impl ApplyObserver for FeedLog {
         let has_replicants = state.view().has_replicants();
         // The state was replaced by a Raft snapshot, so the recorded entries no longer lead up to
         // it.
-        *self.ring.lock() = has_replicants.then(|| Ring::new(position_of(state), RING_BYTES));
-        self.notify_changed();
+        let mut ring = self.ring.lock();
+        *ring = has_replicants.then(|| Ring::new(position_of(state), RING_BYTES));
+        self.announced.send_replace(state.revision());
+        drop(ring);
         self.inner.restored(state);
     }
 }

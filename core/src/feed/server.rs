@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
+use quorate_model::message_log::Urgency;
 use quorate_model::protocol::feed::{FeedPoll, FeedRefusal, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Request;
@@ -141,11 +142,14 @@ impl FeedServer {
     }
 
     /// Long poll: returns on new entries, on a higher visibility watermark, or after
-    /// `LONG_POLL_TIMEOUT`. A poll that asks for no lease returns at once.
+    /// `LONG_POLL_TIMEOUT`. A poll that asks for no lease returns at once. Quiet entries, and the
+    /// watermark's passing them, are sent with whatever comes next.
     async fn poll(&self, from: &KnownPeer, poll: FeedPoll) -> FeedResponse {
         let processed = Some(poll.processed);
         self.subscribers
             .record_poll(from.origin(), poll.poll_seq, processed);
+        self.subscribers
+            .signal_progress(from.node, &self.log.quiet_revisions());
         // A replicant that polls no longer needs its snapshot.
         self.transfers.finish(from.node);
         let deadline = if self.health.is_lagging() || self.health.may_be_cut_off() {
@@ -153,7 +157,7 @@ impl FeedServer {
         } else {
             Instant::now() + LONG_POLL_TIMEOUT
         };
-        let mut log_changed = self.log.watch();
+        let mut announced = self.log.watch_announced();
         let mut watermark = self.watermark.clone();
         loop {
             // The lease agent stops first when the core shuts down. The replicant's progress then
@@ -161,7 +165,7 @@ impl FeedServer {
             if watermark.has_changed().is_err() {
                 return FeedResponse::Refused(FeedRefusal::unavailable("this core is stopping"));
             }
-            log_changed.borrow_and_update();
+            let announced_revision = *announced.borrow_and_update();
             let visible = *watermark.borrow_and_update();
             // Read before the log, so that `core_revision` covers every entry that the lease
             // depends on.
@@ -171,7 +175,9 @@ impl FeedServer {
                 Err(reason) => return FeedResponse::Resync(reason),
             };
             let timed_out = Instant::now() >= deadline;
-            if range.is_some() || visible > poll.watermark || timed_out || poll.poll_seq.is_none() {
+            let has_entries = range.is_some() && announced_revision > poll.after;
+            let has_watermark = visible.min(announced_revision) > poll.watermark;
+            if has_entries || has_watermark || timed_out || poll.poll_seq.is_none() {
                 let empty_update = FeedUpdate {
                     revision: poll.after,
                     chain_hash: poll.chain_hash,
@@ -200,7 +206,7 @@ impl FeedServer {
                 });
             }
             tokio::select! {
-                Ok(()) = log_changed.changed() => {}
+                Ok(()) = announced.changed() => {}
                 _ = watermark.changed() => {}
                 () = tokio::time::sleep_until(deadline) => {}
             }
@@ -220,6 +226,9 @@ impl FeedServer {
             let detail = String::from("only cores may propose this command");
             return Err(FeedRefusal::NotAllowed { detail });
         }
-        self.core.replica().relay(request, bytes).await
+        self.core
+            .replica()
+            .relay(request, bytes, Urgency::Immediate)
+            .await
     }
 }

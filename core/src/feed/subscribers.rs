@@ -2,6 +2,7 @@
 //! how much of this the leader knows. They are unrelated to MQTT subscribers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -15,7 +16,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(crate) struct FeedSubscribers {
     by_node: Mutex<BTreeMap<NodeId, Subscriber>>,
-    /// Signalled when a subscriber has progress that the leader does not know of.
+    /// Signalled when the subscribers' progress is to be reported to the leader.
     pub(crate) progressed: Notify,
     /// Signalled when a subscriber needs its first lease.
     pub(crate) arrived: Notify,
@@ -62,7 +63,20 @@ impl FeedSubscribers {
         // A replicant that fetches a snapshot has discarded its previous lease.
         subscriber.granted_seq = subscriber.granted_seq.filter(|_| processed.is_some());
         subscriber.processed = processed.unwrap_or(subscriber.processed);
-        if subscriber.reported != Some(subscriber.processed) {
+    }
+
+    /// Triggers a report of the progress of `node`, unless it lies within the `quiet` revisions. Such
+    /// progress is reported at the next renewal, because no subscription waits for it.
+    pub(crate) fn signal_progress(&self, node: NodeId, quiet: &RangeInclusive<Revision>) {
+        let subscribers = self.by_node.lock();
+        let Some(subscriber) = subscribers.get(&node) else {
+            return;
+        };
+        let can_wait = subscriber.reported.is_some_and(|reported| {
+            let is_quiet = quiet.contains(&reported) && quiet.contains(&subscriber.processed);
+            is_quiet || reported == subscriber.processed
+        });
+        if !can_wait {
             self.progressed.notify_one();
         }
     }
@@ -76,10 +90,16 @@ impl FeedSubscribers {
             .and_then(|subscriber| subscriber.granted_seq)
     }
 
-    /// Returns the subscribers that have asked for a lease since their last, and removes idle ones.
+    /// Returns the subscribers that have asked for a lease since their last. Also removes idle ones,
+    /// and triggers a report of all progress.
     pub(crate) fn pending_renewals(&self) -> SubscriberReport {
         let mut subscribers = self.by_node.lock();
         subscribers.retain(|_, subscriber| subscriber.last_seen.elapsed() < IDLE_TIMEOUT);
+        let is_unreported =
+            |subscriber: &Subscriber| subscriber.reported != Some(subscriber.processed);
+        if subscribers.values().any(is_unreported) {
+            self.progressed.notify_one();
+        }
         let pending = subscribers
             .iter()
             .filter(|(_, subscriber)| subscriber.granted_seq != subscriber.poll_seq);

@@ -106,13 +106,14 @@ impl LeaseService {
         let core = &self.core;
         loop {
             let last_check = Instant::now();
-            tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+            core.sleep_aligned(EXPIRY_CHECK_INTERVAL).await;
             let metrics = core.metrics();
             if metrics.role != Role::Leader {
                 continue;
             }
             let leases = &self.leases;
-            let is_leader = self.confirm_leadership(metrics.term).await;
+            let is_leader = core.replica().group().is_recently_acknowledged()
+                || self.confirm_leadership(metrics.term).await;
             if !is_leader
                 || metrics.has_lost_quorum()
                 || last_check.elapsed() > 4 * EXPIRY_CHECK_INTERVAL
@@ -126,7 +127,7 @@ impl LeaseService {
             // if another term begins after `decided_at`.
             let (expired, decided_at) =
                 core.read_local(|state| (leases.expired(metrics.term, state), state.revision()));
-            // Confirm leadership again, now that the deadlines have been read: a leader that was
+            // Confirm leadership now that the deadlines have been read: a leader that was
             // deposed in the meantime has missed renewals.
             if expired.is_empty() || !self.confirm_leadership(metrics.term).await {
                 continue;

@@ -66,6 +66,7 @@ pub(crate) struct ActiveMember {
     transport: Transport,
     peer_sync: Arc<PeerSync>,
     watermark: watch::Receiver<Revision>,
+    announced: watch::Receiver<Revision>,
     lease_deadline: watch::Receiver<Option<Instant>>,
     status: watch::Receiver<IncarnationStatus>,
     shard_damage: Arc<SetOnce<Damage>>,
@@ -108,6 +109,7 @@ impl ActiveMember {
         // Each applied entry passes through `peer_sync`, then `feed_log`, which records it for
         // replicants, and then the node's own observer.
         let feed_log = Arc::new(FeedLog::new(Arc::clone(&context.observer)));
+        let announced = feed_log.watch_announced();
         let peer_sync = PeerSync::new(
             node,
             Arc::clone(&directory),
@@ -326,6 +328,7 @@ impl ActiveMember {
             transport,
             peer_sync,
             watermark,
+            announced,
             lease_deadline,
             status,
             shard_damage,
@@ -365,6 +368,26 @@ impl ActiveMember {
 
     pub(crate) fn lease_deadline(&self) -> Option<Instant> {
         *self.lease_deadline.borrow()
+    }
+
+    pub(crate) fn announced_revision(&self) -> Revision {
+        *self.announced.borrow()
+    }
+
+    /// Resolves when the status or the sync generation may have changed since this call.
+    pub(crate) fn changed(&self) -> BoxFuture<'static, ()> {
+        let mut status = self.status.clone();
+        status.mark_unchanged();
+        let mut members = self.peer_sync.subscribe();
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                Ok(()) = status.changed() => {}
+                Ok(()) = members.changed() => {}
+                // The incarnation has stopped.
+                else => std::future::pending().await,
+            }
+        })
     }
 
     pub(crate) fn watermark(&self) -> Revision {

@@ -70,7 +70,7 @@ pub(crate) async fn run(core: Core) {
             }
             None => {}
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        core.sleep_aligned(POLL_INTERVAL).await;
     }
 }
 

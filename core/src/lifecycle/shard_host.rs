@@ -21,7 +21,7 @@ use crate::membership::reconciler::{ReconciledGroup, Reconciler};
 use crate::message_log::retention::collector;
 use crate::message_log::server::LogServer;
 use crate::message_log::shared::fetch;
-use crate::message_log::{Shard, leader_balance};
+use crate::message_log::{Shard, leader_balance, tail};
 use crate::raft::membership::{FormError, form};
 use crate::raft::supervisor::CoreFailure;
 use crate::state::core::Core;
@@ -221,6 +221,7 @@ impl ShardHost {
                 .boxed(),
             collector::run(Arc::clone(&self.log), shard.clone()).boxed(),
             fetch::run(self.core().clone(), shard.clone()).boxed(),
+            tail::wake_readers(self.core().clone(), shard.clone()).boxed(),
             leader_balance::run(peers.clone(), shard.clone()).boxed(),
             Arc::clone(&self.health)
                 .watch(peers.clone(), Arc::clone(shard.replica.group()))

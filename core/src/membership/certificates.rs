@@ -114,7 +114,8 @@ impl Certificates {
             return;
         }
         loop {
-            tokio::time::sleep(self.context.settings.timing.certificate_check).await;
+            let interval = self.context.settings.timing.certificate_check;
+            self.peers.core().sleep_aligned(interval).await;
             let membership = self.identity.membership();
             let node = self.peers.core().node();
             let Some(membership) = &membership.filter(|membership| membership.node == node) else {

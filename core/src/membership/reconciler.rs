@@ -16,6 +16,7 @@ use quorate_model::cluster::rules::{RaftMembership, ReconcileStep, next_step};
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::{PlacementEvent, ReplicaState, ShardPlacement};
 use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
 use tokio::sync::watch;
 
 use crate::local::platform::{FaultPoint, Platform};
@@ -66,16 +67,36 @@ impl ReconciledGroup {
             );
         };
         let read = core.read_with_timeout(COMMIT_TIMEOUT, |state| {
-            let placement = state.view().log_layout()?.shard(shard.number)?;
-            let active = placement.nodes(|state| state == ReplicaState::Active);
-            let members = active.filter_map(|node| state.view().member(node).cloned());
-            Some((members.collect(), Some(placement.clone())))
+            let (members, placement) = shard_members(state.view(), shard.number)?;
+            Some((members, Some(placement)))
         });
         read.await
             .ok()
             .and_then(|read| read.value)
             .unwrap_or_default()
     }
+
+    /// Whether the local state shows that the group is a shard with nothing to change. If that state
+    /// is outdated, a later round notices.
+    fn is_settled_shard(&self, core: &Core, raft: &RaftMembership) -> bool {
+        let Self::Shard(shard) = self else {
+            return false;
+        };
+        let local = core.read_local(|state| shard_members(state.view(), shard.number));
+        local.is_some_and(|(members, placement)| {
+            placement.is_settled()
+                && raft.voters.len() >= target_voter_count(&members)
+                && next_step(members.iter(), raft).is_none()
+        })
+    }
+}
+
+/// The cores that are to store a shard, and its placement.
+fn shard_members(view: &ClusterView, shard: u8) -> Option<(Vec<Member>, ShardPlacement)> {
+    let placement = view.log_layout()?.shard(shard)?;
+    let active = placement.nodes(|state| state == ReplicaState::Active);
+    let members = active.filter_map(|node| view.member(node).cloned());
+    Some((members.collect(), placement.clone()))
 }
 
 enum RoundOutcome {
@@ -106,7 +127,7 @@ impl Reconciler {
             tokio::select! {
                 biased;
                 result = changed.changed() => if result.is_err() { return },
-                () = tokio::time::sleep(delay) => {}
+                () = self.peers.core().sleep_aligned(delay) => {}
             }
         }
     }
@@ -119,11 +140,6 @@ impl Reconciler {
         if metrics.role != Role::Leader {
             return RoundOutcome::Idle;
         }
-        let (members, placement) = target.members(core).await;
-        // The member table could not be read, or has not been written yet.
-        if members.is_empty() {
-            return RoundOutcome::Blocked;
-        }
         let mut raft = RaftMembership {
             leader: metrics.node,
             voters: metrics.voters.clone(),
@@ -132,6 +148,14 @@ impl Reconciler {
             deferred_removals: BTreeSet::new(),
             deferred_demotions: BTreeSet::new(),
         };
+        if !metrics.is_joint && target.is_settled_shard(core, &raft) {
+            return RoundOutcome::Idle;
+        }
+        let (members, placement) = target.members(core).await;
+        // The member table could not be read, or has not been written yet.
+        if members.is_empty() {
+            return RoundOutcome::Blocked;
+        }
         loop {
             // `next_step` chooses a change. If the change is unsafe now, record that in `raft` so
             // that the next call chooses a different one.

@@ -26,7 +26,7 @@ pub(crate) async fn run(peers: Peers, shard: Shard) {
     let mut ready_since = Instant::now();
     let mut previous = None;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        core.sleep_aligned(CHECK_INTERVAL).await;
         let candidate = transfer_target(core, &shard);
         if candidate.is_none() || candidate != previous {
             ready_since = Instant::now();

@@ -13,7 +13,7 @@
 //! - `shards`, `shard`, `machine`: the Raft groups and their state machine.
 //! - `link`: carries the Raft traffic of all shards over one RPC service.
 //! - `server`: serves appends and reads.
-//! - `routed`: matches the newest messages once, for the reads of all nodes.
+//! - `tail`: passes the newest messages to the nodes that have sessions for them.
 //! - `catch_up`: reads the messages that sessions have missed.
 //! - `backlog`, `survey`: measure given backlogs, and find the largest.
 //! - `export`: copies a shard for a backup or a recovery.
@@ -30,12 +30,12 @@ pub(crate) mod leader_balance;
 mod link;
 mod machine;
 pub(crate) mod retention;
-mod routed;
 pub(crate) mod server;
 mod shard;
 pub(crate) mod shards;
 pub(crate) mod shared;
 mod survey;
+pub(crate) mod tail;
 
 pub(crate) use link::{ShardLink, split_shard_number};
 #[cfg(test)]

@@ -13,16 +13,14 @@ use futures::future::BoxFuture;
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp};
 use quorate_model::message_log::{
     Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogRead,
-    LogReply, LogRequest, LogResponse, MessageBatch, MessageBatchWriter, ShardBacklogs,
-    ShardCommand, ShardReply, ShardSize, ShardSurvey, SurveyQuery,
+    LogReply, LogRequest, LogResponse, MessageBatch, ShardBacklogs, ShardCommand, ShardReply,
+    ShardSize, ShardSurvey, SurveyQuery, Urgency,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::{OwnersSnapshot, ReadPosition, SessionsSnapshot};
-use quorate_raft_store::StoreError;
 use quorate_transport::{KnownPeer, LogCores, Service, ShardClient, replicas_in};
-use tokio::time::Instant;
 
 use crate::health::Health;
 use crate::message_log::index::{IndexError, IndexSnapshot, Period, Subscriptions};
@@ -30,18 +28,12 @@ use crate::message_log::retention::{backpressure, budget};
 use crate::message_log::shards::Shards;
 use crate::message_log::shared::fetch;
 use crate::message_log::survey::Survey;
+use crate::message_log::tail::{self, LONG_POLL_TIMEOUT};
 use crate::message_log::{Shard, backlog, catch_up};
 use crate::peers::client::Peers;
 use crate::raft::propose::proposer::ProposeError;
-use crate::state::core::Core;
 use crate::state::members::is_live;
 
-/// How long a request is held when there are no new messages.
-pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long one request may scan for matching messages before it returns the offset it has reached.
-const SCAN_TIME_LIMIT: Duration = Duration::from_millis(50);
-/// Approximate size limit of a tail read.
-const MAX_READ_BYTES: usize = 1 << 20;
 /// A catch-up read skips its remaining sessions once it has this many filters.
 const MAX_CATCH_UP_FILTERS: usize = 16_384;
 /// How often a query is tried on a new copy of the index, if a compaction overtakes it.
@@ -79,7 +71,11 @@ impl LogServer {
     /// `from` is `None` for this core's own requests.
     async fn reply(&self, from: Option<&KnownPeer>, request: &LogRequest) -> LogReply {
         let response = match request {
-            LogRequest::Propose { shard, request } => self.propose(from, *shard, request).await,
+            LogRequest::Propose {
+                shard,
+                request,
+                urgency,
+            } => self.propose(from, *shard, request, *urgency).await,
             LogRequest::Read(read) => self.serve_read(from, read).await,
             LogRequest::FetchGroup(request) => self.serve_fetch(from, request).await,
             LogRequest::CatchUp(read) => self.serve_catch_up(from, read).await,
@@ -122,6 +118,7 @@ impl LogServer {
         from: Option<&KnownPeer>,
         shard: u8,
         bytes: &[u8],
+        urgency: Urgency,
     ) -> Result<LogResponse, FeedRefusal> {
         let request =
             wire::decode_request::<ShardCommand>(bytes).map_err(FeedRefusal::malformed)?;
@@ -142,7 +139,7 @@ impl LogServer {
         if !has_waited && self.must_wait(&shard, &request.commands) {
             return Err(FeedRefusal::unavailable("the shard is reclaiming space"));
         }
-        let outcome = shard.replica.relay(request, bytes).await?;
+        let outcome = shard.replica.relay(request, bytes, urgency).await?;
         Ok(LogResponse::Proposed { outcome })
     }
 
@@ -173,7 +170,7 @@ impl LogServer {
         let shard = self.shard(read.shard)?;
         let core = self.peers.core();
         let node = from.map_or(core.node(), |from| from.node);
-        let batch = serve_read(&shard, core, node, read).await?;
+        let batch = tail::read(&shard, core, node, read).await?;
         // If the node was marked down during the read, its routes were gone and messages may have
         // been skipped.
         self.check_live(from)?;
@@ -367,6 +364,7 @@ impl LogServer {
         &self,
         shard: u8,
         commands: Vec<ShardCommand>,
+        urgency: Urgency,
     ) -> Result<Vec<ShardReply>, ProposeError> {
         let group = self.peers.core().replica().group();
         let write = async {
@@ -379,7 +377,9 @@ impl LogServer {
                 tokio::time::sleep(backpressure::RECHECK_INTERVAL).await;
             }
             let origin = || group.origin();
-            self.client.write(self, origin, shard, commands).await
+            self.client
+                .write(self, origin, shard, commands, urgency)
+                .await
         };
         match group.stop.run_until_cancelled(write).await {
             Some(Ok(outcome)) => outcome.map_err(ProposeError::Rejected),
@@ -425,15 +425,7 @@ impl LogServer {
         shard: u8,
         from: Offset,
     ) -> Result<MessageBatch, FeedRefusal> {
-        let deadline = Instant::now() + LONG_POLL_TIMEOUT;
-        tail(
-            &self.shard(shard)?,
-            self.peers.core(),
-            Reader::All,
-            from,
-            deadline,
-        )
-        .await
+        tail::read_all(&self.shard(shard)?, self.peers.core(), from).await
     }
 }
 
@@ -465,135 +457,6 @@ impl LogCores for LogServer {
             let reply = call.await.map_err(FeedRefusal::unavailable)?;
             LogReply::decode(&reply).map_err(FeedRefusal::unavailable)
         })
-    }
-}
-
-async fn serve_read(
-    shard: &Shard,
-    core: &Core,
-    node: NodeId,
-    read: &LogRead,
-) -> Result<MessageBatch, FeedRefusal> {
-    // A read from `END` asks only for the shard's end offset.
-    if read.from == LogRead::END {
-        return Ok(MessageBatch::empty(shard.end_offset()));
-    }
-    let deadline = Instant::now() + LONG_POLL_TIMEOUT;
-    // Wait until this core has applied the reader's subscriptions, or messages would be skipped.
-    let entry_count = read.min_revision.get().saturating_add(1);
-    let caught_up = core.replica().wait_applied(entry_count);
-    if tokio::time::timeout_at(deadline, caught_up).await != Ok(true) {
-        return Ok(MessageBatch::empty(read.from));
-    }
-    // Route lookups omit this node's own routes, so its own broker gets every message and does the
-    // filtering itself.
-    let reader = if node == core.node() {
-        Reader::Local
-    } else {
-        Reader::Node(node, read.min_revision)
-    };
-    tail(shard, core, reader, read.from, deadline).await
-}
-
-/// Which messages a tail read returns.
-#[derive(Clone, Copy)]
-enum Reader {
-    All,
-    /// All whose publishers' revisions this core has applied.
-    Local,
-    /// Those for the sessions of a node, by its routes as of a revision or later.
-    Node(NodeId, Revision),
-}
-
-impl Reader {
-    /// Reads a bounded part of the shard. The batch ends at `from` if there is nothing to read yet.
-    async fn read(
-        self,
-        shard: &Shard,
-        core: &Core,
-        from: Offset,
-    ) -> Result<MessageBatch, StoreError> {
-        let revision = match self {
-            Self::All => Revision::new(u64::MAX),
-            Self::Local => core.read_local(|state| state.revision()),
-            Self::Node(node, min_revision) => {
-                return read_routed(shard, core, node, min_revision, from).await;
-            }
-        };
-        match shard.read(from, MAX_READ_BYTES).await? {
-            Some(entries) => entries.collect(revision, MAX_READ_BYTES),
-            None => Ok(MessageBatch::empty(from)),
-        }
-    }
-}
-
-async fn read_routed(
-    shard: &Shard,
-    core: &Core,
-    node: NodeId,
-    min_revision: Revision,
-    mut from: Offset,
-) -> Result<MessageBatch, StoreError> {
-    let mut selected = MessageBatchWriter::default();
-    let end = shard.end_offset();
-    let deadline = Instant::now() + SCAN_TIME_LIMIT;
-    while from < end && Instant::now() < deadline {
-        let Some(routed) = shard.routed.get(shard, core, from, min_revision).await? else {
-            break;
-        };
-        for message in routed
-            .read_by(node)
-            .filter(|message| message.offset >= from)
-        {
-            if selected.len() >= MAX_READ_BYTES {
-                return Ok(selected.finish(message.offset));
-            }
-            selected.add(&message);
-        }
-        from = routed.end();
-    }
-    Ok(selected.finish(from))
-}
-
-/// Reads from offset `from` until there are messages for `reader` or the deadline passes.
-async fn tail(
-    shard: &Shard,
-    core: &Core,
-    reader: Reader,
-    mut from: Offset,
-    deadline: Instant,
-) -> Result<MessageBatch, FeedRefusal> {
-    let mut shard_applied = shard.replica.watch_applied();
-    let mut state_applied = core.watch_applied();
-    loop {
-        shard_applied.borrow_and_update();
-        state_applied.borrow_and_update();
-        let batch = reader
-            .read(shard, core, from)
-            .await
-            .map_err(FeedRefusal::unavailable)?;
-        // Skip trimmed offsets here, because a read of a fully trimmed shard does not advance.
-        let next = batch.next.max(from).max(shard.trim_offset());
-        if !batch.is_empty() {
-            return Ok(batch);
-        }
-        if Instant::now() >= deadline {
-            return Ok(MessageBatch::empty(next));
-        }
-        let has_advanced = next > std::mem::replace(&mut from, next);
-        let has_more = from < shard.end_offset();
-        if has_advanced && has_more {
-            // A long run of unwanted messages must not starve other tasks.
-            tokio::task::yield_now().await;
-            continue;
-        }
-        tokio::select! {
-            biased;
-            () = tokio::time::sleep_until(deadline) => return Ok(MessageBatch::empty(from)),
-            Ok(()) = shard_applied.changed() => {}
-            // The next message may have been routed at a revision that this core lacks.
-            Ok(()) = state_applied.changed(), if has_more => {}
-        }
     }
 }
 

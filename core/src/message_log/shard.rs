@@ -27,11 +27,12 @@ use crate::config::CoreConfig;
 use crate::message_log::index::{AttachmentId, Attachments, IndexError, IndexSnapshot};
 use crate::message_log::machine::{self, ShardMachine};
 use crate::message_log::retention::purge;
-use crate::message_log::routed::RoutedCache;
+use crate::message_log::tail::{ParkedReads, RoutedCache};
 use crate::message_log::{ShardLink, SharedDispatcher};
 use crate::raft::io_mode::IoMode;
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState, StartError};
+use crate::raft::types::GroupKind;
 
 /// Size of the entry cache, which serves slightly lagging followers and readers from memory.
 const CACHE_BYTES: usize = 8 << 20;
@@ -48,6 +49,7 @@ pub(crate) struct Shard {
     /// Assigns messages to shared subscriptions while this core leads the shard.
     pub(crate) dispatcher: Arc<SharedDispatcher>,
     pub(super) routed: Arc<RoutedCache>,
+    pub(super) parked_reads: Arc<ParkedReads>,
     pub(super) machine: Arc<RwLock<ShardMachine>>,
     /// The Raft log is not purged while this has receivers.
     pub(super) purge_holds: watch::Sender<()>,
@@ -100,6 +102,7 @@ impl Shard {
             batch_cache,
             applied: applied.clone(),
             new_validator: || Box::<ShardChunkValidator>::default(),
+            kind: GroupKind::Shard,
         };
         let offload = io.store_config(&config).offload;
         let link = Arc::new(ShardLink { number, link });
@@ -113,6 +116,7 @@ impl Shard {
             number,
             dispatcher: Arc::default(),
             routed: Arc::default(),
+            parked_reads: Arc::default(),
             offload,
             blocking_tasks: Arc::new(Semaphore::new(MAX_BLOCKING_TASKS)),
             machine,

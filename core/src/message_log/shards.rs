@@ -91,6 +91,8 @@ impl Shards {
     /// an earlier acknowledgement may have come from a core that is about to delete its replica.
     pub(crate) async fn leader_reports(&self) -> Vec<ShardLeaderReport> {
         let reports = self.all().into_iter().map(|shard| async move {
+            // If the leader has failed, a quiescent follower has yet to notice.
+            shard.replica.group().quiescence.record_request();
             shard.replica.leader_term()?;
             let confirmation = shard.replica.confirm_leadership();
             let confirmation = tokio::time::timeout(CONFIRMATION_TIMEOUT, confirmation);

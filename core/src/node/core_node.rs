@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use quorate_model::admin::AuditRecord;
 use quorate_model::cluster::event::Event;
 use quorate_model::cluster::node_name::NodeName;
@@ -14,7 +15,7 @@ use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp, TokenId};
 use quorate_model::message_log::{
     Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
-    ShardReply,
+    ShardReply, Urgency,
 };
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
 use quorate_model::protocol::feed::FeedRefusal;
@@ -264,6 +265,22 @@ impl CoreNode {
         Some(self.active()?.sync_generation())
     }
 
+    /// Resolves when [`Self::is_up`] or [`Self::sync_generation`] may have changed since this call.
+    /// Never resolves outside a cluster.
+    pub fn incarnation_changed(&self) -> BoxFuture<'static, ()> {
+        match self.active() {
+            Some(active) => active.changed(),
+            None => Box::pin(std::future::pending()),
+        }
+    }
+
+    /// The last revision that the feed has announced. Later ones have changed only cursors, and
+    /// the replicants are in no hurry to learn of them.
+    pub fn announced_revision(&self) -> Revision {
+        let active = self.active();
+        active.map_or(Revision::default(), |active| active.announced_revision())
+    }
+
     /// Waits until every node that serves clients has applied `revision`. Returns false if this
     /// incarnation stops first.
     pub async fn wait_applied_by_all(&self, revision: Revision) -> bool {
@@ -484,9 +501,10 @@ impl CoreNode {
         &self,
         shard: u8,
         commands: Vec<ShardCommand>,
+        urgency: Urgency,
     ) -> Result<Vec<ShardReply>, ProposeError> {
         let active = self.active().ok_or(ProposeError::Stopped)?;
-        active.log_server.write(shard, commands).await
+        active.log_server.write(shard, commands, urgency).await
     }
 
     /// Reads the messages of a shard for this node's clients.

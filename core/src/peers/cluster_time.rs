@@ -92,7 +92,7 @@ impl ClusterTime {
             {
                 self.clock.observe(time, sample.requested_at);
             }
-            tokio::time::sleep(SYNC_INTERVAL).await;
+            peers.core().sleep_aligned(SYNC_INTERVAL).await;
         }
     }
 

@@ -13,8 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::CoreConfig;
 use crate::raft::peer::{Peer, PeerError};
+use crate::raft::quiescence::Quiescence;
 use crate::raft::tie_break::TieBreak;
-use crate::raft::types::{Raft, ServerMetrics, ServerMetricsWatch, current_leader};
+use crate::raft::types::{Raft, RaftMetrics, ServerMetrics, ServerMetricsWatch, current_leader};
 use crate::raft::wire::message::{PeerResponse, Refusal};
 
 /// This node's handle to one Raft group.
@@ -23,6 +24,7 @@ pub(crate) struct Group {
     pub(crate) raft: Raft,
     link: Arc<dyn Link>,
     pub(crate) tie_break: TieBreak,
+    pub(crate) quiescence: Arc<Quiescence>,
     /// Cancelled when the replica shuts down.
     pub(crate) stop: CancellationToken,
     /// Cancelled when the leader reports that this replica has lost entries that it acknowledged.
@@ -70,12 +72,14 @@ impl Group {
         raft: Raft,
         link: Arc<dyn Link>,
         tie_break: TieBreak,
+        quiescence: Arc<Quiescence>,
     ) -> Self {
         Self {
             config,
             raft,
             link,
             tie_break,
+            quiescence,
             stop: CancellationToken::new(),
             reverted: CancellationToken::new(),
         }
@@ -158,10 +162,36 @@ impl Group {
         }
     }
 
-    /// Time since a quorum last acknowledged this node as leader.
+    /// Time since a quorum last acknowledged this node as leader, apart from a pause in its
+    /// heartbeats.
     pub(crate) fn since_quorum_ack(&self) -> Option<Duration> {
         let acked_at = self.raft.metrics().borrow_watched().last_quorum_acked;
-        acked_at.map(|acked_at| acked_at.elapsed())
+        acked_at.map(|acked_at| self.quiescence.without_pause(acked_at.elapsed()))
+    }
+
+    /// Whether this node leads, and a quorum has acknowledged one of its last heartbeats. That
+    /// takes no round trip, but is not enough for a linearizable read.
+    pub(crate) fn is_recently_acknowledged(&self) -> bool {
+        let limit = 2 * self.config.heartbeat_interval;
+        let is_recent = self
+            .since_quorum_ack()
+            .is_some_and(|silence| silence < limit);
+        is_recent && !self.quiescence.is_quiescent()
+    }
+
+    /// Wakes this replica for a request. A leader that was quiescent accepts writes only once a
+    /// quorum has acknowledged it again, so this briefly waits for that.
+    pub(crate) async fn wake(&self) {
+        if !self.quiescence.record_request() {
+            return;
+        }
+        let limit = self.config.leader_lease() / 2;
+        let is_acknowledged = |metrics: &RaftMetrics| {
+            let acked_at = metrics.last_quorum_acked;
+            acked_at.is_none_or(|acked_at| acked_at.elapsed() < limit)
+        };
+        let mut metrics = self.raft.metrics();
+        let _ = tokio::time::timeout(limit, metrics.wait_until(is_acknowledged)).await;
     }
 
     /// Returns `None` if openraft has stopped. Waits while openraft is blocked on the disk.
@@ -183,9 +213,18 @@ impl Group {
         })
     }
 
+    /// Waits until this replica's log no longer ends at `index`, or openraft has stopped.
+    pub(crate) async fn wait_for_entry_after(&self, index: Option<u64>) {
+        let mut metrics = self.raft.metrics();
+        let _ = metrics
+            .wait_until(|metrics| metrics.last_log_index != index)
+            .await;
+    }
+
     /// Hands the leadership to `successor`, and waits for at most a leader lease until another node
     /// leads. Writes are refused meanwhile. If the transfer fails, an ordinary election follows.
     pub(crate) async fn transfer_leadership_to(&self, successor: NodeId) {
+        self.wake().await;
         let trigger = self.raft.trigger();
         if trigger.transfer_leader(successor.get()).await.is_ok() {
             let replaced = self.wait_for_other_leader(self.node());
@@ -196,6 +235,7 @@ impl Group {
     /// If this node leads, hands the leadership to the responsive voter with the longest log.
     /// Returns whether there was such a voter.
     pub(crate) async fn transfer_leadership(&self) -> bool {
+        self.wake().await;
         let Some((successor, _)) = self.successors().into_iter().next() else {
             return false;
         };
@@ -215,7 +255,8 @@ impl Group {
         let mut responsive: Vec<_> = voters
             .filter(|voter| *voter != metrics.id)
             .filter_map(|voter| {
-                let silence = heartbeats.get(&voter).copied().flatten()?.elapsed();
+                let responded_at = heartbeats.get(&voter).copied().flatten()?;
+                let silence = self.quiescence.without_pause(responded_at.elapsed());
                 let matched = matched.get(&voter).copied().flatten();
                 let lag = last_index.saturating_sub(matched.map_or(0, |id| id.index));
                 (silence < self.config.leader_lease()).then_some((lag, silence, voter))

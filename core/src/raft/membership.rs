@@ -162,6 +162,7 @@ async fn propose_change(
     group: &Group,
     change: ChangeMembers<u64, EmptyNode>,
 ) -> Result<Attempt, MembershipError> {
+    group.wake().await;
     // `true` is openraft's `retain`: a demoted voter stays in the group as a learner.
     match group.raft.change_membership(change, true).await {
         // The change counts as done only once the metrics show it, which the next attempt checks.

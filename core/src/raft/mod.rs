@@ -9,6 +9,7 @@
 //! - `propose`: batches commands into Raft entries and applies each exactly once.
 //! - `read`: linearizable reads using a read index.
 //! - `check_quorum`: silences a leader that has lost its quorum.
+//! - `quiescence`: stops the timers of a group that has no work.
 //! - `tie_break`: prevents split votes.
 //! - `membership`: changes to voters and learners.
 //! - `compaction`, `snapshot`: when to take snapshots, and how to transfer them.
@@ -25,6 +26,7 @@ pub(crate) mod membership;
 pub(crate) mod network;
 pub(crate) mod peer;
 pub(crate) mod propose;
+pub(crate) mod quiescence;
 pub(crate) mod read;
 pub(crate) mod replica;
 pub(crate) mod server;

@@ -21,9 +21,10 @@ use tokio::sync::Semaphore;
 
 use crate::raft::check_quorum::QuorumGate;
 use crate::raft::peer::Peer;
+use crate::raft::quiescence::Quiescence;
 use crate::raft::snapshot::sender;
 use crate::raft::tie_break::{Candidate, TieBreak};
-use crate::raft::types::{LogId, Snapshot, TypeConfig, Vote};
+use crate::raft::types::{GroupKind, LogId, Snapshot, TypeConfig, Vote};
 use crate::raft::wire::message::{Append, PeerRequest, PeerResponse, RequestVote};
 use crate::raft::wire::raft::{WireEntry, WireLogId, WireVote};
 
@@ -45,6 +46,8 @@ pub(crate) struct PeerNetworkFactory {
     pub(crate) heartbeat_interval: Duration,
     pub(crate) quorum_gate: QuorumGate,
     pub(crate) tie_break: TieBreak,
+    pub(crate) quiescence: Arc<Quiescence>,
+    pub(crate) kind: GroupKind,
 }
 
 pub(crate) struct PeerNetwork {
@@ -52,6 +55,8 @@ pub(crate) struct PeerNetwork {
     heartbeat_interval: Duration,
     quorum_gate: QuorumGate,
     tie_break: TieBreak,
+    quiescence: Arc<Quiescence>,
+    kind: GroupKind,
     /// One permit for each of `PIPELINE_BYTES`.
     window: Semaphore,
 }
@@ -66,6 +71,8 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
             heartbeat_interval: self.heartbeat_interval,
             quorum_gate: self.quorum_gate.clone(),
             tie_break: self.tie_break.clone(),
+            quiescence: Arc::clone(&self.quiescence),
+            kind: self.kind,
             window: Semaphore::new(PIPELINE_BYTES as usize),
         }
     }
@@ -80,12 +87,13 @@ struct EncodedAppend {
 }
 
 impl EncodedAppend {
-    fn new(rpc: &AppendEntriesRequest<TypeConfig>) -> Self {
+    fn new(rpc: &AppendEntriesRequest<TypeConfig>, quiescence: &Quiescence) -> Self {
         let request = PeerRequest::Append(Append {
             vote: WireVote::from(&rpc.vote),
             prev_log_id: rpc.prev_log_id.as_ref().map(WireLogId::from),
             entries: rpc.entries.iter().map(WireEntry::from_entry).collect(),
             leader_commit: rpc.leader_commit.as_ref().map(WireLogId::from),
+            is_quiescent: quiescence.is_quiescent(),
         });
         let last_entry = rpc.entries.last().map(|entry| entry.log_id);
         Self {
@@ -140,8 +148,18 @@ impl PeerNetwork {
         &self,
         appends: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send,
     ) -> impl Stream<Item = CallResult<AppendResult<TypeConfig>>> + Send {
-        let responses = appends.map(move |rpc| {
-            let append = EncodedAppend::new(&rpc);
+        let appends = appends.enumerate().filter(|(position, rpc)| {
+            // After its first request, a stream omits the entries only to pass on the commit index.
+            // A shard's followers get that with the next entry or heartbeat instead.
+            let is_commit_only = *position > 0 && rpc.entries.is_empty();
+            future::ready(!is_commit_only || self.kind == GroupKind::Metadata)
+        });
+        let responses = appends.map(move |(_, rpc)| {
+            // The quorum gate would hold back a replica that is catching up during a pause.
+            if !rpc.entries.is_empty() {
+                self.quiescence.record_request();
+            }
+            let append = EncodedAppend::new(&rpc, &self.quiescence);
             async move {
                 let bytes = append.request.len().min(PIPELINE_BYTES as usize) as u32;
                 let _permits = self.window.acquire_many(bytes).await;
@@ -190,7 +208,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> CallResult<AppendResult<TypeConfig>> {
-        self.append(&EncodedAppend::new(&rpc)).await
+        self.append(&EncodedAppend::new(&rpc, &self.quiescence))
+            .await
     }
 
     fn stream_append<'s, S>(

@@ -25,7 +25,8 @@ use tokio::time::{sleep, timeout};
 use super::{PeerNetwork, PeerNetworkFactory};
 use crate::raft::check_quorum::QuorumGate;
 use crate::raft::io_mode::IoMode;
-use crate::raft::types::{LogId, Raft, Vote};
+use crate::raft::quiescence::Quiescence;
+use crate::raft::types::{GroupKind, LogId, Raft, Vote};
 use crate::raft::wire::message::{Append, PeerRequest, PeerResponse};
 use crate::raft::wire::raft::WireVote;
 use crate::state::core::Core;
@@ -68,6 +69,8 @@ async fn peer_network(link: Arc<dyn Link>) -> PeerNetwork {
         heartbeat_interval: TIMEOUT,
         quorum_gate: QuorumGate::new(TIMEOUT),
         tie_break: Default::default(),
+        quiescence: Arc::new(Quiescence::new(TIMEOUT)),
+        kind: GroupKind::Metadata,
     };
     factory.new_client(PEER.get(), &EmptyNode::new()).await
 }
@@ -119,6 +122,25 @@ async fn reordered_appends_are_not_reported_as_conflicts() {
     let results: Vec<_> = network.pipeline(appends).collect().await;
     let expected: Vec<_> = (1..=6).map(|index| Ok(Ok(Some(log_id(index))))).collect();
     assert_eq!(results, expected);
+}
+
+/// Otherwise a new replica of an idle shard would get its entries only between the pauses.
+#[tokio::test(start_paused = true)]
+async fn sending_entries_wakes_a_quiescent_leader() {
+    let log_id = |index| LogId::new_term_index(1, index);
+    let append = AppendEntriesRequest {
+        vote: Vote::new_committed(1, LEADER.get()),
+        prev_log_id: Some(log_id(0)),
+        entries: vec![Entry {
+            log_id: log_id(1),
+            payload: EntryPayload::Blank,
+        }],
+        leader_commit: None,
+    };
+    let network = peer_network(Arc::new(ReorderingLink::default())).await;
+    network.quiescence.quiesce().await;
+    network.pipeline(stream::iter([append])).count().await;
+    assert!(!network.quiescence.is_quiescent());
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use quorate_model::histogram::Histogram;
 use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::message_log::Urgency;
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire::RaftCommand;
 use quorate_model::state::command::{Command, Request};
@@ -33,6 +34,7 @@ use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::propose::proposer::Proposer;
 use crate::raft::propose::queue::ProposalQueue;
 use crate::raft::propose::relay;
+use crate::raft::quiescence::{self, Quiescence};
 use crate::raft::read::reader;
 use crate::raft::read::rounds::ReadRounds;
 use crate::raft::server::PeerServer;
@@ -40,7 +42,7 @@ use crate::raft::snapshot::installer::Installer;
 use crate::raft::snapshot::receiver::ValidatorFactory;
 use crate::raft::supervisor::{CoreFailure, Supervisor};
 use crate::raft::tie_break::TieBreak;
-use crate::raft::types::{LogId, Outcomes, Raft, TypeConfig, leader_term};
+use crate::raft::types::{GroupKind, LogId, Outcomes, Raft, TypeConfig, leader_term};
 use crate::raft::wire::message::Refusal;
 
 #[derive(Debug, thiserror::Error)]
@@ -87,6 +89,7 @@ pub(crate) struct ReplicaState<C, M> {
     /// The number of applied entries: the last applied index plus one.
     pub(crate) applied: watch::Receiver<u64>,
     pub(crate) new_validator: ValidatorFactory,
+    pub(crate) kind: GroupKind,
 }
 
 /// An opened replica to which more tasks can still be added.
@@ -124,12 +127,15 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
         let io = io.start_worker(worker)?;
         let quorum_gate = QuorumGate::new(config.heartbeat_interval);
         let tie_break = TieBreak::default();
+        let quiescence = Arc::new(Quiescence::new(config.leader_lease()));
         let network_factory = PeerNetworkFactory {
             link: Arc::clone(&link),
             max_message_bytes: config.limits.message_bytes,
             heartbeat_interval: config.heartbeat_interval,
             quorum_gate: quorum_gate.clone(),
             tie_break: tie_break.clone(),
+            quiescence: Arc::clone(&quiescence),
+            kind: state.kind,
         };
         let id = config.node.get();
         let raft = Raft::new(id, Arc::new(raft_config), network_factory, log, state_store).await;
@@ -138,7 +144,7 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
             None => StartError::Raft(error.to_string()),
         })?;
         quorum_gate.attach(&raft);
-        let group = Arc::new(Group::new(config, raft, link, tie_break));
+        let group = Arc::new(Group::new(config, raft, link, tie_break, quiescence));
         let limits = &group.config.limits;
         let leader_queue = Arc::new(LeaderQueue::new(Arc::clone(&group)));
         let (leader_reads, round_runner) = ReadRounds::new(limits.waiting_reads);
@@ -153,6 +159,8 @@ impl<C: RaftCommand> ReplicaBuilder<C> {
             Arc::clone(&counters),
         );
         supervisor.spawn("entry writer", writer.run());
+        let timers = quiescence::run(Arc::clone(&group), state.kind);
+        supervisor.spawn("quiescence", timers);
         let read_group = Arc::clone(&group);
         let confirm = move || reader::confirm_leadership(Arc::clone(&read_group));
         let rounds = round_runner.run(group.stop.clone(), confirm);
@@ -236,8 +244,9 @@ impl<C: RaftCommand> Replica<C> {
         &self,
         request: Request<C>,
         encoded: &[u8],
+        urgency: Urgency,
     ) -> Result<Vec<u8>, FeedRefusal> {
-        let relayed = relay::relay(&self.group, &self.leader_queue, request, encoded);
+        let relayed = relay::relay(&self.group, &self.leader_queue, request, encoded, urgency);
         let result = tokio::time::timeout(self.group.config.propose_timeout, relayed).await;
         result.map_err(|_| FeedRefusal::unavailable("timed out waiting for a leader to respond"))?
     }

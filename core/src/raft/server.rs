@@ -13,6 +13,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use quorate_model::ids::NodeId;
+use quorate_model::message_log::Urgency;
 use quorate_model::protocol::wire::{self, RaftCommand};
 
 use crate::config::MAX_REQUEST_BYTES;
@@ -56,7 +57,14 @@ impl<C: RaftCommand> PeerServer<C> {
 
     async fn serve(&self, from: NodeId, request: &[u8]) -> Result<PeerResponse, Refusal> {
         let limit = self.group.config.limits.message_bytes;
-        match PeerRequest::decode(request, limit)? {
+        let request = PeerRequest::decode(request, limit)?;
+        if matches!(
+            request,
+            PeerRequest::Vote(_) | PeerRequest::TransferLeader { .. }
+        ) {
+            self.group.quiescence.record_request();
+        }
+        match request {
             PeerRequest::Append(append) => self.append(from, append).await,
             PeerRequest::Vote(request) => {
                 check::check_candidate(from, request.vote)?;
@@ -71,7 +79,7 @@ impl<C: RaftCommand> PeerServer<C> {
             PeerRequest::SnapshotFinish { transfer_id } => {
                 self.installer.finish(from, transfer_id).await
             }
-            PeerRequest::Propose { request } => self.propose(&request).await,
+            PeerRequest::Propose { request, urgency } => self.propose(&request, urgency).await,
             PeerRequest::ReadIndex => {
                 let read_index = self.leader_reads.join().await?;
                 Ok(PeerResponse::ReadIndex { read_index })
@@ -108,10 +116,14 @@ impl<C: RaftCommand> PeerServer<C> {
         request: VoteRequest<TypeConfig>,
     ) -> Result<PeerResponse, Refusal> {
         let last_log_id = request.last_log_id;
+        // During a pause, openraft's leader lease expires although the leader is well.
+        let trusts_leader = self.group.quiescence.trusts_leader();
+        self.group.quiescence.record_request();
         let mut result = self.group.raft.pre_vote(request).await;
         if let Ok(response) = &mut result {
             let candidate = Candidate { last_log_id, node };
-            response.vote_granted = response.vote_granted && self.group.tie_break.grant(candidate);
+            response.vote_granted =
+                response.vote_granted && !trusts_leader && self.group.tie_break.grant(candidate);
         }
         vote_response(result)
     }
@@ -127,7 +139,10 @@ impl<C: RaftCommand> PeerServer<C> {
         };
         let result = self.group.raft.append_entries(request).await;
         match result.map_err(|_| Refusal::Stopped)? {
-            Ok(_) => Ok(PeerResponse::Appended),
+            Ok(_) => {
+                self.group.quiescence.on_append(append.is_quiescent);
+                Ok(PeerResponse::Appended)
+            }
             Err(AppendError::Conflict { .. }) => Ok(PeerResponse::Conflict),
             Err(AppendError::HigherVote(vote)) => {
                 Ok(PeerResponse::HigherVote(WireVote::from(&vote)))
@@ -153,10 +168,11 @@ impl<C: RaftCommand> PeerServer<C> {
 
     /// Queues a proposal and waits for its outcome. The node that made the proposal need not be the
     /// sender: peers also relay requests from nodes outside the Raft group.
-    async fn propose(&self, bytes: &[u8]) -> Result<PeerResponse, Refusal> {
+    async fn propose(&self, bytes: &[u8], urgency: Urgency) -> Result<PeerResponse, Refusal> {
         Refusal::check_size(bytes.len(), MAX_REQUEST_BYTES)?;
         let request = wire::decode_request::<C>(bytes)?;
-        let submission = self.leader_queue.submit(request, bytes.len());
+        self.group.wake().await;
+        let submission = self.leader_queue.submit(request, bytes.len(), urgency);
         // After `call_timeout`, the sender gives up on this RPC and retries, so waiting longer is
         // pointless. The request stays queued: the queue recognises the retry as a duplicate and
         // gives it the original's outcome.

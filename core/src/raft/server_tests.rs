@@ -62,6 +62,7 @@ fn heartbeat(term: u64) -> PeerRequest {
         prev_log_id: None,
         entries: Vec::new(),
         leader_commit: None,
+        is_quiescent: false,
     })
 }
 
@@ -200,6 +201,7 @@ async fn snapshot_that_ends_within_the_received_log_is_accepted() {
         prev_log_id: None,
         entries: (0..3).map(entry).collect(),
         leader_commit: None,
+        is_quiescent: false,
     };
     assert_eq!(
         call(&core, PeerRequest::Append(append)).await,
@@ -213,6 +215,7 @@ async fn snapshot_that_ends_within_the_received_log_is_accepted() {
         prev_log_id: Some(entry(2).id),
         entries: Vec::new(),
         leader_commit: None,
+        is_quiescent: false,
     };
     assert_eq!(
         call(&core, PeerRequest::Append(heartbeat)).await,
@@ -232,6 +235,7 @@ async fn append_without_sync(core: &Core) {
         prev_log_id: None,
         entries: (0..3).map(entry).collect(),
         leader_commit: None,
+        is_quiescent: false,
     });
     let response = timeout(Duration::from_millis(50), call(core, append)).await;
     assert!(response.is_err(), "acknowledged before the sync");

@@ -60,3 +60,12 @@ pub(crate) fn leader_term(metrics: &ServerMetrics) -> Option<u64> {
     let is_leader = current_leader(metrics) == Some(metrics.id);
     is_leader.then_some(metrics.vote.leader_id.term)
 }
+
+/// What a Raft group replicates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GroupKind {
+    /// The cluster state. Every core reads its own replica, and the leases depend on the leader.
+    Metadata,
+    /// A shard of the message log. Its leader serves the reads, and is needed only for requests.
+    Shard,
+}

@@ -7,7 +7,7 @@ use quorate_model::state::command::Command;
 use crate::leader_task::leader_task;
 use crate::state::core::Core;
 
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn run(core: Core) {

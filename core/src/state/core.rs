@@ -11,6 +11,7 @@ use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Replies;
 use quorate_raft_store::Engine;
+use quorate_transport::sleep_aligned;
 use quorate_transport::{Link, MemoryNetwork};
 use tokio::sync::watch;
 
@@ -27,6 +28,7 @@ use crate::raft::read::rounds::ReadRounds;
 use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState, StartError};
 use crate::raft::snapshot::receiver::cluster_state_validator;
 use crate::raft::supervisor::CoreFailure;
+use crate::raft::types::GroupKind;
 use crate::state::machine::{self, ClusterMachine, SharedState};
 use crate::state::observer::ApplyObserver;
 
@@ -60,6 +62,7 @@ impl Core {
             batch_cache,
             applied: applied.clone(),
             new_validator: cluster_state_validator,
+            kind: GroupKind::Metadata,
         };
         let mut builder =
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
@@ -208,6 +211,11 @@ impl Core {
 
     pub(crate) fn proposals(&self) -> &ProposalQueue {
         &self.proposals
+    }
+
+    /// Paces a periodic task; see [`sleep_aligned`].
+    pub(crate) async fn sleep_aligned(&self, interval: Duration) {
+        sleep_aligned(self.replica.entry_time(), interval).await;
     }
 
     /// The time that the state would have if an entry were applied now.

@@ -47,7 +47,7 @@ pub use group_fetch::{
     Assignment, ConsumerReport, GroupDelivery, GroupFetch, GroupFetchRequest, GroupReport,
     Placement, delivery_cost,
 };
-pub use protocol::{LogRead, LogReply, LogRequest, LogResponse};
+pub use protocol::{LogRead, LogReply, LogRequest, LogResponse, Urgency};
 pub use record::{Author, Record};
 pub use snapshot::{ShardChunkValidator, ShardSnapshot};
 pub use state::{ShardApplied, ShardState};

@@ -21,6 +21,7 @@ pub enum LogRequest {
     Propose {
         shard: u8,
         request: Vec<u8>,
+        urgency: Urgency,
     },
     /// Reads messages that match the persistent sessions of the requesting node.
     Read(LogRead),
@@ -74,6 +75,15 @@ pub struct LogReply {
     /// The shard's leader, unless the responding core knows of none or may be out of touch.
     pub leader: Option<NodeId>,
     pub response: LogResponse,
+}
+
+/// Whether a write may wait for others, with which it then shares a Raft entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum Urgency {
+    /// A caller cannot continue without the outcome.
+    Immediate,
+    /// Sent at a tick of the group commit, at which other nodes send theirs too.
+    Lingering,
 }
 
 impl LogRequest {

@@ -359,6 +359,16 @@ impl Command {
         }
     }
 
+    /// Whether the command only records how far consumers have read the message log.
+    pub const fn is_cursor_commit(&self) -> bool {
+        matches!(
+            self,
+            Self::CommitCursors { .. }
+                | Self::CommitReactorCursor { .. }
+                | Self::AdvanceCursors { .. }
+        )
+    }
+
     /// Returns commands that make this change and audit it, or do neither. They must be proposed
     /// together.
     pub fn audited(self, record: Option<AuditRecord>) -> Vec<Self> {

@@ -167,11 +167,13 @@ impl ClusterState {
         self.advance(revision, entry);
         self.progress.time = self.progress.time.max(batch.time);
         self.sessions_created = 0;
+        let mut commands = batch.requests.iter().flat_map(|request| &request.commands);
         let mut applied = Applied {
             revision,
             outcomes: Vec::with_capacity(batch.requests.len()),
             changes: Vec::new(),
             notices: Vec::new(),
+            has_only_cursor_commits: commands.all(command::Command::is_cursor_commit),
         };
         self.remove_expired_retained(&mut applied.changes);
         for request in &batch.requests {

@@ -29,6 +29,16 @@ pub struct Applied {
     pub changes: Vec<Change>,
     /// Events that individual nodes must act on, such as a client takeover, in order.
     pub notices: Vec<(NodeId, Notice)>,
+    /// Whether the entry holds nothing but cursor commits.
+    pub has_only_cursor_commits: bool,
+}
+
+impl Applied {
+    /// Whether no node has to learn of the entry promptly. A *quiet* entry has no effect outside the
+    /// cores, and nothing waits for its revision.
+    pub const fn is_quiet(&self) -> bool {
+        self.has_only_cursor_commits && self.changes.is_empty() && self.notices.is_empty()
+    }
 }
 
 /// The replies to all commands of a request, or the reason why none was executed.

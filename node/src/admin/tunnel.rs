@@ -382,7 +382,7 @@ impl TunnelServer {
         let mut head = ResponseHead {
             status: parts.status.as_u16(),
             headers: export_headers(&parts.headers),
-            revision: revision(&self.cluster),
+            revision: self.cluster.announced_revision().get(),
             download: None,
         };
         if body.size_hint().exact().is_none() {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quorate_broker::Descriptors;
 use quorate_conf::{Config, ListenerKind};
+use quorate_transport::sleep_aligned;
 use quorate_wiring::ClusterHandle;
 
 use crate::live_config::LiveConfig;
@@ -63,13 +64,13 @@ pub(super) async fn follow_limit(
     descriptors: &Descriptors,
 ) -> Infallible {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        sleep_aligned(cluster.clock().now(), CHECK_INTERVAL).await;
         descriptors.set_limit(for_clients(&live_config.get().config, cluster));
     }
 }
 
 fn reserve(config: &Config, cluster: &ClusterHandle, limit: u64) -> u64 {
-    let mut shards = config.sessions.log_shards;
+    let mut shards = config.sessions.shard_count(config.cluster.bootstrap_expect);
     cluster.view(|view| shards = view.log_layout().map_or(shards, |log| log.shard_count()));
     let listeners = &config.listeners.enabled;
     let quic_listeners = listeners.iter();

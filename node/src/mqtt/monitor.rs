@@ -13,11 +13,13 @@ use quorate_conf::MemoryLimit;
 use super::memory::MemoryMeter;
 use crate::process;
 
-const INTERVAL: Duration = Duration::from_millis(100);
-/// Applies once the free memory is below `FAST_BELOW_FREE_BYTES`, which clients on a fast network
-/// can fill in a second.
-const FAST_INTERVAL: Duration = Duration::from_millis(20);
-const FAST_BELOW_FREE_BYTES: u64 = 1 << 30;
+/// Clients on a fast network can fill this much memory in a second.
+const FILLED_BYTES_PER_SECOND: u64 = 1 << 30;
+/// Applies once they could fill the free memory in a second.
+const MIN_INTERVAL: Duration = Duration::from_millis(20);
+/// Otherwise, the memory is measured this many times before they could fill it.
+const TICKS_UNTIL_FULL: u32 = 10;
+const MAX_INTERVAL: Duration = Duration::from_millis(500);
 /// A longer gap between ticks means that the whole process was suspended.
 const MAX_TICK_GAP: Duration = Duration::from_secs(1);
 /// How often the allocator's free memory is released under pressure while no client is shed.
@@ -63,10 +65,19 @@ fn run(mut monitor: Monitor, metrics: &Metrics, meter: Option<&MemoryMeter>, sto
         let now = Instant::now();
         monitor.tick(now.duration_since(ticked_at).min(MAX_TICK_GAP), usage);
         ticked_at = now;
-        let is_tight = usage.is_some_and(|usage| usage.used + FAST_BELOW_FREE_BYTES > usage.limit);
-        let interval = if is_tight { FAST_INTERVAL } else { INTERVAL };
+        let interval = usage.map_or(MAX_INTERVAL, |usage| {
+            interval(usage.limit.saturating_sub(usage.used))
+        });
         if stop.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
             return;
         }
     }
+}
+
+fn interval(free_bytes: u64) -> Duration {
+    if free_bytes < FILLED_BYTES_PER_SECOND {
+        return MIN_INTERVAL;
+    }
+    let until_full = Duration::from_secs(free_bytes / FILLED_BYTES_PER_SECOND);
+    MAX_INTERVAL.min(until_full / TICKS_UNTIL_FULL)
 }

@@ -169,7 +169,7 @@ fn core_with_a_lost_shard_rebuilds_itself() {
     let mut cluster = Cluster::form(base_dir.path(), 3);
     cluster.cores[2].kill();
     let old_store = raft_store_dir(&cluster.cores[2]);
-    fs::remove_dir_all(old_store.join("messages/1")).unwrap();
+    fs::remove_dir_all(old_store.join("messages/0")).unwrap();
     assert_rebuilds(&mut cluster, 2, &old_store);
 }
 

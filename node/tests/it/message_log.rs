@@ -6,6 +6,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::client::{connect_v5, message};
 use crate::support::cluster::Cluster;
+use crate::support::load::reserve_nodes;
 use crate::support::mqtt::{
     LARGE_PAYLOAD_BYTES, connect_with, expect_numbers, incompressible_payload, last_will,
     offline_session, receive_payload, resume,
@@ -122,7 +123,13 @@ fn an_unloaded_session_resumes_with_its_messages() {
 #[test]
 fn backlogs_follow_their_shards_as_cores_join_and_leave() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(directory.path(), 3, 1);
+    reserve_nodes(6);
+    let founder = Node::new(directory.path(), "core1").with(["sessions.log_shards=4"]);
+    let mut cluster = Cluster::new(vec![founder.started()]);
+    for name in ["core2", "core3"] {
+        cluster.add(Node::start_standalone(directory.path(), name));
+    }
+    cluster.add_replicant(cluster.new_replicant(directory.path(), "rep1"));
     let address = cluster.address(0);
     let sessions = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let mut publishers = sessions.map(|id| {

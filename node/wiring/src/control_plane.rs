@@ -13,7 +13,7 @@ use quorate_broker::{
     ProposalCallback, ReadCallback, WriteCallback,
 };
 use quorate_model::ids::{Revision, Timestamp};
-use quorate_model::message_log::{CatchUpRead, GroupFetch, LogRead, ShardCommand};
+use quorate_model::message_log::{CatchUpRead, GroupFetch, LogRead, ShardCommand, Urgency};
 use quorate_model::state::command::Command;
 use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::view::ClusterView;
@@ -127,11 +127,17 @@ impl ControlPlane for ClusterControlPlane {
         });
     }
 
-    fn write_log(&self, shard: u8, commands: Vec<ShardCommand>, callback: WriteCallback) {
+    fn write_log(
+        &self,
+        shard: u8,
+        commands: Vec<ShardCommand>,
+        urgency: Urgency,
+        callback: WriteCallback,
+    ) {
         let cluster = self.cluster.clone();
         // Detached: the write is retried until it commits, or fails when the node stops.
         self.spawn(async move {
-            let result = cluster.write_log(shard, commands).await;
+            let result = cluster.write_log(shard, commands, urgency).await;
             callback(result);
         });
     }

@@ -13,7 +13,7 @@ use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{
     Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
-    ShardReply,
+    ShardReply, Urgency,
 };
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::state::command::Command;
@@ -94,10 +94,17 @@ impl ClusterHandle {
         &self,
         shard: u8,
         commands: Vec<ShardCommand>,
+        urgency: Urgency,
     ) -> Result<Vec<ShardReply>, Unavailable> {
         match self {
-            Self::Core(node) => node.write_log(shard, commands).await.map_err(unavailable),
-            Self::Replicant(node) => node.write_log(shard, commands).await.map_err(unavailable),
+            Self::Core(node) => node
+                .write_log(shard, commands, urgency)
+                .await
+                .map_err(unavailable),
+            Self::Replicant(node) => node
+                .write_log(shard, commands, urgency)
+                .await
+                .map_err(unavailable),
         }
     }
 
@@ -207,6 +214,19 @@ impl ClusterHandle {
         match self {
             Self::Core(node) => node.set_admin_handler(handler),
             Self::Replicant(node) => node.set_admin_handler(handler),
+        }
+    }
+
+    /// The revision of this node's view, less any trailing quiet entries if it is a core. Other
+    /// nodes get it promptly, so it is the one to wait for.
+    pub fn announced_revision(&self) -> Revision {
+        match self {
+            Self::Core(node) => node.announced_revision(),
+            Self::Replicant(_) => {
+                let mut revision = Revision::default();
+                self.view(|view| revision = view.revision());
+                revision
+            }
         }
     }
 

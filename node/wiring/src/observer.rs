@@ -20,11 +20,15 @@ use quorate_model::state::notice::Notice;
 use quorate_model::state::reply::Applied;
 use quorate_model::state::view::ClusterView;
 use quorate_replicant::{Readiness, Replicant, ViewObserver};
+use quorate_transport::{ClusterClock, sleep_aligned};
 use tokio::time::Instant;
 
 use crate::handle::{ClusterHandle, Diagnosis, PROBE_TIMEOUT};
 
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Applies while at least `AMPLE_LEASE` of the lease is left.
+const AMPLE_LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const AMPLE_LEASE: Duration = Duration::from_secs(2);
 
 /// How long a core waits for its broker to resync after a snapshot.
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -241,12 +245,14 @@ impl Fence {
         let mut readiness = replicant.watch_readiness();
         loop {
             let is_ready = *readiness.borrow_and_update() == Readiness::Ready;
-            self.set_lease(replicant.lease_deadline().filter(|_| is_ready));
+            let lease = replicant.lease_deadline().filter(|_| is_ready);
+            self.set_lease(lease);
             // Lease renewals are not signalled, so poll for them. The channel closes when the
             // replicant is dropped.
-            let changed = tokio::time::timeout(LEASE_CHECK_INTERVAL, readiness.changed()).await;
-            if matches!(changed, Ok(Err(_))) {
-                return;
+            tokio::select! {
+                biased;
+                changed = readiness.changed() => if changed.is_err() { return },
+                () = wait_for_renewal(lease, replicant.cluster_clock()) => {}
             }
         }
     }
@@ -256,6 +262,7 @@ impl Fence {
     async fn run_core(mut self, node: &CoreNode) {
         let mut synced_generation = None;
         loop {
+            let changed = node.incarnation_changed();
             let generation = node.sync_generation();
             // The lease counts only once the cluster has registered this run of the node as up.
             let lease = node.lease_deadline().filter(|_| node.is_up());
@@ -272,8 +279,22 @@ impl Fence {
                 continue;
             }
             self.set_lease(lease);
-            tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
+            tokio::select! {
+                biased;
+                () = wait_for_renewal(lease, node.cluster_clock()) => {}
+                // Without a lease there is nothing to take away, and the poll is frequent.
+                () = changed, if lease.is_some() => {}
+            }
         }
+    }
+}
+
+/// Sleeps until it is time to check whether `lease` has been renewed.
+async fn wait_for_renewal(lease: Option<Instant>, clock: &ClusterClock) {
+    if lease.is_some_and(|deadline| Instant::now() + AMPLE_LEASE < deadline) {
+        sleep_aligned(clock.now(), AMPLE_LEASE_CHECK_INTERVAL).await;
+    } else {
+        tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
     }
 }
 

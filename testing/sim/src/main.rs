@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 use quorate_sim::engine::report::{self, Options};
 use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
-use quorate_sim::scenarios::full_cluster::{core_load, feed_lag};
+use quorate_sim::scenarios::full_cluster::{core_load, cost, feed_lag};
 use quorate_sim::scenarios::membership::plan::MembershipPlan;
 use quorate_sim::scenarios::raft::plan::Plan;
 use quorate_sim::scenarios::raft::plan_file;
@@ -48,6 +48,14 @@ struct Arguments {
     #[arg(long, value_name = "REPLICANTS")]
     #[arg(conflicts_with_all = ["membership", "full_cluster", "plan", "feed_lag"])]
     core_load: Option<u64>,
+    /// Count the work per message and per idle second with each of these numbers of replicants
+    #[arg(long, value_name = "REPLICANTS", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["membership", "full_cluster", "plan", "feed_lag", "core_load"])]
+    cost: Vec<u64>,
+    /// With --cost: the persistent messages per second, in total
+    #[arg(long, default_value_t = 100, requires = "cost")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=2_000))]
+    rate: u64,
     /// Run the plan in this file, in the format printed after a failure, instead of seeds.
     #[arg(long)]
     plan: Option<PathBuf>,
@@ -83,6 +91,9 @@ fn main() -> Result<ExitCode> {
     };
     let passed = if let Some(replicants) = arguments.core_load {
         report_core_load(replicants)?;
+        true
+    } else if !arguments.cost.is_empty() {
+        report_cost(&arguments.cost, arguments.rate)?;
         true
     } else if !arguments.feed_lag.is_empty() {
         report_feed_lag(&arguments.feed_lag)?;
@@ -157,6 +168,23 @@ fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>> {
         bail!("seed range `{text}` is empty");
     }
     Ok(seeds)
+}
+
+fn report_cost(sizes: &[u64], rate: u64) -> Result<()> {
+    println!("replicants  per           entries     RPCs  packets  wake-ups    syncs");
+    for replicants in sizes {
+        let cost = cost::measure(*replicants, rate).map_err(anyhow::Error::msg)?;
+        for (unit, counts) in [
+            ("message", cost.per_message),
+            ("idle second", cost.per_idle_second),
+        ] {
+            println!(
+                "{replicants:>10}  {unit:<12} {:>8.2} {:>8.2} {:>8.2} {:>9.2} {:>8.2}",
+                counts.entries, counts.rpcs, counts.packets, counts.wake_ups, counts.syncs,
+            );
+        }
+    }
+    Ok(())
 }
 
 fn report_core_load(replicants: u64) -> Result<()> {

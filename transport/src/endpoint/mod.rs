@@ -21,6 +21,7 @@ mod peer_link;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -90,6 +91,11 @@ impl Transport {
             let bytes = request.len();
             return Err(LinkError::TooLarge { to, bytes, limit });
         }
+        self.connector
+            .environment
+            .rpcs
+            .fetch_add(1, Ordering::Relaxed);
+        tracing::trace!(%to, ?service, bytes = request.len(), "sending a request");
         let link = self.links.get_or_create(to);
         link.call(&self.connector, service, request, timeout).await
     }

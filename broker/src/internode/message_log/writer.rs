@@ -1,15 +1,20 @@
 //! Batches this node's writes to one shard of the message log. One batch is in flight while the
 //! next ones accumulate.
 //!
+//! While the shard is busy, a batch *lingers* until the next *tick*, unless one of its clients
+//! cannot publish more before its acknowledgement. All nodes tick at the same time, so that their
+//! batches share one Raft entry. See `docs/design/durable-delivery.md`.
+//!
 //! A write either appends a message or *releases* the ID by which the log deduplicates a QoS 2
 //! publish, after a PUBREL or an error PUBREC. The ID carries the session's epoch. Once the log has
 //! seen an epoch, it ignores that session's writes with an older one.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use quorate_model::ids::{Epoch, Revision, SessionId};
-use quorate_model::message_log::{MessageWriter, PublishId, ShardCommand, StoredMessage};
+use quorate_model::ids::{Epoch, Offset, Revision, SessionId, Timestamp};
+use quorate_model::message_log::{MessageWriter, PublishId, ShardCommand, StoredMessage, Urgency};
 use quorate_mqtt::session::AckToken;
 
 use quorate_mqtt::time::MonotonicTime;
@@ -26,9 +31,15 @@ const QUEUE_FULL_BYTES: usize = 16 * 1024 * 1024;
 /// How much one release counts towards `MAX_BATCH_BYTES` and `QUEUE_FULL_BYTES`.
 const RELEASE_BYTES: usize = 64;
 
-/// After a write, messages linger until the next multiple of this. The writes to all shards thus
-/// coincide, and share packets and wake-ups.
-const LINGER_MS: u64 = 10;
+/// The ticks are the multiples of this in cluster time.
+const TICK_MS: u64 = 10;
+/// A shard is busy from this many messages per tick, counting those of all nodes.
+const BUSY_MESSAGES_PER_TICK: u64 = 2;
+/// The shortest time over which that rate is measured.
+const RATE_WINDOW_MS: u64 = 100;
+/// A batch with this many messages or bytes would gain little from lingering.
+const MAX_LINGERING_MESSAGES: usize = 256;
+const MAX_LINGERING_BYTES: usize = 256 * 1024;
 
 /// What a reactor has to complete once a write has finished.
 #[derive(Clone, Copy, Debug)]
@@ -55,6 +66,7 @@ pub(crate) struct LogWriter {
     queue: Mutex<Queue>,
     /// The size of the queued messages for which a publisher waits.
     load: QueueLoad,
+    is_shard_busy: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -63,8 +75,8 @@ struct Queue {
     bytes: usize,
     /// A batch is being written. It has left `batches`, but still counts towards `bytes`.
     is_in_flight: bool,
-    /// The first multiple of `LINGER_MS` after the start of the previous write.
-    linger_until: MonotonicTime,
+    /// When the measurement of the shard's rate began, and the shard's end at that time.
+    rate_window: Option<(MonotonicTime, Offset)>,
     /// The reactors that have yet to learn that some of their messages have failed, each with the
     /// publishes that have been refused since. The event that reports the failure ends this.
     refused: BTreeMap<ReactorNumber, Vec<LogWaiter>>,
@@ -81,8 +93,10 @@ pub(crate) struct LogBatch {
     /// Nothing more may be added, because the batch has enough commands, or the next message could
     /// conflict with a release in it.
     is_closed: bool,
-    /// Holds something that may not linger.
+    /// Holds something that may not linger, or is not the only batch in the queue.
     is_urgent: bool,
+    /// The first tick after the batch was started.
+    due_at: Option<MonotonicTime>,
     /// The sessions with a release in this batch, each with the epoch of its latest one.
     release_epochs: BTreeMap<SessionId, Epoch>,
     pub(crate) waiters: LogWaiters,
@@ -99,7 +113,7 @@ impl LogWriter {
         message: &StoredMessage<'_>,
         view_revision: Revision,
         waiter: Option<(ReactorNumber, LogWaiter)>,
-        may_linger: bool,
+        urgency: Urgency,
     ) -> bool {
         let mut queue = self.queue.lock();
         if let Some((reactor, waiter)) = waiter
@@ -117,13 +131,13 @@ impl LogWriter {
         let bytes = message.encoded_len();
         let batch = queue.batch_with_capacity(bytes);
         batch.add_message(message, view_revision);
-        batch.is_urgent |= !may_linger;
         batch.bytes += bytes;
         if let Some((reactor, _)) = &waiter {
             self.load.add(*reactor, bytes);
             batch.shares.push((*reactor, bytes));
         }
         batch.waiters.extend(waiter);
+        batch.is_urgent |= !self.may_linger(batch, urgency);
         queue.bytes += bytes;
         queue.is_full()
     }
@@ -135,11 +149,11 @@ impl LogWriter {
         &self,
         id: PublishId,
         waiter: Option<(ReactorNumber, LogWaiter)>,
+        urgency: Urgency,
     ) -> bool {
         let mut queue = self.queue.lock();
         let batch = queue.batch_with_capacity(RELEASE_BYTES);
         batch.released_ids.push(id);
-        batch.is_urgent = true;
         batch.release_epochs.insert(id.unreleased.session, id.epoch);
         batch.bytes += RELEASE_BYTES;
         // Without a waiter, the client may reuse the ID before this batch is written. Such a
@@ -147,8 +161,35 @@ impl LogWriter {
         // as a duplicate.
         batch.is_closed |= waiter.is_none();
         batch.waiters.extend(waiter);
+        batch.is_urgent |= !self.may_linger(batch, urgency);
         queue.bytes += RELEASE_BYTES;
         queue.is_full()
+    }
+
+    /// Decided when something is added, because only the reactor that adds it comes back for it.
+    fn may_linger(&self, batch: &LogBatch, urgency: Urgency) -> bool {
+        let is_small =
+            batch.waiters.len() < MAX_LINGERING_MESSAGES && batch.bytes < MAX_LINGERING_BYTES;
+        urgency == Urgency::Lingering && is_small && self.is_shard_busy()
+    }
+
+    /// Whether the shard gets enough messages for lingering to save Raft entries.
+    pub(crate) fn is_shard_busy(&self) -> bool {
+        self.is_shard_busy.load(Ordering::Relaxed)
+    }
+
+    /// Records that the shard ended at `end` after one of this node's appends.
+    pub(crate) fn record_end(&self, end: Offset, now: MonotonicTime) {
+        let mut queue = self.queue.lock();
+        let (since, start) = *queue.rate_window.get_or_insert((now, end));
+        let elapsed_ms = since.millis_until(now);
+        if elapsed_ms < RATE_WINDOW_MS {
+            return;
+        }
+        let messages = end.get().saturating_sub(start.get());
+        let is_busy = messages >= BUSY_MESSAGES_PER_TICK * elapsed_ms / TICK_MS;
+        self.is_shard_busy.store(is_busy, Ordering::Relaxed);
+        queue.rate_window = Some((now, end));
     }
 
     /// Returns the next batch to write, unless one is in flight or it lingers. In the latter case,
@@ -156,26 +197,24 @@ impl LogWriter {
     pub(crate) fn start_write(
         &self,
         now: MonotonicTime,
+        cluster_time: impl FnOnce() -> Timestamp,
         retry_at: &mut MonotonicTime,
     ) -> Option<LogBatch> {
         let mut queue = self.queue.lock();
-        let may_linger = !queue.batches.front()?.is_urgent && queue.batches.len() == 1;
-        if may_linger && now < queue.linger_until {
-            *retry_at = queue.linger_until.min(*retry_at);
-            return None;
+        let front = queue.batches.front_mut()?;
+        if !front.is_urgent {
+            let next_tick = || now.plus_millis(TICK_MS - cluster_time().get() % TICK_MS);
+            let due_at = *front.due_at.get_or_insert_with(next_tick);
+            if now < due_at {
+                *retry_at = due_at.min(*retry_at);
+                return None;
+            }
         }
         if queue.is_in_flight {
             return None;
         }
         let mut batch = queue.batches.pop_front()?;
-        // A batch that is already waiting has no reactor that would come back for it.
-        let linger_ms = if queue.batches.is_empty() {
-            LINGER_MS - now.millis() % LINGER_MS
-        } else {
-            0
-        };
         queue.is_in_flight = true;
-        queue.linger_until = now.plus_millis(linger_ms);
         self.remove_from_load(&mut batch);
         Some(batch)
     }
@@ -252,7 +291,15 @@ impl Queue {
             !last.is_closed && (last.bytes == 0 || last.bytes + bytes <= MAX_BATCH_BYTES)
         });
         if !fits {
-            self.batches.push_back(LogBatch::default());
+            let previous = self.batches.back_mut();
+            let is_urgent = previous.is_some();
+            if let Some(previous) = previous {
+                previous.is_urgent = true;
+            }
+            self.batches.push_back(LogBatch {
+                is_urgent,
+                ..LogBatch::default()
+            });
         }
         let last = self.batches.len() - 1;
         &mut self.batches[last]
@@ -260,6 +307,14 @@ impl Queue {
 }
 
 impl LogBatch {
+    pub(crate) const fn urgency(&self) -> Urgency {
+        if self.is_urgent {
+            Urgency::Immediate
+        } else {
+            Urgency::Lingering
+        }
+    }
+
     fn add_message(&mut self, message: &StoredMessage<'_>, view_revision: Revision) {
         let last = self.messages.last_mut();
         if let Some((_, messages)) = last.filter(|(revision, _)| *revision == view_revision) {
@@ -291,9 +346,12 @@ impl LogBatch {
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::message_log::Urgency::{Immediate, Lingering};
     use quorate_model::message_log::{LoggedFor, UnreleasedId};
 
     use super::*;
+
+    const CLUSTER_TIME_AT_START_MS: u64 = 5_003;
 
     fn publish_id(packet_id: u16, epoch: u64) -> PublishId {
         PublishId {
@@ -312,7 +370,7 @@ mod tests {
             filters: LoggedFor::default(),
             body: b"",
         };
-        writer.append(&message, Revision::default(), None, false);
+        writer.append(&message, Revision::default(), None, Immediate);
     }
 
     fn waiter() -> Option<(ReactorNumber, LogWaiter)> {
@@ -333,13 +391,14 @@ mod tests {
     }
 
     fn start_write(writer: &LogWriter, now_ms: u64) -> Option<LogBatch> {
-        writer.start_write(MonotonicTime::from_millis(now_ms), &mut {
-            MonotonicTime::NEVER
-        })
+        let now = MonotonicTime::from_millis(now_ms);
+        let cluster_time = || Timestamp::new(CLUSTER_TIME_AT_START_MS + now_ms);
+        let mut retry_at = MonotonicTime::NEVER;
+        writer.start_write(now, cluster_time, &mut retry_at)
     }
 
     #[test]
-    fn messages_linger_only_behind_a_recent_write_and_only_if_they_may() {
+    fn messages_linger_until_a_tick_of_cluster_time_only_while_the_shard_is_busy() {
         let writer = LogWriter::default();
         let message = StoredMessage {
             id: None,
@@ -347,21 +406,31 @@ mod tests {
             filters: LoggedFor::default(),
             body: b"",
         };
-        let write = |(now_ms, may_linger)| {
-            writer.append(&message, Revision::default(), None, may_linger);
+        // Appends a message, and returns how many are written.
+        let write = |(now_ms, urgency)| {
+            writer.append(&message, Revision::default(), None, urgency);
             let bytes = start_write(&writer, now_ms).map_or(0, |batch| batch.bytes);
             writer.finish_write(bytes);
             bytes / message.encoded_len()
         };
+        let record_end =
+            |end, now_ms| writer.record_end(Offset::new(end), MonotonicTime::from_millis(now_ms));
+        record_end(1_000, 0);
+        record_end(1_019, 100);
+        assert_eq!(write((100, Lingering)), 1);
+
+        record_end(1_039, 200);
         let appends = [
-            (0, true),
-            (1, true),
-            (9, true),
-            (10, true),
-            (11, true),
-            (12, false),
+            (200, Lingering),
+            (206, Lingering),
+            (207, Lingering),
+            (208, Lingering),
+            (209, Immediate),
         ];
-        assert_eq!(appends.map(write), [1, 0, 0, 3, 0, 2]);
+        assert_eq!(appends.map(write), [0, 0, 3, 0, 2]);
+
+        record_end(1_100, 1_200);
+        assert_eq!(write((1_200, Lingering)), 1);
     }
 
     #[test]
@@ -374,7 +443,7 @@ mod tests {
             body: b"",
         };
         for revision in [4, 4, 5] {
-            writer.append(&message, Revision::new(revision), None, false);
+            writer.append(&message, Revision::new(revision), None, Immediate);
         }
         let commands = start_write(&writer, 0).unwrap().into_commands();
         let revisions = commands.iter().map(|command| match command {
@@ -388,15 +457,15 @@ mod tests {
     fn appends_and_releases_share_a_batch_unless_they_conflict() {
         let writer = LogWriter::default();
         append(&writer, publish_id(2, 5));
-        writer.release(publish_id(1, 5), waiter());
+        writer.release(publish_id(1, 5), waiter(), Immediate);
         append(&writer, publish_id(3, 5));
         assert_eq!(count_batches(&writer), 1);
         // Without a waiter the ID can be reused at once, so its next message needs a new batch.
-        writer.release(publish_id(1, 5), None);
+        writer.release(publish_id(1, 5), None, Immediate);
         append(&writer, publish_id(1, 5));
         assert_eq!(count_batches(&writer), 2);
         // In the same batch, the message's newer epoch would invalidate the release.
-        writer.release(publish_id(1, 5), waiter());
+        writer.release(publish_id(1, 5), waiter(), Immediate);
         append(&writer, publish_id(2, 6));
         assert_eq!(count_batches(&writer), 2);
     }
@@ -410,14 +479,14 @@ mod tests {
             filters: LoggedFor::default(),
             body: b"",
         };
-        writer.append(&message, Revision::default(), waiter(), false);
+        writer.append(&message, Revision::default(), waiter(), Immediate);
         let mut failed = start_write(&writer, 0).unwrap();
         let bytes = writer.discard_messages(&mut failed.waiters);
         writer.finish_write(failed.bytes + bytes);
-        writer.append(&message, Revision::default(), waiter(), false);
+        writer.append(&message, Revision::default(), waiter(), Immediate);
         assert!(writer.is_empty());
         assert_eq!(writer.resume(ReactorNumber::new(0)).len(), 1);
-        writer.append(&message, Revision::default(), waiter(), false);
+        writer.append(&message, Revision::default(), waiter(), Immediate);
         assert_eq!(count_batches(&writer), 1);
     }
 
@@ -433,9 +502,9 @@ mod tests {
             body: &body,
         };
         for _ in 0..3 {
-            writer.append(&message, Revision::default(), waiter(), false);
+            writer.append(&message, Revision::default(), waiter(), Immediate);
         }
-        writer.release(publish_id(1, 5), None);
+        writer.release(publish_id(1, 5), None, Immediate);
         let failed = start_write(&writer, 0).unwrap();
         assert!(writer.is_congested(reactor));
         let mut waiters = Vec::new();

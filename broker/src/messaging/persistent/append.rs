@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_model::ids::Revision;
 use quorate_model::message_log::{
-    LogAlarm, LoggedFor, LoggedForBuf, PublishId, StoredMessage, UnreleasedId,
+    LogAlarm, LoggedFor, LoggedForBuf, PublishId, StoredMessage, UnreleasedId, Urgency,
 };
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
@@ -271,6 +271,7 @@ impl AppendHandler<'_> {
             self.connections
                 .charge(key, resource, bytes + size_of::<Message>(), now);
         }
+        self.record_pace(source);
         let queue = self.appender.queue(source.shard);
         let is_full = if queue.entries.is_empty() {
             self.write_message(topic, filters, &append)
@@ -282,6 +283,24 @@ impl AppendHandler<'_> {
             self.sessions
                 .pause_publisher(session, self.connections, self.turn);
         }
+    }
+
+    /// A shard that is not busy acknowledges so soon that any fast client seems to wait for it, so
+    /// its messages say nothing about their publishers.
+    fn record_pace(&mut self, source: AppendSource) {
+        let writer = &self.shared.log.shards()[usize::from(source.shard)].writer;
+        if writer.is_shard_busy()
+            && let Some(session) = source.session
+            && let Some(entry) = self.sessions.get_mut(session)
+        {
+            entry.pace.record_publish(self.turn.now());
+        }
+    }
+
+    /// A write without a session, such as a will or a publish over HTTP, does not linger.
+    fn urgency(&self, session: Option<SessionKey>) -> Urgency {
+        let entry = session.and_then(|session| self.sessions.get(session));
+        entry.map_or(Urgency::Immediate, |entry| entry.pace.urgency())
     }
 
     /// Passes the message to the shard's writer. Returns whether the publisher should be paused.
@@ -317,7 +336,7 @@ impl AppendHandler<'_> {
         let shard = &self.shared.log.shards()[usize::from(source.shard)];
         shard
             .writer
-            .append(&stored, view_revision, waiter, self.turn.may_linger())
+            .append(&stored, view_revision, waiter, self.urgency(source.session))
     }
 
     /// Removes the refused filters once the reserve for wills and events is used up. Returns `None`
@@ -472,7 +491,7 @@ impl AppendHandler<'_> {
         let id = self.with_current_epoch(id, session);
         let waiter = waiter.map(|waiter| (self.turn.reactor(), waiter));
         let shard = &self.shared.log.shards()[usize::from(shard)];
-        shard.writer.release(id, waiter)
+        shard.writer.release(id, waiter, self.urgency(session))
     }
 
     /// Sends the PUBCOMP that waited for a release. If the release may not be in the log,
@@ -483,9 +502,10 @@ impl AppendHandler<'_> {
         ack_token: AckToken,
         is_written: bool,
     ) {
-        if !self.sessions.contains(session) {
+        let Some(entry) = self.sessions.resolve_mut(session) else {
             return;
-        }
+        };
+        entry.pace.record_ack(self.turn.now());
         let input = if is_written {
             Input::ReleaseCommitted(ack_token)
         } else {

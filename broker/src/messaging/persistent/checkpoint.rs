@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use quorate_model::ids::{Epoch, Offset};
+use quorate_model::ids::{Epoch, Offset, Timestamp};
 use quorate_model::session::SessionCheckpoint;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
@@ -24,12 +24,14 @@ use quorate_mqtt::session::{AckToken, Input};
 use crate::internode::proposals::Continuation;
 use crate::state::connection::Connections;
 use crate::state::session::{PendingPubcomp, Sessions};
-use crate::state::turn::{Timer, Turn};
+use crate::state::turn::{Effect, Timer, Turn};
 use crate::util::ids::{SessionHandle, SessionKey};
 
 /// How often sessions with new progress are checkpointed. Messages delivered since the last
 /// checkpoint are delivered again if this node fails.
 const CHECKPOINT_INTERVAL_MS: u64 = 500;
+/// The shortest period, in which a client that keeps up can acknowledge what it had been sent.
+const MIN_CHECKPOINT_DELAY_MS: u64 = 50;
 /// Limits a session's waiting PUBCOMPs to one per packet ID. Only a client that repeats its PUBRELs
 /// can exceed this, and it is disconnected.
 const MAX_PENDING_PUBCOMPS: usize = u16::MAX as usize;
@@ -82,8 +84,16 @@ impl Checkpoints {
 
     fn arm_timer(&mut self, turn: &mut Turn) {
         if !mem::replace(&mut self.is_timer_armed, true) {
-            turn.set_timer_in(CHECKPOINT_INTERVAL_MS, Timer::Checkpoint);
+            turn.emit(Effect::SetCheckpointTimer);
         }
+    }
+
+    /// The periods end at the same cluster times on all reactors of all nodes, so that their
+    /// commands share Raft entries.
+    pub(crate) fn set_timer(cluster_time: Timestamp, turn: &mut Turn) {
+        let earliest_ms = cluster_time.get() + MIN_CHECKPOINT_DELAY_MS;
+        let delay_ms = earliest_ms.next_multiple_of(CHECKPOINT_INTERVAL_MS) - cluster_time.get();
+        turn.set_exact_timer(turn.now().plus_millis(delay_ms), Timer::Checkpoint);
     }
 
     /// Checkpoints the session in this turn, because a packet waits for that: a PUBREL, so that no

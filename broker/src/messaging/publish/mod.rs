@@ -753,6 +753,7 @@ impl PublishHandler<'_> {
         let Some(entry) = self.sessions.resolve_mut(publisher.session) else {
             return;
         };
+        entry.pace.record_ack(self.turn.now());
         let session = publisher.session.key;
         if entry.persistent.is_none() {
             return self

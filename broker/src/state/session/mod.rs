@@ -7,6 +7,7 @@ mod access;
 mod drops;
 mod filter_set;
 mod forwarded_qos2;
+mod pace;
 mod packet_trace;
 mod persistent;
 mod read_state;
@@ -25,6 +26,7 @@ pub(crate) use filter_set::{FilterSet, group_cost};
 use foldhash::fast::FixedState;
 pub(crate) use forwarded_qos2::PendingRelease;
 use hashbrown::HashTable;
+use pace::Pace;
 use packet_trace::TracingOutbox;
 pub(crate) use packet_trace::trace_packet;
 pub(crate) use persistent::{
@@ -86,6 +88,8 @@ pub(crate) struct SessionEntry {
     pub(crate) since: Timestamp,
     /// When the client last published. `NEVER` before its first publish.
     pub(crate) published_at: MonotonicTime,
+    /// Whether the client's messages may linger on their way to the message log.
+    pub(crate) pace: Pace,
     /// Why the latest connection ended. `None` while it lasts.
     pub(crate) disconnect_cause: Option<DisconnectCause>,
     pub(crate) access: SessionAccess,
@@ -290,6 +294,7 @@ impl Sessions {
             connect_seq: 0,
             since: Timestamp::default(),
             published_at: MonotonicTime::NEVER,
+            pace: Pace::default(),
             disconnect_cause: None,
             access: SessionAccess::new(identity),
             reauthentication: None,

@@ -37,6 +37,8 @@ pub(crate) enum Effect {
     WentOffline(SessionHandle),
     /// An append queue is no longer full.
     ResumePublishers,
+    /// A session has become due for the next periodic checkpoint, for which no timer is set.
+    SetCheckpointTimer,
     /// Pass the messages that a departing group member had not acknowledged to other members.
     Redispatch(Vec<Redispatch>),
     /// Publish a will that this node has taken, unless it is already being published or removed.

@@ -154,6 +154,11 @@ impl Turn {
         self.deadlines.add(deadline, timer);
     }
 
+    /// Like `set_timer`, but does not round the deadline up. For timers of which there are few.
+    pub(crate) fn set_exact_timer(&mut self, deadline: MonotonicTime, timer: Timer) {
+        self.deadlines.add_exact(deadline, timer);
+    }
+
     pub(crate) fn set_timer_in(&mut self, delay_ms: u64, timer: Timer) {
         self.set_timer(self.now.plus_millis(delay_ms), timer);
     }
@@ -211,8 +216,8 @@ impl Turn {
     }
 
     /// Whether the messages of this turn may *linger*: wait a few milliseconds for others, with
-    /// which they share a packet to a peer or a write to the log. A client that waits for each
-    /// acknowledgement publishes too often for that, so its throughput does not suffer.
+    /// which they share a packet to a peer. A client that waits for each acknowledgement
+    /// publishes too often for that, so its throughput does not suffer.
     pub(crate) fn may_linger(&self) -> bool {
         self.are_publishes_occasional == Some(true)
     }

@@ -61,24 +61,28 @@ impl Timer {
 
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
-    by_tick: BTreeMap<u64, Vec<Timer>>,
+    by_deadline: BTreeMap<MonotonicTime, Vec<Timer>>,
 }
 
 impl Deadlines {
     pub(super) fn add(&mut self, deadline: MonotonicTime, timer: Timer) {
         let tick = deadline.millis().div_ceil(TICK_MS);
-        self.by_tick.entry(tick).or_default().push(timer);
+        let rounded = MonotonicTime::from_millis(tick.saturating_mul(TICK_MS));
+        self.add_exact(rounded, timer);
+    }
+
+    pub(super) fn add_exact(&mut self, deadline: MonotonicTime, timer: Timer) {
+        self.by_deadline.entry(deadline).or_default().push(timer);
     }
 
     pub(super) fn next_deadline(&self) -> Option<MonotonicTime> {
-        let (tick, _) = self.by_tick.first_key_value()?;
-        Some(MonotonicTime::from_millis(tick.saturating_mul(TICK_MS)))
+        self.by_deadline.keys().next().copied()
     }
 
-    /// Removes and returns the timers of the earliest tick, if that tick has passed.
+    /// Removes and returns the timers of the earliest deadline, if that has passed.
     pub(super) fn take_expired(&mut self, now: MonotonicTime) -> Option<Vec<Timer>> {
-        let first = self.by_tick.first_entry()?;
-        (first.key().saturating_mul(TICK_MS) <= now.millis()).then(|| first.remove())
+        let first = self.by_deadline.first_entry()?;
+        (*first.key() <= now).then(|| first.remove())
     }
 }
 

@@ -22,7 +22,7 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
-use quorate_model::message_log::{CatchUpRead, GroupFetch, LogRead, ShardCommand};
+use quorate_model::message_log::{CatchUpRead, GroupFetch, LogRead, ShardCommand, Urgency};
 use quorate_model::protocol::control::SessionReport;
 use quorate_model::protocol::wire;
 use quorate_model::session::client_id::ClientId;
@@ -374,7 +374,7 @@ impl ControlPlane for LocalControlPlane {
     }
 
     /// Ignores the shard number, because there is only one shard.
-    fn write_log(&self, _: u8, commands: Vec<ShardCommand>, done: WriteCallback) {
+    fn write_log(&self, _: u8, commands: Vec<ShardCommand>, _: Urgency, done: WriteCallback) {
         self.log.write(commands, done);
     }
 

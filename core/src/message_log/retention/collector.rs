@@ -15,7 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{Digest, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
-use quorate_model::message_log::{Compaction, MessageBatchWriter, ShardCommand, ShardState};
+use quorate_model::message_log::{
+    Compaction, MessageBatchWriter, ShardCommand, ShardState, Urgency,
+};
 use quorate_model::state::{ClusterState, SessionsSnapshot};
 use tokio::time::Instant;
 
@@ -33,6 +35,9 @@ use crate::message_log::survey::Survey;
 use crate::message_log::{Shard, backlog};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The accountant's steps start at the same time. What it drops should be freed without waiting for
+/// another interval, during which a flood could make appends wait.
+const ACCOUNTANT_HEAD_START: Duration = Duration::from_millis(250);
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a survey or a scan of all sessions is this many times its duration.
@@ -46,6 +51,9 @@ const MAX_ENDED_SESSIONS: usize = 100_000;
 pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
     if log.peers.core().config().trims_message_log {
         let step = |mut collector: Collector| async {
+            if is_short_of_space(&log) {
+                tokio::time::sleep(ACCOUNTANT_HEAD_START).await;
+            }
             if let Err(error) = collector.step(&log, &shard).await {
                 tracing::debug!(shard = shard.number, %error, "retention failed; will retry");
             }
@@ -53,6 +61,11 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
         };
         leader_task(&shard.replica, INTERVAL, step).await;
     }
+}
+
+fn is_short_of_space(log: &LogServer) -> bool {
+    let stored_bytes = log.shards.all().iter().map(Shard::retained_bytes).sum();
+    Budget::of_sessions(log.peers.core().config()).is_short(stored_bytes)
 }
 
 #[derive(Default)]
@@ -275,7 +288,7 @@ impl Collector {
 impl Inputs {
     fn new(log: &LogServer, state: &ShardState, index: &IndexSnapshot, expiry: Expiry) -> Self {
         let core = log.peers.core();
-        let stored_bytes = log.shards.all().iter().map(Shard::retained_bytes).sum();
+        let is_short_of_space = is_short_of_space(log);
         let expired_extents =
             index
                 .extents()
@@ -289,7 +302,7 @@ impl Inputs {
             last_applied: state.last_applied(),
             sessions: cluster.sessions_snapshot().digest(),
             members_version: cluster.view().members_version(),
-            is_short_of_space: Budget::of_sessions(core.config()).is_short(stored_bytes),
+            is_short_of_space,
             expired_extents,
         })
     }
@@ -304,7 +317,7 @@ fn is_empty(state: &ShardState, cluster: &ClusterState) -> bool {
 }
 
 async fn commit(log: &LogServer, step: &Step, command: ShardCommand) -> Result<(), RetentionError> {
-    let write = log.write(step.shard.number, vec![command]);
+    let write = log.write(step.shard.number, vec![command], Urgency::Immediate);
     tokio::time::timeout(COMMIT_TIMEOUT, write).await??;
     Ok(())
 }

@@ -34,7 +34,7 @@ pub(crate) async fn monitor(
     let full_disk = LogAlarm::FullDisk(core.node());
     let mut is_low = false;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        core.sleep_aligned(CHECK_INTERVAL).await;
         let Some(free_bytes) = platform.free_disk_bytes() else {
             continue;
         };

@@ -22,7 +22,7 @@ use super::consumers::ConsumerId;
 use super::dispatcher::{Dispatcher, Source, Visitor};
 use crate::leader_task::leader_task;
 use crate::message_log::Shard;
-use crate::message_log::server::LONG_POLL_TIMEOUT;
+use crate::message_log::tail::LONG_POLL_TIMEOUT;
 use crate::peers::client::Peers;
 use crate::state::core::Core;
 use crate::state::members::is_live;
@@ -107,6 +107,7 @@ pub(crate) async fn serve(
     request: GroupFetchRequest,
     is_forwarded: bool,
 ) -> Result<LogResponse, FeedRefusal> {
+    shard.replica.group().quiescence.record_request();
     if let Some(term) = shard.replica.leader_term() {
         return serve_as_leader(peers.core(), shard, term, &request)
             .await
@@ -177,7 +178,9 @@ async fn serve_as_leader(
         if Instant::now() >= deadline || woken.await.is_err() {
             // A deposed leader receives no new messages. It is harmless while it hands out old
             // ones, which its successor marks as redeliveries, so only an idle poll checks.
-            confirm_leadership(shard).await?;
+            if !shard.replica.group().is_recently_acknowledged() {
+                confirm_leadership(shard).await?;
+            }
             return Ok(assignment);
         }
     }

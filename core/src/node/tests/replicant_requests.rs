@@ -13,7 +13,7 @@ use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::message_log::{
     CatchUpRead, LogRead, LogReply, LogRequest, LogResponse, LoggedFor, MessageBatch,
-    MessageWriter, ReadDepth, SessionProgress, ShardCommand, StoredMessage,
+    MessageWriter, ReadDepth, SessionProgress, ShardCommand, StoredMessage, Urgency,
 };
 use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::{FeedRefusal, FeedRequest, FeedResponse};
@@ -260,7 +260,9 @@ async fn read_of_an_idle_shard_moves_past_trimmed_messages() {
         ended_sessions: Vec::new(),
     };
     let append = append(Revision::new(1), &["t"]);
-    core.write_log(0, vec![append, trim]).await.unwrap();
+    core.write_log(0, vec![append, trim], Urgency::Immediate)
+        .await
+        .unwrap();
     let read = LogRequest::Read(LogRead {
         shard: 0,
         from: Offset::new(0),
@@ -288,7 +290,11 @@ async fn replicant_has_limited_access_to_the_message_log() {
     let since = outcome.revision;
     let propose_to_log = async |node, sequence, command: ShardCommand| {
         let request = request(node, 1, sequence, command);
-        let proposal = LogRequest::Propose { shard: 0, request };
+        let proposal = LogRequest::Propose {
+            shard: 0,
+            request,
+            urgency: Urgency::Immediate,
+        };
         fixture.call_log(proposal).await
     };
     // Retry until the message log is open.

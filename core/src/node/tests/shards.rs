@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_model::ids::{Epoch, NodeId, Offset, Revision, Sequence, SessionId};
 use quorate_model::message_log::{
     LogAlarm, LoggedFor, MessageWriter, PublishId, ShardCommand, ShardReply, StoredMessage,
-    UnreleasedId,
+    UnreleasedId, Urgency,
 };
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Request;
@@ -84,7 +84,11 @@ async fn commit(shard: &Shard, command: ShardCommand) -> Vec<ShardReply> {
     };
     let encoded = wire::encode_request(&request);
     loop {
-        if let Ok(outcome) = shard.replica.relay(request.clone(), &encoded).await {
+        if let Ok(outcome) = shard
+            .replica
+            .relay(request.clone(), &encoded, Urgency::Immediate)
+            .await
+        {
             return wire::decode_outcome::<ShardCommand>(&outcome)
                 .unwrap()
                 .unwrap();
@@ -480,7 +484,10 @@ async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
     };
     while !must_wait(&writer) {
         let end = shard.end_offset();
-        writer.write_log(0, commands.clone()).await.unwrap();
+        writer
+            .write_log(0, commands.clone(), Urgency::Immediate)
+            .await
+            .unwrap();
         let is_applied = |node: &&Node| node.open_shards()[0].end_offset() > end;
         wait_until("all replicas have applied the append", || {
             replicas.iter().all(is_applied)
@@ -500,7 +507,8 @@ async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
     let (end, append) = loop {
         let end = shard.end_offset();
         let term = shard.replica.metrics().term;
-        let mut append = Box::pin(writer.write_log(0, vec![append_command(&["late"])]));
+        let mut append =
+            Box::pin(writer.write_log(0, vec![append_command(&["late"])], Urgency::Immediate));
         let early = tokio::time::timeout(Duration::from_millis(500), &mut append).await;
         if early.is_err() {
             break (end, append);
@@ -516,7 +524,10 @@ async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
         removed_nodes: Vec::new(),
         ended_sessions: Vec::new(),
     };
-    trimmer.write_log(0, vec![trim]).await.unwrap();
+    trimmer
+        .write_log(0, vec![trim], Urgency::Immediate)
+        .await
+        .unwrap();
     append.await.unwrap();
     wait_until("the append is applied", || shard.end_offset() > end).await;
     assert_eq!(read_topics(&shard, end.get()), ["late"]);

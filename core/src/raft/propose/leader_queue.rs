@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
-use quorate_model::ids::{Origin, Sequence};
+use quorate_model::ids::{NodeId, Origin, Sequence};
 use quorate_model::limits::MAX_REQUESTS;
+use quorate_model::message_log::Urgency;
 use quorate_model::protocol::wire::RaftCommand;
 use quorate_model::state::command::Request;
 use quorate_model::state::reply::RequestOutcome;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 use crate::config::MAX_REQUEST_BYTES;
 use crate::raft::batching::wait_for_batch;
@@ -28,6 +31,11 @@ const MAX_IDLE_YIELDS: u32 = 24;
 /// Maximum number of callers that wait for the same request: the original and its retries. A
 /// further retry evicts the oldest caller.
 const MAX_CALLERS_PER_REQUEST: usize = 4;
+/// How long a lingering request waits for those that other nodes have sent at the same tick. It
+/// covers the differences between their clocks.
+const GATHER_TIMEOUT: Duration = Duration::from_millis(2);
+/// A node is expected at each tick for this long after its last lingering request.
+const EXPECTED_FOR: Duration = Duration::from_millis(200);
 
 pub(crate) type RequestResult<R> = Result<RequestOutcome<R>, Refusal>;
 
@@ -57,7 +65,46 @@ struct State<C: RaftCommand> {
     /// The queue length that is likely to be reached soon, because nodes that get a response often
     /// send their next request at once; see [`wait_for_batch`].
     expected_len: usize,
+    gathering: Gathering,
     is_closed: bool,
+}
+
+/// Decides how long the queued requests wait for more, so that the lingering requests of all nodes
+/// share an entry.
+#[derive(Debug, Default)]
+struct Gathering {
+    /// When the oldest queued request arrived. `None` if there is none.
+    started_at: Option<Instant>,
+    /// A queued request is not to wait.
+    is_urgent: bool,
+    /// When each node's last lingering request arrived.
+    senders: BTreeMap<NodeId, Instant>,
+}
+
+impl Gathering {
+    fn record(&mut self, node: NodeId, urgency: Urgency, now: Instant) {
+        self.started_at.get_or_insert(now);
+        match urgency {
+            Urgency::Immediate => self.is_urgent = true,
+            Urgency::Lingering => _ = self.senders.insert(node, now),
+        }
+    }
+
+    /// The time until which the `queued` requests wait. `None` if they are to be written now.
+    fn deadline(&self, queued: usize, now: Instant) -> Option<Instant> {
+        let deadline = self.started_at? + GATHER_TIMEOUT;
+        // A node has at most one request in the queue.
+        let expects_more = queued < self.senders.len();
+        (!self.is_urgent && expects_more && now < deadline).then_some(deadline)
+    }
+
+    /// Records that the queue has been emptied.
+    fn finish(&mut self, now: Instant) {
+        self.started_at = None;
+        self.is_urgent = false;
+        self.senders
+            .retain(|_, sent_at| now < *sent_at + EXPECTED_FOR);
+    }
 }
 
 impl RequestKey {
@@ -79,6 +126,7 @@ impl<C: RaftCommand> LeaderQueue<C> {
                 waiting: VecDeque::new(),
                 bytes: 0,
                 expected_len: 0,
+                gathering: Gathering::default(),
                 is_closed: false,
             }),
             arrived: Notify::new(),
@@ -91,9 +139,10 @@ impl<C: RaftCommand> LeaderQueue<C> {
         &self,
         request: Request<C>,
         bytes: usize,
+        urgency: Urgency,
     ) -> RequestResult<C::Replies> {
         self.check_is_leader()?;
-        let receiver = self.enqueue(request, bytes)?;
+        let receiver = self.enqueue(request, bytes, urgency)?;
         self.arrived.notify_one();
         receiver.await.unwrap_or(Err(Refusal::Stopped))
     }
@@ -102,6 +151,7 @@ impl<C: RaftCommand> LeaderQueue<C> {
         &self,
         request: Request<C>,
         bytes: usize,
+        urgency: Urgency,
     ) -> Result<oneshot::Receiver<RequestResult<C::Replies>>, Refusal> {
         Refusal::check_size(bytes, MAX_REQUEST_BYTES)?;
         let key = RequestKey::from_request(&request);
@@ -127,14 +177,20 @@ impl<C: RaftCommand> LeaderQueue<C> {
         state.callers.insert(key, vec![sender]);
         state.waiting.push_back((request, bytes));
         state.bytes += bytes;
+        state
+            .gathering
+            .record(key.origin.node, urgency, Instant::now());
         Ok(receiver)
     }
 
     /// Waits for requests and returns as many as fit into one entry.
     pub(crate) async fn next_batch(&self) -> Vec<Request<C>> {
         loop {
-            let expected_len = self.state.lock().expected_len;
-            if self.len() > 0 {
+            if let Some(deadline) = self.gather_deadline() {
+                let _ = tokio::time::timeout_at(deadline, self.arrived.notified()).await;
+                continue;
+            }
+            if let Some(expected_len) = self.expected_len() {
                 wait_for_batch(expected_len, MAX_IDLE_YIELDS, || self.len()).await;
             }
             let batch = self.try_next_batch();
@@ -145,11 +201,27 @@ impl<C: RaftCommand> LeaderQueue<C> {
         }
     }
 
+    fn gather_deadline(&self) -> Option<Instant> {
+        let state = self.state.lock();
+        state
+            .gathering
+            .deadline(state.waiting.len(), Instant::now())
+    }
+
+    /// `None` unless an urgent request is queued. Nodes that linger do not send again at once.
+    fn expected_len(&self) -> Option<usize> {
+        let state = self.state.lock();
+        state.gathering.is_urgent.then_some(state.expected_len)
+    }
+
     fn try_next_batch(&self) -> Vec<Request<C>> {
         let mut state = self.state.lock();
         let count = entry_len(&state.waiting);
         let (batch, sizes): (Vec<_>, Vec<usize>) = state.waiting.drain(..count).unzip();
         state.bytes -= sizes.iter().sum::<usize>();
+        if state.waiting.is_empty() {
+            state.gathering.finish(Instant::now());
+        }
         batch
     }
 
@@ -176,6 +248,7 @@ impl<C: RaftCommand> LeaderQueue<C> {
             state.waiting.clear();
             state.bytes = 0;
             state.expected_len = 0;
+            state.gathering = Gathering::default();
             std::mem::take(&mut state.callers)
         };
         for caller in callers.into_values().flatten() {
@@ -219,7 +292,7 @@ fn entry_len<C>(waiting: &VecDeque<(Request<C>, usize)>) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::ids::{Incarnation, NodeId};
+    use quorate_model::ids::Incarnation;
     use quorate_model::state::command::Command;
 
     use super::*;
@@ -233,6 +306,31 @@ mod tests {
             sequence: Sequence::new(1),
             commands: vec![Command::Barrier; commands],
         }
+    }
+
+    #[test]
+    fn lingering_requests_wait_only_for_nodes_that_have_lingered_lately() {
+        let mut now = Instant::now();
+        let mut gathering = Gathering::default();
+        // Returns whether the queue waits after each of a tick's requests.
+        let mut tick = |requests: &[(u64, Urgency)], duration| {
+            let mut waits = Vec::new();
+            for (queued, (node, urgency)) in (1..).zip(requests) {
+                gathering.record(NodeId::new(*node), *urgency, now);
+                waits.push(gathering.deadline(queued, now).is_some());
+                assert_eq!(gathering.deadline(queued, now + GATHER_TIMEOUT), None);
+            }
+            gathering.finish(now);
+            now += duration;
+            waits
+        };
+        let lingering = [1, 2, 3].map(|node| (node, Urgency::Lingering));
+        assert_eq!(tick(&lingering, GATHER_TIMEOUT), [false; 3]);
+        assert_eq!(tick(&lingering, GATHER_TIMEOUT), [true, true, false]);
+        let urgent = [lingering[0], (2, Urgency::Immediate)];
+        assert_eq!(tick(&urgent, EXPECTED_FOR), [true, false]);
+        assert_eq!(tick(&lingering[..1], GATHER_TIMEOUT), [true]);
+        assert_eq!(tick(&lingering[..1], GATHER_TIMEOUT), [false]);
     }
 
     #[test]

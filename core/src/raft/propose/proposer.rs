@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_model::ids::{Revision, Sequence};
+use quorate_model::message_log::Urgency;
 use quorate_model::protocol::wire;
 use quorate_model::state::command::{Command, Request};
 use quorate_model::state::command_size::command_bytes;
@@ -153,13 +154,14 @@ impl Proposer {
             let attempt = if leader == self.group.node() {
                 let outcome = self
                     .leader_queue
-                    .submit(request.clone(), request_bytes(request))
+                    .submit(request.clone(), request_bytes(request), Urgency::Immediate)
                     .await;
                 outcome.map_err(LeaderCallError::Refused)
             } else {
                 let message = encoded.get_or_insert_with(|| {
                     let request = wire::encode_request(request);
-                    PeerRequest::Propose { request }.encode()
+                    let urgency = Urgency::Immediate;
+                    PeerRequest::Propose { request, urgency }.encode()
                 });
                 let response = self.group.call_leader(leader, message.clone()).await;
                 response.and_then(|response| decode_response(response, request))

@@ -1,6 +1,7 @@
 //! Forwards the write requests of replicants, and all those for a shard, to the current leader.
 
 use bytes::Bytes;
+use quorate_model::message_log::Urgency;
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire::{self, RaftCommand};
 use quorate_model::state::command::Request;
@@ -17,20 +18,24 @@ pub(crate) async fn relay<C: RaftCommand>(
     leader_queue: &LeaderQueue<C>,
     request: Request<C>,
     encoded: &[u8],
+    urgency: Urgency,
 ) -> Result<Vec<u8>, FeedRefusal> {
     // The RPC for a remote leader. It is encoded on first use and reused for retries.
     let mut message: Option<Bytes> = None;
+    group.wake().await;
     let mut search = group.search_leader();
     loop {
         let leader = search.next().await;
         let attempt = if leader == group.node() {
-            let outcome = leader_queue.submit(request.clone(), encoded.len()).await;
+            let outcome = leader_queue
+                .submit(request.clone(), encoded.len(), urgency)
+                .await;
             let encoded_outcome = outcome.map(|outcome| wire::encode_outcome::<C>(&outcome));
             encoded_outcome.map_err(LeaderCallError::Refused)
         } else {
             let message = message.get_or_insert_with(|| {
                 let request = encoded.to_vec();
-                PeerRequest::Propose { request }.encode()
+                PeerRequest::Propose { request, urgency }.encode()
             });
             let result = group.call_leader(leader, message.clone()).await;
             result.and_then(|response| match response {

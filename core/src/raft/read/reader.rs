@@ -69,6 +69,7 @@ pub(crate) async fn fetch_read_index(
     group: Arc<Group>,
     leader_reads: ReadRounds,
 ) -> Result<ReadIndex, Refusal> {
+    group.quiescence.record_request();
     let leader = group.leader().ok_or(Refusal::NotLeader { leader: None })?;
     if leader == group.node() {
         return leader_reads.join().await;
@@ -86,6 +87,7 @@ pub(crate) async fn fetch_read_index(
 
 /// Runs one round on the leader: confirms leadership with a quorum and returns the read index.
 pub(crate) async fn confirm_leadership(group: Arc<Group>) -> Result<ReadIndex, Refusal> {
+    group.quiescence.record_request();
     match group.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
         // A read index counts entries, so it is one more than the log index.
         Ok((read_log_id, _)) => Ok(read_log_id.index() + 1),

@@ -224,6 +224,7 @@ mod tests {
                 })
                 .collect(),
             leader_commit: None,
+            is_quiescent: false,
         }
     }
 

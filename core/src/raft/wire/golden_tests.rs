@@ -4,6 +4,8 @@
 
 use std::path::PathBuf;
 
+use quorate_model::message_log::Urgency;
+
 use super::message::{
     Append, PeerRequest, PeerResponse, Refusal, RequestVote, SnapshotBegin, SnapshotChunk,
 };
@@ -46,6 +48,7 @@ fn append() -> PeerRequest {
             entry(44, WireBody::Membership(membership())),
         ],
         leader_commit: Some(log_id(40)),
+        is_quiescent: false,
     })
 }
 
@@ -87,6 +90,7 @@ fn requests() -> Vec<(&'static str, PeerRequest)> {
             "propose",
             PeerRequest::Propose {
                 request: vec![4, 5, 6],
+                urgency: Urgency::Lingering,
             },
         ),
         ("read_index", PeerRequest::ReadIndex),

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use openraft::raft::VoteRequest;
+use quorate_model::message_log::Urgency;
 use quorate_model::protocol::frame;
 use quorate_model::protocol::frame::{Format, FrameError};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -33,6 +34,7 @@ pub enum PeerRequest {
     /// machine commands of one node.
     Propose {
         request: Vec<u8>,
+        urgency: Urgency,
     },
     /// Asks the leader for a read index for a linearizable read.
     ReadIndex,
@@ -66,6 +68,8 @@ pub struct Append {
     pub prev_log_id: Option<WireLogId>,
     pub entries: Vec<WireEntry>,
     pub leader_commit: Option<WireLogId>,
+    /// The leader is about to pause its heartbeats.
+    pub is_quiescent: bool,
 }
 
 /// Announces a snapshot, so that the receiver can reject it before any data is sent.

@@ -112,11 +112,14 @@ async fn drop_sessions(
 async fn await_deletion(node: &LocalNode, user: &UserName) -> Result<Option<Revision>, Problem> {
     let deadline = Instant::now() + DELETION_WAIT;
     loop {
-        let deleted = node
-            .read(|state| (!state.is_dropping_sessions_of(user)).then(|| state.revision()))
-            .await?;
-        if deleted.is_some() || Instant::now() >= deadline {
-            return Ok(deleted);
+        if !node
+            .read(|state| state.is_dropping_sessions_of(user))
+            .await?
+        {
+            return Ok(Some(node.cluster.announced_revision()));
+        }
+        if Instant::now() >= deadline {
+            return Ok(None);
         }
         sleep(DELETION_POLL_INTERVAL).await;
     }

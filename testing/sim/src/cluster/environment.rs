@@ -32,6 +32,7 @@ pub fn environment() -> Environment {
         // `seed` drives retry jitter, and `quic_seed` quinn's own random choices.
         seed: context.with_rng(Rng::next_u64),
         quic_seed: Some(quic_seed),
+        rpcs: Arc::clone(&context.counters().rpcs),
     }
 }
 

@@ -15,6 +15,7 @@ use quorate_wiring::ClusterHandle;
 
 use crate::cluster::storage::MachineStorage;
 use crate::engine::clock::SimClock;
+use crate::engine::counters::Counters;
 use crate::engine::cpu::SimCpu;
 use crate::engine::driver::Host;
 use crate::engine::runtime::{PauseGate, lock};
@@ -29,6 +30,7 @@ pub struct Machine {
     pub clock: Arc<SimClock>,
     /// Charges computation to simulated time; `None` if computation is instantaneous.
     pub cpu: Option<Arc<SimCpu>>,
+    pub counters: Arc<Counters>,
     pub storage: MachineStorage,
     /// The number of subnets that the machine can move between, to change its address.
     subnets: u8,
@@ -53,6 +55,7 @@ impl Machine {
             gate: Arc::default(),
             clock: Arc::default(),
             cpu,
+            counters: Arc::default(),
             storage: MachineStorage::default(),
             subnets,
             subnet: AtomicU8::default(),

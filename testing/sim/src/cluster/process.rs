@@ -66,6 +66,7 @@ impl<S: Scenario> Process<S> {
                     let rng = Rng::derive(seed, &[label, machine.id, boot_count]);
                     let context = NodeContext::new(rng, Arc::clone(&machine.gate))
                         .with_clock(Arc::clone(&machine.clock))
+                        .with_counters(Arc::clone(&machine.counters))
                         .with_cpu(machine.cpu.clone());
                     let process = Arc::new(Self {
                         machine,
@@ -177,6 +178,11 @@ impl<S: Scenario> Process<S> {
             if process.is_dead() {
                 0
             } else {
+                process
+                    .machine
+                    .counters
+                    .packets
+                    .fetch_add(1, Ordering::Relaxed);
                 process.world.network_faults.draw_copies(&process.context)
             }
         })
@@ -280,6 +286,11 @@ impl<S: Scenario> Platform for SimPlatform<S> {
     fn io_mode(&self) -> IoMode {
         let process = Arc::clone(&self.0);
         IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
+            process
+                .machine
+                .counters
+                .syncs
+                .fetch_add(1, Ordering::Relaxed);
             let max_micros = process.machine.max_sync_ms() * 1_000;
             let micros = process.context.with_rng(|rng| rng.below(max_micros + 1));
             tokio::time::sleep(Duration::from_micros(micros)).boxed()

@@ -7,6 +7,7 @@
 //! - [`runner`] runs seeds in parallel and shrinks failing plans; [`report`] prints the results.
 
 pub mod clock;
+pub mod counters;
 pub mod coverage;
 pub mod cpu;
 pub mod disk;

@@ -13,6 +13,7 @@ use std::cell::RefCell;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -21,6 +22,7 @@ use quorate_core::{TaskContext, TimeSource, set_context_provider};
 use quorate_model::ids::Timestamp;
 
 use crate::engine::clock::SimClock;
+use crate::engine::counters::Counters;
 use crate::engine::cpu::SimCpu;
 use crate::engine::driver::TICK;
 use crate::engine::panics;
@@ -38,6 +40,7 @@ pub struct NodeContext {
     gate: Arc<PauseGate>,
     clock: Arc<SimClock>,
     cpu: Option<Arc<SimCpu>>,
+    counters: Arc<Counters>,
     after_poll: Arc<dyn Fn() + Send + Sync>,
 }
 
@@ -50,6 +53,7 @@ impl NodeContext {
             gate,
             clock: Arc::default(),
             cpu: None,
+            counters: Arc::default(),
             after_poll: Arc::new(|| ()),
         }
     }
@@ -62,6 +66,15 @@ impl NodeContext {
     /// Charges task polls to a simulated CPU. Without one, computation takes no simulated time.
     pub fn with_cpu(self, cpu: Option<Arc<SimCpu>>) -> Self {
         Self { cpu, ..self }
+    }
+
+    /// Uses the machine's counters, which outlive this incarnation.
+    pub fn with_counters(self, counters: Arc<Counters>) -> Self {
+        Self { counters, ..self }
+    }
+
+    pub fn counters(&self) -> &Counters {
+        &self.counters
     }
 
     /// Calls `callback` after every poll of one of the node's tasks.
@@ -90,6 +103,7 @@ impl NodeContext {
             return Poll::Pending;
         }
         let _guard = ContextGuard::new(self);
+        self.counters.wake_ups.fetch_add(1, Ordering::Relaxed);
         // A panic fails the run and becomes `Pending`, so that it does not unwind into tokio.
         let mut poll = || panics::poll_catching(|| poll(cx));
         let result = match &self.cpu {
@@ -219,7 +233,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::sync::atomic::AtomicU64;
     use std::time::Duration;
 
     use openraft::AsyncRuntime;

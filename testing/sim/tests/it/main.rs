@@ -9,6 +9,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod bootstrap;
+mod cost;
 mod full_cluster_seeds;
 mod membership_seeds;
 mod mutants;

@@ -9,10 +9,12 @@
 //!   kind of history as the fault-injection harness records, for the `invariants`.
 //! - `feed_lag` reuses the cluster to benchmark replication from cores to replicants.
 //! - `core_load` reuses it to measure how the message log spreads over the cores.
+//! - `cost` reuses it to count the work per message and per idle second.
 
 pub mod client;
 pub mod convergence;
 pub mod core_load;
+pub mod cost;
 pub mod event;
 pub mod feed_lag;
 pub mod invariants;

@@ -2,7 +2,7 @@
 //! faults.
 //!
 //! Topics under `t/` carry ordinary messages, `r/` retained messages, `s/` messages for the shared
-//! subscription, `w/` wills and `h/` the flood of a backlog plan.
+//! subscription, `w/` wills, `b/` the messages that make a shard busy, and `h/` the flood of a backlog plan.
 
 use std::fmt;
 use std::time::Duration;
@@ -74,6 +74,8 @@ pub struct ClientPlan {
     pub machine: u64,
     pub subscriptions: Vec<SubscriptionPlan>,
     pub publishing: Option<PublishPlan>,
+    /// The QoS of all its messages. By default, it is drawn for each.
+    pub publish_qos: Option<QoS>,
     /// Incompressible bytes in each payload. A client with padding never publishes at QoS 0.
     pub padding: u32,
     pub is_persistent: bool,
@@ -117,6 +119,7 @@ impl ClientPlan {
             machine,
             subscriptions: Vec::new(),
             publishing: None,
+            publish_qos: None,
             padding: 0,
             is_persistent: false,
             has_will: false,
@@ -147,6 +150,12 @@ impl Behaviour {
 
 impl FullClusterPlan {
     pub fn new(seed: u64) -> Self {
+        let mut plan = Self::ordinary(seed);
+        plan.plan_busy_publishers(&mut Rng::derive(seed, &[208]));
+        plan
+    }
+
+    fn ordinary(seed: u64) -> Self {
         // The numbers passed to `derive` are arbitrary labels of independent random streams, so
         // that changing one part of the plan does not alter the others.
         let mut rng = Rng::derive(seed, &[200]);
@@ -158,7 +167,12 @@ impl FullClusterPlan {
         let mut plan = Self {
             seed,
             late_cores,
-            shards: 4,
+            // One is the default; several are needed for shards to move and to be merged.
+            shards: if seed % 5 < 2 && late_cores == 0 {
+                1
+            } else {
+                4
+            },
             unloads_sessions: seed % 7 < 3,
             cores_serve,
             reactors: rng.between(1, 2) as usize,
@@ -183,7 +197,7 @@ impl FullClusterPlan {
     /// offline and are sent more than its limit. A session and a group stay offline next to
     /// them with small backlogs, which include the oldest messages of the log.
     pub fn backlog(seed: u64) -> Self {
-        let mut plan = Self::new(seed);
+        let mut plan = Self::ordinary(seed);
         let rng = &mut Rng::derive(seed, &[207]);
         plan.max_log_bytes = Some(BACKLOG_LOG_BYTES);
         plan.load_ms = plan.load_ms.max(BACKLOG_LOAD_MS);
@@ -355,6 +369,29 @@ impl FullClusterPlan {
         }
     }
 
+    /// Makes a shard busy in every tenth plan, so that its messages linger.
+    fn plan_busy_publishers(&mut self, rng: &mut Rng) {
+        if !self.seed.is_multiple_of(10) {
+            return;
+        }
+        let machines = self.serving_machines();
+        let subscriber = self.add_client(*rng.pick(&machines));
+        subscriber.is_persistent = true;
+        subscriber.subscriptions = vec![SubscriptionPlan {
+            filter: String::from("b/0"),
+            qos: QoS::AtLeastOnce,
+        }];
+        for _ in 0..3 {
+            let publisher = self.add_client(*rng.pick(&machines));
+            publisher.is_persistent = rng.percent(50);
+            publisher.publishing = Some(PublishPlan {
+                topics: topics(&["b/0"]),
+                interval_ms: 6,
+                is_retained: false,
+            });
+        }
+    }
+
     /// Adds, in every third plan, a client whose persistent session may expire while it is offline.
     fn plan_offline_client(&mut self, rng: &mut Rng) {
         if self.seed.is_multiple_of(3) {
@@ -474,7 +511,7 @@ impl fmt::Display for FullClusterPlan {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             formatter,
-            "full-cluster seed {}: {} cores{}, {} replicants, {} reactors each, load for {:.3} s, syncs up \
+            "full-cluster seed {}: {} cores{}, {} replicants, {} shards, {} reactors each, load for {:.3} s, syncs up \
              to {} ms, {}",
             self.seed,
             self.cores,
@@ -484,6 +521,7 @@ impl fmt::Display for FullClusterPlan {
                 ""
             },
             self.replicants,
+            self.shards,
             self.reactors,
             self.load_ms as f64 / 1000.0,
             self.max_sync_ms,

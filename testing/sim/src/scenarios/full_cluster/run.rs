@@ -184,6 +184,11 @@ impl Cluster {
             .store(true, Ordering::Relaxed);
     }
 
+    /// The clients stay connected, but publish nothing more.
+    pub(super) fn pause_clients(&mut self) {
+        self.stage = Some(Stage::Idle);
+    }
+
     fn enter(&mut self, phase: Phase, stage: Stage) {
         self.world.observe(NO_MACHINE, Observation::Phase(phase));
         self.stage = Some(stage);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_core::CoreNode;
 use quorate_model::ids::{Epoch, Offset, Revision, SessionId};
 use quorate_model::message_log::{
-    LoggedFor, MessageWriter, PublishId, ShardCommand, StoredMessage, UnreleasedId,
+    LoggedFor, MessageWriter, PublishId, ShardCommand, StoredMessage, UnreleasedId, Urgency,
 };
 
 use crate::engine::runtime::{NodeContext, lock};
@@ -89,7 +89,13 @@ impl LogWorkload {
                 }),
         );
         lock(&world.state.log_checker).queue_retransmission(unacked);
-        if self.node.write_log(SHARD, commands).await.is_ok() && self.process.is_live_member() {
+        if self
+            .node
+            .write_log(SHARD, commands, Urgency::Immediate)
+            .await
+            .is_ok()
+            && self.process.is_live_member()
+        {
             let mut checker = lock(&world.state.log_checker);
             let acked = retransmitted.iter().chain(&regular);
             acked.for_each(|message| checker.acknowledge(message));
@@ -154,7 +160,10 @@ impl LogWorkload {
                 lock(&world.state.log_checker).advance_trim_offset(next);
                 // A failure is harmless: the checker already allows the trim, and a later one
                 // covers it.
-                let _ = self.node.write_log(SHARD, vec![trim]).await;
+                let _ = self
+                    .node
+                    .write_log(SHARD, vec![trim], Urgency::Immediate)
+                    .await;
             }
         }
     }

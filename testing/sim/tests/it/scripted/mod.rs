@@ -8,6 +8,7 @@ mod hints;
 mod membership;
 mod ownership;
 mod partitions;
+mod quiescence;
 mod sessions;
 mod shared_subscriptions;
 mod visibility;

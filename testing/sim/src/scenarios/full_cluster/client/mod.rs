@@ -530,7 +530,10 @@ impl Client {
                 } else {
                     &[QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]
                 };
-                let qos = *self.rng.pick(levels);
+                let qos = self
+                    .plan
+                    .publish_qos
+                    .unwrap_or_else(|| *self.rng.pick(levels));
                 self.publish(topic, qos, &publishing);
             }
         }

@@ -25,13 +25,12 @@ const CACHED_TOPICS: usize = 64;
 /// The most recently routed batches, oldest first. The lock is held while a batch is routed, so
 /// that the other readers wait for it instead of repeating the work.
 #[derive(Default)]
-pub(super) struct RoutedCache(Mutex<VecDeque<Arc<RoutedBatch>>>);
+pub(crate) struct RoutedCache(Mutex<VecDeque<Arc<RoutedBatch>>>);
 
 /// All messages from `start` up to `messages.next`, and the nodes that read each.
 pub(super) struct RoutedBatch {
     start: Offset,
     messages: MessageBatch,
-    /// The routes were those of this revision or a later one.
     revision: Revision,
     /// The index and byte position of each message that a node reads.
     readers: BTreeMap<NodeId, Vec<(u32, u32)>>,
@@ -124,6 +123,16 @@ async fn route(core: &Core, batch: &MessageBatch) -> BTreeMap<NodeId, Vec<(u32, 
 impl RoutedBatch {
     pub(super) const fn end(&self) -> Offset {
         self.messages.next
+    }
+
+    /// The routes were those of this revision or a later one.
+    pub(super) const fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// The nodes that read any of the messages.
+    pub(super) fn readers(&self) -> impl Iterator<Item = NodeId> {
+        self.readers.keys().copied()
     }
 
     pub(super) fn read_by(&self, node: NodeId) -> impl Iterator<Item = FetchedMessage<'_>> {

@@ -1,0 +1,277 @@
+//! Stops the heartbeats and election timers of a Raft group that has no work.
+//!
+//! ```text
+//! leader     request ... 3 s ... | heartbeats | pause | heartbeats | pause | request, heartbeats ...
+//! follower   election timer runs | election timer off, for 5 s after each  | election timer runs
+//! ```
+//!
+//! The leader of a shard becomes *quiescent* once it has had no request for a while. It says so in
+//! its heartbeats, and *pauses* them for all but a moment every few seconds. Any request *wakes* a
+//! replica: a leader resumes its heartbeats, and a follower campaigns unless it soon gets one.
+//! Until then, neither grants a pre-vote.
+//!
+//! Only timers are affected, so Raft's safety does not depend on any of this. See
+//! `docs/design/durable-delivery.md`.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::raft::group::Group;
+use crate::raft::types::{GroupKind, ServerMetrics, leader_term};
+use crate::raft::wire::message::PeerRequest;
+
+/// How long after its last request a leader becomes quiescent.
+const QUIESCE_AFTER: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_secs(3);
+/// A follower that has not heard from its quiescent leader for this long campaigns. Exceeds `PAUSE`.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The state of one replica. [`run`] passes it on to openraft.
+#[derive(Debug)]
+pub(crate) struct Quiescence {
+    /// How long a follower that was woken waits for its leader.
+    wake_timeout: Duration,
+    leader: Mutex<LeaderState>,
+    /// Signalled when a quiescent leader is woken.
+    woken: Notify,
+    /// While this is in the future, the replica does not campaign.
+    campaigns_from: watch::Sender<Option<Instant>>,
+}
+
+#[derive(Debug)]
+struct LeaderState {
+    last_request: Instant,
+    is_quiescent: bool,
+    /// The start of the current pause.
+    paused_since: Option<Instant>,
+    /// The previous pause.
+    last_pause: Range<Instant>,
+}
+
+impl Quiescence {
+    pub(crate) fn new(wake_timeout: Duration) -> Self {
+        let now = Instant::now();
+        let leader = LeaderState {
+            last_request: now,
+            is_quiescent: false,
+            paused_since: None,
+            last_pause: now..now,
+        };
+        Self {
+            wake_timeout,
+            leader: Mutex::new(leader),
+            woken: Notify::new(),
+            campaigns_from: watch::Sender::new(None),
+        }
+    }
+
+    /// Whether this replica is a quiescent leader.
+    pub(crate) fn is_quiescent(&self) -> bool {
+        self.leader.lock().is_quiescent
+    }
+
+    /// Whether this replica is a quiescent leader, or a follower that has yet to give up on one.
+    pub(crate) fn trusts_leader(&self) -> bool {
+        let campaigns_from = *self.campaigns_from.borrow();
+        self.is_quiescent() || campaigns_from.is_some_and(|from| Instant::now() < from)
+    }
+
+    /// Wakes this replica for a request that needs a leader. Returns whether this replica was a quiescent leader.
+    pub(crate) fn record_request(&self) -> bool {
+        let now = Instant::now();
+        let deadline = now + self.wake_timeout;
+        self.campaigns_from.send_if_modified(|from| {
+            let is_later = from.is_some_and(|from| from > deadline);
+            if is_later {
+                *from = Some(deadline);
+            }
+            is_later
+        });
+        let mut leader = self.leader.lock();
+        leader.last_request = now;
+        let was_quiescent = std::mem::take(&mut leader.is_quiescent);
+        if was_quiescent {
+            self.woken.notify_waiters();
+        }
+        was_quiescent
+    }
+
+    /// Records that this follower has accepted an append, which has restarted its election timer.
+    pub(crate) fn on_append(&self, is_leader_quiescent: bool) {
+        let new = is_leader_quiescent.then(|| Instant::now() + LEADER_TIMEOUT);
+        self.campaigns_from
+            .send_if_modified(|from| std::mem::replace(from, new) != new);
+    }
+
+    /// Subtracts the latest pause from the time that has `elapsed` since a follower responded.
+    pub(crate) fn without_pause(&self, elapsed: Duration) -> Duration {
+        let leader = self.leader.lock();
+        let paused = match leader.paused_since {
+            Some(since) => since.elapsed(),
+            None if leader.last_pause.end.elapsed() <= elapsed => {
+                leader.last_pause.end - leader.last_pause.start
+            }
+            None => Duration::ZERO,
+        };
+        elapsed.saturating_sub(paused)
+    }
+
+    /// Returns once there has been no request for `QUIESCE_AFTER`.
+    pub(super) async fn quiesce(&self) {
+        loop {
+            let deadline = {
+                let mut leader = self.leader.lock();
+                let deadline = leader.last_request + QUIESCE_AFTER;
+                if deadline <= Instant::now() {
+                    leader.is_quiescent = true;
+                    return;
+                }
+                deadline
+            };
+            sleep_until(deadline).await;
+        }
+    }
+
+    async fn wait_until_woken(&self) {
+        let woken = self.woken.notified();
+        if self.is_quiescent() {
+            woken.await;
+        }
+    }
+}
+
+/// Keeps the leader's heartbeats off until it is dropped.
+struct Pause<'a>(&'a Group);
+
+impl<'a> Pause<'a> {
+    fn start(group: &'a Group) -> Self {
+        group.quiescence.leader.lock().paused_since = Some(Instant::now());
+        group.raft.runtime_config().tick(false);
+        Self(group)
+    }
+}
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        self.0.raft.runtime_config().tick(true);
+        let mut leader = self.0.quiescence.leader.lock();
+        if let Some(since) = leader.paused_since.take() {
+            leader.last_pause = since..Instant::now();
+        }
+    }
+}
+
+/// Switches the timers of `group` on and off until it stops.
+pub(crate) async fn run(group: Arc<Group>, kind: GroupKind) {
+    tokio::select! {
+        biased;
+        () = group.stop.cancelled() => {}
+        () = control_heartbeats(&group, kind) => {}
+        () = control_elections(&group) => {}
+    }
+}
+
+async fn control_heartbeats(group: &Group, kind: GroupKind) {
+    let mut metrics = group.raft.server_metrics();
+    loop {
+        let role = Role::new(&metrics.borrow_and_update());
+        let control = async {
+            match role {
+                Role::SoleMember => {
+                    let _pause = Pause::start(group);
+                    std::future::pending::<()>().await;
+                }
+                Role::Leader { .. } if kind == GroupKind::Shard => pause_while_idle(group).await,
+                Role::Leader { .. } | Role::Other => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            changed = metrics.wait_until(|metrics| Role::new(metrics) != role) => if changed.is_err() {
+                // openraft has stopped, which the supervisor reports.
+                return std::future::pending().await;
+            },
+            () = control => {}
+        }
+        group.quiescence.record_request();
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// A leader without followers or learners.
+    SoleMember,
+    Leader {
+        term: u64,
+    },
+    Other,
+}
+
+impl Role {
+    fn new(metrics: &ServerMetrics) -> Self {
+        match leader_term(metrics) {
+            None => Self::Other,
+            Some(_) if metrics.membership_config.nodes().count() == 1 => Self::SoleMember,
+            Some(term) => Self::Leader { term },
+        }
+    }
+}
+
+async fn pause_while_idle(group: &Group) {
+    let quiescence = &group.quiescence;
+    loop {
+        quiescence.quiesce().await;
+        let pause_repeatedly = async {
+            loop {
+                // Long enough for two heartbeats, because the quorum gate may hold back the first.
+                sleep(group.config.heartbeat_interval * 3 / 2).await;
+                let _pause = Pause::start(group);
+                sleep(PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = quiescence.wait_until_woken() => {}
+            () = pause_repeatedly => {}
+        }
+    }
+}
+
+async fn control_elections(group: &Group) {
+    let mut campaigns_from = group.quiescence.campaigns_from.subscribe();
+    loop {
+        let from = *campaigns_from.borrow_and_update();
+        let suspended_until = from.filter(|from| Instant::now() < *from);
+        group.raft.runtime_config().elect(suspended_until.is_none());
+        // `group` holds the sender, so the channel cannot close.
+        let changed = campaigns_from.changed();
+        let Some(until) = suspended_until else {
+            let _ = changed.await;
+            continue;
+        };
+        let was_woken = until <= Instant::now() + group.quiescence.wake_timeout;
+        tokio::select! {
+            biased;
+            _ = tokio::time::timeout_at(until, changed) => {}
+            () = wake_leader(group), if was_woken => {}
+        }
+    }
+}
+
+/// Sends the leader a request, in case the one that has woken this follower does not reach it.
+/// Never returns.
+async fn wake_leader(group: &Group) {
+    if let Some(leader) = group.leader().filter(|leader| *leader != group.node()) {
+        // The answer that counts is the leader's next heartbeat.
+        let _ = group
+            .call_leader(leader, PeerRequest::ReadIndex.encode())
+            .await;
+    }
+    std::future::pending::<()>().await;
+}

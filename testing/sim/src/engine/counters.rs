@@ -1,0 +1,16 @@
+//! Counts the work of a simulated machine. Unlike times, the counts do not depend on the host.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+/// Totals since the start of the run, across the machine's restarts.
+#[derive(Debug, Default)]
+pub struct Counters {
+    /// Requests sent to other nodes.
+    pub rpcs: Arc<AtomicU64>,
+    /// UDP datagrams sent.
+    pub packets: AtomicU64,
+    /// Polls of async tasks.
+    pub wake_ups: AtomicU64,
+    pub syncs: AtomicU64,
+}
