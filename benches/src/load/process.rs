@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
+use rustix::thread::{CpuSet, sched_getaffinity};
 
 /// Processes whose resource usage is summed: the load generator itself, or all nodes of the broker.
 #[derive(Clone, Debug)]
@@ -67,6 +68,65 @@ pub fn kill(pid: u32) -> Result<()> {
     kill_process(process, Signal::KILL).with_context(|| format!("cannot kill process {pid}"))
 }
 
+/// Measures how busy the CPUs are on which a process may run, whichever processes use them.
+#[derive(Debug)]
+pub struct CpuMeter {
+    cpus: CpuSet,
+    start: CpuTicks,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct CpuTicks {
+    idle: u64,
+    total: u64,
+}
+
+impl CpuMeter {
+    /// Returns `None` if the set is empty, or its first process has exited.
+    pub fn start(processes: &ProcessSet) -> Option<Self> {
+        let pid = i32::try_from(*processes.pids.first()?).ok()?;
+        let cpus = sched_getaffinity(Some(Pid::from_raw(pid)?)).ok()?;
+        let start = read_cpu_ticks(&cpus)?;
+        Some(Self { cpus, start })
+    }
+
+    /// Returns the share of the time in which the CPUs were not idle.
+    pub fn stop(self) -> Option<f64> {
+        let end = read_cpu_ticks(&self.cpus)?;
+        let idle = end.idle.saturating_sub(self.start.idle);
+        let total = end.total.saturating_sub(self.start.total);
+        (total > 0).then(|| 1.0 - idle as f64 / total as f64)
+    }
+}
+
+fn read_cpu_ticks(cpus: &CpuSet) -> Option<CpuTicks> {
+    let stat = fs::read_to_string("/proc/stat").ok()?;
+    let is_selected = |cpu| cpu < CpuSet::MAX_CPU && cpus.is_set(cpu);
+    Some(sum_cpu_ticks(&stat, is_selected))
+}
+
+fn sum_cpu_ticks(stat: &str, is_selected: impl Fn(usize) -> bool) -> CpuTicks {
+    let mut sum = CpuTicks::default();
+    for line in stat.lines() {
+        let mut fields = line.split_whitespace();
+        let cpu = fields
+            .next()
+            .and_then(|name| name.strip_prefix("cpu")?.parse().ok());
+        if !cpu.is_some_and(&is_selected) {
+            continue;
+        }
+        // The fields are user, nice, system, idle, iowait, irq, softirq and steal.
+        for (index, field) in fields.take(8).enumerate() {
+            let ticks = field.parse().unwrap_or(0);
+            sum.total += ticks;
+            if matches!(index, 3 | 4) {
+                sum.idle += ticks;
+            }
+        }
+    }
+    sum
+}
+
 /// Measures what this process and the broker use between `start` and `stop`.
 #[derive(Debug)]
 pub struct Meter {
@@ -74,6 +134,7 @@ pub struct Meter {
     broker_cpu_s: Option<f64>,
     broker_memory: Option<u64>,
     broker_written_bytes: Option<u64>,
+    broker_cpus: Option<CpuMeter>,
     broker: Option<ProcessSet>,
     start: Instant,
 }
@@ -84,6 +145,8 @@ pub struct Usage {
     pub seconds: f64,
     pub generator_cpu_s: f64,
     pub broker_cpu_s: Option<f64>,
+    /// See [`CpuMeter::stop`].
+    pub busy_share: Option<f64>,
     /// Resident bytes before and after. Also `None` if the broker has crashed, which the scenario
     /// reports through its closed connections.
     pub broker_memory: Option<(u64, u64)>,
@@ -98,6 +161,7 @@ impl Meter {
             broker_cpu_s: broker.as_ref().map(ProcessSet::cpu_s).transpose()?,
             broker_memory: broker.as_ref().and_then(|set| set.resident_bytes().ok()),
             broker_written_bytes: broker.as_ref().and_then(|set| set.written_bytes().ok()),
+            broker_cpus: broker.as_ref().and_then(CpuMeter::start),
             broker,
             start: Instant::now(),
         })
@@ -112,6 +176,7 @@ impl Meter {
             seconds,
             generator_cpu_s: end.generator_cpu_s - self.generator_cpu_s,
             broker_cpu_s: broker_cpu_s.map(|(before, after)| after - before),
+            busy_share: self.broker_cpus.and_then(CpuMeter::stop),
             broker_memory: self.broker_memory.zip(end.broker_memory),
             broker_written_bytes: written_bytes.map(|(before, after)| after.saturating_sub(before)),
         })
@@ -155,6 +220,13 @@ fn parse_field(text: &str, name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_ticks_of_the_selected_cpus_count() {
+        let stat = "cpu 9 9 9 9\ncpu0 1 0 2 30 4 0 0 3 7\ncpu1 50 0 0 0 0 0 0 0 0\nintr 5";
+        let ticks = sum_cpu_ticks(stat, |cpu| cpu == 0);
+        assert_eq!((ticks.idle, ticks.total), (34, 40));
+    }
 
     #[test]
     fn parses_proc_files() {

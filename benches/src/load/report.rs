@@ -8,6 +8,9 @@ use super::histogram::Histogram;
 use super::options::Target;
 use super::process::Usage;
 
+/// CPUs that are busy for this share of the time are saturated.
+const SATURATED_SHARE: f64 = 0.85;
+
 /// A percentile's name and its rank per mille.
 pub type Percentile = (&'static str, u64);
 
@@ -88,6 +91,27 @@ impl Report {
 
     pub fn add_broker_cpu(&mut self, usage: &Usage) {
         self.add_optional("broker_cpu_s", "broker CPU time, s", usage.broker_cpu_s, 2);
+        self.add_saturation(usage.busy_share);
+    }
+
+    /// Says whether the broker had CPU time to spare. If not, its CPU time per message at a fixed
+    /// rate shows what was available, not what the load needs.
+    pub fn add_saturation(&mut self, busy_share: Option<f64>) {
+        let Some(busy_share) = busy_share else {
+            return;
+        };
+        self.add_number(
+            "busy_percent",
+            "broker's CPUs busy, %",
+            100.0 * busy_share,
+            0,
+        );
+        let verdict = if busy_share >= SATURATED_SHARE {
+            "saturated"
+        } else {
+            "not saturated"
+        };
+        self.add_text("broker_cpus", "broker's CPUs", verdict);
     }
 
     pub fn add_generator_cpu(&mut self, usage: &Usage) {

@@ -27,7 +27,7 @@ use clap::Args;
 use self::ledger::Totals;
 use self::topics::Topics;
 use crate::load::options::{Protocol, PublishOptions, Target};
-use crate::load::process::{ProcessSet, kill};
+use crate::load::process::{CpuMeter, ProcessSet, kill};
 use crate::load::report::Report;
 
 /// Leaves room for `--at-once` more under a limit of 20,000 open files.
@@ -256,6 +256,7 @@ impl Fleet {
         let before: Vec<_> = pids.iter().copied().map(sample).collect();
         let mut used = vec![0.0; pids.len()];
         let mut kills = self.kills.clone();
+        let cpus = CpuMeter::start(&ProcessSet::new(pids.to_vec()));
         let start = Instant::now();
         let mut elapsed = Duration::ZERO;
         while elapsed < self.duration() {
@@ -272,6 +273,7 @@ impl Fleet {
                 }
             }
         }
+        report.add_saturation(cpus.and_then(CpuMeter::stop));
         used
     }
 }
