@@ -85,6 +85,7 @@ fn add_offline_session(fixture: &mut StateFixture, index: usize) {
                     id: 0,
                 },
             },
+            wants_retained: false,
         },
     });
     fixture.apply_commands(subscriptions.collect());

@@ -97,6 +97,7 @@ fn subscribe(row: usize, revision: Revision, filter: String) -> Command {
         request: SubscriptionRequest {
             epoch: Epoch::new(revision),
             subscription,
+            wants_retained: false,
         },
     }
 }
@@ -129,6 +130,7 @@ fn estimates_are_close_to_the_real_memory_of_adversarial_rows() {
             delay_s: 0,
             expiry_s: None,
             author: None,
+            is_persistent: false,
         };
         vec![claim(row, Some(will))]
     });

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use quorate_auth::Authenticator;
 use quorate_listener::Listener;
 use quorate_model::access::ClientIdPattern;
@@ -13,8 +13,7 @@ use quorate_mqtt::time::MonotonicTime;
 use quorate_sync::ShardedLock;
 
 use crate::cluster::{
-    DeliveredQos2, Lease, LivePolicy, LogClient, PeerContext, Peers, PendingRetained, Proposer,
-    RecentRoutes,
+    Lease, LivePolicy, LogClient, PeerContext, Peers, PendingRetained, Proposer, RecentRoutes,
 };
 use crate::config::{BrokerConfig, LiveLimits};
 use crate::internode::control_plane::ControlPlane;
@@ -59,7 +58,6 @@ pub(crate) struct Shared {
     pub(crate) policy: Arc<LivePolicy>,
     pub(crate) pending_retained: PendingRetained,
     pub(crate) recent_routes: RecentRoutes,
-    pub(crate) delivered_qos2: Mutex<DeliveredQos2>,
     pub(crate) not_retained_warning: LogThrottle,
     pub(crate) max_sessions_warning: LogThrottle,
     pub(crate) denial_notice: LogThrottle,
@@ -126,7 +124,6 @@ impl Shared {
             policy,
             pending_retained: PendingRetained::default(),
             recent_routes: RecentRoutes::default(),
-            delivered_qos2: Mutex::default(),
             not_retained_warning: LogThrottle::default(),
             max_sessions_warning: LogThrottle::default(),
             denial_notice: LogThrottle::default(),

@@ -25,6 +25,7 @@ pub(crate) fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Comman
         request: SubscriptionRequest {
             epoch,
             subscription,
+            wants_retained: false,
         },
     }
 }

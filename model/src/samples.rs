@@ -134,6 +134,7 @@ pub(crate) fn will(payload: &str, delay_s: u32) -> Will {
         retain: false,
         delay_s,
         expiry_s: None,
+        is_persistent: false,
     }
 }
 
@@ -240,6 +241,7 @@ pub(crate) fn subscribe(name: &str, epoch: Epoch, text: &str, qos: QoS) -> Comma
         request: SubscriptionRequest {
             epoch,
             subscription,
+            wants_retained: false,
         },
     }
 }

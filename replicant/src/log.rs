@@ -7,10 +7,12 @@ use futures::future::BoxFuture;
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::{
     Assignment, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogRead, LogReply,
-    LogRequest, MessageBatch, ShardCommand, ShardReply, Urgency,
+    LogRequest, ShardCommand, ShardReply, TailMessages, Urgency,
 };
 use quorate_model::protocol::feed::FeedRefusal;
-use quorate_transport::{LogCores, Service, ShardClient, replicas_in};
+use quorate_transport::{
+    LogCores, PushedReplies, Service, ShardClient, Transport, replicas_in, subscribe_to_log,
+};
 
 use crate::identity_store::IdentityStore;
 use crate::readiness::Stage;
@@ -42,7 +44,7 @@ impl MessageLog {
         }
     }
 
-    pub(crate) async fn read(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
+    pub(crate) async fn read(&self, read: LogRead) -> Result<TailMessages, FeedRefusal> {
         self.check_synced()?;
         self.client.read(self, read).await
     }
@@ -58,6 +60,13 @@ impl MessageLog {
         self.client
             .fetch_group(self, GroupFetchRequest { origin, fetch })
             .await
+    }
+
+    fn transport(&self) -> Result<Transport, FeedRefusal> {
+        let upstream = self.upstream.current();
+        let (_, transport) =
+            upstream.ok_or_else(|| FeedRefusal::unavailable("this node is not in a cluster"))?;
+        Ok(transport)
     }
 
     /// A read before this node has registered its routes would skip the messages that it needs.
@@ -102,12 +111,19 @@ impl LogCores for MessageLog {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<LogReply, FeedRefusal>> {
         Box::pin(async move {
-            let upstream = self.upstream.current();
-            let (_, transport) = upstream
-                .ok_or_else(|| FeedRefusal::unavailable("this node is not in a cluster"))?;
+            let transport = self.transport()?;
             let call = transport.call(to, Service::Log, request.encode().into(), timeout);
             let reply = call.await.map_err(FeedRefusal::unavailable)?;
             LogReply::decode(&reply).map_err(FeedRefusal::unavailable)
         })
+    }
+
+    fn subscribe<'a>(
+        &'a self,
+        to: NodeId,
+        request: &'a LogRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), FeedRefusal>> {
+        Box::pin(async move { subscribe_to_log(&self.transport()?, to, request, timeout).await })
     }
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{
-    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
-    ShardReply, Urgency,
+    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, ShardCommand, ShardReply,
+    TailMessages, Urgency,
 };
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::protocol::feed::FeedRefusal;
@@ -180,9 +180,9 @@ impl Replicant {
         self.log.write(shard, commands, urgency).await
     }
 
-    /// Long-polls a shard for messages for this node's clients. Makes one attempt; the caller
+    /// Waits for a shard's next messages for this node's clients. Makes one attempt; the caller
     /// retries.
-    pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
+    pub async fn read_log(&self, read: LogRead) -> Result<TailMessages, FeedRefusal> {
         self.log.read(read).await
     }
 

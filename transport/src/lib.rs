@@ -63,5 +63,6 @@ pub use rpc::link::{Link, LinkError};
 pub use rpc::memory_link::{MemoryLink, MemoryNetwork};
 pub use rpc::one_way::{OneWayError, OneWayReceiver, OneWaySender};
 pub use rpc::service::{Caller, KnownPeer, Serve, Service};
-pub use shard_client::{LogCores, ShardClient, replicas_in};
+pub use rpc::subscription::Subscription;
+pub use shard_client::{LogCores, PushedReplies, ShardClient, replicas_in, subscribe_to_log};
 pub use tasks::TaskGroup;

@@ -3,20 +3,22 @@
 //! A request goes to the shard's leader, as named by the previous response. Any replica can serve
 //! it, so if the response is late, the request is *hedged*: it is also sent to the next replica,
 //! and the first response counts. A failed core thus costs a short delay instead of a timeout.
+//!
+//! A tail read is a subscription: the shard's leader goes on pushing what follows its response.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
+use futures::stream::{BoxStream, FuturesUnordered};
+use futures::{FutureExt, StreamExt, TryFutureExt};
 use parking_lot::Mutex;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_model::message_log::{
     Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetchRequest, LogRead, LogReply,
-    LogRequest, LogResponse, MessageBatch, ReadDepth, ReplicaState, ShardBacklogs, ShardCommand,
-    ShardOutcome, ShardSize, ShardSurvey, SurveyQuery, Urgency,
+    LogRequest, LogResponse, ReadDepth, ReplicaState, ShardBacklogs, ShardCommand, ShardOutcome,
+    ShardSize, ShardSurvey, SurveyQuery, TailMessages, Urgency,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire::{self, Sequencer};
@@ -24,6 +26,8 @@ use quorate_model::state::view::ClusterView;
 use tokio::time::Instant;
 
 use crate::connection::backoff::Backoff;
+use crate::endpoint::Transport;
+use crate::rpc::service::Service;
 
 /// Long enough for a core to wait out a leader election.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,7 +35,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 /// time to get around a core that was stopped, and the upper one is shorter than an election.
 const MIN_WRITE_HEDGE: Duration = Duration::from_millis(100);
 const MAX_WRITE_HEDGE: Duration = Duration::from_millis(500);
-/// Exceeds the time for which a core holds a long poll.
+/// Exceeds the time after which a core responds to a tail read even without messages.
 const READ_HEDGE: Duration = Duration::from_millis(750);
 /// A core returns a shard's end offset at once, and a node's first persistent client waits for it.
 const END_OFFSET_HEDGE: Duration = Duration::from_millis(100);
@@ -62,6 +66,33 @@ pub trait LogCores: Sync {
         request: &'a LogRequest,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<LogReply, FeedRefusal>>;
+
+    /// Like `call`, and also returns the replies that the core pushes after the first.
+    fn subscribe<'a>(
+        &'a self,
+        to: NodeId,
+        request: &'a LogRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), FeedRefusal>>;
+}
+
+pub type PushedReplies = BoxStream<'static, LogReply>;
+
+/// Implements [`LogCores::subscribe`] for another node.
+pub async fn subscribe_to_log(
+    transport: &Transport,
+    to: NodeId,
+    request: &LogRequest,
+    timeout: Duration,
+) -> Result<(LogReply, PushedReplies), FeedRefusal> {
+    let subscribing = transport.subscribe(to, Service::Log, request.encode().into(), timeout);
+    let (first, subscription) = subscribing.await.map_err(FeedRefusal::unavailable)?;
+    let first = LogReply::decode(&first).map_err(FeedRefusal::unavailable)?;
+    let pushed = futures::stream::unfold(subscription, |mut subscription| async move {
+        let reply = LogReply::decode(&subscription.next().await?).ok()?;
+        Some((reply, subscription))
+    });
+    Ok((first, pushed.boxed()))
 }
 
 /// The cores that store `shard`, according to `view`.
@@ -77,6 +108,23 @@ pub struct ShardClient {
     routes: Mutex<Routes>,
     /// One for each shard, locked while a write to that shard is in flight.
     sequencers: Mutex<BTreeMap<u8, Arc<tokio::sync::Mutex<Sequencer>>>>,
+    /// By shard. A read takes its shard's entry, and returns it if it is still of use.
+    tails: Mutex<BTreeMap<u8, TailSubscription>>,
+}
+
+struct TailSubscription {
+    core: NodeId,
+    /// The read to which the next pushed reply responds.
+    next_read: LogRead,
+    replies: PushedReplies,
+}
+
+/// The first response to a request that is not a refusal.
+struct Served<T> {
+    core: NodeId,
+    reply: LogReply,
+    /// What the attempt has returned besides.
+    remainder: T,
 }
 
 /// What the responses so far have shown about the cores.
@@ -155,24 +203,61 @@ impl ShardClient {
         }
     }
 
+    /// Takes the response from the shard's subscription, if `read` continues the previous read.
     pub async fn read(
         &self,
         cores: &impl LogCores,
         read: LogRead,
-    ) -> Result<MessageBatch, FeedRefusal> {
-        let hedge = if read.from == LogRead::END {
-            END_OFFSET_HEDGE
-        } else {
-            READ_HEDGE
-        };
+    ) -> Result<TailMessages, FeedRefusal> {
         let request = LogRequest::Read(read);
-        match self
-            .call(cores, &request, Some(hedge), READ_TIMEOUT)
-            .await?
-        {
-            LogResponse::Messages(batch) => Ok(batch),
-            _ => Err(unexpected_response()),
+        if read.from == LogRead::END {
+            let response = self.call(cores, &request, Some(END_OFFSET_HEDGE), READ_TIMEOUT);
+            return tail_messages(response.await?);
         }
+        let served = match self.receive_pushed(read).await {
+            Some(served) => served,
+            None => {
+                let subscribe = |core| cores.subscribe(core, &request, READ_TIMEOUT);
+                self.try_replicas(cores, &request, Some(READ_HEDGE), subscribe)
+                    .await?
+            }
+        };
+        let messages = tail_messages(served.reply.response)?;
+        // Any other core learns late what is committed, or may be cut off.
+        if served.reply.leader == Some(served.core) {
+            let from = messages.batch.next.max(read.from);
+            let subscription = TailSubscription {
+                core: served.core,
+                next_read: LogRead { from, ..read },
+                replies: served.remainder,
+            };
+            self.tails.lock().insert(read.shard, subscription);
+        }
+        Ok(messages)
+    }
+
+    /// Returns `None`, and ends the shard's subscription, unless that responds to `read` in time.
+    async fn receive_pushed(&self, read: LogRead) -> Option<Served<PushedReplies>> {
+        let subscription = self.tails.lock().remove(&read.shard)?;
+        if subscription.next_read != read {
+            return None;
+        }
+        let core = subscription.core;
+        let mut replies = subscription.replies;
+        let Ok(reply) = tokio::time::timeout(READ_HEDGE, replies.next()).await else {
+            self.routes.lock().suspect(core, Instant::now());
+            return None;
+        };
+        let reply = reply?;
+        self.routes.lock().on_reply(read.shard, core, reply.leader);
+        if matches!(reply.response, LogResponse::Refused(_)) {
+            return None;
+        }
+        Some(Served {
+            core,
+            reply,
+            remainder: replies,
+        })
     }
 
     pub async fn catch_up(
@@ -247,7 +332,6 @@ impl ShardClient {
         }
     }
 
-    /// Tries each replica at most once, or only the first if `hedge` is `None`.
     async fn call(
         &self,
         cores: &impl LogCores,
@@ -255,6 +339,23 @@ impl ShardClient {
         hedge: Option<Duration>,
         timeout: Duration,
     ) -> Result<LogResponse, FeedRefusal> {
+        let call = |core| {
+            cores
+                .call(core, request, timeout)
+                .map_ok(|reply| (reply, ()))
+        };
+        let served = self.try_replicas(cores, request, hedge, call).await?;
+        Ok(served.reply.response)
+    }
+
+    /// Tries each replica at most once, or only the first if `hedge` is `None`.
+    async fn try_replicas<T, F: Future<Output = Result<(LogReply, T), FeedRefusal>>>(
+        &self,
+        cores: &impl LogCores,
+        request: &LogRequest,
+        hedge: Option<Duration>,
+        attempt: impl Fn(NodeId) -> F,
+    ) -> Result<Served<T>, FeedRefusal> {
         let shard = request.shard();
         let mut replicas = cores.replicas(shard);
         let local = cores.local_node().filter(|_| !needs_newest(request));
@@ -269,7 +370,7 @@ impl ShardClient {
         loop {
             if let Some(core) = untried.next() {
                 awaited.push(core);
-                attempts.push(async move { (core, cores.call(core, request, timeout).await) });
+                attempts.push(attempt(core).map(move |result| (core, result)));
             }
             let finished = match hedge.filter(|_| untried.len() > 0) {
                 Some(delay) => tokio::time::timeout(delay, attempts.next()).await,
@@ -283,25 +384,32 @@ impl ShardClient {
             let mut routes = self.routes.lock();
             let now = Instant::now();
             match result {
-                Ok(LogReply {
-                    leader,
-                    response: LogResponse::Refused(refused),
-                }) => {
+                Ok((
+                    LogReply {
+                        leader,
+                        response: LogResponse::Refused(refused),
+                    },
+                    _,
+                )) => {
                     routes.on_reply(shard, core, leader);
                     if is_permanent(&refused) {
                         return Err(refused);
                     }
                     refusal = Some(refused);
                 }
-                Ok(LogReply { leader, response }) => {
+                Ok((reply, remainder)) => {
                     // A catch-up read can be slow on a core that is well.
                     if !matches!(request, LogRequest::CatchUp(_)) {
                         for overtaken in awaited.iter().take_while(|earlier| **earlier != core) {
                             routes.suspect(*overtaken, now);
                         }
                     }
-                    routes.on_reply(shard, core, leader);
-                    return Ok(response);
+                    routes.on_reply(shard, core, reply.leader);
+                    return Ok(Served {
+                        core,
+                        reply,
+                        remainder,
+                    });
                 }
                 Err(error) => {
                     routes.suspect(core, now);
@@ -331,6 +439,13 @@ const fn is_permanent(refusal: &FeedRefusal) -> bool {
     )
 }
 
+fn tail_messages(response: LogResponse) -> Result<TailMessages, FeedRefusal> {
+    match response {
+        LogResponse::Messages(messages) => Ok(messages),
+        _ => Err(unexpected_response()),
+    }
+}
+
 fn unexpected_response() -> FeedRefusal {
     FeedRefusal::unavailable("unexpected response from the core")
 }
@@ -346,6 +461,8 @@ mod tests {
     struct Cores {
         leader: Option<u64>,
         silent: Option<u64>,
+        /// The number of replies that a core pushes before it falls silent. `None` closes the stream.
+        pushes: Option<usize>,
         called: Mutex<Vec<u64>>,
     }
 
@@ -367,13 +484,32 @@ mod tests {
             self.called.lock().push(to.get());
             let reply = LogReply {
                 leader: self.leader.map(NodeId::new),
-                response: LogResponse::Messages(MessageBatch::default()),
+                response: LogResponse::Messages(TailMessages::default()),
             };
             if self.silent == Some(to.get()) {
                 Box::pin(std::future::pending())
             } else {
                 Box::pin(std::future::ready(Ok(reply)))
             }
+        }
+
+        fn subscribe<'a>(
+            &'a self,
+            to: NodeId,
+            request: &'a LogRequest,
+            timeout: Duration,
+        ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), FeedRefusal>> {
+            Box::pin(async move {
+                let reply = self.call(to, request, timeout).await?;
+                let pushed = match self.pushes {
+                    Some(count) => {
+                        let replies = futures::stream::repeat(reply.clone()).take(count);
+                        replies.chain(futures::stream::pending()).boxed()
+                    }
+                    None => futures::stream::empty().boxed(),
+                };
+                Ok((reply, pushed))
+            })
         }
     }
 
@@ -399,6 +535,27 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_follow_the_leader() {
         assert_eq!(calls(Some(3), None).await, [1, 3, 3, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_pushes_until_a_new_session_needs_its_routes_or_it_falls_silent() {
+        let client = ShardClient::default();
+        let cores = Cores {
+            leader: Some(1),
+            pushes: Some(2),
+            ..Cores::default()
+        };
+        let mut calls = Vec::new();
+        for min_revision in [0, 0, 0, 5, 5, 5, 5] {
+            let read = LogRead {
+                shard: 0,
+                from: Offset::default(),
+                min_revision: Revision::new(min_revision),
+            };
+            client.read(&cores, read).await.unwrap();
+            calls.push(cores.called.lock().pop());
+        }
+        assert_eq!(calls, [Some(1), None, None, Some(1), None, None, Some(2)]);
     }
 
     #[tokio::test(start_paused = true)]

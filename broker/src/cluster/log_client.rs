@@ -6,9 +6,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use quorate_model::ids::Offset;
+use quorate_model::ids::{NodeId, Offset};
 use quorate_model::message_log::{
-    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogLayout, LogRead, MessageBatch, ShardReply,
+    Addressees, Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogLayout, LogRead, ShardReply,
+    TailMessages,
 };
 use quorate_model::session::Cursor;
 
@@ -25,6 +26,9 @@ pub(crate) struct LogClient {
     /// Set, and never cleared, once the cluster may have subscriptions served from the log. Until
     /// then, publishing skips the check for them.
     is_used: AtomicBool,
+    /// A client connected before the log existed, so any of its messages may be addressed to it.
+    has_early_clients: AtomicBool,
+    local_node: OnceLock<NodeId>,
     /// The cost of the messages that this node holds for its members of logged groups.
     leased_bytes: Arc<AtomicU64>,
     control: Arc<dyn ControlPlane>,
@@ -58,6 +62,8 @@ impl LogClient {
         Self {
             shards: OnceLock::new(),
             is_used: AtomicBool::new(false),
+            has_early_clients: AtomicBool::new(false),
+            local_node: OnceLock::new(),
             leased_bytes: Arc::default(),
             control: Arc::clone(control),
             mailboxes: Arc::clone(mailboxes),
@@ -108,6 +114,26 @@ impl LogClient {
             })
         });
         end_cursors.collect()
+    }
+
+    /// This node's ID. `None` until its first view.
+    pub(crate) fn local_node(&self) -> Option<NodeId> {
+        if self.local_node.get().is_none() {
+            self.control.view(&mut |view| {
+                if let Some(node) = view.local_node() {
+                    self.local_node.get_or_init(|| node);
+                }
+            });
+        }
+        self.local_node.get().copied()
+    }
+
+    #[inline]
+    pub(crate) fn is_addressed_here(&self, addressees: Addressees<'_>) -> bool {
+        !addressees.is_empty()
+            && self
+                .local_node()
+                .is_some_and(|node| addressees.contains(node))
     }
 
     /// Returns whether no write is queued or in flight.
@@ -191,13 +217,34 @@ impl LogClient {
         self.write();
     }
 
-    /// Starts following the end of each shard, unless that has already been started.
-    pub(crate) fn start_tailing(self: &Arc<Self>) {
-        for (shard_index, shard) in (0..).zip(self.shards()) {
-            if let Some(request) = shard.tail.start(shard_index) {
+    /// Makes the node follow the tail of each shard, now or once the log exists. Returns whether a
+    /// client may connect, which is when the tail is sure to bring every later message.
+    pub(crate) fn follow_tail(self: &Arc<Self>) -> bool {
+        if self.open().is_none() {
+            let mut is_early = false;
+            // The lock on the view orders this before any start of the tail.
+            self.control.view(&mut |view| {
+                is_early = view.log_layout().is_none();
+                self.has_early_clients.fetch_or(is_early, Ordering::AcqRel);
+            });
+            if is_early {
+                return true;
+            }
+        }
+        let Some(shards) = self.open() else {
+            return false;
+        };
+        let from = self.has_early_clients().then_some(Offset::default());
+        for (shard_index, shard) in (0..).zip(shards) {
+            if let Some(request) = shard.tail.start(shard_index, from) {
                 self.send_tail_fetch(request);
             }
         }
+        shards.iter().all(|shard| shard.tail.end().is_some())
+    }
+
+    pub(crate) fn has_early_clients(&self) -> bool {
+        self.has_early_clients.load(Ordering::Acquire)
     }
 
     /// Fetches new messages on behalf of all sessions that are up to date with a shard.
@@ -210,7 +257,7 @@ impl LogClient {
     fn on_tail_response(
         self: &Arc<Self>,
         request: LogRead,
-        response: Result<MessageBatch, Unavailable>,
+        response: Result<TailMessages, Unavailable>,
     ) {
         let log_shard = &self.shards()[usize::from(request.shard)];
         if response.is_ok() {

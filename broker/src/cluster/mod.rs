@@ -8,10 +8,8 @@
 //! - `live_policy` holds the users and ACL rules in force.
 //! - `pending_retained` tracks the retained messages that the view does not show yet.
 //! - `recent_routes` tracks the routes of this node that other nodes may not have applied yet.
-//! - `delivered_qos2` recognises the QoS 2 messages that this node has already delivered.
 //! - `peer_context` is what `Peers` reaches of a running broker.
 
-mod delivered_qos2;
 mod lease;
 mod live_policy;
 mod log_client;
@@ -21,7 +19,6 @@ mod pending_retained;
 mod proposer;
 mod recent_routes;
 
-pub(crate) use delivered_qos2::{DeliveredQos2, Fingerprint};
 pub(crate) use lease::Lease;
 pub use lease::ServingLease;
 pub(crate) use live_policy::LivePolicy;

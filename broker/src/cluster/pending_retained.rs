@@ -71,8 +71,8 @@ struct ViewEntry {
 }
 
 impl PendingRetained {
-    /// Records a retained message that has just arrived. The caller must hold the lock on the
-    /// router, so that no client subscribes in the meantime.
+    /// Records a retained message that has just arrived. No client may subscribe between the
+    /// choice of its recipients and this call.
     pub(crate) fn record(
         &self,
         message: &MessageRef<'_>,

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::message_log::{
-    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
-    ShardReply, Urgency,
+    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, ShardCommand, ShardReply,
+    TailMessages, Urgency,
 };
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
@@ -81,7 +81,7 @@ fn no_log_error() -> Unavailable {
 pub type WriteCallback = Box<dyn FnOnce(Result<Vec<ShardReply>, Unavailable>) + Send>;
 
 /// Receives the result of [`ControlPlane::read_log`].
-pub type ReadCallback = Box<dyn FnOnce(Result<MessageBatch, Unavailable>) + Send>;
+pub type ReadCallback = Box<dyn FnOnce(Result<TailMessages, Unavailable>) + Send>;
 
 /// Receives the result of [`ControlPlane::catch_up`].
 pub type CatchUpCallback = Box<dyn FnOnce(Result<CatchUpBatch, Unavailable>) + Send>;

@@ -41,14 +41,14 @@ use crate::clients::ingress::{
 use crate::clients::ownership::{self, LifecycleHandler, Ownership, OwnershipHandler, Releases};
 use crate::clients::revocation::{RevocationHandler, Sweep};
 use crate::clients::shedding::Shedder;
-use crate::cluster::DeliveredQos2;
 use crate::internode::message_log::TailBatch;
-use crate::internode::peers::{BatchEntry, ReceivedBatch, read_entries_while};
+use crate::internode::peers::{ReceivedBatch, read_entries_while};
 use crate::internode::proposals::{Continuation, ProposalResult};
 use crate::messaging::delivery::{self, DeliveryHandler, LocalDelivery};
 use crate::messaging::forwarding::{ForwardHandler, Forwarder};
 use crate::messaging::persistent::{
-    Appender, CheckpointHandler, Checkpoints, GroupConsumers, GroupHandler, LogReader, ReadHandler,
+    AddressedMessage, Appender, CheckpointHandler, Checkpoints, GroupConsumers, GroupHandler,
+    LogReader, ReadHandler,
 };
 use crate::messaging::publish::{PublishHandler, Publishes};
 use crate::messaging::retained::{ReplayHandler, Replays};
@@ -302,6 +302,7 @@ impl Reactor {
             || self.connections.awaited_resources().any(has_room)
             || self.replays.has_scheduled()
             || self.checkpoints.has_urgent()
+            || self.sessions.has_announcing()
             || self.subscriptions.needs_barrier()
             || self.sweep.is_active()
             || self.has_unhandled_mail()
@@ -544,12 +545,7 @@ impl Reactor {
                 .handshake_handler()
                 .on_reauthenticate(key, session, &auth),
             Output::Release(ack_token, reason) => {
-                if !self
-                    .checkpoint_handler()
-                    .hold_pubcomp(session, ack_token, reason)
-                {
-                    self.publish_handler().release(session, ack_token, reason);
-                }
+                self.publish_handler().release(session, ack_token, reason);
             }
             Output::CheckpointNeeded => self
                 .checkpoints
@@ -957,7 +953,7 @@ impl Reactor {
                     self.run_effects();
                 }
             }
-            ReactorEvent::LogEndKnown => self.claim_handler().on_log_end_known(),
+            ReactorEvent::LogEndKnown => self.claim_handler().on_log_changed(),
             ReactorEvent::TailBatch(batch) => self.on_tail_batch(&batch, 0),
             ReactorEvent::TailRemainder(batch, delivered) => self.on_tail_batch(&batch, delivered),
             ReactorEvent::CatchUp {
@@ -977,7 +973,10 @@ impl Reactor {
                 self.disconnect_each(members, DisconnectReason::new(ReasonCode::QuotaExceeded));
             }
             ReactorEvent::Notice(notice, _guard) => self.on_notice(notice),
-            ReactorEvent::MembersChanged => self.claim_handler().review_handovers(false),
+            ReactorEvent::MembersChanged => {
+                self.claim_handler().review_handovers(false);
+                self.claim_handler().on_log_changed();
+            }
             ReactorEvent::AccessChanged => {
                 self.sweep.restart(self.sessions.slot_count());
                 self.advance_sweep();
@@ -992,9 +991,6 @@ impl Reactor {
                 }
             }
             ReactorEvent::Resync(guard) => {
-                // Peers drop their QoS 2 releases for a node that is marked down. A message that
-                // is still remembered could then hide a new one with the same packet ID.
-                *self.shared.delivered_qos2.lock() = DeliveredQos2::default();
                 self.delivery.copies().clear();
                 // These publishes may have missed subscribers on other nodes.
                 for ack_id in self.publishes.take_withheld() {
@@ -1003,6 +999,7 @@ impl Reactor {
                 }
                 self.ownership_handler().resync(&guard);
                 self.claim_handler().review_handovers(true);
+                self.claim_handler().on_log_changed();
             }
             // The event may be stale, so check the lease against the current time.
             ReactorEvent::LeaseChanged => {
@@ -1112,18 +1109,9 @@ impl Reactor {
             Continuation::Checkpoint {
                 session,
                 checkpoint_seq,
-                dedup_since,
             } => {
-                let released = self.checkpoint_handler().on_result(
-                    session,
-                    checkpoint_seq,
-                    dedup_since,
-                    reply.as_ref(),
-                );
-                for pubcomp in released {
-                    self.publish_handler()
-                        .release(session.key, pubcomp.ack_token, pubcomp.reason);
-                }
+                self.checkpoint_handler()
+                    .on_result(session, checkpoint_seq, reply.as_ref());
                 if self.sessions.contains(session) {
                     self.replay_handler().advance(session.key);
                 }
@@ -1176,14 +1164,9 @@ impl Reactor {
 
     fn on_peer_batch(&mut self, mut batch: ReceivedBatch) {
         let from = batch.key.receiver.node;
-        let result = read_entries_while(&batch.messages, self.turn.now(), |entry| {
-            match entry {
-                BatchEntry::Message(received) => {
-                    self.forward_handler().receive(from, &received);
-                    self.settle();
-                }
-                BatchEntry::Release(id) => self.forward_handler().receive_release(from, id),
-            }
+        let result = read_entries_while(&batch.messages, self.turn.now(), |received| {
+            self.forward_handler().receive(from, &received);
+            self.settle();
             !self.turn.is_over_budget()
         });
         match result {
@@ -1202,8 +1185,6 @@ impl Reactor {
     /// Disconnects the subscribers that may have missed messages, so that they notice. Persistent
     /// sessions get their QoS 1 and 2 messages from the log.
     fn on_messages_lost(&mut self) {
-        // The lost batches may have held releases of QoS 2 messages.
-        *self.shared.delivered_qos2.lock() = DeliveredQos2::default();
         let mut subscribers = self.sessions.handles();
         subscribers.retain(|session| {
             let entry = &self.sessions[session.key];
@@ -1214,13 +1195,19 @@ impl Reactor {
     }
 
     fn on_tail_batch(&mut self, batch: &Arc<TailBatch>, delivered: usize) {
+        if batch.may_lack_addressed && delivered == 0 {
+            self.on_messages_lost();
+        }
         self.read_handler().start_tail_batch(batch);
         for (index, fetched) in batch.batch.messages().enumerate().skip(delivered) {
             if self.turn.is_over_budget() {
                 let remainder = ReactorEvent::TailRemainder(Arc::clone(batch), index);
                 return self.unhandled_events.push_front(remainder);
             }
-            self.read_handler().deliver_tail_message(batch, &fetched);
+            let addressed = self.read_handler().deliver_tail_message(batch, &fetched);
+            if let Some(AddressedMessage { message, groups }) = addressed {
+                self.forward_handler().receive_addressed(&message, &groups);
+            }
             self.settle();
         }
         self.read_handler().finish_tail_batch(batch);
@@ -1498,7 +1485,6 @@ impl Reactor {
             sessions: &mut self.sessions,
             delivery: &mut self.delivery,
             replays: &mut self.replays,
-            dispatched: self.log_reader.dispatched(),
             subscriptions: &mut self.subscriptions,
         }
     }

@@ -211,32 +211,69 @@ fn pubrel_for_unknown_packet_id_succeeds() {
     assert_eq!(broker.control_plane.log.released_id_count(), 1);
 }
 
-/// Until the checkpoint has committed, another node could mistake the client's next message for a
-/// retransmission.
+/// Otherwise the next node would not know that the client holds the message's packet ID.
 #[test]
-fn pubcomps_of_a_resumed_session_wait_for_one_checkpoint() {
+fn qos_2_message_is_sent_only_after_a_checkpoint_lists_it() {
     let broker = broker_with_log();
-    let connect = persistent_connect(Version::V5, "publisher");
-    broker.connect(&connect).disconnect();
-    broker.control_plane.wait_for_offline_session("publisher");
-    let mut publisher = broker.connect(&connect);
+    let connect = persistent_connect(Version::V5, "subscriber");
+    let mut subscriber = broker.subscriber_with(&connect, "t", QoS::ExactlyOnce);
+    let mut publisher = broker.client(Version::V5, "publisher");
     broker.control_plane.pause_commits();
-    let acks = [1, 2, 3].map(|id| Acknowledgement::new(to_packet_id(id), ReasonCode::Success));
-    for ack in &acks {
-        publisher.send(&Packet::PubRel(ack.clone()));
-    }
+    publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
     broker.control_plane.wait_for_pending_proposals(1);
-    publisher.expect_nothing_pending();
+    subscriber.expect_nothing_pending();
     broker.control_plane.fail_next();
     broker.control_plane.wait_for_pending_proposals(1);
-    publisher.expect_nothing_pending();
-    broker.control_plane.commit_next();
-    for ack in acks {
-        assert_eq!(publisher.receive().packet(), Packet::PubComp(ack));
-    }
-    // Commits are still paused, so this exchange completes only if it needs no checkpoint.
-    publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
+    subscriber.expect_nothing_pending();
     broker.control_plane.resume_commits();
+    subscriber.expect_and_ack("t", b"x");
+}
+
+#[test]
+fn addressed_message_is_delivered_once_and_only_from_the_log() {
+    let broker = broker_with_log();
+    let filters = ["t", "$share/g/t"];
+    let mut subscribers =
+        filters.map(|filter| broker.subscriber(Version::V5, "", filter, QoS::AtLeastOnce));
+    let connect = persistent_connect(Version::V5, "publisher");
+    let mut publisher = broker.connect(&connect);
+    let mut publish = message("t", QoS::ExactlyOnce, b"x");
+    publish.packet_id = Some(to_packet_id(1));
+    broker.control_plane.log.lose_next_reply();
+    publisher.send_publish(&publish);
+    publisher.expect_disconnect(ReasonCode::ServerBusy);
+    publish.duplicate = true;
+    let mut publisher = broker.connect(&connect);
+    publisher.publish(&publish);
+    publisher.publish(&message("t", QoS::ExactlyOnce, b"end"));
+    for subscriber in &mut subscribers {
+        subscriber.expect_and_ack("t", b"x");
+        subscriber.expect_and_ack("t", b"end");
+    }
+    assert_eq!(broker.control_plane.log.messages().messages().count(), 2);
+}
+
+/// The message is addressed to this node because of the other subscriber.
+#[test]
+fn publisher_that_then_subscribes_does_not_get_its_addressed_message() {
+    let broker = broker_with_log();
+    let mut other = broker.watcher("t");
+    let mut publisher = broker.connect(&persistent_connect(Version::V5, "publisher"));
+    for _ in 0..20 {
+        publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
+        publisher.subscribe_to("t", QoS::AtMostOnce);
+        other.expect_and_ack("t", b"x");
+        publisher.expect_nothing_pending();
+        publisher.unsubscribe(&["t"]);
+    }
+}
+
+#[test]
+fn subscriber_is_disconnected_if_the_log_has_dropped_its_addressed_messages() {
+    let broker = broker_with_log();
+    let mut subscriber = broker.watcher("t");
+    broker.control_plane.log.report_lost_addressed();
+    subscriber.expect_disconnect(ReasonCode::UseAnotherServer);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use quorate_broker::Broker;
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Packet, SubscriptionOptions};
+use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
 use crate::support::{
@@ -103,12 +103,11 @@ fn retained_replay_resumes_after_reconnect() {
     }
 }
 
-/// A second broker has no copy of the session, so it resumes from the checkpoint. A message that
-/// has been replaced meanwhile is not resent, because its successor comes from the message log.
+/// A second broker has no copy of the session, so it resumes from the checkpoint.
 #[test]
 fn retained_replay_resumes_from_the_checkpoint() {
     const RETAINED: usize = 100;
-    let mut broker = TestBroker::start();
+    let broker = TestBroker::start();
     broker.control_plane.enable_message_log();
     publish_many_retained(&broker, RETAINED);
     let connect = persistent_connect(Version::V5, "client");
@@ -117,32 +116,78 @@ fn retained_replay_resumes_from_the_checkpoint() {
     let unacknowledged: Vec<_> = (0..32).map(|_| client.receive()).collect();
     client.close_without_disconnect();
     broker.control_plane.wait_for_offline_session("client");
-    let replaced = unacknowledged[0].as_publish().topic;
-    let successor = retained_message(replaced, QoS::AtLeastOnce, b"successor");
-    broker.publish(Version::V5, &successor);
-    broker.drain();
+    move_session(broker, &connect, |client| {
+        let mut topics = Vec::new();
+        for _ in 0..RETAINED {
+            let received = client.receive_and_ack();
+            let publish = received.as_publish();
+            topics.push(publish.topic.to_owned());
+            let mut sent = unacknowledged.iter().map(|sent| sent.as_publish());
+            match sent.find(|sent| sent.topic == publish.topic) {
+                Some(sent) => assert!(publish.duplicate && publish.packet_id == sent.packet_id),
+                None => assert!(!publish.duplicate),
+            }
+        }
+        client.expect_nothing_pending();
+        topics.sort_unstable();
+        topics.dedup();
+        assert_eq!(topics.len(), RETAINED);
+    });
+}
 
+/// Stops `broker`, and runs `check` on the client's connection to another one.
+fn move_session(mut broker: TestBroker, connect: &Connect<'_>, check: impl FnOnce(&mut Client)) {
+    broker.drain();
     let second = Broker::start(TestBroker::default_config(), broker.control_plane.clone()).unwrap();
     let mut client = open_client(second.addresses()[0], Version::V5);
-    client.connect(&connect);
-    let mut topics = Vec::new();
-    for _ in 0..RETAINED {
-        let received = client.receive_and_ack();
-        let publish = received.as_publish();
-        topics.push(publish.topic.to_owned());
-        let mut sent = unacknowledged.iter().map(|sent| sent.as_publish());
-        match sent.find(|sent| sent.topic == publish.topic) {
-            Some(_) if publish.topic == replaced => assert_eq!(publish.payload, b"successor"),
-            Some(sent) => assert!(publish.duplicate && publish.packet_id == sent.packet_id),
-            None => assert!(!publish.duplicate),
-        }
-    }
-    client.expect_nothing_pending();
-    topics.sort_unstable();
-    topics.dedup();
-    assert_eq!(topics.len(), RETAINED);
+    client.connect(connect);
+    check(&mut client);
     drop(client);
     second.drain().unwrap();
+}
+
+#[test]
+fn replays_of_many_filters_resume_on_another_node() {
+    const FILTERS: usize = 600;
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    publish_many_retained(&broker, FILTERS);
+    let connect = persistent_connect(Version::V5, "client");
+    let mut client = broker.connect(&connect);
+    let mut topics: Vec<_> = (0..FILTERS).map(|index| format!("many/{index}")).collect();
+    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+    let filters: Vec<_> = topics.iter().map(|topic| (&**topic, options)).collect();
+    client.subscribe(&filters);
+    client.close_without_disconnect();
+    broker.control_plane.wait_for_offline_session("client");
+    topics.sort_unstable();
+    move_session(broker, &connect, |client| {
+        assert_eq!(receive_topics(client, FILTERS), topics);
+    });
+}
+
+/// An empty successor clears the retained message.
+#[test]
+fn replaced_retained_message_is_resent_on_another_node() {
+    for successor in [&b"successor"[..], b""] {
+        let broker = TestBroker::start();
+        broker.control_plane.enable_message_log();
+        let retained = |payload| retained_message("t", QoS::AtLeastOnce, payload);
+        broker.publish(Version::V5, &retained(b"first"));
+        let connect = persistent_connect(Version::V5, "client");
+        let mut client = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
+        let packet_id = client.expect_message("t", b"first").publish_id();
+        client.close_without_disconnect();
+        broker.control_plane.wait_for_offline_session("client");
+        broker.publish(Version::V5, &retained(successor));
+        move_session(broker, &connect, |client| {
+            let resent = client.expect_and_ack("t", b"first");
+            assert!(resent.as_publish().duplicate && resent.as_publish().retain);
+            assert_eq!(resent.publish_id(), packet_id);
+            client.expect_and_ack("t", successor);
+            client.expect_nothing_pending();
+        });
+    }
 }
 
 /// The retransmissions are more than the broker writes at once. It must send the rest without

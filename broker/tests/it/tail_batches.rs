@@ -12,7 +12,7 @@ use std::time::Instant;
 use quorate_broker::{ControlPlane, SteppedBroker};
 use quorate_model::ids::Timestamp;
 use quorate_model::message_log::{
-    Author, LoggedFor, MessageWriter, Record, ShardCommand, StoredMessage,
+    Addressees, Author, LoggedFor, MessageWriter, Record, ShardCommand, StoredMessage,
 };
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
@@ -109,6 +109,7 @@ impl Fixture {
                 topic,
                 filters: LoggedFor::default(),
                 body: &record.to_bytes(),
+                addressees: Addressees::default(),
             });
         }
         let append = ShardCommand::Append {

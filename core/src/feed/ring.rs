@@ -342,6 +342,7 @@ mod tests {
                     retain: false,
                     delay_s: 0,
                     expiry_s: None,
+                    is_persistent: false,
                 },
             };
             ring.push(entry(revision, &[], vec![(NODE, will)]));

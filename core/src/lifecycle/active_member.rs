@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use futures::stream::BoxStream;
 use quinn::AsyncUdpSocket;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use quorate_model::state::command::Command;
@@ -540,6 +541,18 @@ impl Serve for Services {
                 let admission = Arc::clone(&self.admission);
                 async move { admission.handle(&session, &request).await }.boxed()
             }
+        }
+    }
+
+    fn subscribe(
+        &self,
+        caller: Caller,
+        service: Service,
+        request: Bytes,
+    ) -> BoxStream<'static, Bytes> {
+        match (caller, service) {
+            (Caller::Node(peer), Service::Log) => Arc::clone(&self.log_server).push(peer, &request),
+            _ => Box::pin(futures::stream::empty()),
         }
     }
 

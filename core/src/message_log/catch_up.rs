@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use quorate_model::ids::Offset;
 use quorate_model::message_log::{
-    CatchUpBatch, FetchedMessage, LoggedFor, MessageBatchWriter, ReadDepth, SessionProgress,
+    Addressees, CatchUpBatch, FetchedMessage, LoggedFor, MessageBatchWriter, ReadDepth,
+    SessionProgress,
 };
 
 use crate::message_log::Shard;
@@ -49,9 +50,12 @@ pub(super) fn read(
     let (offsets, sessions) = plan(index, readers, depth)?;
     let mut messages = MessageBatchWriter::default();
     shard.read_messages(&offsets, |message| {
-        // The broker does not need the filters, which can be far larger than the message.
-        let filters = LoggedFor::default();
-        messages.add(&FetchedMessage { filters, ..message });
+        // The broker needs neither list, and they can be far larger than the message.
+        messages.add(&FetchedMessage {
+            filters: LoggedFor::default(),
+            addressees: Addressees::default(),
+            ..message
+        });
     })?;
     let messages = messages.finish(index.end());
     Ok(CatchUpBatch { messages, sessions })

@@ -1,7 +1,7 @@
 //! Serves appends, reads and group fetches for the shards on this core, and sends the core's own
 //! requests to whichever core stores their shard.
 //!
-//! A *tail read* long-polls for new messages on behalf of a whole node. A *catch-up read* returns
+//! A *tail read* waits for new messages on behalf of a whole node. A *catch-up read* returns
 //! the older messages of specific sessions. Both select messages by the subscriptions in this core's
 //! copy of the cluster state.
 
@@ -9,18 +9,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp};
 use quorate_model::message_log::{
     Assignment, BacklogQuery, CatchUpBatch, CatchUpRead, GroupFetch, GroupFetchRequest, LogRead,
     LogReply, LogRequest, LogResponse, MessageBatch, ShardBacklogs, ShardCommand, ShardReply,
-    ShardSize, ShardSurvey, SurveyQuery, Urgency,
+    ShardSize, ShardSurvey, SurveyQuery, TailMessages, Urgency,
 };
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire;
 use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::{OwnersSnapshot, ReadPosition, SessionsSnapshot};
-use quorate_transport::{KnownPeer, LogCores, Service, ShardClient, replicas_in};
+use quorate_transport::{
+    KnownPeer, LogCores, PushedReplies, Service, ShardClient, replicas_in, subscribe_to_log,
+};
 
 use crate::health::Health;
 use crate::message_log::index::{IndexError, IndexSnapshot, Period, Subscriptions};
@@ -66,6 +70,36 @@ impl LogServer {
             },
         };
         reply.encode().into()
+    }
+
+    /// Responds to a tail read again and again, each time with what follows the previous response.
+    /// A refusal is the last response.
+    pub(crate) fn push(
+        self: Arc<Self>,
+        from: KnownPeer,
+        request: &[u8],
+    ) -> BoxStream<'static, Bytes> {
+        let Ok(LogRequest::Read(first)) = LogRequest::decode(request) else {
+            let refusal = FeedRefusal::malformed("only a tail read can be subscribed to");
+            let reply = LogReply {
+                leader: None,
+                response: LogResponse::Refused(refusal),
+            };
+            return futures::stream::iter([reply.encode().into()]).boxed();
+        };
+        let replies = futures::stream::unfold(Some((self, from, first)), |state| async move {
+            let (server, from, mut read) = state?;
+            let reply = server.reply(Some(&from), &LogRequest::Read(read)).await;
+            let mut state = None;
+            if let LogResponse::Messages(messages) = &reply.response
+                && read.from != LogRead::END
+            {
+                read.from = messages.batch.next.max(read.from);
+                state = Some((server, from, read));
+            }
+            Some((reply.encode().into(), state))
+        });
+        replies.boxed()
     }
 
     /// `from` is `None` for this core's own requests.
@@ -174,7 +208,10 @@ impl LogServer {
         // If the node was marked down during the read, its routes were gone and messages may have
         // been skipped.
         self.check_live(from)?;
-        Ok(LogResponse::Messages(batch))
+        Ok(LogResponse::Messages(TailMessages {
+            batch,
+            may_lack_addressed: shard.may_lack_addressed_from(read.from),
+        }))
     }
 
     /// Serves a shared-subscription fetch. Only cores may forward one on behalf of another node.
@@ -392,7 +429,7 @@ impl LogServer {
         }
     }
 
-    pub(crate) async fn read(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
+    pub(crate) async fn read(&self, read: LogRead) -> Result<TailMessages, FeedRefusal> {
         self.client.read(self, read).await
     }
 
@@ -456,6 +493,26 @@ impl LogCores for LogServer {
                     .call(to, Service::Log, request.encode().into(), timeout);
             let reply = call.await.map_err(FeedRefusal::unavailable)?;
             LogReply::decode(&reply).map_err(FeedRefusal::unavailable)
+        })
+    }
+
+    /// This core's own replica is simply asked again.
+    fn subscribe<'a>(
+        &'a self,
+        to: NodeId,
+        request: &'a LogRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<(LogReply, PushedReplies), FeedRefusal>> {
+        Box::pin(async move {
+            match self.peers.transport().get() {
+                Some(transport) if to != self.peers.core().node() => {
+                    subscribe_to_log(transport, to, request, timeout).await
+                }
+                _ => {
+                    let reply = self.call(to, request, timeout).await?;
+                    Ok((reply, futures::stream::empty().boxed()))
+                }
+            }
         })
     }
 }

@@ -147,6 +147,13 @@ impl Shard {
         machine::read(&self.machine).state().trim_offset()
     }
 
+    /// See [`ShardState::may_lack_addressed_from`].
+    pub(crate) fn may_lack_addressed_from(&self, offset: Offset) -> bool {
+        machine::read(&self.machine)
+            .state()
+            .may_lack_addressed_from(offset)
+    }
+
     /// The offsets that have not been trimmed.
     pub(crate) fn retained(&self) -> Range<Offset> {
         let machine = machine::read(&self.machine);

@@ -15,7 +15,7 @@ use quorate_model::cluster::token::{Token, TokenRole};
 use quorate_model::ids::{NodeId, Offset, Revision, Timestamp, TokenId};
 use quorate_model::message_log::{
     Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
-    ShardReply, Urgency,
+    ShardReply, TailMessages, Urgency,
 };
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, DiskState, NodeReport};
 use quorate_model::protocol::feed::FeedRefusal;
@@ -508,7 +508,7 @@ impl CoreNode {
     }
 
     /// Reads the messages of a shard for this node's clients.
-    pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
+    pub async fn read_log(&self, read: LogRead) -> Result<TailMessages, FeedRefusal> {
         let active = self.active().ok_or_else(no_shard)?;
         active.log_server.read(read).await
     }

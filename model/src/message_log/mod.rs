@@ -47,7 +47,7 @@ pub use group_fetch::{
     Assignment, ConsumerReport, GroupDelivery, GroupFetch, GroupFetchRequest, GroupReport,
     Placement, delivery_cost,
 };
-pub use protocol::{LogRead, LogReply, LogRequest, LogResponse, Urgency};
+pub use protocol::{LogRead, LogReply, LogRequest, LogResponse, TailMessages, Urgency};
 pub use record::{Author, Record};
 pub use snapshot::{ShardChunkValidator, ShardSnapshot};
 pub use state::{ShardApplied, ShardState};
@@ -56,6 +56,7 @@ pub use crate::cluster::alarm::{LargeBacklog, LogAlarm};
 pub use crate::cluster::log_layout::{LogLayout, PlacementEvent, ReplicaState, ShardPlacement};
 pub use crate::session::publish_id::{PublishId, UnreleasedId};
 pub use crate::stored_message::{
-    Compaction, FetchedMessage, LoggedFor, LoggedForBuf, MalformedMessages, MessageBatch,
-    MessageBatchWriter, MessageId, MessageWriter, StoredMessage, read_messages,
+    Addressee, Addressees, AddresseesBuf, Compaction, FetchedMessage, LoggedFor, LoggedForBuf,
+    MalformedMessages, MessageBatch, MessageBatchWriter, MessageId, MessageWriter, StoredMessage,
+    read_messages,
 };

@@ -23,7 +23,8 @@ pub enum LogRequest {
         request: Vec<u8>,
         urgency: Urgency,
     },
-    /// Reads messages that match the persistent sessions of the requesting node.
+    /// Reads the messages for the requesting node. As a subscription, it is repeated by the core,
+    /// each time from where the previous response has ended.
     Read(LogRead),
     /// Fetches messages for the node's members of a shared subscription.
     FetchGroup(GroupFetchRequest),
@@ -36,7 +37,8 @@ pub enum LogRequest {
     Backlogs(BacklogQuery),
 }
 
-/// A *tail read*: a long poll for the new messages of all of a node's persistent sessions.
+/// A *tail read*: waits for new messages that match a node's persistent sessions, or are addressed
+/// to the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LogRead {
     pub shard: u8,
@@ -58,7 +60,7 @@ pub enum LogResponse {
         outcome: Vec<u8>,
     },
     /// The response to `Read`.
-    Messages(MessageBatch),
+    Messages(TailMessages),
     /// The reasons are shared with the feed.
     Refused(FeedRefusal),
     /// The response to `FetchGroup`: the messages that the node is to deliver.
@@ -67,6 +69,22 @@ pub enum LogResponse {
     Size(ShardSize),
     Survey(ShardSurvey),
     Backlogs(ShardBacklogs),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct TailMessages {
+    pub batch: MessageBatch,
+    /// The node has fallen so far behind that messages addressed to it may have been removed.
+    pub may_lack_addressed: bool,
+}
+
+impl From<MessageBatch> for TailMessages {
+    fn from(batch: MessageBatch) -> Self {
+        Self {
+            batch,
+            may_lack_addressed: false,
+        }
+    }
 }
 
 /// A response, with a hint where to send the next request.

@@ -37,6 +37,9 @@ pub(super) struct Header {
     trim_offset: Offset,
     compacted_to: Offset,
     counted_through: Revision,
+    addressed_start: Offset,
+    addressed_end: Offset,
+    removed_addressed_end: Offset,
 }
 
 /// A point-in-time copy of a shard's state that is encoded one chunk at a time.
@@ -60,6 +63,9 @@ impl Header {
             trim_offset: state.trim_offset,
             compacted_to: state.compacted_to,
             counted_through: state.counted_through,
+            addressed_start: state.addressed.start,
+            addressed_end: state.addressed.end,
+            removed_addressed_end: state.removed_addressed_end,
         }
     }
 
@@ -71,6 +77,8 @@ impl Header {
         state.trim_offset = self.trim_offset;
         state.compacted_to = self.compacted_to;
         state.counted_through = self.counted_through;
+        state.addressed = self.addressed_start..self.addressed_end;
+        state.removed_addressed_end = self.removed_addressed_end;
     }
 }
 

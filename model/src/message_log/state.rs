@@ -4,6 +4,8 @@
 //! requests and QoS 2 messages. The messages themselves stay in the Raft log. Every decodable
 //! message in an entry consumes an offset, even if it is discarded.
 
+use std::ops::Range;
+
 use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
 use crate::message_log::compaction::Runs;
 use crate::message_log::schema::{LastRequest, Publishers, ShardRequests, Unreleased};
@@ -33,6 +35,10 @@ pub struct ShardState {
     pub(super) compacted_to: Offset,
     /// See [`ShardCommand::MarkCounted`].
     pub(super) counted_through: Revision,
+    /// Covers the addressed messages from `compacted_to` on. Empty if there is none.
+    pub(super) addressed: Range<Offset>,
+    /// No addressed message from this offset on has been trimmed or compacted.
+    pub(super) removed_addressed_end: Offset,
     pub(super) runs: Table<Runs>,
     /// The last request applied for each node, with its replies, to deduplicate retries.
     pub(super) requests: Table<ShardRequests>,
@@ -203,7 +209,7 @@ impl ShardState {
             } => {
                 let before = (*before).min(self.next_offset);
                 self.trim_offset = self.trim_offset.max(before);
-                self.compacted_to = self.compacted_to.max(before);
+                self.advance_compacted_to(before);
                 self.runs.clear(Offset::default(), self.trim_offset);
                 for node in removed_nodes {
                     self.requests.remove(node);
@@ -231,7 +237,7 @@ impl ShardState {
         if start >= end || start > self.compacted_to {
             return;
         }
-        self.compacted_to = self.compacted_to.max(end);
+        self.advance_compacted_to(end);
         self.runs.clear(start, end);
         if !kept.is_empty() {
             let messages = kept.count() as u64;
@@ -247,6 +253,15 @@ impl ShardState {
         }
     }
 
+    fn advance_compacted_to(&mut self, offset: Offset) {
+        self.compacted_to = self.compacted_to.max(offset);
+        let removed_end = self.compacted_to.min(self.addressed.end);
+        if removed_end > self.addressed.start {
+            self.removed_addressed_end = removed_end;
+            self.addressed.start = removed_end;
+        }
+    }
+
     /// Assigns offsets to `messages`. If any is malformed, all are discarded.
     fn append(&mut self, messages: &[u8], discarded: &mut Vec<Offset>) -> ShardReply {
         if let Some(Err(error)) = read_messages(messages).find(Result::is_err) {
@@ -256,8 +271,16 @@ impl ShardState {
         }
         for message in read_messages(messages).flatten() {
             let is_discarded = message.id.is_some_and(|id| !self.register_publish(id));
-            discarded.extend(is_discarded.then_some(self.next_offset));
-            self.next_offset = self.next_offset.next();
+            let offset = self.next_offset;
+            self.next_offset = offset.next();
+            if is_discarded {
+                discarded.push(offset);
+            } else if !message.addressees.is_empty() {
+                if self.addressed.is_empty() {
+                    self.addressed.start = offset;
+                }
+                self.addressed.end = self.next_offset;
+            }
         }
         ShardReply::Appended {
             end: self.next_offset,
@@ -329,6 +352,16 @@ impl ShardState {
     /// Messages from this offset on are in the entries that appended them.
     pub fn compacted_to(&self) -> Offset {
         self.compacted_to
+    }
+
+    /// Covers the addressed messages that are still in the entries that appended them.
+    pub fn addressed(&self) -> Range<Offset> {
+        self.addressed.clone()
+    }
+
+    /// Whether a read from `offset` may lack addressed messages, because they have been removed.
+    pub fn may_lack_addressed_from(&self, offset: Offset) -> bool {
+        offset < self.removed_addressed_end
     }
 
     pub fn counted_through(&self) -> Revision {

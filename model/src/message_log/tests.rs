@@ -37,6 +37,7 @@ fn append_with_ids(ids: &[Option<PublishId>]) -> ShardCommand {
             topic: "a/topic",
             filters: LoggedFor::new("a/+\0"),
             body: b"message body",
+            addressees: Addressees::default(),
         });
     }
     ShardCommand::Append {
@@ -278,7 +279,8 @@ proptest! {
                 topic,
                 filters: LoggedFor::new(topic),
                 body,
-            })
+addressees: Addressees::default(),
+})
             .collect();
         messages.iter().for_each(|message| writer.add(message));
         let bytes = writer.into_bytes();
@@ -289,4 +291,32 @@ proptest! {
         let decoded_count = read_messages(&bytes[start..]).take_while(Result::is_ok).count();
         prop_assert!(decoded_count <= bytes.len());
     }
+}
+
+#[test]
+fn reader_learns_that_an_addressed_message_has_been_trimmed() {
+    let mut addressees = AddresseesBuf::default();
+    addressees.push(NodeId::new(2), None);
+    let mut messages = MessageWriter::default();
+    messages.add(&StoredMessage {
+        id: None,
+        topic: "t",
+        filters: LoggedFor::default(),
+        addressees: addressees.get(),
+        body: b"",
+    });
+    let addressed = ShardCommand::Append {
+        view_revision: Revision::new(1),
+        messages: messages.into_bytes(),
+    };
+    let mut state = ShardState::default();
+    let appends = vec![append(&[0]), addressed, append(&[0])];
+    send(&mut state, 1, 1, appends);
+    assert_eq!(state.addressed(), Offset::new(1)..Offset::new(2));
+    send(&mut state, 1, 2, vec![trim(1, 9, 9)]);
+    assert!(!state.may_lack_addressed_from(Offset::new(0)));
+    send(&mut state, 1, 3, vec![trim(3, 9, 9)]);
+    assert!(state.addressed().is_empty());
+    assert!(state.may_lack_addressed_from(Offset::new(1)));
+    assert!(!state.may_lack_addressed_from(Offset::new(2)));
 }

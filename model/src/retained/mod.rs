@@ -2,9 +2,10 @@
 //! revision (Raft log index) wins; wall clocks play no part.
 //!
 //! `scan` finds the messages that match a filter, `list` pages through them, and `totals` tracks
-//! their size and expiry.
+//! their size and expiry. `replaced` has the former messages that are still being delivered.
 
 pub mod list;
+pub(crate) mod replaced;
 pub mod scan;
 pub(crate) mod totals;
 

@@ -9,29 +9,26 @@ use crate::quota::{Exceeded, Quotas, SMALL_USAGE_BYTES, Usage};
 use crate::retained::{Retained, RetainedOwner};
 use crate::topic::name::TopicName;
 
+/// What some messages count towards the quotas.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct RetainedTotals {
+pub(crate) struct RetainedUsage {
     bytes: Usage,
     bytes_by_client: BTreeMap<RetainedOwner, u64>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct RetainedTotals {
+    usage: RetainedUsage,
     /// The topics of the messages that have an expiry time, ordered by that time.
     by_expiry: BTreeSet<(Timestamp, TopicName)>,
 }
 
-impl RetainedTotals {
-    pub(crate) fn from_rows<'a>(rows: impl Iterator<Item = (&'a TopicName, &'a Retained)>) -> Self {
-        let mut totals = Self::default();
-        rows.for_each(|(topic, retained)| totals.add(topic, retained));
-        totals
-    }
-
+impl RetainedUsage {
     pub(crate) fn add(&mut self, topic: &TopicName, retained: &Retained) {
         let owner = &retained.owner;
         let size = retained.size(topic);
         self.bytes.add(owner.user(), size);
         *self.bytes_by_client.entry(owner.clone()).or_default() += size;
-        if let Some(expires) = retained.message.expires {
-            self.by_expiry.insert((expires, topic.clone()));
-        }
     }
 
     pub(crate) fn remove(&mut self, topic: &TopicName, retained: &Retained) {
@@ -44,12 +41,8 @@ impl RetainedTotals {
                 self.bytes_by_client.remove(owner);
             }
         }
-        if let Some(expires) = retained.message.expires {
-            self.by_expiry.remove(&(expires, topic.clone()));
-        }
     }
 
-    /// The total size of all retained messages, as counted towards their limit.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes.total()
     }
@@ -79,6 +72,32 @@ impl RetainedTotals {
         } else {
             Ok(())
         }
+    }
+}
+
+impl RetainedTotals {
+    pub(crate) fn from_rows<'a>(rows: impl Iterator<Item = (&'a TopicName, &'a Retained)>) -> Self {
+        let mut totals = Self::default();
+        rows.for_each(|(topic, retained)| totals.add(topic, retained));
+        totals
+    }
+
+    pub(crate) fn add(&mut self, topic: &TopicName, retained: &Retained) {
+        self.usage.add(topic, retained);
+        if let Some(expires) = retained.message.expires {
+            self.by_expiry.insert((expires, topic.clone()));
+        }
+    }
+
+    pub(crate) fn remove(&mut self, topic: &TopicName, retained: &Retained) {
+        self.usage.remove(topic, retained);
+        if let Some(expires) = retained.message.expires {
+            self.by_expiry.remove(&(expires, topic.clone()));
+        }
+    }
+
+    pub(crate) const fn usage(&self) -> &RetainedUsage {
+        &self.usage
     }
 
     /// The topics of the messages that expire before `time`, earliest first.

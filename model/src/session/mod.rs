@@ -33,10 +33,11 @@ use crate::access::UserName;
 use crate::digest::RowHasher;
 use crate::ids::{Epoch, Offset, Revision, SessionId, Timestamp};
 use crate::retained::QoS;
+use crate::retained::replaced::RetainedId;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::reactor_cursor::ReactorId;
-use crate::session::replay::ReplayCheckpoint;
+use crate::session::replay::{ReplayCheckpoint, ReplayKey};
 use crate::session::will::{PreviousWill, Will};
 use crate::topic::filter::TopicFilter;
 
@@ -47,7 +48,6 @@ pub(crate) const NEVER_EXPIRES_S: u32 = u32::MAX;
 // they are not derived from the memory layout. Each is at least the encoded size.
 const CURSOR_BYTES: usize = 48;
 const OFFSET_BYTES: usize = 8;
-const PACKET_ID_BYTES: usize = 2;
 
 /// A session's progress in one shard of the message log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -61,8 +61,9 @@ pub struct Cursor {
     /// QoS 2 messages for which the client has sent PUBREC. They are at or after `next`, unless a
     /// quota has moved the cursor.
     pub received: Vec<Offset>,
-    /// QoS 2 messages that the client may hold but has not confirmed with PUBREC. Their packet IDs
-    /// must be released even if the session no longer subscribes to them or they have been dropped.
+    /// QoS 2 messages that the client may hold but has not confirmed with PUBREC. Each is listed
+    /// before it is first sent. Their packet IDs must be released even if the session no longer
+    /// subscribes to them or they have been dropped.
     pub unconfirmed: Vec<Offset>,
 }
 
@@ -71,13 +72,6 @@ pub struct Cursor {
 pub struct SessionCheckpoint {
     /// At most one cursor per shard. Shards that are not listed keep their stored cursor.
     pub cursors: Vec<Cursor>,
-    /// Packet IDs of the QoS 2 messages that the client has published but not yet released with
-    /// PUBREL. These messages have been, or are being, delivered.
-    pub awaiting_rel: Vec<u16>,
-    /// The last epoch in which the client became free to reuse the packet ID of a QoS 2 publish, or
-    /// else the session's first epoch. Nodes may remember older messages whose IDs are in use
-    /// again, and must not take a retransmission for one of those.
-    pub dedup_since: Epoch,
     /// Present while retained messages for new subscriptions are unsent or unacknowledged.
     pub replay: Option<Box<ReplayCheckpoint>>,
     /// The owner's reactor whose cursor the session follows until its next checkpoint or claim.
@@ -134,6 +128,8 @@ pub struct SubscriptionRequest {
     pub epoch: Epoch,
     /// Its `since` is ignored: the state machine assigns it.
     pub subscription: Subscription,
+    /// The client is to get the matching retained messages.
+    pub wants_retained: bool,
 }
 
 /// The session state returned to the node whose claim succeeded.
@@ -150,6 +146,8 @@ pub struct SessionGrant {
     pub sent_until: Timestamp,
     /// Empty if the claiming node already has the subscriptions.
     pub subscriptions: Vec<Subscription>,
+    /// Those of `subscriptions` that still await retained messages, in the order of their replays.
+    pub replays: Vec<ReplayKey>,
     pub will: Option<PreviousWill>,
 }
 
@@ -171,10 +169,6 @@ pub(crate) struct PersistentSession {
     /// The latest time at which a message may have been sent to the client: the time of the last
     /// checkpoint, or the time at which the owner was lost without a handover.
     pub sent_until: Timestamp,
-    /// See `SessionCheckpoint::awaiting_rel`.
-    pub awaiting_rel: Box<[u16]>,
-    /// See `SessionCheckpoint::dedup_since`.
-    pub dedup_since: Epoch,
     /// See `SessionCheckpoint::replay`.
     pub replay: Option<Box<ReplayCheckpoint>>,
     /// While set, the session has also consumed everything before that reactor's cursor.
@@ -186,6 +180,8 @@ pub(crate) struct PersistentSession {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct PersistentSubscription {
     pub since: Revision,
+    /// The latest revision at which the client has asked for retained messages, or else zero.
+    pub retained_requested_at: Revision,
     pub params: SubscriptionParams,
 }
 
@@ -195,32 +191,22 @@ impl SessionCheckpoint {
         let ours = self.cursors.iter();
         let theirs = other.cursors.iter();
         (ours.map(Cursor::qos2_offsets)).eq(theirs.map(Cursor::qos2_offsets))
-            && (&self.awaiting_rel, self.dedup_since, &self.replay)
-                == (&other.awaiting_rel, other.dedup_since, &other.replay)
+            && self.replay == other.replay
             && self.follows == other.follows
     }
 
     pub(crate) fn bytes(&self) -> usize {
         let cursors = self.cursors.iter().map(Cursor::bytes);
         let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
-        cursors.sum::<usize>() + self.awaiting_rel.len() * PACKET_ID_BYTES + replay
+        cursors.sum::<usize>() + replay
     }
 
     fn hash(&self, hasher: &mut RowHasher) {
         self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
-        hash_packet_ids(&self.awaiting_rel, hasher);
-        hasher.write_u64(self.dedup_since.revision().get());
         if let Some(replay) = &self.replay {
             replay.hash(hasher);
         }
     }
-}
-
-fn hash_packet_ids(packet_ids: &[u16], hasher: &mut RowHasher) {
-    hasher.write_u64(packet_ids.len() as u64);
-    packet_ids
-        .iter()
-        .for_each(|id| hasher.write_u64(u64::from(*id)));
 }
 
 impl Cursor {
@@ -312,10 +298,12 @@ impl SessionGrant {
             .will
             .as_ref()
             .map_or(0, |previous| previous.will.bytes());
-        subscriptions.sum::<usize>() + self.checkpoint.bytes() + will
+        let replays: usize = self.replays.iter().map(ReplayKey::bytes).sum();
+        subscriptions.sum::<usize>() + replays + self.checkpoint.bytes() + will
     }
 
-    /// Hashes everything except the will. Of the subscriptions, only the count is hashed.
+    /// Hashes everything except the will. Of the subscriptions and replays, only the counts are
+    /// hashed.
     pub(crate) fn hash(&self, hasher: &mut RowHasher) {
         hasher.write_u64(self.epoch.revision().get());
         hasher.write_u64(self.session.get());
@@ -323,6 +311,7 @@ impl SessionGrant {
         self.checkpoint.hash(hasher);
         hasher.write_u64(self.sent_until.get());
         hasher.write_u64(self.subscriptions.len() as u64);
+        hasher.write_u64(self.replays.len() as u64);
     }
 }
 
@@ -341,16 +330,13 @@ impl PersistentSession {
     pub(crate) fn size(&self, client: &ClientId) -> usize {
         let user = self.user();
         let user = user.map_or(0, |user| Self::USER_INDEX_BYTES + user.len());
-        let checkpoint_bytes = self.cursors.bytes() + self.awaiting_rel.len() * PACKET_ID_BYTES;
         let replay = self.replay.as_deref().map_or(0, ReplayCheckpoint::bytes);
-        Self::ROW_OVERHEAD_BYTES + client.as_str().len() + user + checkpoint_bytes + replay
+        Self::ROW_OVERHEAD_BYTES + client.as_str().len() + user + self.cursors.bytes() + replay
     }
 
     pub(crate) fn checkpoint(&self) -> SessionCheckpoint {
         SessionCheckpoint {
             cursors: self.cursors.iter().collect(),
-            awaiting_rel: self.awaiting_rel.to_vec(),
-            dedup_since: self.dedup_since,
             replay: self.replay.clone(),
             follows: None,
         }
@@ -365,14 +351,18 @@ impl PersistentSession {
         hasher.write_option(self.expires.map(Timestamp::get));
         self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
         hasher.write_u64(self.sent_until.get());
-        hash_packet_ids(&self.awaiting_rel, hasher);
-        hasher.write_u64(self.dedup_since.revision().get());
         if let Some(replay) = &self.replay {
             replay.hash(hasher);
         }
         if let Some(reactor) = &self.follows {
             reactor.hash(hasher);
         }
+    }
+
+    /// The retained messages that the client may have been sent, but has not acknowledged.
+    pub(crate) fn unacknowledged_retained(&self) -> impl Iterator<Item = RetainedId> {
+        let messages = self.replay.iter().flat_map(|replay| &replay.messages);
+        messages.map(|message| (message.topic.clone(), message.revision))
     }
 
     /// Starts the expiry interval for a client that disconnected at `time`.
@@ -399,8 +389,6 @@ impl PersistentSession {
             }
         });
         self.sent_until = time;
-        self.awaiting_rel = checkpoint.awaiting_rel.as_slice().into();
-        self.dedup_since = checkpoint.dedup_since;
         self.replay.clone_from(&checkpoint.replay);
     }
 
@@ -443,6 +431,7 @@ impl PersistentSubscription {
     pub(crate) fn hash(&self, hasher: &mut RowHasher) {
         let params = self.params;
         hasher.write_u64(self.since.get());
+        hasher.write_u64(self.retained_requested_at.get());
         hasher.write_u64(params.qos as u64);
         hasher.write_u64(u64::from(params.no_local));
         hasher.write_u64(u64::from(params.retain_as_published));

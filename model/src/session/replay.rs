@@ -1,5 +1,6 @@
 //! The stored progress of a persistent session's *replays*, which send retained messages to its new
-//! subscriptions. The messages themselves stay in the retained store.
+//! subscriptions. The messages themselves stay in the retained store, which keeps one that is
+//! replaced for as long as a checkpoint refers to it.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -10,7 +11,7 @@ use crate::session::Cursor;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
-/// Charged for a message or a scan on top of its strings. At least its encoded size.
+/// Charged for a message or a key on top of its strings. At least its encoded size.
 const ITEM_BYTES: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -20,41 +21,47 @@ pub struct ReplayCheckpoint {
     pub cursor: Cursor,
     /// The messages numbered from `cursor.next` on. Each is stored here before it is first sent.
     pub messages: Vec<ReplayedMessage>,
-    /// The subscriptions whose further messages have yet to be found.
-    pub scans: Vec<ReplayScan>,
+    /// `None` once all messages have been found.
+    pub position: Option<ReplayPosition>,
 }
 
 /// Refers to a retained message that the client has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplayedMessage {
     pub topic: TopicName,
-    /// The revision that stored the message, which reveals whether it has been replaced.
+    /// The revision that stored the message, which tells it from its successors.
     pub revision: Revision,
     /// The QoS of the delivery.
     pub qos: QoS,
     /// The MQTT subscription identifier, or 0 if there is none.
     pub subscription_id: u32,
+    /// Another message for the topic has gone ahead of this one. Once replaced, this one is
+    /// therefore not sent.
+    pub is_overtaken: bool,
 }
 
-/// One subscription's position in the retained store.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct ReplayScan {
+/// A session replays its subscriptions one at a time, in the order of these keys.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub struct ReplayKey {
+    /// The revision that stored the request for retained messages. Zero in a clean session.
+    pub requested_at: Revision,
     pub filter: TopicFilter,
-    pub qos: QoS,
-    /// The MQTT subscription identifier, or 0 if there is none.
-    pub subscription_id: u32,
-    /// QoS 1 and 2 messages that are stored after this revision come from the message log. Zero if
-    /// the subscription does not use the log.
-    pub logged_since: Revision,
-    /// The scan resumes after this topic.
+}
+
+/// How far a session has got: the replays before `key` are finished, and those after it have not
+/// started. One position thus stands for any number of subscriptions.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ReplayPosition {
+    pub key: ReplayKey,
+    /// The replay with that key resumes after this topic.
     pub last_topic: Option<TopicName>,
 }
 
 impl ReplayCheckpoint {
     pub(crate) fn bytes(&self) -> usize {
         let messages = self.messages.iter().map(ReplayedMessage::bytes);
-        let scans = self.scans.iter().map(ReplayScan::bytes);
-        ITEM_BYTES + self.cursor.bytes() + messages.chain(scans).sum::<usize>()
+        let position = self.position.as_ref().map_or(0, ReplayPosition::bytes);
+        ITEM_BYTES + self.cursor.bytes() + messages.sum::<usize>() + position
     }
 
     pub(super) fn hash(&self, hasher: &mut RowHasher) {
@@ -65,14 +72,12 @@ impl ReplayCheckpoint {
             hasher.write_u64(message.revision.get());
             hasher.write_u64(message.qos as u64);
             hasher.write_u64(u64::from(message.subscription_id));
+            hasher.write_u64(u64::from(message.is_overtaken));
         }
-        hasher.write_u64(self.scans.len() as u64);
-        for scan in &self.scans {
-            hasher.write_str(scan.filter.as_str());
-            hasher.write_u64(scan.qos as u64);
-            hasher.write_u64(u64::from(scan.subscription_id));
-            hasher.write_u64(scan.logged_since.get());
-            hasher.write_str(scan.last_topic.as_ref().map_or("", TopicName::as_str));
+        if let Some(position) = &self.position {
+            hasher.write_u64(position.key.requested_at.get());
+            hasher.write_str(position.key.filter.as_str());
+            hasher.write_str(position.last_topic.as_ref().map_or("", TopicName::as_str));
         }
     }
 }
@@ -84,10 +89,15 @@ impl ReplayedMessage {
     }
 }
 
-impl ReplayScan {
-    /// The size that counts towards the cluster state's limits.
-    pub fn bytes(&self) -> usize {
+impl ReplayKey {
+    pub(super) fn bytes(&self) -> usize {
+        ITEM_BYTES + self.filter.as_str().len()
+    }
+}
+
+impl ReplayPosition {
+    fn bytes(&self) -> usize {
         let last_topic = self.last_topic.as_ref().map_or("", TopicName::as_str);
-        ITEM_BYTES + self.filter.as_str().len() + last_topic.len()
+        self.key.bytes() + last_topic.len()
     }
 }

@@ -34,6 +34,8 @@ pub struct Will {
     pub delay_s: u32,
     /// The Message Expiry Interval, if the client set one.
     pub expiry_s: Option<u32>,
+    /// The client's session is persistent, so a QoS 2 will follows its messages through the log.
+    pub is_persistent: bool,
     /// `None` if the will needs no further authorisation.
     pub author: Option<Box<WillAuthor>>,
 }

@@ -15,7 +15,7 @@ use crate::cluster::hints::Hints;
 use crate::cluster::log_layout::LogLayout;
 use crate::cluster::member::Member;
 use crate::cluster::rebalance::Rebalance;
-use crate::ids::{ApiKeyId, NodeId, Origin};
+use crate::ids::{ApiKeyId, NodeId, Origin, Revision};
 use crate::quota::Quotas;
 use crate::retained::Retained;
 use crate::topic::filter::TopicFilter;
@@ -84,6 +84,15 @@ pub enum Change {
         id: ApiKeyId,
     },
     ConfigSet(ConfigOverrides),
+    /// Keeps a copy of the topic's retained message, which the next change replaces or clears.
+    RetainedKept {
+        topic: TopicName,
+    },
+    /// Removes such a copy.
+    RetainedReleased {
+        topic: TopicName,
+        revision: Revision,
+    },
 }
 
 impl Change {

@@ -159,7 +159,7 @@ mod tests {
     use crate::protocol::wire;
     use crate::retained::{Message, QoS, RetainedOwner};
     use crate::samples::*;
-    use crate::session::replay::{ReplayCheckpoint, ReplayScan, ReplayedMessage};
+    use crate::session::replay::{ReplayCheckpoint, ReplayKey, ReplayPosition, ReplayedMessage};
     use crate::session::will::Will;
 
     /// Copies of a command per encoded request, so that a small underestimate adds up.
@@ -175,17 +175,18 @@ mod tests {
             revision: Revision::new(1),
             qos: QoS::AtLeastOnce,
             subscription_id: 1,
+            is_overtaken: false,
         };
-        let scan = ReplayScan {
-            filter: filter(text),
-            qos: QoS::AtLeastOnce,
-            subscription_id: 1,
-            logged_since: message.revision,
+        let position = ReplayPosition {
+            key: ReplayKey {
+                requested_at: message.revision,
+                filter: filter(text),
+            },
             last_topic: Some(topic(text)),
         };
         ReplayCheckpoint {
             messages: vec![message; 3],
-            scans: vec![scan; 3],
+            position: Some(position),
             ..ReplayCheckpoint::default()
         }
     }
@@ -324,7 +325,6 @@ mod tests {
                 epoch,
                 checkpoint: SessionCheckpoint {
                     cursors,
-                    awaiting_rel: vec![1; len],
                     replay: Some(Box::new(replay(text))),
                     ..SessionCheckpoint::default()
                 },

@@ -661,6 +661,7 @@ fn node_down_event(
         delay_s: 0,
         expiry_s: None,
         author: None,
+        is_persistent: false,
     };
     let taken = TakenWill {
         will,

@@ -157,19 +157,14 @@ fn end_members(tx: &mut Transaction<'_>, plan: &Rebuild) {
     }
 }
 
-/// A new epoch invalidates the copies of sessions that nodes hold in memory. The IDs of unreleased
-/// QoS 2 messages are dropped, because their clients may be using them for other messages by now,
-/// which would be discarded as duplicates.
+/// A new epoch invalidates the copies of sessions that nodes hold in memory.
 fn reset_sessions(tx: &mut Transaction<'_>) {
     let epoch = Epoch::new(tx.revision);
     let sessions = tx.core.rows.sessions.iter();
     let clients: Vec<ClientId> = sessions.map(|(client, _)| client.clone()).collect();
     for client in clients {
-        tx.core.update_session(&client, |session| {
-            session.epoch = epoch;
-            session.dedup_since = epoch;
-            session.awaiting_rel = Box::default();
-        });
+        tx.core
+            .update_session(&client, |session| session.epoch = epoch);
     }
 }
 

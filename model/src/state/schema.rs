@@ -405,6 +405,7 @@ fn hash_will(will: &Will, hasher: &mut RowHasher) {
     hasher.write_u64(u64::from(will.retain));
     hasher.write_u64(u64::from(will.delay_s));
     hasher.write_option(will.expiry_s.map(u64::from));
+    hasher.write_u64(u64::from(will.is_persistent));
     hasher.write_option(
         will.author
             .as_ref()

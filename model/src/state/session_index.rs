@@ -5,10 +5,12 @@
 //! Several subscriptions can need the same route. A route's presence in the route table counts as
 //! its first reference; this index counts only the others.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{NodeId, Timestamp};
 use crate::quota::Usage;
+use crate::retained::replaced::RetainedId;
 use crate::session::client_id::ClientId;
 use crate::session::group::LoggedGroup;
 use crate::session::{PersistentSession, PersistentSubscription, is_logged, is_logged_for_group};
@@ -33,6 +35,8 @@ pub(super) struct SessionIndex {
     expiry_queue: BTreeSet<(Timestamp, ClientId)>,
     /// All groups, ordered by expiry time.
     group_expiry_queue: BTreeSet<(Timestamp, TopicFilter)>,
+    /// The number of references from the sessions' checkpoints to each retained message.
+    unacknowledged_retained: BTreeMap<RetainedId, u32>,
     /// References to each route beyond the first, by holder. Most routes have only one and are not
     /// listed. No holder's map is empty.
     extra_refs: BTreeMap<NodeId, RefCounts>,
@@ -100,6 +104,9 @@ impl SessionIndex {
         if let Some(expires) = session.expires {
             self.expiry_queue.insert((expires, client.clone()));
         }
+        for id in session.unacknowledged_retained() {
+            *self.unacknowledged_retained.entry(id).or_default() += 1;
+        }
     }
 
     pub(super) fn remove_session(&mut self, client: &ClientId, session: &PersistentSession) {
@@ -108,6 +115,19 @@ impl SessionIndex {
         if let Some(expires) = session.expires {
             self.expiry_queue.remove(&(expires, client.clone()));
         }
+        for id in session.unacknowledged_retained() {
+            if let Entry::Occupied(mut references) = self.unacknowledged_retained.entry(id) {
+                *references.get_mut() -= 1;
+                if *references.get() == 0 {
+                    references.remove();
+                }
+            }
+        }
+    }
+
+    /// Whether any session has yet to acknowledge the retained message.
+    pub(super) fn is_unacknowledged(&self, id: &RetainedId) -> bool {
+        self.unacknowledged_retained.contains_key(id)
     }
 
     /// Lists the session as a reader of `filter` if the subscription is served from the log, and

@@ -26,8 +26,9 @@ use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Origin, Revision, Timest
 use crate::limits::{MAX_RETAINED_PAYLOAD_BYTES, Resource, Scope};
 use crate::quota::{Exceeded, Quotas};
 use crate::retained::list::RetainedList;
+use crate::retained::replaced::ReplacedMessages;
 use crate::retained::scan::{self, ScanResult};
-use crate::retained::totals::RetainedTotals;
+use crate::retained::totals::{RetainedTotals, RetainedUsage};
 use crate::retained::{self, Retained, RetainedMessages, RetainedOwner};
 use crate::routing::route_index::{RouteIndex, Target};
 use crate::routing::route_list::RouteList;
@@ -65,6 +66,7 @@ pub struct ClusterView {
     excludes_log_routes: bool,
     hash_seed: u64,
     retained_totals: RetainedTotals,
+    replaced_usage: RetainedUsage,
     /// The number of members that are not cores.
     replicant_count: usize,
     /// Incremented on every change to the members table.
@@ -81,6 +83,7 @@ pub(crate) struct ViewTables {
     pub(crate) hints: Table<HintsByNode>,
     pub(crate) routes: RouteTable,
     pub(crate) retained: Table<RetainedMessages>,
+    pub(crate) replaced: Table<ReplacedMessages>,
     pub(crate) bans: Table<Bans>,
     pub(crate) log_layout: SingleRow<LogLayout>,
     pub(crate) alarms: Table<LogAlarms>,
@@ -101,6 +104,7 @@ impl ClusterView {
 
     pub(crate) fn from_tables(tables: ViewTables, hash_seed: u64) -> Self {
         let retained_totals = RetainedTotals::from_rows(tables.retained.iter());
+        let replaced_usage = tables.replaced_usage();
         let replicant_count = tables.count_replicants();
         Self {
             tables,
@@ -111,6 +115,7 @@ impl ClusterView {
             excludes_log_routes: false,
             hash_seed,
             retained_totals,
+            replaced_usage,
             replicant_count,
             members_version: 0,
         }
@@ -248,6 +253,12 @@ impl ClusterView {
                     self.retained_totals.remove(&topic, &removed);
                 }
             }
+            Change::RetainedKept { topic } => self.keep_retained(topic),
+            Change::RetainedReleased { topic, revision } => {
+                if let Some(removed) = tables.replaced.remove(&(topic.clone(), revision)) {
+                    self.replaced_usage.remove(&topic, &removed);
+                }
+            }
             Change::BanSet { subject, ban } => {
                 tables.bans.insert(subject, ban);
             }
@@ -277,6 +288,17 @@ impl ClusterView {
             Change::ApiKeyRemoved { id } => {
                 tables.api_keys.remove(&id);
             }
+        }
+    }
+
+    fn keep_retained(&mut self, topic: TopicName) {
+        let Some(retained) = self.tables.retained.get(&topic) else {
+            return;
+        };
+        let id = (topic.clone(), retained.revision);
+        if !self.tables.replaced.contains(&id) {
+            self.replaced_usage.add(&topic, retained);
+            self.tables.replaced.insert(id, retained.clone());
         }
     }
 
@@ -422,6 +444,21 @@ impl ClusterView {
         self.tables.retained.get(topic)
     }
 
+    /// The message that `revision` has stored, if it has been replaced or cleared since, and is kept
+    /// for a session that has not acknowledged it.
+    pub fn replaced_retained(&self, topic: &TopicName, revision: Revision) -> Option<&Retained> {
+        self.tables.replaced.get(&(topic.clone(), revision))
+    }
+
+    /// The quotas on bytes apply to the kept messages separately, so that a subscriber cannot use
+    /// up a publisher's.
+    pub(crate) fn has_room_to_keep(&self, topic: &TopicName, retained: &Retained) -> bool {
+        let charge = (&retained.owner, retained.size(topic));
+        self.replaced_usage
+            .check(self.quotas(), charge, None)
+            .is_ok()
+    }
+
     /// Calls `visit` for each retained message after `after` that matches `filter`, in topic order.
     /// Stops when `visit` returns `false` or `limit` topics have been examined, matching or not.
     pub fn for_each_retained(
@@ -464,11 +501,13 @@ impl ClusterView {
             quotas.check(Resource::RetainedMessages, Scope::Ceiling, count)?;
         }
         let size = retained::row_size(topic, message, owner);
-        self.retained_totals.check(quotas, (owner, size), replaced)
+        self.retained_totals
+            .usage()
+            .check(quotas, (owner, size), replaced)
     }
 
     pub fn retained_bytes(&self) -> u64 {
-        self.retained_totals.bytes()
+        self.retained_totals.usage().bytes()
     }
 
     /// The topics of retained messages that expired before `cutoff`, oldest first. They stay in the
@@ -553,6 +592,7 @@ impl ClusterView {
         assert_eq!(self.replicant_count, tables.count_replicants());
         let totals = RetainedTotals::from_rows(tables.retained.iter());
         assert_eq!(self.retained_totals, totals);
+        assert_eq!(self.replaced_usage, tables.replaced_usage());
         if let Some(index) = self.route_index.get() {
             index.validate(self.indexed_routes());
         }
@@ -614,6 +654,14 @@ impl ViewTables {
         }
     }
 
+    fn replaced_usage(&self) -> RetainedUsage {
+        let mut usage = RetainedUsage::default();
+        for ((topic, _), retained) in self.replaced.iter() {
+            usage.add(topic, retained);
+        }
+        usage
+    }
+
     fn count_replicants(&self) -> usize {
         let members = self.members.iter();
         members
@@ -628,6 +676,7 @@ impl ViewTables {
             self.hints.digest(),
             self.routes.digest(),
             self.retained.digest(),
+            self.replaced.digest(),
             self.bans.digest(),
             self.log_layout.digest(),
             self.alarms.digest(),
@@ -647,6 +696,7 @@ impl ViewTables {
         self.hints.validate();
         self.routes.validate();
         self.retained.validate();
+        self.replaced.validate();
         self.bans.validate();
         self.alarms.validate();
         self.settings.validate();

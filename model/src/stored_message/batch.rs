@@ -5,7 +5,7 @@ use std::fmt;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Offset, Revision, Timestamp};
-use crate::stored_message::{LoggedFor, MessageWriter, StoredMessage, read_messages};
+use crate::stored_message::{Addressees, LoggedFor, MessageWriter, StoredMessage, read_messages};
 
 /// Messages read from one shard, in offset order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -51,6 +51,7 @@ pub struct FetchedMessage<'a> {
     pub time: Timestamp,
     pub topic: &'a str,
     pub filters: LoggedFor<'a>,
+    pub addressees: Addressees<'a>,
     pub body: &'a [u8],
 }
 
@@ -73,6 +74,7 @@ impl<'a> FetchedMessage<'a> {
             time,
             topic: message.topic,
             filters: message.filters,
+            addressees: message.addressees,
             body: message.body,
         }
     }
@@ -83,6 +85,7 @@ impl<'a> FetchedMessage<'a> {
             id: None,
             topic: self.topic,
             filters: self.filters,
+            addressees: self.addressees,
             body: self.body,
         }
     }

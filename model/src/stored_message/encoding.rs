@@ -3,21 +3,25 @@
 //!
 //! ```text
 //! flags 1 | topic length 2 | filters length 4 | body length 4 |
-//! session 8, epoch 8, packet ID 2 (only with HAS_ID) | topic | filters | body
+//! session 8, epoch 8, packet ID 2 (only with HAS_ID) |
+//! addressees length 4, addressees (only with HAS_ADDRESSEES) | topic | filters | body
 //! ```
 //!
 //! Session, epoch and packet ID form the [`PublishId`] of a QoS 2 message. The body is a
 //! [`Record`](crate::message_log::Record).
 
+use std::num::NonZeroU32;
+
 use crate::ids::{Epoch, Revision, SessionId};
 use crate::session::publish_id::{PublishId, UnreleasedId};
-use crate::stored_message::LoggedFor;
+use crate::stored_message::{Addressees, LoggedFor};
 
 pub(super) const HEADER_BYTES: usize = 11;
 /// Session, epoch and packet ID.
 const ID_BYTES: usize = 18;
 /// Flag: the message carries a [`PublishId`]. Only QoS 2 messages do.
-const HAS_ID: u8 = 1;
+const HAS_ID: u8 = 0b01;
+const HAS_ADDRESSEES: u8 = 0b10;
 
 /// One message, borrowed from its encoded form or about to be encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +30,7 @@ pub struct StoredMessage<'a> {
     pub id: Option<PublishId>,
     pub topic: &'a str,
     pub filters: LoggedFor<'a>,
+    pub addressees: Addressees<'a>,
     pub body: &'a [u8],
 }
 
@@ -45,7 +50,11 @@ pub struct MalformedMessages {
 impl StoredMessage<'_> {
     /// The encoded size, without the ID.
     pub const fn encoded_len(&self) -> usize {
-        HEADER_BYTES + self.topic.len() + self.filters.as_str().len() + self.body.len()
+        let addressees = match self.addressees.as_bytes().len() {
+            0 => 0,
+            bytes => size_of::<u32>() + bytes,
+        };
+        HEADER_BYTES + addressees + self.topic.len() + self.filters.as_str().len() + self.body.len()
     }
 }
 
@@ -59,8 +68,15 @@ impl MessageWriter {
         let topic_len: u16 = length_field(message.topic.len());
         let filters_len: u32 = length_field(filters.len());
         let body_len: u32 = length_field(message.body.len());
-        self.bytes
-            .push(if message.id.is_some() { HAS_ID } else { 0 });
+        let addressees = message.addressees.as_bytes();
+        let mut flags = 0;
+        if message.id.is_some() {
+            flags |= HAS_ID;
+        }
+        if !addressees.is_empty() {
+            flags |= HAS_ADDRESSEES;
+        }
+        self.bytes.push(flags);
         self.bytes.extend_from_slice(&topic_len.to_le_bytes());
         self.bytes.extend_from_slice(&filters_len.to_le_bytes());
         self.bytes.extend_from_slice(&body_len.to_le_bytes());
@@ -70,6 +86,11 @@ impl MessageWriter {
                 self.bytes.extend_from_slice(&value.to_le_bytes());
             }
             self.bytes.extend_from_slice(&packet_id.to_le_bytes());
+        }
+        if !addressees.is_empty() {
+            let addressees_len: u32 = length_field(addressees.len());
+            self.bytes.extend_from_slice(&addressees_len.to_le_bytes());
+            self.bytes.extend_from_slice(addressees);
         }
         self.bytes.extend_from_slice(message.topic.as_bytes());
         self.bytes.extend_from_slice(filters.as_bytes());
@@ -119,7 +140,8 @@ fn decode_first(bytes: &[u8]) -> Option<(StoredMessage<'_>, usize)> {
     let topic_bytes = usize::from(u16::from_le_bytes([header[1], header[2]]));
     let filters_bytes = u32::from_le_bytes([header[3], header[4], header[5], header[6]]) as usize;
     let body_bytes = u32::from_le_bytes([header[7], header[8], header[9], header[10]]) as usize;
-    let (id, bytes, id_bytes) = match header[0] {
+    let flags = header[0];
+    let (id, mut bytes, id_bytes) = match flags & !HAS_ADDRESSEES {
         0 => (None, bytes, 0),
         HAS_ID => {
             let (session, bytes) = bytes.split_first_chunk::<8>()?;
@@ -136,12 +158,22 @@ fn decode_first(bytes: &[u8]) -> Option<(StoredMessage<'_>, usize)> {
         }
         _ => return None,
     };
+    let mut addressees = Addressees::default();
+    if flags & HAS_ADDRESSEES != 0 {
+        let (length, rest) = bytes.split_first_chunk::<4>()?;
+        // `encoded_len` does not count the length of an empty list, which is never written.
+        let length = NonZeroU32::new(u32::from_le_bytes(*length))?;
+        let (encoded, rest) = rest.split_at_checked(length.get() as usize)?;
+        addressees = Addressees::new(encoded);
+        bytes = rest;
+    }
     let (topic, bytes) = bytes.split_at_checked(topic_bytes)?;
     let (filters, bytes) = bytes.split_at_checked(filters_bytes)?;
     let message = StoredMessage {
         id,
         topic: str::from_utf8(topic).ok()?,
         filters: LoggedFor::new(str::from_utf8(filters).ok()?),
+        addressees,
         body: bytes.get(..body_bytes)?,
     };
     Some((message, id_bytes + message.encoded_len()))

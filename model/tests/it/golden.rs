@@ -21,8 +21,8 @@ use quorate_model::ids::{
     Timestamp, TokenId,
 };
 use quorate_model::message_log::{
-    Compaction, FetchedMessage, LoggedFor, MessageBatchWriter, MessageWriter, PublishId,
-    ShardCommand, ShardState, StoredMessage, UnreleasedId,
+    Addressees, Compaction, FetchedMessage, LoggedFor, MessageBatchWriter, MessageWriter,
+    PublishId, ShardCommand, ShardState, StoredMessage, UnreleasedId,
 };
 use quorate_model::protocol::feed::{self, FeedPoll, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
@@ -400,6 +400,7 @@ fn shard_batch() -> Batch<ShardCommand> {
             topic,
             filters,
             body,
+            addressees: Addressees::default(),
         });
     }
     let mut kept = MessageBatchWriter::default();
@@ -410,6 +411,7 @@ fn shard_batch() -> Batch<ShardCommand> {
         topic,
         filters,
         body,
+        addressees: Addressees::default(),
     });
     let commands = vec![
         ShardCommand::Append {

@@ -10,8 +10,8 @@
 //! A temporary failure closes the connection instead, and the client retransmits.
 //!
 //! A persistent session can resume on another node, so its QoS 2 handshakes wait for the cluster: a
-//! PUBREL for a checkpoint, and a PUBCOMP until the message log, which deduplicates QoS 2 publishes
-//! by packet ID, has released the ID.
+//! PUBLISH or PUBREL for a checkpoint, and a PUBCOMP until the message log, which deduplicates
+//! QoS 2 publishes by packet ID, has released the ID.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -197,11 +197,8 @@ impl Session {
                     let slot = self.acks.reserve();
                     return self.send_ack_in_order(token, slot, ReasonCode::Success, outbox);
                 }
-                // Subscribers already have the message, but it may not have been stored: either
-                // storing failed, or another node delivered it before the session was `Restored`
-                // here from a checkpoint. Pass it on as already delivered, so that it is only
-                // stored.
-                Qos2State::DeliveredNotStored | Qos2State::Restored => {
+                // Subscribers already have the message, so it is only to be stored.
+                Qos2State::DeliveredNotStored => {
                     return self.emit_publish(publish, aliased_topic, Some(token), true, outbox);
                 }
             }

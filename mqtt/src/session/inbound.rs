@@ -55,9 +55,6 @@ pub(super) enum Qos2State {
     /// Current subscribers received the message, but storing it failed. Unless the client is sent
     /// an error PUBREC, it retransmits the message.
     DeliveredNotStored,
-    /// Restored from a checkpoint: another node delivered the message, and the client may or may
-    /// not have received the PUBREC.
-    Restored,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +88,7 @@ impl Inbound {
     /// Returns the previous state if `id` is in use, which makes the PUBLISH a retransmission, or
     /// `None` for a new message.
     ///
-    /// `DeliveredNotStored` and `Restored` entries become `Pending` again, because the caller
+    /// A `DeliveredNotStored` entry becomes `Pending` again, because the caller
     /// passes the message to the broker once more, to be stored but not delivered. A `Pending`
     /// entry reserves an ack slot if it has none.
     pub(super) fn check_retransmission(
@@ -103,7 +100,7 @@ impl Inbound {
         self.quota_used += usize::from(!entry.uses_quota);
         entry.uses_quota = true;
         let state = entry.state;
-        if matches!(state, Qos2State::DeliveredNotStored | Qos2State::Restored) {
+        if state == Qos2State::DeliveredNotStored {
             entry.state = Qos2State::Pending;
         }
         if entry.state == Qos2State::Pending && entry.slot.is_none() {
@@ -161,28 +158,11 @@ impl Inbound {
         match self.unreleased.get(&id).map(|entry| entry.state) {
             None => ReleaseOutcome::UnknownId,
             Some(Qos2State::Pending | Qos2State::DeliveredNotStored) => ReleaseOutcome::TooEarly,
-            Some(Qos2State::Accepted | Qos2State::Restored) => {
+            Some(Qos2State::Accepted) => {
                 self.remove(id);
                 ReleaseOutcome::Released
             }
         }
-    }
-
-    /// Restores an ID that awaits PUBREL from a checkpoint.
-    pub(super) fn restore(&mut self, id: PacketId) {
-        let entry = Qos2Entry {
-            state: Qos2State::Restored,
-            uses_quota: false,
-            slot: None,
-        };
-        self.unreleased.insert(id, entry);
-    }
-
-    /// The IDs that await PUBREL, excluding messages that are still `Pending`.
-    pub(super) fn awaiting_rel(&self) -> impl Iterator<Item = PacketId> {
-        let entries = self.unreleased.iter();
-        let entries = entries.filter(|(_, entry)| entry.state != Qos2State::Pending);
-        entries.map(|(id, _)| *id)
     }
 
     pub(super) fn has_pending(&self) -> bool {

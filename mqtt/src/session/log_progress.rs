@@ -10,6 +10,9 @@
 //! or a quota has dropped it, it is *abandoned* and gets a PUBREL. Otherwise the client would take
 //! the next message with that packet ID for a duplicate.
 //!
+//! For that list to be complete, a QoS 2 message is first *announced*: a checkpoint lists it as
+//! unconfirmed, and it is sent only once that checkpoint has committed.
+//!
 //! The retained messages for the session's new subscriptions are tracked in the same way, as if
 //! they were one more shard.
 
@@ -49,7 +52,12 @@ pub(super) struct LogProgress {
     outstanding: BTreeSet<LogPosition>,
     /// QoS 2 messages for which the client has sent PUBREC. Kept until the cursor moves past them.
     received: BTreeSet<LogPosition>,
+    /// Each of these is listed by a committed checkpoint, and by all later ones.
     unconfirmed: BTreeSet<LogPosition>,
+    /// Queued messages, each with the sequence number of the first checkpoint that lists it.
+    announced: BTreeMap<LogPosition, u32>,
+    /// The sequence number of the latest checkpoint that is known to be committed.
+    committed_seq: u32,
     /// Messages that the cluster may currently list as received or unconfirmed: those in the last
     /// checkpoint known to be committed, or in any later one.
     maybe_committed: BTreeSet<LogPosition>,
@@ -67,9 +75,42 @@ impl LogProgress {
             && self.maybe_committed.is_empty()
     }
 
-    pub(super) fn add_unconfirmed(&mut self, position: LogPosition) {
-        // The replay of retained messages keeps its own record of what it has sent.
-        if position.shard != LogPosition::REPLAY_SHARD {
+    /// Whether a QoS 2 message has to be announced before it can be sent.
+    pub(super) fn needs_announcement(&self, position: LogPosition) -> bool {
+        // The replay of retained messages commits its own record of what it is about to send.
+        position.shard != LogPosition::REPLAY_SHARD
+            && !self.unconfirmed.contains(&position)
+            && !self.announced.contains_key(&position)
+    }
+
+    /// Lists a queued QoS 2 message from checkpoint `seq` on.
+    pub(super) fn announce(&mut self, position: LogPosition, seq: u32) {
+        assert!(
+            self.outstanding.contains(&position),
+            "{position:?} is not queued"
+        );
+        self.announced.insert(position, seq);
+    }
+
+    pub(super) fn has_announced_in(&self, seq: u32) -> bool {
+        self.announced.values().any(|first| *first == seq)
+    }
+
+    /// Whether every node that resumes the session will know that the client may hold this QoS 2
+    /// message.
+    pub(super) fn may_send_qos2(&self, position: LogPosition) -> bool {
+        match self.announced.get(&position) {
+            Some(seq) => *seq <= self.committed_seq,
+            None => !self.needs_announcement(position),
+        }
+    }
+
+    pub(super) fn on_qos2_sent(&mut self, position: LogPosition) {
+        assert!(
+            self.may_send_qos2(position),
+            "{position:?} was sent unannounced"
+        );
+        if self.announced.remove(&position).is_some() {
             self.unconfirmed.insert(position);
         }
     }
@@ -78,10 +119,6 @@ impl LogProgress {
     pub(super) fn restore_unconfirmed(&mut self, position: LogPosition) {
         self.unconfirmed.insert(position);
         self.maybe_committed.insert(position);
-    }
-
-    pub(super) fn unconfirmed_count(&self) -> usize {
-        self.unconfirmed.len()
     }
 
     pub(super) fn is_unconfirmed(&self, position: LogPosition) -> bool {
@@ -108,6 +145,7 @@ impl LogProgress {
 
     pub(super) fn remove_outstanding(&mut self, position: LogPosition) {
         self.outstanding.remove(&position);
+        self.announced.remove(&position);
     }
 
     pub(super) fn contains(&self, position: LogPosition) -> bool {
@@ -144,7 +182,8 @@ impl LogProgress {
             .collect();
         // An unchanged checkpoint is not sent to the cluster, so keep the sequence number of the
         // first one with this content.
-        let listed = &self.received | &self.unconfirmed;
+        let mut listed = &self.received | &self.unconfirmed;
+        listed.extend(self.announced.keys());
         if self.last_reported != listed {
             self.last_reported = listed;
             self.last_reported_seq = seq;
@@ -176,19 +215,22 @@ impl LogProgress {
         let next = self.resume_offset(shard, end_offset);
         self.received
             .retain(|position| position.shard != shard || position.offset >= next);
+        let mut unconfirmed = self.unconfirmed.clone();
+        unconfirmed.extend(self.announced.keys());
         Cursor {
             shard,
             next,
             // Any matching message before this offset may have been sent to the client.
             sent: end_offset,
             received: offsets(&self.received),
-            unconfirmed: offsets(&self.unconfirmed),
+            unconfirmed: offsets(&unconfirmed),
         }
     }
 
     /// Handles the commit of checkpoint `seq`. If it contained `last_reported`, the cluster no
     /// longer lists any other message.
     pub(super) fn on_checkpoint_committed(&mut self, seq: u32) {
+        self.committed_seq = self.committed_seq.max(seq);
         if seq >= self.last_reported_seq {
             self.maybe_committed = self.last_reported.clone();
         }

@@ -179,15 +179,11 @@ impl Session {
     /// Marks the session as stored in the cluster and restores its QoS 2 state from the last
     /// checkpoint, which another node may have written.
     ///
-    /// `received` lists the outbound messages for which the client has sent PUBREC. `awaiting_rel`
-    /// lists the inbound packet IDs for which it has not yet sent PUBREL.
-    pub fn make_persistent(&mut self, received: &[LogPosition], awaiting_rel: &[PacketId]) {
+    /// `received` lists the outbound messages for which the client has sent PUBREC.
+    pub fn make_persistent(&mut self, received: &[LogPosition]) {
         self.is_persistent = true;
         for position in received {
             self.outbound().restore(*position);
-        }
-        for id in awaiting_rel {
-            self.inbound().restore(*id);
         }
     }
 
@@ -196,20 +192,19 @@ impl Session {
         self.outbound().restore_unconfirmed(position);
     }
 
-    /// Must be called when a subscription of a persistent session is removed or replaced. Returns
-    /// the number of unfinished QoS 2 deliveries, which a checkpoint must record before the change.
-    pub fn on_subscription_changed(&mut self) -> usize {
-        let outbound = self.outbound.as_mut();
-        outbound.map_or(0, |outbound| outbound.on_subscription_changed())
+    /// Whether a QoS 2 message from the log waits for a checkpoint that has not been started. Any
+    /// input can cause this.
+    #[inline]
+    pub fn needs_checkpoint(&self) -> bool {
+        let outbound = self.outbound.as_ref();
+        outbound.is_some_and(|outbound| outbound.needs_checkpoint())
     }
 
-    /// Packet IDs of inbound QoS 2 messages that have been routed and await PUBREL.
-    ///
-    /// Messages that are still being routed are excluded: if this node fails, it is unknown whether
-    /// they reached their subscribers.
-    pub fn awaiting_rel(&self) -> Vec<PacketId> {
-        let inbound = self.inbound.as_ref();
-        inbound.map_or_else(Vec::new, |inbound| inbound.awaiting_rel().collect())
+    /// Whether a QoS 2 message waits for the commit of checkpoint `seq`, which must then be
+    /// proposed even if it equals the previous one.
+    pub fn has_announced_in(&self, seq: u32) -> bool {
+        let outbound = self.outbound.as_ref();
+        outbound.is_some_and(|outbound| outbound.has_announced_in(seq))
     }
 
     /// Whether the caller has yet to report the result of routing any inbound QoS 2 message.
@@ -240,7 +235,11 @@ impl Session {
     pub fn checkpoint(&mut self, end_offsets: &[Offset]) -> (u32, Vec<Cursor>) {
         self.checkpoint_seq += 1;
         let cursors = match &mut self.outbound {
-            Some(outbound) => outbound.checkpoint(self.checkpoint_seq, end_offsets),
+            Some(outbound) => {
+                let send_window = usize::from(self.negotiated.send_window.get());
+                outbound.announce(self.checkpoint_seq, send_window);
+                outbound.checkpoint(self.checkpoint_seq, end_offsets)
+            }
             None => LogProgress::default().checkpoint(self.checkpoint_seq, end_offsets),
         };
         (self.checkpoint_seq, cursors)

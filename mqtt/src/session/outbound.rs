@@ -10,6 +10,8 @@
 //! When the queue is full, a message from the message log is *deferred* instead of dropped: it is
 //! read from the log again later.
 
+use std::collections::BTreeSet;
+
 use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
 use quorate_model::session::Cursor;
@@ -33,6 +35,8 @@ use crate::time::MonotonicTime;
 /// Bounds the PUBRELs that `release_unsent` schedules at a time. Of a long backlog, only the first
 /// messages can have been sent before.
 const MAX_UNSENT_RELEASES: usize = 1_024;
+/// Bounds the work of a checkpoint, if the send window is larger.
+const MAX_ANNOUNCED: usize = 256;
 
 #[derive(Debug)]
 pub(super) struct Outbound {
@@ -145,7 +149,7 @@ impl Outbound {
             QoS::AtLeastOnce | QoS::ExactlyOnce => {
                 !self.queue.has_reliable()
                     && self.may_send_new(sender)
-                    && self.is_packet_id_available(log_position)
+                    && self.is_sendable(delivery.qos, log_position)
             }
         };
         if !can_send_now {
@@ -170,7 +174,7 @@ impl Outbound {
 
     fn push_inflight(&mut self, packet_id: PacketId, outbound: OutboundMessage) {
         if let Some(position) = outbound.qos2_log_position() {
-            self.log_progress.add_unconfirmed(position);
+            self.log_progress.on_qos2_sent(position);
         }
         self.inflight
             .push(packet_id, expected_ack(outbound.qos), outbound);
@@ -218,13 +222,20 @@ impl Outbound {
         }
     }
 
+    /// Whether the cluster state allows the message to be sent.
+    fn is_sendable(&self, qos: QoS, log_position: Option<LogPosition>) -> bool {
+        let Some(position) = log_position else {
+            return true;
+        };
+        let is_announced = qos != QoS::ExactlyOnce || self.log_progress.may_send_qos2(position);
+        is_announced && self.is_packet_id_available(position)
+    }
+
     /// A log message has a fixed packet ID, and must wait while another message with that ID is in
     /// flight or may still be listed in a committed checkpoint.
-    fn is_packet_id_available(&self, log_position: Option<LogPosition>) -> bool {
-        log_position.is_none_or(|position| {
-            self.inflight.awaiting(position.packet_id).is_none()
-                && !self.log_progress.has_id_conflict(position)
-        })
+    fn is_packet_id_available(&self, position: LogPosition) -> bool {
+        self.inflight.awaiting(position.packet_id).is_none()
+            && !self.log_progress.has_id_conflict(position)
     }
 
     /// Returns `true` if messages were deferred and the queue has drained to half its limits.
@@ -280,14 +291,38 @@ impl Outbound {
         self.log_progress.restore_unconfirmed(position);
     }
 
-    pub(super) fn on_subscription_changed(&mut self) -> usize {
-        // Queued messages count too: they may be sent before the next checkpoint, and no longer
-        // match a subscription by which another node could find them.
-        let queued = self.queue.iter();
-        for position in queued.filter_map(OutboundMessage::qos2_log_position) {
-            self.log_progress.add_unconfirmed(position);
+    /// Whether the next queued message is a QoS 2 message that only a checkpoint can announce.
+    #[inline]
+    pub(super) fn needs_checkpoint(&self) -> bool {
+        let next = self.queue.next_reliable();
+        let position = next.and_then(OutboundMessage::qos2_log_position);
+        position.is_some_and(|position| {
+            self.log_progress.needs_announcement(position) && self.is_packet_id_available(position)
+        })
+    }
+
+    pub(super) fn has_announced_in(&self, seq: u32) -> bool {
+        self.log_progress.has_announced_in(seq)
+    }
+
+    /// Has checkpoint `seq` list the QoS 2 messages among the next `send_window` queued ones. Stops
+    /// at a packet ID that is taken: two listed messages with one ID would wait for each other.
+    pub(super) fn announce(&mut self, seq: u32, send_window: usize) {
+        let mut packet_ids = BTreeSet::new();
+        for queued in self.queue.reliable().take(send_window.min(MAX_ANNOUNCED)) {
+            let Some(position) = queued.log_position else {
+                continue;
+            };
+            if !packet_ids.insert(position.packet_id) {
+                return;
+            }
+            if queued.qos == QoS::ExactlyOnce && self.log_progress.needs_announcement(position) {
+                if !self.is_packet_id_available(position) {
+                    return;
+                }
+                self.log_progress.announce(position, seq);
+            }
         }
-        self.log_progress.unconfirmed_count()
     }
 
     pub(super) fn checkpoint(&mut self, seq: u32, end_offsets: &[Offset]) -> Vec<Cursor> {
@@ -392,9 +427,9 @@ impl Outbound {
         {
             self.send_queued(outbound, sender);
         }
-        while self.queue.has_reliable()
+        while let Some(next) = self.queue.next_reliable()
             && self.may_send_new(sender)
-            && self.is_packet_id_available(self.queue.next_log_position())
+            && self.is_sendable(next.qos, next.log_position)
             && let Some(outbound) = self.queue.pop_reliable()
         {
             self.send_queued(outbound, sender);
@@ -587,7 +622,7 @@ impl Outbound {
     pub(super) fn release_unsent(&mut self, position: LogPosition) {
         if self.inflight.len() < MAX_UNSENT_RELEASES
             && !self.log_progress.contains(position)
-            && self.is_packet_id_available(Some(position))
+            && self.is_packet_id_available(position)
         {
             self.restore(position);
         }

@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 
 use super::delivery::OutboundMessage;
-use super::log_progress::LogPosition;
 use crate::limits::Limits;
 use crate::time::MonotonicTime;
 
@@ -104,10 +103,13 @@ impl Queue {
         self.reliable.pop()
     }
 
-    /// Position in the message log of the message that [`pop_reliable`](Self::pop_reliable) returns
-    /// next. `None` if there is no such message or it did not come from the log.
-    pub(super) fn next_log_position(&self) -> Option<LogPosition> {
-        self.reliable.messages.front()?.log_position
+    /// The message that [`pop_reliable`](Self::pop_reliable) returns next.
+    pub(super) fn next_reliable(&self) -> Option<&OutboundMessage> {
+        self.reliable.messages.front()
+    }
+
+    pub(super) fn reliable(&self) -> impl Iterator<Item = &OutboundMessage> {
+        self.reliable.messages.iter()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &OutboundMessage> {

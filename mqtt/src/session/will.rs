@@ -63,6 +63,7 @@ impl Will {
             // The will is due when the session expires, even if its delay is longer.
             delay_s: self.delay_s.min(session_expiry_s),
             expiry_s: self.expiry_s,
+            is_persistent: session_expiry_s > 0,
             author: None,
         }
     }

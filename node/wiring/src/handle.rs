@@ -12,8 +12,8 @@ use quorate_core::CoreNode;
 use quorate_model::cluster::clock::ClockOffset;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{
-    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, MessageBatch, ShardCommand,
-    ShardReply, Urgency,
+    Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogRead, ShardCommand, ShardReply,
+    TailMessages, Urgency,
 };
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
 use quorate_model::state::command::Command;
@@ -108,7 +108,7 @@ impl ClusterHandle {
         }
     }
 
-    pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, Unavailable> {
+    pub async fn read_log(&self, read: LogRead) -> Result<TailMessages, Unavailable> {
         match self {
             Self::Core(node) => node.read_log(read).await.map_err(unavailable),
             Self::Replicant(node) => node.read_log(read).await.map_err(unavailable),

@@ -31,6 +31,7 @@ use crate::rpc::close::{CloseCode, ConnectionContext, close};
 use crate::rpc::link::LinkError;
 use crate::rpc::one_way::OneWaySender;
 use crate::rpc::service::{KnownPeer, Service};
+use crate::rpc::subscription::Subscription;
 use crate::tasks::TaskGroup;
 
 #[derive(Debug)]
@@ -109,11 +110,33 @@ impl Connection {
         };
         let channel = channel.map_err(|error| error.to_string())?;
         let response = channel.call(request).await;
-        response.map_err(|_| match self.context.quic.close_reason() {
+        response.map_err(|_| self.close_reason())
+    }
+
+    /// Like `call`, but the further responses follow on the subscription.
+    pub(crate) async fn subscribe(
+        &self,
+        service: Service,
+        request: Bytes,
+    ) -> Result<(Bytes, Subscription), String> {
+        let channel = self.shared_channel(service).await;
+        let channel = channel.map_err(|error| error.to_string())?;
+        let subscription = channel.subscribe(request).await;
+        let mut subscription = subscription.map_err(|_| self.close_reason())?;
+        let first = subscription
+            .next()
+            .await
+            .ok_or_else(|| self.close_reason())?;
+        Ok((first, subscription))
+    }
+
+    /// Why a channel has closed.
+    fn close_reason(&self) -> String {
+        match self.context.quic.close_reason() {
             Some(ConnectionError::LocallyClosed) => String::from("this node closed the connection"),
             Some(reason) => reason.to_string(),
             None => String::from("the peer closed the stream"),
-        })
+        }
     }
 
     /// Returns the channel that small requests to `service` share, opening it if necessary.

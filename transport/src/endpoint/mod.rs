@@ -30,10 +30,12 @@ use quinn::Runtime;
 use quorate_model::ids::{Incarnation, NodeId};
 use tokio::sync::watch;
 
+use crate::connection::Connection;
 use crate::connection::hello::Refusal;
 use crate::endpoint::accept::Acceptor;
 use crate::endpoint::connector::{Connector, TransportError, TransportParts};
 use crate::endpoint::null_socket::release_port;
+use crate::endpoint::peer_link::PeerLink;
 use crate::endpoint::peer_link::PeerLinks;
 use crate::pki::credentials::Credentials;
 use crate::rpc::close::CloseCode;
@@ -41,6 +43,7 @@ use crate::rpc::link::{Link, LinkError};
 use crate::rpc::one_way::{OneWayReceiver, OneWaySender};
 use crate::rpc::relay;
 use crate::rpc::service::{KnownPeer, Service};
+use crate::rpc::subscription::Subscription;
 
 /// Timeout for opening the second hop of a relayed stream, from the core to the destination.
 const SECOND_HOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -86,6 +89,35 @@ impl Transport {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, LinkError> {
+        let link = self.link_for_request(to, service, &request)?;
+        let send =
+            |connection: Arc<Connection>| async move { connection.call(service, request).await };
+        link.call(&self.connector, service, timeout, send).await
+    }
+
+    /// Like [`Self::call`], for a request with many responses. `timeout` applies to the first,
+    /// which is returned with the subscription.
+    pub async fn subscribe(
+        &self,
+        to: NodeId,
+        service: Service,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<(Bytes, Subscription), LinkError> {
+        let link = self.link_for_request(to, service, &request)?;
+        let send = |connection: Arc<Connection>| async move {
+            connection.subscribe(service, request).await
+        };
+        link.call(&self.connector, service, timeout, send).await
+    }
+
+    /// Checks and counts a request that is about to be sent.
+    fn link_for_request(
+        &self,
+        to: NodeId,
+        service: Service,
+        request: &Bytes,
+    ) -> Result<Arc<PeerLink>, LinkError> {
         let limit = self.connector.config.limits.max_message_bytes;
         if request.len() > limit {
             let bytes = request.len();
@@ -96,8 +128,7 @@ impl Transport {
             .rpcs
             .fetch_add(1, Ordering::Relaxed);
         tracing::trace!(%to, ?service, bytes = request.len(), "sending a request");
-        let link = self.links.get_or_create(to);
-        link.call(&self.connector, service, request, timeout).await
+        Ok(self.links.get_or_create(to))
     }
 
     /// Opens an ordered one-way stream of frames to a node.

@@ -9,7 +9,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
 use tokio::sync::watch;
@@ -114,13 +113,13 @@ impl PeerLink {
     /// Sends a request on the newest connection. If that connection goes silent, the peer may have
     /// restarted: dials a replacement, and fails the call once the replacement is open instead of
     /// waiting for the timeout.
-    pub(crate) async fn call(
+    pub(crate) async fn call<T, F: Future<Output = Result<T, String>>>(
         self: &Arc<Self>,
         connector: &Arc<Connector>,
         service: Service,
-        request: Bytes,
         timeout: Duration,
-    ) -> Result<Bytes, LinkError> {
+        send: impl FnOnce(Arc<Connection>) -> F,
+    ) -> Result<T, LinkError> {
         let to = self.node;
         let deadline = Instant::now() + timeout;
         let connection = self.connect_until(deadline, connector).await?;
@@ -130,7 +129,7 @@ impl PeerLink {
         let timing = &connector.config.timing;
         // An idle peer may send only keep-alives.
         let max_silence = timing.keep_alive_interval + timing.redial_after_silence;
-        let mut call = pin!(connection.call(service, request));
+        let mut call = pin!(send(Arc::clone(&connection)));
         let datagrams_before = connection.datagrams_received();
         loop {
             let next_check = deadline.min(Instant::now() + timing.redial_after_silence);

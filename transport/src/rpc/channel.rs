@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::rpc::close::ConnectionContext;
 use crate::rpc::frame::{Frame, FrameError, FrameKind, FrameReader, encode_frames, encode_preface};
 use crate::rpc::service::{Caller, Serve, Service};
+use crate::rpc::subscription::{self, Subscribers, Subscription};
 use crate::tasks::TaskGroup;
 
 /// Requests up to this size share a stream. Larger ones get their own, to avoid head-of-line
@@ -51,7 +52,13 @@ pub(crate) struct RpcChannel {
 struct InFlightCalls {
     next_call_id: AtomicU64,
     is_closed: AtomicBool,
-    calls: Mutex<BTreeMap<u64, oneshot::Sender<Bytes>>>,
+    calls: Mutex<BTreeMap<u64, Waiter>>,
+}
+
+#[derive(Debug)]
+enum Waiter {
+    Call(oneshot::Sender<Bytes>),
+    Subscription(mpsc::Sender<Bytes>),
 }
 
 /// The stream has closed. It is unknown whether the request was served.
@@ -110,18 +117,12 @@ impl RpcChannel {
         let mut slots = slots.map_err(|_| ChannelClosed)?;
         let request_slot = slots.next().ok_or(ChannelClosed)?;
         let (sender, response) = oneshot::channel();
-        let call_id = self.in_flight.next_call_id.fetch_add(1, Ordering::Relaxed);
-        self.in_flight.calls.lock().insert(call_id, sender);
+        let call_id = self.in_flight.insert(Waiter::Call(sender))?;
         let _guard = CallGuard {
             in_flight: &self.in_flight,
             call_id,
             cancel_slot: slots.next(),
         };
-        // Check after inserting, so that either `close` sees this call or this call sees the closed
-        // flag.
-        if self.in_flight.is_closed.load(Ordering::SeqCst) {
-            return Err(ChannelClosed);
-        }
         let frame = Frame {
             kind: FrameKind::Request,
             id: call_id,
@@ -131,12 +132,68 @@ impl RpcChannel {
         response.await.map_err(|_| ChannelClosed)
     }
 
+    pub(crate) async fn subscribe(
+        self: Arc<Self>,
+        request: Bytes,
+    ) -> Result<Subscription, ChannelClosed> {
+        let cancel_slot = self.queue.clone().reserve_owned().await;
+        let cancel_slot = cancel_slot.map_err(|_| ChannelClosed)?;
+        let request_slot = self.queue.reserve().await.map_err(|_| ChannelClosed)?;
+        // A response costs at least one unit of credit.
+        let (sender, responses) = mpsc::channel(subscription::WINDOW as usize);
+        let call_id = self.in_flight.insert(Waiter::Subscription(sender))?;
+        request_slot.send(Frame {
+            kind: FrameKind::Subscribe,
+            id: call_id,
+            body: request,
+        });
+        Ok(Subscription::new(self, call_id, responses, cancel_slot))
+    }
+
+    /// Returns false if the queue is full or the stream has closed.
+    pub(super) fn try_send(&self, frame: Frame) -> bool {
+        self.queue.try_send(frame).is_ok()
+    }
+
+    /// Ignores any further responses to the call.
+    pub(super) fn forget(&self, call_id: u64) {
+        self.in_flight.calls.lock().remove(&call_id);
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         self.in_flight.is_closed.load(Ordering::SeqCst)
     }
 }
 
 impl InFlightCalls {
+    /// Returns the new call's ID.
+    fn insert(&self, waiter: Waiter) -> Result<u64, ChannelClosed> {
+        let mut calls = self.calls.lock();
+        // Check under the lock, so that either `close` sees this call or this call sees the flag.
+        if self.is_closed.load(Ordering::SeqCst) {
+            return Err(ChannelClosed);
+        }
+        let call_id = self.next_call_id.fetch_add(1, Ordering::Relaxed);
+        calls.insert(call_id, waiter);
+        Ok(call_id)
+    }
+
+    fn on_response(&self, response: Frame) {
+        let mut calls = self.calls.lock();
+        match calls.remove(&response.id) {
+            // The caller may have just abandoned the call.
+            Some(Waiter::Call(sender)) => _ = sender.send(response.body),
+            Some(Waiter::Subscription(sender)) => {
+                // A server that exceeds its credit ends the subscription.
+                let is_within_credit = sender.try_send(response.body).is_ok();
+                if is_within_credit {
+                    calls.insert(response.id, Waiter::Subscription(sender));
+                }
+            }
+            None => {}
+        }
+    }
+
     async fn read_responses(
         &self,
         mut receive: RecvStream,
@@ -146,11 +203,7 @@ impl InFlightCalls {
         while let Ok(Some(chunk)) = receive.read_chunk(usize::MAX, true).await {
             reader.push(chunk.bytes);
             while let Some(frame) = reader.next_frame()? {
-                let sender = self.calls.lock().remove(&frame.id);
-                if let Some(sender) = sender {
-                    // The caller may have just abandoned the call.
-                    let _ = sender.send(frame.body);
-                }
+                self.on_response(frame);
             }
         }
         Ok(())
@@ -167,11 +220,7 @@ impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         let is_unanswered = self.in_flight.calls.lock().remove(&self.call_id).is_some();
         if is_unanswered && let Some(slot) = self.cancel_slot.take() {
-            slot.send(Frame {
-                kind: FrameKind::Cancel,
-                id: self.call_id,
-                body: Bytes::new(),
-            });
+            slot.send(Frame::empty(FrameKind::Cancel, self.call_id));
         }
     }
 }
@@ -190,45 +239,59 @@ pub(crate) async fn serve_stream(
     let mut writer = std::pin::pin!(write_frames(&mut send, None, frames));
     let mut handlers = FuturesUnordered::new();
     let mut abort_handles = BTreeMap::<u64, AbortHandle>::new();
+    let mut subscribers = Subscribers::default();
     let mut reader = FrameReader::new(FrameKind::Request, max_frame_bytes);
     let max_concurrent = match &caller {
         Caller::Unauthenticated(_) => MAX_CONCURRENT_UNAUTHENTICATED_REQUESTS,
         Caller::Node(_) => MAX_CONCURRENT_REQUESTS,
     };
     loop {
-        while handlers.len() < max_concurrent
-            && let Some(frame) = reader.next_frame()?
+        while handlers.len() + subscribers.len() < max_concurrent
+            && let Some(Frame { kind, id, body }) = reader.next_frame()?
         {
-            if frame.kind == FrameKind::Cancel {
-                if let Some(handle) = abort_handles.remove(&frame.id) {
-                    handle.abort();
+            match kind {
+                FrameKind::Cancel => {
+                    subscribers.cancel(id);
+                    if let Some(handle) = abort_handles.remove(&id) {
+                        handle.abort();
+                    }
                 }
-                continue;
+                FrameKind::Credit => subscribers.add_credit(id),
+                FrameKind::Subscribe => {
+                    subscribers.open(id, request_handler.subscribe(caller.clone(), service, body));
+                }
+                // The reader has refused the kinds that no caller sends.
+                FrameKind::Request | FrameKind::Response | FrameKind::OneWay => {
+                    let (handle, registration) = AbortHandle::new_pair();
+                    abort_handles.insert(id, handle);
+                    let response = request_handler.serve(caller.clone(), service, body);
+                    handlers.push(Abortable::new(respond(id, response), registration));
+                }
             }
-            let (handle, registration) = AbortHandle::new_pair();
-            abort_handles.insert(frame.id, handle);
-            let response = request_handler.serve(caller.clone(), service, frame.body);
-            handlers.push(Abortable::new(respond(frame.id, response), registration));
         }
-        tokio::select! {
-            chunk = receive.read_chunk(usize::MAX, true), if handlers.len() < max_concurrent => {
+        let has_room = handlers.len() + subscribers.len() < max_concurrent;
+        let frame = tokio::select! {
+            chunk = receive.read_chunk(usize::MAX, true), if has_room => {
                 match chunk {
                     Ok(Some(chunk)) => reader.push(chunk.bytes),
                     // The caller finished the stream: complete the requests in progress.
                     Ok(None) => break,
                     Err(_) => return Ok(()),
                 }
+                continue;
             }
             Some(response) = handlers.next() => {
                 // An error means that the call was cancelled, so no response is sent.
-                let Ok(frame) = response else { continue };
+                let Ok(frame): Result<Frame, Aborted> = response else { continue };
                 abort_handles.remove(&frame.id);
-                // Keep polling the writer, which is what frees space in the queue.
-                tokio::select! {
-                    sent = responses.send(frame) => if sent.is_err() { return Ok(()) },
-                    _ = &mut writer => return Ok(()),
-                }
+                frame
             }
+            Some(frame) = subscribers.next_response() => frame,
+            _ = &mut writer => return Ok(()),
+        };
+        // Keep polling the writer, which is what frees space in the queue.
+        tokio::select! {
+            sent = responses.send(frame) => if sent.is_err() { return Ok(()) },
             _ = &mut writer => return Ok(()),
         }
     }

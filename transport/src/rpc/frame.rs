@@ -48,6 +48,10 @@ pub(crate) enum FrameKind {
     OneWay = 3,
     /// Cancels the request with the same call ID. Valid wherever a request is.
     Cancel = 4,
+    /// A request with any number of responses. Valid wherever a request is.
+    Subscribe = 5,
+    /// Lets the subscription with the same call ID send more. Valid wherever a request is.
+    Credit = 6,
 }
 
 /// A protocol violation on a stream. It closes the whole connection.
@@ -81,6 +85,11 @@ pub(crate) fn decode_preface(bytes: [u8; PREFACE_BYTES]) -> Result<Service, Fram
 }
 
 impl Frame {
+    pub(crate) const fn empty(kind: FrameKind, id: u64) -> Self {
+        let body = Bytes::new();
+        Self { kind, id, body }
+    }
+
     pub(crate) fn as_frame_ref(&self) -> FrameRef<'_> {
         FrameRef {
             kind: self.kind,
@@ -115,7 +124,7 @@ impl FrameRef<'_> {
 /// reassembled.
 #[derive(Debug)]
 pub(crate) struct FrameReader {
-    /// The expected kind of frame. `Request` also permits `Cancel`.
+    /// The expected kind of frame. `Request` stands for all that a caller sends.
     kind: FrameKind,
     max_body_bytes: usize,
     /// The start of a frame that continues in later chunks.
@@ -252,6 +261,8 @@ fn parse_header(
     let kind = match kind {
         _ if found == expected => kind,
         FrameKind::Request if found == FrameKind::Cancel as u8 => FrameKind::Cancel,
+        FrameKind::Request if found == FrameKind::Subscribe as u8 => FrameKind::Subscribe,
+        FrameKind::Request if found == FrameKind::Credit as u8 => FrameKind::Credit,
         _ => return Err(FrameError::UnexpectedKind { expected, found }),
     };
     header.advance(3);

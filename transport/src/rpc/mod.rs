@@ -9,6 +9,7 @@
 //! - `server`: accepts a connection's streams and passes their requests to the node's request
 //!   handler, an implementation of the `Serve` trait.
 //! - `service`: the available services and which callers may use each.
+//! - `subscription`: calls to which the server pushes responses.
 
 pub(crate) mod channel;
 pub(crate) mod close;
@@ -19,3 +20,4 @@ pub(crate) mod one_way;
 pub(crate) mod relay;
 pub(crate) mod server;
 pub(crate) mod service;
+pub(crate) mod subscription;

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
@@ -74,6 +75,12 @@ pub trait Serve: Send + Sync + 'static {
     /// Returns the response to a request, even to a malformed one. The future must be cancel-safe:
     /// it is dropped when the caller abandons the call or the connection closes.
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes>;
+
+    /// Returns the responses to a subscription. They are polled as the caller's credit allows, and
+    /// dropped when it cancels. The default implementation sends none.
+    fn subscribe(&self, _: Caller, _: Service, _request: Bytes) -> BoxStream<'static, Bytes> {
+        Box::pin(futures::stream::empty())
+    }
 
     /// Consumes a one-way stream. Dropping the receiver before the stream ends notifies the sender;
     /// the default implementation does so immediately.

@@ -27,7 +27,6 @@ use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, Reply};
 use quorate_model::timing::Timing;
 use quorate_mqtt::packet::Packet;
-use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{ConnectParams, DisconnectReason, Session};
 
@@ -42,7 +41,7 @@ use crate::messaging::{authorization, delivery, publish, subscribe};
 use crate::shared::Shared;
 use crate::state::connection::{Connection, Connections, PendingConnect, Phase};
 use crate::state::session::trace_packet;
-use crate::state::session::{PersistentSession, Sessions, awaiting_pubrel, qos2_positions};
+use crate::state::session::{PersistentSession, Sessions, qos2_positions};
 use crate::state::turn::{Effect, FILTER_WORK, Timer, Turn};
 use crate::telemetry::trace::TraceKind;
 use crate::util::handler;
@@ -57,7 +56,8 @@ const NO_LEASE: &str = "the node has no lease";
 /// The connections whose claim cannot be proposed yet.
 #[derive(Debug, Default)]
 pub(crate) struct WaitingClaims {
-    /// A new session starts at the end of each shard, so those offsets must be known.
+    /// The end of each shard must be known: a new session starts there, and so do the messages that
+    /// are addressed to this node.
     for_log_ends: Vec<ConnectionKey>,
     /// Each client's newest connection that waits for a handover, and the node that it waits for.
     /// An entry stays until the handover ends, even if its connection closes.
@@ -209,15 +209,9 @@ impl ClaimHandler<'_> {
             let detail = "mqtt.max_sessions is reached, or the principal's share of it";
             return self.refuse(key, &pending, ReasonCode::QuotaExceeded, detail);
         }
-        if self.needs_session_claim(&pending) {
-            // From now on, publishing checks for subscriptions that are served from the log.
-            self.shared.log.mark_used();
-            // Follow the newest messages of each shard, which reveals its end offset.
-            self.shared.log.start_tailing();
-            if self.shared.log.end_cursors().is_none() {
-                self.connections.set_phase(key, Phase::Claiming(pending));
-                return self.claims.for_log_ends.push(key);
-            }
+        if !self.shared.log.follow_tail() {
+            self.connections.set_phase(key, Phase::Claiming(pending));
+            return self.claims.for_log_ends.push(key);
         }
         // Assume that the owner is this node if it has the session, and otherwise that there is
         // none. If that is wrong, the rejection reports the current epoch, and `on_reply` retries.
@@ -256,9 +250,12 @@ impl ClaimHandler<'_> {
         may_persist && self.shared.log.open().is_some()
     }
 
-    /// Resumes the claims that waited for the log, if the end of every shard is now known.
-    pub(crate) fn on_log_end_known(&mut self) {
-        if self.shared.log.end_cursors().is_some() {
+    /// Starts the tail of a log that has just been created, and resumes the claims that waited for
+    /// the tail.
+    pub(crate) fn on_log_changed(&mut self) {
+        let log = &self.shared.log;
+        let needs_tail = !self.claims.for_log_ends.is_empty() || log.has_early_clients();
+        if needs_tail && log.follow_tail() {
             for key in mem::take(&mut self.claims.for_log_ends) {
                 self.turn.emit(Effect::Claim(key));
             }
@@ -281,6 +278,8 @@ impl ClaimHandler<'_> {
         let params = &pending.params;
         let client = params.client_id.clone();
         let command = if self.needs_session_claim(&pending) {
+            // From now on, publishing checks for subscriptions that are served from the log.
+            self.shared.log.mark_used();
             self.claim_session_command(&pending, expected_epoch)
         } else {
             let user = pending.identity.user().cloned();
@@ -763,13 +762,12 @@ impl ClaimHandler<'_> {
             return;
         }
         let checkpoint = grant.checkpoint;
-        // Unfinished QoS 2 exchanges, in both directions.
+        // Unfinished QoS 2 deliveries.
         let cursors = &checkpoint.cursors;
         let shards = shard_count as u8;
         let received = qos2_positions(cursors, |cursor| &cursor.received, shards);
         let unconfirmed = qos2_positions(cursors, |cursor| &cursor.unconfirmed, shards);
-        let awaiting_rel: Vec<PacketId> = awaiting_pubrel(&checkpoint).collect();
-        entry.session.make_persistent(&received, &awaiting_rel);
+        entry.session.make_persistent(&received);
         for position in &unconfirmed {
             entry.session.restore_unconfirmed(*position);
         }
@@ -779,10 +777,10 @@ impl ClaimHandler<'_> {
         // The session's log positions have been reset, so cancel any read of older messages.
         self.log_reader.cancel_catch_up(session);
         self.turn.add_work(grant.subscriptions.len() * FILTER_WORK);
+        entry.restore_replays(grant.replays, &grant.subscriptions);
         for subscription in grant.subscriptions {
             subscribe::restore_subscription(session, entry, subscription, self.shared, self.turn);
         }
-        entry.restore_replays();
         if !unconfirmed.is_empty() {
             // A checkpoint schedules the PUBREL of any unconfirmed message that cannot be resent.
             self.turn

@@ -216,12 +216,13 @@ impl PacketHandler<'_> {
     /// The conditions that can currently delay this session's packets.
     fn barriers(&self, session: SessionKey) -> Barriers {
         let entry = &self.sessions[session];
+        let has_unacked = entry.persistent.is_some() && entry.session.has_unsent_acks();
         Barriers {
             is_fenced: self.turn.is_fenced(),
             awaits_policy: self.turn.awaits_policy(),
             // A publish is acknowledged only after any write to the message log. An unsent
             // acknowledgement therefore means that the write may not have finished.
-            has_unlogged_publishes: entry.persistent.is_some() && entry.session.has_unsent_acks(),
+            has_unlogged_publishes: has_unacked || self.log_reader.expects_addressed_echo(session),
             // An UNSUBSCRIBE must not take effect before an earlier PUBLISH has echoed.
             expects_echo: self.log_reader.expects_echo(session),
         }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::mem;
 
 use crate::shared::Shared;
-use crate::state::session::SessionEntry;
+use crate::state::session::{PersistentSession, SessionEntry};
 use crate::state::turn::{Timer, Turn};
 use crate::util::ids::SessionHandle;
 
@@ -58,12 +58,8 @@ pub(super) fn limit(shared: &Shared) -> usize {
 
 /// Whether the cluster state has everything that another node would need to resume the session.
 pub(super) fn is_fully_stored(entry: &SessionEntry) -> bool {
-    let is_checkpointed = entry.persistent.as_ref().is_some_and(|persistent| {
-        persistent.is_checkpoint_committed
-            && !persistent.is_checkpoint_scheduled
-            && !persistent.is_going_offline
-    });
-    is_checkpointed
+    let persistent = entry.persistent.as_deref();
+    persistent.is_some_and(PersistentSession::is_stored)
         && entry.connection.is_none()
         && !entry.is_reclaiming
         && !entry.has_stored_will

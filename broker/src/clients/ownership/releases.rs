@@ -122,6 +122,7 @@ impl Releases {
             client: client.clone(),
             kind: WillKind::Client,
             author: Some(entry.access.identity().will_author(client, &message)),
+            is_persistent: entry.persistent.is_some(),
             message,
         });
         let release = Release {
@@ -195,6 +196,7 @@ fn from_stored(id: WillId, will: &StoredWill, turn: &Turn) -> DueWill {
             client: id.client,
             kind: id.kind,
             author: will.author.clone(),
+            is_persistent: will.is_persistent,
             message: Arc::new(Will::message_from_stored(will, turn.now(), publisher)),
         },
     }

@@ -226,7 +226,7 @@ fn merge(
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::message_log::{FetchedMessage, LoggedFor, MessageBatchWriter};
+    use quorate_model::message_log::{Addressees, FetchedMessage, LoggedFor, MessageBatchWriter};
 
     use super::*;
 
@@ -263,6 +263,7 @@ mod tests {
                 topic: "t",
                 filters: LoggedFor::default(),
                 body: b"",
+                addressees: Addressees::default(),
             });
         }
         let progress = SessionProgress {

@@ -6,14 +6,16 @@
 //!    `───────────── when all reactors are done <───────────'
 //! ```
 //!
-//! A fetch is a long poll: the core holds it until there is a message for a session on this node or
-//! the poll times out. Only one fetch or batch exists at a time, so batches cannot pile up. The
+//! A fetch takes the next batch that a core has pushed. It has the messages for this node's
+//! persistent sessions, and those addressed to the node. Only one is delivered at a time. The
 //! tail only moves forward: a session that is behind gets its messages from catch-up reads, and
 //! delays no other.
 
+use std::sync::Once;
+
 use parking_lot::Mutex;
 use quorate_model::ids::{Offset, Revision};
-use quorate_model::message_log::{LogRead, MessageBatch};
+use quorate_model::message_log::{LogRead, MessageBatch, TailMessages};
 
 /// Decides which fetch to send next for one shard; the caller sends it. Shared by all reactors.
 #[derive(Debug, Default)]
@@ -38,6 +40,10 @@ pub(crate) struct TailBatch {
     pub(crate) request: LogRead,
     /// The messages. `batch.next` is the offset at which the core stopped reading.
     pub(crate) batch: MessageBatch,
+    /// See [`TailMessages::may_lack_addressed`].
+    pub(crate) may_lack_addressed: bool,
+    /// Runs what the first reactor to get the batch does for all of them.
+    pub(crate) preparation: Once,
 }
 
 /// What the caller must do after a fetch has completed.
@@ -64,11 +70,16 @@ impl Tail {
         self.0.lock().next
     }
 
-    /// Returns the initial request, for the shard's end offset, unless it has already been sent.
-    pub(crate) fn start(&self, shard: u8) -> Option<LogRead> {
+    /// Returns the initial request, unless it has already been sent. Without `from`, that asks for
+    /// the shard's end offset.
+    pub(crate) fn start(&self, shard: u8, from: Option<Offset>) -> Option<LogRead> {
         let mut state = self.0.lock();
-        let was_started = std::mem::replace(&mut state.is_started, true);
-        (!was_started).then(|| state.next_fetch(shard))
+        if state.is_started {
+            return None;
+        }
+        state.is_started = true;
+        state.next = from;
+        Some(state.next_fetch(shard))
     }
 
     pub(crate) fn is_started(&self) -> bool {
@@ -81,25 +92,33 @@ impl Tail {
         state.min_revision = state.min_revision.max(claim_revision);
     }
 
-    /// Handles the response to `request`. `batch` is `None` if the fetch failed, which leads to a
+    /// Handles the response to `request`. `response` is `None` if the fetch failed, which leads to a
     /// retry. `reactors` is the number of reactors that must deliver the batch.
     pub(crate) fn on_response(
         &self,
         request: LogRead,
-        batch: Option<MessageBatch>,
+        response: Option<TailMessages>,
         reactors: usize,
     ) -> FetchOutcome {
         let mut state = self.0.lock();
         if request.from == LogRead::END {
-            state.next = batch.map(|batch| batch.next);
+            state.next = response.map(|response| response.batch.next);
             return FetchOutcome::EndOffset(state.next_fetch(request.shard));
         }
         // Treat a failure as an empty batch, which does not move the tail.
-        let mut batch = batch.unwrap_or_default();
+        let TailMessages {
+            mut batch,
+            may_lack_addressed,
+        } = response.unwrap_or_default();
         batch.next = batch.next.max(request.from);
         state.next = Some(batch.next);
         state.busy_reactors = reactors;
-        FetchOutcome::Batch(TailBatch { request, batch })
+        FetchOutcome::Batch(TailBatch {
+            request,
+            batch,
+            may_lack_addressed,
+            preparation: Once::new(),
+        })
     }
 
     /// Records that a reactor has delivered the latest batch. The last reactor to do so gets the
@@ -126,8 +145,8 @@ mod tests {
     use super::*;
 
     /// A successful response that has no messages and ends at offset `next`.
-    fn response(next: u64) -> Option<MessageBatch> {
-        Some(MessageBatch::empty(Offset::new(next)))
+    fn response(next: u64) -> Option<TailMessages> {
+        Some(MessageBatch::empty(Offset::new(next)).into())
     }
 
     #[track_caller]
@@ -138,11 +157,11 @@ mod tests {
         }
     }
 
-    /// Returns a tail that knows that its shard ends at offset 7, and its outstanding long poll.
+    /// Returns a tail that knows that its shard ends at offset 7, and its outstanding fetch.
     fn started_tail() -> (Tail, LogRead) {
         let tail = Tail::default();
-        let mut request = tail.start(0).unwrap();
-        assert!(tail.start(0).is_none());
+        let mut request = tail.start(0, None).unwrap();
+        assert!(tail.start(0, None).is_none());
         for response in [None, response(7)] {
             assert_eq!((request.from, tail.end()), (LogRead::END, None));
             let FetchOutcome::EndOffset(next) = tail.on_response(request, response, 2) else {

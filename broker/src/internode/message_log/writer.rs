@@ -347,7 +347,7 @@ impl LogBatch {
 #[cfg(test)]
 mod tests {
     use quorate_model::message_log::Urgency::{Immediate, Lingering};
-    use quorate_model::message_log::{LoggedFor, UnreleasedId};
+    use quorate_model::message_log::{Addressees, LoggedFor, UnreleasedId};
 
     use super::*;
 
@@ -369,6 +369,7 @@ mod tests {
             topic: "t",
             filters: LoggedFor::default(),
             body: b"",
+            addressees: Addressees::default(),
         };
         writer.append(&message, Revision::default(), None, Immediate);
     }
@@ -405,6 +406,7 @@ mod tests {
             topic: "t",
             filters: LoggedFor::default(),
             body: b"",
+            addressees: Addressees::default(),
         };
         // Appends a message, and returns how many are written.
         let write = |(now_ms, urgency)| {
@@ -441,6 +443,7 @@ mod tests {
             topic: "t",
             filters: LoggedFor::default(),
             body: b"",
+            addressees: Addressees::default(),
         };
         for revision in [4, 4, 5] {
             writer.append(&message, Revision::new(revision), None, Immediate);
@@ -478,6 +481,7 @@ mod tests {
             topic: "t",
             filters: LoggedFor::default(),
             body: b"",
+            addressees: Addressees::default(),
         };
         writer.append(&message, Revision::default(), waiter(), Immediate);
         let mut failed = start_write(&writer, 0).unwrap();
@@ -500,6 +504,7 @@ mod tests {
             topic: "t",
             filters: LoggedFor::default(),
             body: &body,
+            addressees: Addressees::default(),
         };
         for _ in 0..3 {
             writer.append(&message, Revision::default(), waiter(), Immediate);

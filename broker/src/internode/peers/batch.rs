@@ -8,32 +8,26 @@
 //!
 //! ```text
 //! open     0 | link ID: 8 | incarnation: 8
-//! batch    1 | lane: 1 | seq: 8 | revision? | (message | tracked | release)*
+//! batch    1 | lane: 1 | seq: 8 | revision? | message*
 //! acks     2 | link ID: 8 | (lane: 1 | seq: 8)*
 //! members  3 | (group filter: 2+n | connected members: 4)*
 //!
 //! message  flags: 1 | topic: 2+n | properties: 4+n | payload: 4+n
 //!          | milliseconds to expiry: 8, if it expires
 //!          | group count: 2 | (group filter: 2+n)* | publisher hash: 8, if it has groups
-//! tracked  3 | publish ID | epoch of the earliest possible transmission: 8 | message
-//! release  7 | publish ID
 //! revision 11 | revision that the receiver's view must reach before delivery: 8
-//!
-//! publish ID  session ID: 8 | packet ID: 2 | epoch: 8
 //! ```
 //!
 //! Sizes are in bytes. Integers are little-endian, and strings and byte arrays are length-prefixed.
 //! A *group* is a shared subscription that the receiver is to deliver the message to. The
 //! *publisher hash* is a hash of the publisher's client ID (0 if there is none), by which the
-//! receiver may choose the group's member. A *tracked* message is a QoS 2 publish of a persistent
-//! session, which the receiver remembers until its *release*.
+//! receiver may choose the group's member.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_model::ids::{Epoch, Incarnation, Revision, SessionId};
-use quorate_model::message_log::{PublishId, UnreleasedId};
+use quorate_model::ids::{Incarnation, Revision};
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
@@ -50,9 +44,7 @@ pub(super) const HEADER_BYTES: usize = 10;
 /// The position of the sequence number in that header.
 const SEQ_OFFSET: usize = 2;
 
-// No tag is valid as a message's flags, because there is no QoS 3.
-const TAG_TRACKED: u8 = 0b011;
-const TAG_RELEASE: u8 = 0b111;
+/// Not valid as a message's flags, because there is no QoS 3.
 const TAG_REVISION: u8 = 0b1011;
 
 const QOS_MASK: u8 = 0b0011;
@@ -118,22 +110,6 @@ pub(crate) struct BatchWriter {
     pub(crate) may_linger: bool,
 }
 
-/// One transmission of a persistent session's QoS 2 message by its publisher.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Transmission {
-    pub(crate) id: PublishId,
-    /// The earliest epoch in which the client may have sent the message. For an original, as
-    /// opposed to a retransmission, this is the epoch of `id`.
-    pub(crate) earliest_epoch: Epoch,
-}
-
-#[derive(Debug)]
-pub(crate) enum BatchEntry<'a> {
-    Message(ReceivedMessage<'a>),
-    /// The publisher has released the packet ID of a tracked message.
-    Release(PublishId),
-}
-
 /// A message borrowed from a batch, with the filters of the shared subscriptions that it is for.
 #[derive(Debug)]
 pub(crate) struct ReceivedMessage<'a> {
@@ -141,8 +117,6 @@ pub(crate) struct ReceivedMessage<'a> {
     pub(crate) groups: Vec<&'a str>,
     /// See `HOPS_SHIFT`.
     pub(crate) hops: u8,
-    /// Identifies a persistent session's QoS 2 message, so that a second copy can be discarded.
-    pub(crate) transmission: Option<Transmission>,
 }
 
 impl BatchAcks {
@@ -215,25 +189,6 @@ impl BatchWriter {
             let publisher = meta.publisher.map_or(0, |hash| hash.0);
             bytes.extend_from_slice(&publisher.to_le_bytes());
         }
-    }
-
-    /// Makes the message that is added next a tracked one.
-    pub(crate) fn track_next(&mut self, transmission: Transmission) {
-        self.add_publish_id(TAG_TRACKED, transmission.id);
-        self.bytes
-            .extend(transmission.earliest_epoch.revision().get().to_le_bytes());
-    }
-
-    pub(crate) fn add_release(&mut self, id: PublishId) {
-        self.add_publish_id(TAG_RELEASE, id);
-    }
-
-    fn add_publish_id(&mut self, tag: u8, id: PublishId) {
-        self.reserve_header();
-        self.bytes.push(tag);
-        self.bytes.extend(id.unreleased.session.get().to_le_bytes());
-        self.bytes.extend(id.unreleased.packet_id.to_le_bytes());
-        self.bytes.extend(id.epoch.revision().get().to_le_bytes());
     }
 
     fn reserve_header(&mut self) {
@@ -341,7 +296,7 @@ pub(super) fn without_qos0(frame: &[u8]) -> Bytes {
     while !reader.0.is_empty() {
         let rest = reader.0;
         match reader.read_entry(MonotonicTime::NEVER) {
-            Ok(BatchEntry::Message(entry)) if entry.message.meta.qos == QoS::AtMostOnce => {}
+            Ok(entry) if entry.message.meta.qos == QoS::AtMostOnce => {}
             Ok(_) => kept.extend_from_slice(&rest[..rest.len() - reader.0.len()]),
             Err(error) => panic!("failed to decode a locally encoded batch: {error}"),
         }
@@ -364,7 +319,7 @@ pub(crate) fn split_revision(bytes: &[u8]) -> (Option<Revision>, &[u8]) {
 pub(crate) fn read_entries(
     bytes: &[u8],
     now: MonotonicTime,
-    mut on_entry: impl FnMut(BatchEntry<'_>),
+    mut on_entry: impl FnMut(ReceivedMessage<'_>),
 ) -> Result<(), BatchError> {
     let result = read_entries_while(bytes, now, |entry| {
         on_entry(entry);
@@ -378,7 +333,7 @@ pub(crate) fn read_entries(
 pub(crate) fn read_entries_while(
     bytes: &[u8],
     now: MonotonicTime,
-    mut on_entry: impl FnMut(BatchEntry<'_>) -> bool,
+    mut on_entry: impl FnMut(ReceivedMessage<'_>) -> bool,
 ) -> Result<usize, BatchError> {
     let mut reader = Reader(split_revision(bytes).1);
     while !reader.0.is_empty() && on_entry(reader.read_entry(now)?) {}
@@ -433,30 +388,9 @@ impl<'a> Reader<'a> {
         self.take(length as usize)
     }
 
-    fn read_epoch(&mut self) -> Result<Epoch, BatchError> {
-        Ok(Epoch::new(Revision::new(self.read_u64()?)))
-    }
-
-    fn read_publish_id(&mut self) -> Result<PublishId, BatchError> {
-        let unreleased = UnreleasedId {
-            session: SessionId::new(self.read_u64()?),
-            packet_id: u16::from_le_bytes(self.read_array()?),
-        };
-        let epoch = self.read_epoch()?;
-        Ok(PublishId { unreleased, epoch })
-    }
-
     #[inline]
-    fn read_entry(&mut self, now: MonotonicTime) -> Result<BatchEntry<'a>, BatchError> {
-        let (transmission, flags) = match self.read_u8()? {
-            TAG_RELEASE => return self.read_publish_id().map(BatchEntry::Release),
-            TAG_TRACKED => {
-                let id = self.read_publish_id()?;
-                let earliest_epoch = self.read_epoch()?;
-                (Some(Transmission { id, earliest_epoch }), self.read_u8()?)
-            }
-            flags => (None, flags),
-        };
+    fn read_entry(&mut self, now: MonotonicTime) -> Result<ReceivedMessage<'a>, BatchError> {
+        let flags = self.read_u8()?;
         let qos = match flags & QOS_MASK {
             0 => QoS::AtMostOnce,
             1 => QoS::AtLeastOnce,
@@ -489,12 +423,11 @@ impl<'a> Reader<'a> {
             expires,
             publisher,
         };
-        Ok(BatchEntry::Message(ReceivedMessage {
+        Ok(ReceivedMessage {
             message: MessageRef::new(meta, topic, properties, payload),
             groups,
             hops: flags >> HOPS_SHIFT,
-            transmission,
-        }))
+        })
     }
 }
 
@@ -511,16 +444,6 @@ mod tests {
     use super::*;
 
     const NOW: MonotonicTime = MonotonicTime::from_millis(1_000);
-    const TRANSMISSION: Transmission = Transmission {
-        id: PublishId {
-            unreleased: UnreleasedId {
-                session: SessionId::new(1),
-                packet_id: 2,
-            },
-            epoch: Epoch::new(Revision::new(4)),
-        },
-        earliest_epoch: Epoch::new(Revision::new(3)),
-    };
 
     /// QoS, retain flag, milliseconds to expiry, topic, properties, payload and groups.
     type MessageFields = (u8, bool, Option<u64>, String, Vec<u8>, Vec<u8>, Vec<String>);
@@ -551,10 +474,6 @@ mod tests {
                 publisher: retain.then_some(ClientHash(7)),
             };
             let message = MessageRef::new(meta, topic, properties, payload);
-            if qos == QoS::ExactlyOnce {
-                writer.add_release(TRANSMISSION.id);
-                writer.track_next(TRANSMISSION);
-            }
             writer.add(
                 &message,
                 groups.iter().map(String::as_str),
@@ -573,14 +492,8 @@ mod tests {
                 panic!("expected batch 77 of lane 3");
             };
             let mut decoded = Vec::new();
-            read_entries(&messages, NOW, |entry| {
-                let received = match entry {
-                    BatchEntry::Message(received) => received,
-                    BatchEntry::Release(id) => return assert_eq!(id, TRANSMISSION.id),
-                };
+            read_entries(&messages, NOW, |received| {
                 let MessageRef { meta, topic, properties, payload, .. } = received.message;
-                let is_tracked = meta.qos == QoS::ExactlyOnce;
-                assert_eq!(received.transmission, is_tracked.then_some(TRANSMISSION));
                 assert_eq!(usize::from(received.hops), payload.len() % 8);
                 let has_publisher = meta.retain && !received.groups.is_empty();
                 assert_eq!(meta.publisher, has_publisher.then_some(ClientHash(7)));

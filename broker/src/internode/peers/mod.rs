@@ -22,8 +22,7 @@ mod receiver;
 mod sender;
 
 pub(crate) use batch::{
-    BatchEntry, BatchWriter, Frame, MAX_HOPS, ReceivedMessage, Transmission, read_entries,
-    read_entries_while, split_revision,
+    BatchWriter, Frame, MAX_HOPS, ReceivedMessage, read_entries, read_entries_while, split_revision,
 };
 pub(crate) use member_counts::MemberCounts;
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};

@@ -556,7 +556,7 @@ mod tests {
     use quorate_mqtt::time::MonotonicTime;
 
     use super::*;
-    use crate::internode::peers::{BatchEntry, read_entries};
+    use crate::internode::peers::read_entries;
     use crate::runtime::fixture::message;
 
     const REACTOR_0: ReactorNumber = ReactorNumber(0);
@@ -725,10 +725,8 @@ mod tests {
         let unacked = &sender.close().unacked[&REACTOR_1];
         assert_eq!((unacked.len(), &unacked[0].waiters), (1, &vec![waiter(5)]));
         let mut topics = Vec::new();
-        let result = read_entries(&unacked[0].messages, MonotonicTime::NEVER, |entry| {
-            if let BatchEntry::Message(received) = entry {
-                topics.push(received.message.topic.to_owned());
-            }
+        let result = read_entries(&unacked[0].messages, MonotonicTime::NEVER, |received| {
+            topics.push(received.message.topic.to_owned());
         });
         assert_eq!((result, topics), (Ok(()), vec!["t".to_owned()]));
         let returned = sender

@@ -55,12 +55,8 @@ pub(crate) enum Continuation {
     /// position in each shard of the message log, and its unfinished QoS 2 exchanges.
     Checkpoint {
         session: SessionHandle,
-        /// Identifies this checkpoint among the session's. A PUBCOMP may wait for the checkpoint
-        /// that records its PUBREL, because the client could then reuse the packet ID on another
-        /// node.
+        /// Identifies this checkpoint among the session's. Packets to the client may wait for it.
         checkpoint_seq: u32,
-        /// The `SessionCheckpoint::dedup_since` being committed, which PUBCOMPs may wait for.
-        dedup_since: Epoch,
     },
     /// The cursor that this reactor's caught-up sessions share is being committed.
     ReactorCursor,
@@ -118,6 +114,8 @@ pub(crate) struct ClientWill {
     pub(crate) client: ClientId,
     pub(crate) kind: WillKind,
     pub(crate) author: Option<Box<WillAuthor>>,
+    /// Whether the client's session was persistent.
+    pub(crate) is_persistent: bool,
     pub(crate) message: Arc<Message>,
 }
 

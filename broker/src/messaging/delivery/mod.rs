@@ -21,11 +21,9 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::{
     Delivery, DeliveryLease, DeliveryOutcome, DropReason, GroupIdentity, GroupNumber, Input,
-    Output, Redispatch,
+    LogPosition, Output, Redispatch,
 };
 
-use crate::cluster::Fingerprint;
-use crate::internode::peers::Transmission;
 use crate::messaging::authorization;
 use crate::shared::Shared;
 use crate::state::connection::Connections;
@@ -110,22 +108,6 @@ impl LocalDelivery {
         if let Some(lease) = lease {
             // From here on only the recipients hold the lease.
             self.recipients.attach_lease(&lease);
-        }
-    }
-
-    /// Removes the recipients that have already received another transmission of the message.
-    pub(crate) fn deduplicate(
-        &mut self,
-        shared: &Shared,
-        transmission: Transmission,
-        message: &MessageRef<'_>,
-    ) {
-        let mut groups = self.recipients.groups();
-        groups.sort_unstable();
-        let content = Fingerprint::new(message);
-        let mut delivered = shared.delivered_qos2.lock();
-        if delivered.record(transmission, content, &mut groups) {
-            self.recipients.keep_only_groups(&groups);
         }
     }
 
@@ -409,6 +391,12 @@ impl DeliveryHandler<'_> {
             let outcome = DeliveryOutcome::Dropped(DropReason::NotAuthorized);
             self.trace(session, message, outcome);
             return outcome;
+        }
+        if message.meta.retain
+            && stamp.is_none_or(|stamp| stamp.position.shard != LogPosition::REPLAY_SHARD)
+            && let Some(window) = entry.replay_window()
+        {
+            window.mark_overtaken(message.topic);
         }
         // A target has extra IDs if several of the session's subscriptions match. Gather all IDs in
         // one slice.

@@ -12,6 +12,9 @@
 //! Passing messages on is best effort. It applies to QoS 0 messages, to members that subscribed
 //! with QoS 0, and to messages from before a group had QoS 1 members on a second node. From then
 //! on, the group's QoS 1 and 2 messages come from the message log instead.
+//!
+//! A persistent session's QoS 2 messages are never forwarded. They are *addressed* to the same
+//! nodes through the message log, which discards retransmissions.
 
 mod routes;
 
@@ -22,7 +25,6 @@ use std::sync::atomic::Ordering;
 
 use foldhash::fast::RandomState;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::PublishId;
 use quorate_model::retained::QoS;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::filter::TopicFilter;
@@ -33,10 +35,8 @@ use quorate_mqtt::session::GroupNumber;
 pub(crate) use routes::Destinations;
 use routes::Routes;
 
-use crate::cluster::DeliveredQos2;
 use crate::internode::peers::{
-    BatchEntry, BatchWriter, Load, MAX_HOPS, Queued, ReceivedMessage, Transmission, UnackedBatch,
-    read_entries,
+    BatchWriter, Load, MAX_HOPS, Queued, ReceivedMessage, UnackedBatch, read_entries,
 };
 use crate::internode::proposals::ForwardedTo;
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
@@ -77,7 +77,7 @@ pub(crate) struct Forwarder {
 struct PeerBatch {
     node: NodeId,
     writer: BatchWriter,
-    /// The packets whose PUBACK, PUBREC or PUBCOMP waits for the peer to acknowledge this batch.
+    /// The publishes whose PUBACK or PUBREC waits for the peer to acknowledge this batch.
     ack_ids: Vec<PendingAckId>,
 }
 
@@ -122,24 +122,6 @@ impl Forwarder {
     pub(crate) fn record_retained(&mut self, forwarded_to: ForwardedTo) {
         self.committed_retains
             .insert(forwarded_to.topic.clone(), forwarded_to);
-    }
-
-    /// Tells this node and `peers` that the publisher has released a QoS 2 packet ID, so that they
-    /// stop deduplicating its message. The PUBCOMP, identified by `ack_id`, then waits for each
-    /// peer.
-    pub(crate) fn release(
-        &mut self,
-        shared: &Shared,
-        id: PublishId,
-        peers: &[NodeId],
-        ack_id: Option<PendingAckId>,
-    ) {
-        shared.delivered_qos2.lock().release(id);
-        for peer in peers {
-            let peer_batch = self.batch_mut(*peer);
-            peer_batch.writer.add_release(id);
-            peer_batch.ack_ids.extend(ack_id);
-        }
     }
 
     fn peer_load(&self, node: NodeId) -> Load {
@@ -192,7 +174,6 @@ impl ForwardHandler<'_> {
     pub(crate) fn forward(
         &mut self,
         message: &MessageRef<'_>,
-        transmission: Option<Transmission>,
         ack_id: Option<PendingAckId>,
         publisher: Option<SessionKey>,
     ) {
@@ -219,7 +200,7 @@ impl ForwardHandler<'_> {
                 continue;
             }
             self.turn.counters().forwarded += 1;
-            self.add_to_batch(*node, message, transmission, groups, 0);
+            self.add_to_batch(*node, message, groups, 0);
             if let Some(ack_id) = ack_id {
                 self.forwarder.batch_mut(*node).ack_ids.push(ack_id);
             }
@@ -240,7 +221,6 @@ impl ForwardHandler<'_> {
         &mut self,
         node: NodeId,
         message: &MessageRef<'_>,
-        mut transmission: Option<Transmission>,
         groups: &[TopicFilter],
         hops: u8,
     ) {
@@ -254,9 +234,6 @@ impl ForwardHandler<'_> {
             let (chunk, remaining) = groups.split_at(groups_per_copy(groups));
             let names = chunk.iter().map(TopicFilter::as_str);
             let peer_batch = self.forwarder.batch_mut(node);
-            if let Some(transmission) = transmission.take() {
-                peer_batch.writer.track_next(transmission);
-            }
             peer_batch.writer.add(message, names, hops, now);
             if remaining.is_empty() {
                 return;
@@ -322,10 +299,7 @@ impl ForwardHandler<'_> {
         let messages = batch.messages;
         let ack_ids = batch.waiters;
         let mut fallback_peers = BTreeSet::new();
-        let result = read_entries(&messages, self.turn.now(), |entry| {
-            let BatchEntry::Message(received) = entry else {
-                return;
-            };
+        let result = read_entries(&messages, self.turn.now(), |received| {
             if received.message.meta.qos == QoS::AtMostOnce {
                 // It may have been delivered, and QoS 0 must not be duplicated.
                 return;
@@ -398,7 +372,7 @@ impl ForwardHandler<'_> {
         routes.find(shared, &shared.router.read(), &message);
         routes.keep_late_destinations(forwarded_to);
         // No acknowledgement waits for this copy, and there is no publisher to pause.
-        self.forward(&message, None, None, None);
+        self.forward(&message, None, None);
     }
 
     /// Delivers one message of a batch from the peer `from`.
@@ -419,38 +393,17 @@ impl ForwardHandler<'_> {
         }
     }
 
-    /// Handles the release of a QoS 2 packet ID by the peer `from`. If the peer buffered the
-    /// release as a hint (ADR 0051), the publisher may have reused the ID already, and this node
-    /// may have discarded the new message as a retransmission. Subscribers without a persistent
-    /// session are then disconnected.
-    pub(crate) fn receive_release(&self, from: NodeId, id: PublishId) {
-        let shared = self.shared;
-        let mut delivered = shared.delivered_qos2.lock();
-        let Some(epoch) = delivered.mistaken_epoch(id) else {
-            return delivered.release(id);
-        };
-        drop(delivered);
-        // Without hints, the PUBCOMP waits for this node, so only a client that breaks the protocol
-        // can reuse the ID. If the release was a hint, the peer committed its record of hints
-        // before `epoch` and keeps it until this batch is acknowledged. A view that has reached
-        // `epoch` therefore shows that record.
-        let mut may_be_hint = true;
-        shared.control.view(&mut |view| {
-            let hints = view.local_node().and_then(|node| view.hints(node));
-            may_be_hint = view.revision() < epoch.revision()
-                || hints.is_some_and(|hints| hints.holders.contains(&from));
-        });
-        if may_be_hint {
-            tracing::warn!(
-                node = %from,
-                "a QoS 2 message was mistaken for a retransmission; disconnecting subscribers \
-                 without a persistent session"
-            );
-            // Forgetting the messages at once keeps further releases from repeating the event.
-            *shared.delivered_qos2.lock() = DeliveredQos2::default();
-            shared.mailboxes.broadcast(|| ReactorEvent::MessagesLost);
-        } else {
-            shared.delivered_qos2.lock().release(id);
+    /// Delivers a message that the log has addressed to this node. Every reactor gets it, and
+    /// serves its own subscribers. The first one also serves the `groups`.
+    pub(crate) fn receive_addressed(&mut self, message: &MessageRef<'_>, groups: &[&str]) {
+        self.delivery_handler().deliver_dispatched(message);
+        if self.turn.reactor().index() > 0 {
+            return;
+        }
+        for group in groups {
+            if let Ok(filter) = TopicFilter::new(*group) {
+                self.deliver_to_group(message, &filter, 0);
+            }
         }
     }
 
@@ -488,10 +441,6 @@ impl ForwardHandler<'_> {
         groups.sort_unstable();
         let groups = GroupSelection::Only(&groups);
         self.delivery.route(&router, message, groups, self.sessions);
-        if let Some(transmission) = received.transmission {
-            self.delivery
-                .deduplicate(self.shared, transmission, message);
-        }
         if message.meta.retain {
             // Until the view shows this message, new subscribers must not get the older message.
             let shared = self.shared;
@@ -533,7 +482,7 @@ impl ForwardHandler<'_> {
                 // The offline session gets the message only as a last resort, because its queue is
                 // lost when this node stops.
                 if let Some(node) = self.next_group_peer(&group.filter, 0, false) {
-                    return self.add_to_batch(node, message, None, from_ref(&group.filter), 1);
+                    return self.add_to_batch(node, message, from_ref(&group.filter), 1);
                 }
             }
             (Some(true), Some(_)) => {
@@ -574,7 +523,7 @@ impl ForwardHandler<'_> {
             && let Some(node) = self.next_group_peer(filter, hops, can_queue_locally)
         {
             drop(router);
-            self.add_to_batch(node, message, None, from_ref(filter), hops + 1);
+            self.add_to_batch(node, message, from_ref(filter), hops + 1);
             return Some(node);
         }
         if group.is_none() {
@@ -645,44 +594,7 @@ fn peers_with_route(view: &ClusterView, filter: &TopicFilter) -> Vec<NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::ids::SessionId;
-    use quorate_model::message_log::UnreleasedId;
-
     use super::*;
-    use crate::runtime::fixture::{Fixture, epoch, message};
-
-    #[test]
-    fn subscribers_are_told_of_a_message_that_was_taken_for_a_retransmission() {
-        let mut fixture = Fixture::new();
-        let mut delivery = LocalDelivery::new(fixture.turn.reactor(), 1);
-        let id = |revision| PublishId {
-            unreleased: UnreleasedId {
-                session: SessionId::new(1),
-                packet_id: 1,
-            },
-            epoch: epoch(revision),
-        };
-        for id in [id(10), id(20)] {
-            let earliest_epoch = epoch(10);
-            let transmission = Transmission { id, earliest_epoch };
-            let message = message(QoS::ExactlyOnce, b"equal");
-            delivery.deduplicate(&fixture.shared, transmission, &message);
-        }
-        let handler = ForwardHandler {
-            shared: &fixture.shared,
-            turn: &mut fixture.turn,
-            connections: &mut fixture.connections,
-            sessions: &mut fixture.sessions,
-            delivery: &mut delivery,
-            forwarder: &mut Forwarder::new(),
-        };
-        let mailbox = &fixture.shared.mailboxes[0];
-        handler.receive_release(NodeId::new(3), id(20));
-        assert!(mailbox.is_empty());
-        handler.receive_release(NodeId::new(2), id(10));
-        let event = mailbox.take().events.pop_front();
-        assert!(matches!(event, Some(ReactorEvent::MessagesLost)));
-    }
 
     #[test]
     fn long_group_names_are_split_across_copies() {

@@ -9,7 +9,7 @@ use std::mem;
 use quorate_conf::SharedStrategy;
 use quorate_model::Target;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::message_log::{LoggedFor, LoggedForBuf};
+use quorate_model::message_log::{AddresseesBuf, LoggedFor, LoggedForBuf};
 use quorate_model::routing::rotation::Rotation;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::state::command::Command;
@@ -21,7 +21,7 @@ use quorate_mqtt::session::GroupNumber;
 
 use crate::internode::proposals::ForwardedTo;
 use crate::shared::Shared;
-use crate::state::routing::Router;
+use crate::state::routing::{GroupSelection, Router, RouterCache};
 use crate::util::content_hash;
 
 /// Number of topics for which a reactor caches the matching routes.
@@ -59,7 +59,7 @@ pub(crate) struct Destinations {
     pub(crate) is_log_full: bool,
     /// The message must be logged for a consumer whose backlog may grow no further.
     pub(crate) is_backlog_full: bool,
-    /// The length of [`Routes::logged_for`].
+    /// The length of [`Routes::logged_for`], and of the message's addressees.
     pub(crate) filter_bytes: usize,
     /// The destinations are unknown because there is no cluster view, as happens briefly while a
     /// core rejoins.
@@ -75,9 +75,24 @@ impl Destinations {
     ) {
         logged_for.push(filter);
         self.filter_bytes = logged_for.get().as_str().len();
+        self.is_backlog_full |= view.refuses_filter(filter);
+        self.require_log(view);
+    }
+
+    fn add_addressees(&mut self, view: &ClusterView, addressees: &AddresseesBuf) {
+        let addressees = addressees.get();
+        if !addressees.is_empty() {
+            self.filter_bytes += addressees.as_bytes().len();
+            // The routes of the log hold as of the revision in which they were found.
+            let log_revision = self.log_revision;
+            self.require_log(view);
+            self.log_revision = log_revision.or(self.log_revision);
+        }
+    }
+
+    fn require_log(&mut self, view: &ClusterView) {
         self.log_revision = Some(view.revision());
         self.is_log_full = view.is_log_full();
-        self.is_backlog_full |= view.refuses_filter(filter);
     }
 }
 
@@ -141,7 +156,7 @@ impl Routes {
         self.nodes = nodes;
     }
 
-    pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.nodes.iter().map(|(node, _)| *node)
     }
 
@@ -273,9 +288,46 @@ impl Routes {
         destinations
     }
 
-    /// Like [`Self::find`], but looks up only the routes of the log, and only changes
-    /// [`Self::logged_for`].
-    pub(crate) fn find_log_routes(&mut self, shared: &Shared, topic: &str) -> Destinations {
+    /// Replaces the peers and local subscribers of the latest [`Self::find`] with the log, which
+    /// passes the message to the nodes that are returned.
+    pub(crate) fn address(
+        &mut self,
+        shared: &Shared,
+        (router, cache): (&Router, &mut RouterCache),
+        topic: &str,
+        destinations: &mut Destinations,
+    ) -> AddresseesBuf {
+        let mut addressees = AddresseesBuf::default();
+        for (node, groups) in self.nodes.drain(..) {
+            add_addressee(&mut addressees, node, groups.iter());
+        }
+        destinations.peer_count = 0;
+        destinations.is_peer_full = false;
+        let local_groups = GroupSelection::AllExcept(&self.excluded_groups);
+        let (has_subscribers, groups) = router.live_matches(topic, local_groups, cache);
+        let mut has_view = false;
+        shared.control.view(&mut |view| {
+            let Some(local_node) = view.local_node() else {
+                return;
+            };
+            has_view = true;
+            if has_subscribers || !groups.is_empty() {
+                add_addressee(&mut addressees, local_node, groups.iter().copied());
+            }
+            destinations.add_addressees(view, &addressees);
+        });
+        destinations.is_unknown |= !has_view;
+        addressees
+    }
+
+    /// Repeats the lookup of [`Self::logged_for`] for a message that has waited for its append. If
+    /// it has `addressees`, adds the peers that have subscribed meanwhile.
+    pub(crate) fn find_again(
+        &mut self,
+        shared: &Shared,
+        topic: &str,
+        mut addressees: Option<&mut AddresseesBuf>,
+    ) -> Destinations {
         self.logged_for.clear();
         let mut destinations = Destinations {
             is_unknown: true,
@@ -284,12 +336,34 @@ impl Routes {
         shared.control.view(&mut |view| {
             destinations.is_unknown = false;
             for route in view.cached_targets(topic, &mut self.cache, CachedRoute::from_target) {
-                if let CachedRoute::Log(filter) = route {
-                    destinations.add_log_route(view, filter, &mut self.logged_for);
+                match (route, &mut addressees) {
+                    (CachedRoute::Log(filter), _) => {
+                        destinations.add_log_route(view, filter, &mut self.logged_for);
+                    }
+                    (CachedRoute::Node(node), Some(listed)) if !listed.get().contains(*node) => {
+                        listed.push(*node, None);
+                    }
+                    _ => {}
                 }
+            }
+            if let Some(addressees) = &addressees {
+                destinations.add_addressees(view, addressees);
             }
         });
         destinations
+    }
+}
+
+fn add_addressee<'a>(
+    addressees: &mut AddresseesBuf,
+    node: NodeId,
+    groups: impl ExactSizeIterator<Item = &'a TopicFilter>,
+) {
+    if groups.len() == 0 {
+        addressees.push(node, None);
+    }
+    for group in groups {
+        addressees.push(node, Some(group));
     }
 }
 

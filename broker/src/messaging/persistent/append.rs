@@ -16,7 +16,8 @@ use std::sync::atomic::Ordering;
 
 use quorate_model::ids::Revision;
 use quorate_model::message_log::{
-    LogAlarm, LoggedFor, LoggedForBuf, PublishId, StoredMessage, UnreleasedId, Urgency,
+    Addressees, AddresseesBuf, LogAlarm, LoggedFor, LoggedForBuf, PublishId, StoredMessage,
+    UnreleasedId, Urgency,
 };
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
@@ -62,11 +63,21 @@ pub(crate) struct AppendSource {
 pub(crate) struct Append {
     pub(crate) record: Vec<u8>,
     pub(crate) source: AppendSource,
-    /// The revision of the view in which the log's routes were found. `None` if there were none.
+    /// `None` if live subscribers get the message directly.
+    pub(crate) addressees: Option<AddresseesBuf>,
+    /// The revision of the view in which the log's routes or the addressees were found. `None` if
+    /// there were none.
     pub(crate) view_revision: Option<Revision>,
     /// Such a message has no publisher to whom it could be refused.
     pub(crate) is_will_or_event: bool,
     pub(crate) ack_id: Option<PendingAckId>,
+}
+
+impl Append {
+    fn addressees(&self) -> Addressees<'_> {
+        let addressees = self.addressees.as_ref();
+        addressees.map(AddresseesBuf::get).unwrap_or_default()
+    }
 }
 
 /// The appends that are held back to preserve their order.
@@ -245,10 +256,10 @@ impl AppendHandler<'_> {
 
     /// The ID by which the log deduplicates a QoS 2 publish. `None` unless the session is
     /// persistent.
-    pub(crate) fn publish_id(&self, session: SessionKey, packet_id: PacketId) -> Option<PublishId> {
+    fn publish_id(&self, session: SessionKey, packet_id: PacketId) -> Option<PublishId> {
         let entry = self.sessions.get(session)?;
         let unreleased = UnreleasedId {
-            session: entry.persistent.as_ref()?.id,
+            session: entry.persistent.as_ref()?.id(),
             packet_id: packet_id.get(),
         };
         Some(PublishId {
@@ -310,8 +321,9 @@ impl AppendHandler<'_> {
             .then(|| self.without_overfull_backlogs(filters))
             .flatten();
         let filters = accepted.as_ref().map_or(filters, LoggedForBuf::get);
-        let has_filters = !filters.as_str().is_empty();
-        let Some(view_revision) = append.view_revision.filter(|_| has_filters) else {
+        let addressees = append.addressees();
+        let is_needed = !filters.as_str().is_empty() || !addressees.is_empty();
+        let Some(view_revision) = append.view_revision.filter(|_| is_needed) else {
             // No subscription needs the topic logged, so the ack need not wait.
             if let Some(ack_id) = append.ack_id {
                 self.turn.emit(Effect::ConfirmPublish {
@@ -328,6 +340,7 @@ impl AppendHandler<'_> {
                 .map(|id| self.with_current_epoch(id, source.session)),
             topic,
             filters,
+            addressees,
             body: &append.record,
         };
         let waiter = append
@@ -364,7 +377,7 @@ impl AppendHandler<'_> {
     /// Records that the log may hold the packet ID, which must then be released later.
     pub(crate) fn mark_unreleased(&mut self, session: SessionKey, packet_id: PacketId) {
         if let Some(persistent) = &mut self.sessions[session].persistent {
-            persistent.unreleased.insert(packet_id);
+            persistent.mark_unreleased(packet_id);
         }
     }
 
@@ -373,7 +386,8 @@ impl AppendHandler<'_> {
     /// queued. Returns `id` unchanged if `session` is `None` or no longer refers to that session.
     fn with_current_epoch(&self, id: PublishId, session: Option<SessionKey>) -> PublishId {
         let entry = session.and_then(|session| self.sessions.get(session));
-        let persistent = entry.and_then(|entry| Some((entry.epoch, entry.persistent.as_ref()?.id)));
+        let persistent =
+            entry.and_then(|entry| Some((entry.epoch, entry.persistent.as_ref()?.id())));
         match persistent {
             Some((epoch, session_id)) if session_id == id.unreleased.session => {
                 PublishId { epoch, ..id }
@@ -396,7 +410,8 @@ impl AppendHandler<'_> {
                     mut append,
                 } => {
                     let routes = forwarder.routes();
-                    let current = routes.find_log_routes(self.shared, &topic);
+                    let current =
+                        routes.find_again(self.shared, &topic, append.addressees.as_mut());
                     if current.is_unknown || current.filter_bytes > MAX_FILTER_BYTES {
                         self.write_message(&topic, filters.get(), &append);
                     } else {
@@ -464,7 +479,7 @@ impl AppendHandler<'_> {
         is_unknown: bool,
     ) -> Option<(u8, PublishId)> {
         let entry = &mut self.sessions[session];
-        let is_logged = entry.persistent.as_mut()?.unreleased.remove(&packet_id);
+        let is_logged = entry.persistent.as_mut()?.take_unreleased(packet_id);
         let client = ClientHash::from_client(entry.session.client_id());
         let release = self
             .shard(Some(client))
@@ -530,6 +545,7 @@ mod tests {
         let append = Append {
             record: record.to_vec(),
             source,
+            addressees: None,
             view_revision: None,
             is_will_or_event: false,
             ack_id,

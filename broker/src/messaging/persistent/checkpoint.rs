@@ -10,20 +10,16 @@
 //! QoS 2 state changes. The reactor's cursor never passes that of a session which the cluster may
 //! regard as a follower.
 
-use std::collections::BTreeMap;
 use std::mem;
 
-use quorate_model::ids::{Epoch, Offset, Timestamp};
-use quorate_model::session::SessionCheckpoint;
+use quorate_model::ids::{Offset, Timestamp};
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
-use quorate_mqtt::packet_id::PacketId;
-use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{AckToken, Input};
+use quorate_mqtt::session::Input;
 
 use crate::internode::proposals::Continuation;
 use crate::state::connection::Connections;
-use crate::state::session::{PendingPubcomp, Sessions};
+use crate::state::session::{Progress, Sessions};
 use crate::state::turn::{Effect, Timer, Turn};
 use crate::util::ids::{SessionHandle, SessionKey};
 
@@ -32,9 +28,6 @@ use crate::util::ids::{SessionHandle, SessionKey};
 const CHECKPOINT_INTERVAL_MS: u64 = 500;
 /// The shortest period, in which a client that keeps up can acknowledge what it had been sent.
 const MIN_CHECKPOINT_DELAY_MS: u64 = 50;
-/// Limits a session's waiting PUBCOMPs to one per packet ID. Only a client that repeats its PUBRELs
-/// can exceed this, and it is disconnected.
-const MAX_PENDING_PUBCOMPS: usize = u16::MAX as usize;
 
 /// The sessions that are due for a checkpoint.
 #[derive(Debug, Default)]
@@ -43,8 +36,6 @@ pub(crate) struct Checkpoints {
     scheduled: Vec<SessionHandle>,
     /// For this turn.
     urgent: Vec<SessionHandle>,
-    /// Sessions whose PUBRELs in this turn need a checkpoint. Each gets one for all of them.
-    releasing: BTreeMap<SessionKey, SessionHandle>,
     is_timer_armed: bool,
     /// `dispatched` at the previous periodic checkpoint. A session that has not consumed the
     /// messages before it would delay the reactor's cursor, and so stops following.
@@ -62,7 +53,7 @@ impl Checkpoints {
         turn: &mut Turn,
     ) {
         if let Some(persistent) = &mut sessions[session].persistent
-            && !mem::replace(&mut persistent.is_checkpoint_scheduled, true)
+            && persistent.checkpoints().schedule()
         {
             self.scheduled.push(sessions.handle(session));
         }
@@ -76,8 +67,8 @@ impl Checkpoints {
         sessions: &mut Sessions,
         turn: &mut Turn,
     ) {
-        let persistent = sessions[session].persistent.as_ref();
-        if persistent.is_some_and(|persistent| persistent.followed_until.is_some()) {
+        let persistent = sessions[session].persistent.as_mut();
+        if persistent.is_some_and(|persistent| persistent.checkpoints().may_follow()) {
             self.schedule(session, sessions, turn);
         }
     }
@@ -124,39 +115,21 @@ impl CheckpointHandler<'_> {
 
     pub(crate) fn run_urgent(&mut self) {
         for session in mem::take(&mut self.checkpoints.urgent) {
-            if self.sessions.contains(session) && self.checkpoint(session.key) {
-                self.checkpoints
-                    .schedule(session.key, self.sessions, self.turn);
+            if self.sessions.contains(session) {
+                self.checkpoint_now(session.key);
             }
         }
-        for session in mem::take(&mut self.checkpoints.releasing).into_values() {
-            self.checkpoint_releases(session);
+        for session in self.sessions.take_announcing() {
+            let entry = self.sessions.resolve(session);
+            if entry.is_some_and(|entry| entry.session.needs_checkpoint()) {
+                self.checkpoint_now(session.key);
+            }
         }
     }
 
-    /// Proposes the checkpoint that the session's newest PUBCOMPs wait for.
-    fn checkpoint_releases(&mut self, session: SessionHandle) {
-        let entry = self.sessions.resolve_mut(session);
-        let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
-            return;
-        };
-        // Forces a proposal, because only its result sends the PUBCOMPs.
-        persistent.last_checkpoint.cursors.clear();
-        let sessions = &mut *self.sessions;
-        let turn = &mut *self.turn;
-        propose(
-            session.key,
-            Unreleased::AlreadyListed,
-            sessions,
-            self.dispatched,
-            turn,
-        );
-        if let Some(persistent) = &mut self.sessions[session.key].persistent {
-            for pubcomp in &mut persistent.pending_pubcomps {
-                pubcomp
-                    .checkpoint_seq
-                    .get_or_insert(persistent.last_checkpoint_seq);
-            }
+    fn checkpoint_now(&mut self, session: SessionKey) {
+        if self.checkpoint(session) {
+            self.checkpoints.schedule(session, self.sessions, self.turn);
         }
     }
 
@@ -176,19 +149,18 @@ impl CheckpointHandler<'_> {
             let Some(persistent) = &mut entry.persistent else {
                 continue;
             };
-            persistent.is_checkpoint_scheduled = false;
             let cursors = entry
                 .session
                 .cursor_offsets(persistent.next_offsets(dispatched));
-            persistent.follows = persistent.is_tailing()
+            let follows = persistent.is_tailing()
                 && cursors
                     .iter()
                     .zip(&previous)
                     .all(|(next, previous)| next >= previous);
-            let follows = persistent.follows;
+            persistent.checkpoints().end_period(follows);
             let has_unacked = self.checkpoint(session.key);
-            let persistent = self.sessions[session.key].persistent.as_ref();
-            let may_follow = persistent.is_some_and(|state| state.followed_until.is_some());
+            let persistent = self.sessions[session.key].persistent.as_mut();
+            let may_follow = persistent.is_some_and(|state| state.checkpoints().may_follow());
             if may_follow {
                 self.checkpoints.is_reactor_cursor_due = true;
                 for (offset, next) in offsets.iter_mut().zip(cursors) {
@@ -213,195 +185,67 @@ impl CheckpointHandler<'_> {
         self.checkpoints.arm_timer(self.turn);
     }
 
-    /// Sends the PUBRELs that waited for this checkpoint and returns the PUBCOMPs that did, or
-    /// schedules a new checkpoint if this one failed. `reply` is `None` if the outcome is unknown.
+    /// Sends the packets that waited for this checkpoint, or schedules a new one if it has failed.
+    /// `reply` is `None` if the outcome is unknown.
     pub(crate) fn on_result(
         &mut self,
         session: SessionHandle,
         checkpoint_seq: u32,
-        dedup_since: Epoch,
         reply: Option<&Reply>,
-    ) -> Vec<PendingPubcomp> {
+    ) {
         let entry = self.sessions.resolve_mut(session);
         let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
-            return Vec::new();
+            return;
         };
         if reply != Some(&Reply::Done) {
-            // The session's epoch has changed, or this node has rejoined the cluster. Clearing the
-            // last checkpoint forces a new one.
-            persistent.last_checkpoint.cursors.clear();
-            self.checkpoints
+            // The session's epoch has changed, or this node has rejoined the cluster.
+            persistent.checkpoints().invalidate();
+            return self
+                .checkpoints
                 .schedule(session.key, self.sessions, self.turn);
-            return Vec::new();
         }
-        persistent.forwarded.on_checkpoint_committed(dedup_since);
-        persistent
-            .followed_until
-            .take_if(|seq| *seq < checkpoint_seq);
-        if checkpoint_seq == persistent.last_checkpoint_seq {
-            persistent.is_checkpoint_committed = true;
-        }
-        if let Some(window) = &mut persistent.replay {
-            window.on_checkpoint_committed(checkpoint_seq);
-        }
-        let is_committed = |release: &mut PendingPubcomp| {
-            release
-                .checkpoint_seq
-                .is_some_and(|seq| seq <= checkpoint_seq)
-        };
-        let released: Vec<PendingPubcomp> = persistent
-            .pending_pubcomps
-            .extract_if(.., is_committed)
-            .collect();
+        persistent.on_checkpoint_committed(checkpoint_seq);
         let input = Input::CheckpointCommitted(checkpoint_seq);
         self.sessions
             .notify(session.key, input, self.connections, self.turn);
-        released
-    }
-
-    /// Handles a PUBREL, and returns whether its PUBCOMP has to wait for a checkpoint.
-    ///
-    /// A new checkpoint must commit first if the last one lists the packet ID as awaiting its
-    /// PUBREL, or if `dedup_since` has advanced. Otherwise the client could reuse the ID on another
-    /// node, and the new message would be mistaken for a duplicate.
-    pub(crate) fn hold_pubcomp(
-        &mut self,
-        session: SessionKey,
-        ack_token: AckToken,
-        reason: ReasonCode,
-    ) -> bool {
-        let entry = &mut self.sessions[session];
-        let packet_id = ack_token.packet_id();
-        let Some(persistent) = &mut entry.persistent else {
-            return false;
-        };
-        if persistent.pending_pubcomps.len() >= MAX_PENDING_PUBCOMPS {
-            self.sessions
-                .disconnect(session, ReasonCode::ServerBusy, self.connections, self.turn);
-            return true;
-        }
-        persistent.forwarded.on_id_freed(packet_id, entry.epoch);
-        let forwarded = &persistent.forwarded;
-        let last = &persistent.last_checkpoint;
-        let is_outdated = last.awaiting_rel.binary_search(&packet_id.get()).is_ok()
-            || last.dedup_since != forwarded.dedup_since();
-        if !is_outdated && !forwarded.needs_checkpoint() {
-            return false;
-        }
-        persistent.pending_pubcomps.push(PendingPubcomp {
-            checkpoint_seq: (!is_outdated).then_some(persistent.last_checkpoint_seq),
-            ack_token,
-            reason,
-        });
-        if is_outdated {
-            let releasing = &mut self.checkpoints.releasing;
-            releasing.insert(session, self.sessions.handle(session));
-        }
-        true
     }
 }
 
 /// Proposes a checkpoint if the session's state has changed since the last one. Returns whether
 /// deliveries are unfinished, so that another checkpoint will be needed.
-pub(crate) fn checkpoint(
-    session: SessionKey,
-    sessions: &mut Sessions,
-    dispatched: &[Offset],
-    turn: &mut Turn,
-) -> bool {
-    propose(session, Unreleased::All, sessions, dispatched, turn)
-}
-
-/// Checkpoints a session whose `dedup_since` has advanced because of an error PUBREC.
-pub(super) fn checkpoint_after_rejection(
-    session: SessionKey,
-    sessions: &mut Sessions,
-    dispatched: &[Offset],
-    turn: &mut Turn,
-) {
-    if let Some(persistent) = sessions
-        .get(session)
-        .and_then(|entry| entry.persistent.as_ref())
-        && persistent.forwarded.dedup_since() != persistent.last_checkpoint.dedup_since
-    {
-        propose(
-            session,
-            Unreleased::AlreadyListed,
-            sessions,
-            dispatched,
-            turn,
-        );
-    }
-}
-
-/// Which of the packet IDs that await the client's PUBREL a checkpoint lists.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Unreleased {
-    All,
-    /// Only IDs that the last checkpoint lists too. The PUBREL for a listed ID causes a checkpoint,
-    /// so adding IDs to that one would keep a busy publisher checkpointing indefinitely.
-    AlreadyListed,
-}
-
-fn propose(
+pub(super) fn checkpoint(
     key: SessionKey,
-    unreleased: Unreleased,
     sessions: &mut Sessions,
     dispatched: &[Offset],
     turn: &mut Turn,
 ) -> bool {
     let session = sessions.handle(key);
     let entry = &mut sessions[key];
-    let client = entry.session.client_id().clone();
-    let epoch = entry.epoch;
     let replay = entry.replay_checkpoint();
     let Some(persistent) = &mut entry.persistent else {
         return false;
     };
     let read_offsets = persistent.next_offsets(dispatched);
-    let (checkpoint_seq, mut cursors) = entry.session.checkpoint(&read_offsets);
-    // Each cursor also records how far messages may have been sent to the client. Include those
-    // that earlier nodes may have sent, so that the next node resends them with the DUP flag.
-    persistent.carry_over_sent_offsets(&mut cursors);
+    let (checkpoint_seq, cursors) = entry.session.checkpoint(&read_offsets);
     let mut cursor_offsets = cursors.iter().zip(&read_offsets);
     let has_unacked = cursor_offsets.any(|(cursor, read_offset)| {
         cursor.next < *read_offset || entry.connection.is_some() && !cursor.unconfirmed.is_empty()
     });
-    let mut awaiting_rel = entry.session.awaiting_rel();
-    if unreleased == Unreleased::AlreadyListed {
-        let listed = &persistent.last_checkpoint.awaiting_rel;
-        awaiting_rel.retain(|id| listed.binary_search(&id.get()).is_ok());
-    }
-    let dedup_since = persistent.forwarded.dedup_since();
-    let checkpoint = SessionCheckpoint {
+    let progress = Progress {
+        seq: checkpoint_seq,
         cursors,
-        awaiting_rel: awaiting_rel.into_iter().map(PacketId::get).collect(),
-        dedup_since,
         replay,
-        follows: (persistent.follows && persistent.is_tailing()).then_some(turn.reactor().0),
+        is_awaited: entry.session.has_announced_in(checkpoint_seq),
     };
-    let window = persistent.replay.as_mut();
-    let is_awaited = window.is_some_and(|window| window.on_checkpoint_built(checkpoint_seq));
-    let has_changed = match checkpoint.follows {
-        Some(_) => !checkpoint.differs_only_in_offsets(&persistent.last_checkpoint),
-        None => checkpoint != persistent.last_checkpoint,
-    };
-    if is_awaited || has_changed {
-        if checkpoint.follows.is_some() {
-            persistent.followed_until = Some(checkpoint_seq);
-        }
-        persistent.is_checkpoint_committed = false;
-        persistent.last_checkpoint.clone_from(&checkpoint);
-        persistent.last_checkpoint_seq = checkpoint_seq;
+    if let Some(checkpoint) = persistent.next_checkpoint(progress, turn.reactor()) {
         let command = Command::CommitCursors {
-            client,
-            epoch,
+            client: entry.session.client_id().clone(),
+            epoch: entry.epoch,
             checkpoint,
         };
         let continuation = Continuation::Checkpoint {
             session,
             checkpoint_seq,
-            dedup_since,
         };
         turn.propose(command, continuation);
     }
@@ -412,7 +256,7 @@ fn propose(
 /// starts the session's expiry interval; this node remains the owner.
 ///
 /// Does nothing while a QoS 2 publish from the client has yet to be accepted or rejected, because
-/// the next node to serve the session must know whether each was delivered.
+/// the log ignores an append once another node has written under a later epoch.
 pub(super) fn mark_offline_if_settled(
     session: SessionKey,
     sessions: &mut Sessions,
@@ -423,7 +267,7 @@ pub(super) fn mark_offline_if_settled(
     if entry.connection.is_none()
         && !entry.session.has_pending_qos2()
         && let Some(persistent) = &mut entry.persistent
-        && mem::take(&mut persistent.is_going_offline)
+        && persistent.finish_going_offline()
     {
         checkpoint(session, sessions, dispatched, turn);
         let entry = &mut sessions[session];
@@ -458,7 +302,7 @@ mod tests {
                 checkpoints: &mut checkpoints,
             };
             if has_failed {
-                handler.on_result(session, 1, Epoch::default(), None);
+                handler.on_result(session, 1, None);
             }
             handler.on_timer();
             assert_eq!(fixture.proposed().len(), proposals);
@@ -473,8 +317,8 @@ mod tests {
         // Returns the `follows` of the session's checkpoint, if any, and the reactor's cursor.
         let mut period = |read_state, dispatched, is_committed| {
             let persistent = fixture.sessions[key].persistent.as_mut().unwrap();
-            persistent.read_states[0] = read_state;
-            let seq = persistent.last_checkpoint_seq;
+            persistent.set_read_state(0, read_state);
+            let seq = persistent.checkpoints().last_seq();
             let session = fixture.sessions.handle(key);
             checkpoints.schedule(key, &mut fixture.sessions, &mut fixture.turn);
             let mut handler = CheckpointHandler {
@@ -485,7 +329,7 @@ mod tests {
                 checkpoints: &mut checkpoints,
             };
             if is_committed {
-                handler.on_result(session, seq, Epoch::default(), Some(&Reply::Done));
+                handler.on_result(session, seq, Some(&Reply::Done));
             }
             handler.on_timer();
             let mut result = (None, None);

@@ -2,7 +2,8 @@
 //!
 //! An echo comes back through the message log, usually after its PUBACK. A later UNSUBSCRIBE from
 //! the same client must wait for the echo; otherwise the UNSUBSCRIBE would take effect before the
-//! PUBLISH.
+//! PUBLISH. So must a SUBSCRIBE if the message is addressed to this node, which gives it to whoever
+//! subscribes when it arrives.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +22,23 @@ struct Echo {
     shard: u8,
     /// An offset after the echo. `None` until the publish has been acknowledged.
     end: Option<Offset>,
+    is_addressed: bool,
 }
 
 impl Echoes {
     /// Records that `session` expects an echo from `shard`. This replaces the session's earlier
     /// echo, if any, because the latest one is delivered last.
-    pub(crate) fn insert(&mut self, session: SessionKey, shard: u8) {
-        self.0.insert(session, Echo { shard, end: None });
+    pub(crate) fn insert(&mut self, session: SessionKey, shard: u8, is_addressed: bool) {
+        let echo = Echo {
+            shard,
+            end: None,
+            is_addressed: is_addressed || self.is_addressed(session),
+        };
+        self.0.insert(session, echo);
+    }
+
+    pub(crate) fn is_addressed(&self, session: SessionKey) -> bool {
+        self.0.get(&session).is_some_and(|echo| echo.is_addressed)
     }
 
     pub(crate) fn remove(&mut self, session: SessionKey) {
@@ -63,10 +74,13 @@ impl Echoes {
         };
         let shard = usize::from(echo.shard);
         let end = *echo.end.get_or_insert_with(|| appended_end(shard));
+        if echo.is_addressed && dispatched[shard] < end {
+            return;
+        }
         // A full outbound queue drains only on acks from the client, so waiting for the echo could
         // deadlock.
-        let is_paused = persistent.reading != Reading::Active;
-        if is_paused || persistent.read_states[shard].next_offset(dispatched[shard]) >= end {
+        let is_paused = persistent.reading() != Reading::Active;
+        if is_paused || persistent.next_offsets(dispatched)[shard] >= end {
             self.remove(session);
         }
     }

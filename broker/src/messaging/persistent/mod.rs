@@ -15,6 +15,6 @@ mod read;
 mod record;
 
 pub(crate) use append::{Append, AppendHandler, AppendSource, Appender, fits_into_log};
-pub(crate) use checkpoint::{CheckpointHandler, Checkpoints, checkpoint};
+pub(crate) use checkpoint::{CheckpointHandler, Checkpoints};
 pub(crate) use groups::{GroupConsumers, GroupHandler};
-pub(crate) use read::{LogReader, ReadHandler};
+pub(crate) use read::{AddressedMessage, LogReader, ReadHandler};

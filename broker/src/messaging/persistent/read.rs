@@ -3,7 +3,8 @@
 //! The node fetches the *tail* (the newest messages) of each shard once for all its sessions, and
 //! passes each resulting *tail batch* to every reactor. A session that is behind catches up through
 //! separate reads, which merge the shards in the order in which the messages were appended. Its
-//! [`ReadState`] for each shard says which of the two applies.
+//! read state for each shard says which of the two applies. The tail also brings the messages that
+//! are *addressed* to this node's live subscribers.
 //!
 //! There are two queues for these reads. A session starts in the one for recent messages, and moves
 //! to the other if it has more than a quick read returns. The backlog of one session thus delays
@@ -25,7 +26,7 @@ use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
 use crate::state::routing::Recipients;
-use crate::state::session::{PersistentSession, ReadState, Reading, Sessions, Target};
+use crate::state::session::{Reading, Sessions, Target};
 use crate::state::turn::{Effect, Turn};
 use crate::util::handler;
 use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
@@ -97,7 +98,7 @@ impl LogReader {
         let Some(persistent) = entry.persistent.as_mut().filter(|_| is_connected) else {
             return;
         };
-        let depth = match mem::replace(&mut persistent.reading, Reading::Active) {
+        let depth = match persistent.resume() {
             Reading::Active => return,
             Reading::Paused => ReadDepth::All,
             Reading::Stopped => {
@@ -133,9 +134,6 @@ impl LogReader {
         turn: &mut Turn,
     ) {
         self.rewind(session, deferred, sessions);
-        if let Some(window) = sessions[session].replay_window() {
-            window.rewind(deferred);
-        }
         checkpoint::checkpoint(session, sessions, &self.dispatched, turn);
         // Until that checkpoint has committed, the session holds the reactor's cursor back.
         turn.emit(Effect::WentOffline(sessions.handle(session)));
@@ -156,9 +154,6 @@ impl LogReader {
         };
         persistent.assume_sent(&self.dispatched, now);
         let deferred = entry.session.defer_inflight();
-        if let Some(window) = &mut persistent.replay {
-            window.rewind(&deferred);
-        }
         self.rewind(session, &deferred, sessions);
     }
 
@@ -166,7 +161,7 @@ impl LogReader {
     /// QoS 2 publishes all have a result.
     pub(crate) fn go_offline(&self, session: SessionKey, sessions: &mut Sessions, turn: &mut Turn) {
         if let Some(persistent) = &mut sessions[session].persistent {
-            persistent.is_going_offline = true;
+            persistent.begin_going_offline();
             checkpoint::mark_offline_if_settled(session, sessions, &self.dispatched, turn);
         }
     }
@@ -177,15 +172,7 @@ impl LogReader {
         let Some(persistent) = &mut sessions[session].persistent else {
             return;
         };
-        let read_offsets = persistent.next_offsets(&self.dispatched);
-        for (shard, read_offset) in read_offsets.into_iter().enumerate() {
-            let mut deferred = deferred.iter();
-            let deferred = deferred.find(|position| usize::from(position.shard) == shard);
-            let next = deferred.map_or(read_offset, |position| position.offset.min(read_offset));
-            persistent.read_states[shard] = ReadState::catching_up(next);
-        }
-        persistent.reading = Reading::Stopped;
-        persistent.follows = false;
+        persistent.stop(&self.dispatched, deferred);
         self.cancel_catch_up(session);
     }
 
@@ -206,15 +193,9 @@ impl LogReader {
         let Some(persistent) = &entry.persistent else {
             return;
         };
-        let states = (0..).zip(&persistent.read_states).zip(&self.dispatched);
-        let lagging = states.filter(|((_, state), _)| !state.is_tailing());
-        let next = lagging.map(|((shard, state), dispatched)| MessageId {
-            shard,
-            offset: state.next_offset(*dispatched),
-        });
         let cursor = CatchUpCursor {
             client: entry.session.client_id().clone(),
-            next: next.collect(),
+            next: persistent.lagging_positions(),
             claim_revision: entry.epoch.revision(),
         };
         if !cursor.next.is_empty() {
@@ -228,13 +209,13 @@ impl LogReader {
         let Some(persistent) = &mut sessions[session].persistent else {
             return;
         };
-        if persistent.reading != Reading::Active || self.is_queued(session) {
+        if persistent.reading() != Reading::Active || self.is_queued(session) {
             return;
         }
         for (shard, dispatched) in self.dispatched.iter().enumerate() {
             persistent.try_join_tail(shard, *dispatched);
         }
-        if persistent.read_states.iter().any(|state| state.has_gap()) {
+        if persistent.has_gap() {
             self.queue_read(session, ReadDepth::Recent, sessions);
         }
     }
@@ -243,13 +224,8 @@ impl LogReader {
     /// follows, whose new messages would otherwise overtake the older ones of the others.
     fn pause(&mut self, session: SessionKey, sessions: &mut Sessions) {
         self.cancel_catch_up(session);
-        if let Some(persistent) = &mut sessions[session].persistent
-            && persistent.reading == Reading::Active
-        {
-            persistent.reading = Reading::Paused;
-            for (state, dispatched) in persistent.read_states.iter_mut().zip(&self.dispatched) {
-                state.leave_tail(*dispatched);
-            }
+        if let Some(persistent) = &mut sessions[session].persistent {
+            persistent.pause(&self.dispatched);
         }
     }
 
@@ -264,8 +240,12 @@ impl LogReader {
     }
 
     /// Records that the session will get a message that it has published back through `shard`.
-    pub(crate) fn expect_echo(&mut self, session: SessionKey, shard: u8) {
-        self.echoes.insert(session, shard);
+    pub(crate) fn expect_echo(&mut self, session: SessionKey, shard: u8, is_addressed: bool) {
+        self.echoes.insert(session, shard, is_addressed);
+    }
+
+    pub(crate) fn expects_addressed_echo(&self, session: SessionKey) -> bool {
+        self.echoes.is_addressed(session)
     }
 
     pub(crate) fn expects_echo(&self, session: SessionKey) -> bool {
@@ -281,7 +261,6 @@ impl LogReader {
         shared: &Shared,
         turn: &mut Turn,
     ) {
-        checkpoint::checkpoint_after_rejection(session, sessions, &self.dispatched, turn);
         checkpoint::mark_offline_if_settled(session, sessions, &self.dispatched, turn);
         self.wake_if_acked(session, sessions, connections, shared);
     }
@@ -309,6 +288,12 @@ impl LogReader {
     }
 }
 
+/// A message of the tail for this node's live subscribers, and for one member of each of `groups`.
+pub(crate) struct AddressedMessage<'a> {
+    pub(crate) message: MessageRef<'a>,
+    pub(crate) groups: Vec<&'a str>,
+}
+
 pub(crate) struct ReadHandler<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) turn: &'a mut Turn,
@@ -323,8 +308,11 @@ impl ReadHandler<'_> {
     /// Starts a tail batch. Call `deliver_tail_message` for each of its messages, then
     /// `finish_tail_batch`. That may take several turns, but no other batch may start meanwhile.
     pub(crate) fn start_tail_batch(&mut self, batch: &TailBatch) {
+        self.log_reader.open(self.shared);
+        batch
+            .preparation
+            .call_once(|| self.record_pending_retained(batch));
         let reader = &mut *self.log_reader;
-        reader.open(self.shared);
         let shard = usize::from(batch.request.shard);
         let from = reader.dispatched[shard].max(batch.request.from);
         reader.dispatched[shard] = from;
@@ -336,13 +324,12 @@ impl ReadHandler<'_> {
             };
             let claim_revision = entry.epoch.revision();
             let persistent = entry.persistent.as_mut();
-            let is_reading =
-                |state: &&mut Box<PersistentSession>| state.reading != Reading::Stopped;
-            let Some(persistent) = persistent.filter(is_reading) else {
+            let reading = persistent.filter(|state| state.reading() != Reading::Stopped);
+            let Some(persistent) = reading else {
                 continue;
             };
             if batch.covers(claim_revision) {
-                persistent.read_states[shard].cover(from);
+                persistent.cover(shard, from);
                 reader.join_tail_or_read(session.key, self.sessions);
             } else {
                 reader.uncovered[shard].push(session);
@@ -350,32 +337,77 @@ impl ReadHandler<'_> {
         }
     }
 
-    pub(crate) fn deliver_tail_message(&mut self, batch: &TailBatch, fetched: &FetchedMessage<'_>) {
+    /// An addressed message can arrive before the view shows it as retained. New subscribers must
+    /// then not get the previous one.
+    fn record_pending_retained(&self, batch: &TailBatch) {
+        let shared = self.shared;
+        let control = &*shared.control;
+        let now = self.turn.now();
+        for fetched in batch.batch.messages() {
+            if !shared.log.is_addressed_here(fetched.addressees) {
+                continue;
+            }
+            let logged = record::decode(shared, batch.request.shard, &fetched, now);
+            let Some(logged) = logged.filter(|logged| logged.message.meta.retain) else {
+                continue;
+            };
+            let mut is_in_view = false;
+            control.view(&mut |view| is_in_view = view.revision() >= fetched.view_revision);
+            if !is_in_view {
+                shared
+                    .pending_retained
+                    .record(&logged.message, control, now);
+            }
+        }
+    }
+
+    /// Delivers the message to the persistent sessions. Returns it if it is also addressed to this
+    /// node.
+    pub(crate) fn deliver_tail_message<'m>(
+        &mut self,
+        batch: &TailBatch,
+        fetched: &FetchedMessage<'m>,
+    ) -> Option<AddressedMessage<'m>> {
         let shard = batch.request.shard;
         let index = usize::from(shard);
         // If a session defers this message, it continues here.
         self.log_reader.dispatched[index] = fetched.offset;
-        if let Some(logged) = record::decode(self.shared, shard, fetched, self.turn.now()) {
-            let mut recipients = mem::take(&mut self.log_reader.recipients);
-            self.shared.router.read().route_from_log(
-                &logged.message,
-                logged.origin,
-                self.turn.reactor(),
-                self.delivery.router_cache(),
-                self.sessions,
-                &mut recipients,
-            );
-            self.turn.add_work(recipients.targets.len());
-            for target in recipients.targets.drain(..) {
-                self.offer_tail_message(&logged, target);
-            }
-            // The cores count the message in its publisher's backlog until the cursor has passed it.
-            if let Some(session) = recipients.suppressed.take() {
-                self.checkpoints.schedule(session, self.sessions, self.turn);
-            }
-            self.log_reader.recipients = recipients;
+        let logged = record::decode(self.shared, shard, fetched, self.turn.now());
+        if let Some(logged) = &logged {
+            self.offer_to_sessions(logged);
         }
         self.log_reader.dispatched[index] = fetched.offset.next();
+        if !self.shared.log.is_addressed_here(fetched.addressees) {
+            return None;
+        }
+        let local_node = self.shared.log.local_node()?;
+        let addressees = fetched.addressees.iter();
+        let local = addressees.filter(|addressee| addressee.node == local_node);
+        Some(AddressedMessage {
+            message: logged?.message,
+            groups: local.filter_map(|addressee| addressee.group).collect(),
+        })
+    }
+
+    fn offer_to_sessions(&mut self, logged: &LoggedMessage<'_>) {
+        let mut recipients = mem::take(&mut self.log_reader.recipients);
+        self.shared.router.read().route_from_log(
+            &logged.message,
+            logged.origin,
+            self.turn.reactor(),
+            self.delivery.router_cache(),
+            self.sessions,
+            &mut recipients,
+        );
+        self.turn.add_work(recipients.targets.len());
+        for target in recipients.targets.drain(..) {
+            self.offer_tail_message(logged, target);
+        }
+        // The cores count the message in its publisher's backlog until the cursor has passed it.
+        if let Some(session) = recipients.suppressed.take() {
+            self.checkpoints.schedule(session, self.sessions, self.turn);
+        }
+        self.log_reader.recipients = recipients;
     }
 
     /// A session that is not tailing gets the message from a catch-up read instead.
@@ -385,9 +417,8 @@ impl ReadHandler<'_> {
         let Some(persistent) = &mut self.sessions[session].persistent else {
             return;
         };
-        let state = &mut persistent.read_states[usize::from(position.shard)];
-        if !state.on_tail_message(position.offset) {
-            if state.has_gap() {
+        if !persistent.on_tail_message(position) {
+            if persistent.has_gap() {
                 self.log_reader.join_tail_or_read(session, self.sessions);
             }
             return;
@@ -398,7 +429,7 @@ impl ReadHandler<'_> {
         self.log_reader.pause(session, self.sessions);
         // Now that the session has left the tail, this records that it has missed the message.
         if let Some(persistent) = &mut self.sessions[session].persistent {
-            persistent.read_states[usize::from(position.shard)].on_tail_message(position.offset);
+            persistent.on_tail_message(position);
         }
     }
 
@@ -493,7 +524,7 @@ impl ReadHandler<'_> {
         for next in &reads.next {
             let first_deferred = deferred.iter().find(|id| id.shard == next.shard);
             let offset = first_deferred.map_or(next.offset, |id| id.offset);
-            persistent.read_states[usize::from(next.shard)].advance(offset);
+            persistent.advance(next.shard, offset);
         }
         let reader = &mut *self.log_reader;
         if !deferred.is_empty() {
@@ -536,6 +567,7 @@ mod tests {
 
     use super::*;
     use crate::runtime::fixture::Fixture;
+    use crate::state::session::ReadState;
 
     #[test]
     fn disconnect_rewinds_to_the_first_unsent_message_before_going_offline() {
@@ -545,7 +577,7 @@ mod tests {
         reader.init_shards(1);
         reader.dispatched[0] = Offset::new(9);
         let persistent = fixture.sessions[session].persistent.as_mut().unwrap();
-        persistent.read_states[0] = ReadState::tailing();
+        persistent.set_read_state(0, ReadState::tailing());
         let offset = Offset::new(4);
         let packet_id = PacketId::for_log_message(0, 1, offset);
         let unsent = LogPosition {

@@ -49,6 +49,7 @@ impl PublishHandler<'_> {
         let ack_id = self.publishes.pending_acks.add(waiter, 0, false);
         let origin = PublishOrigin {
             detached_ack: Some(ack_id),
+            is_persistent: will.is_persistent,
             ..PublishOrigin::default()
         };
         self.publish(&message, &origin, Some(will));
@@ -158,6 +159,7 @@ mod tests {
             client: ClientId::new("a").unwrap(),
             kind: WillKind::Client,
             author: None,
+            is_persistent: false,
             message: message.to_shared(),
         };
         let mut delivery = LocalDelivery::new(fixture.turn.reactor(), 1);

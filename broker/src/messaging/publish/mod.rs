@@ -6,19 +6,22 @@
 //! acknowledged it and, if it is retained, the Raft command that stores it has committed. It is not
 //! acknowledged while the node is *fenced*, that is, has no valid lease.
 //!
+//! A persistent session may retransmit a QoS 2 message to another node, and only the log can
+//! recognise that. Such a message therefore reaches all its subscribers through the log. So does
+//! the session's QoS 2 will, which must not overtake it.
+//!
 //! Every temporary failure is reported to the session as Server Busy, which makes it close the
 //! connection without an ack, so that the client retransmits. See ADR 0057.
 
 mod detached;
 mod pending_acks;
 mod plan;
-mod release;
 
 use std::mem;
 use std::sync::atomic::Ordering;
 
 use pending_acks::PendingAcks;
-use plan::{Plan, Refusal, RetainAction};
+use plan::{LiveDelivery, Plan, Refusal, RetainAction};
 use quorate_conf::DenyAction;
 use quorate_model::access::UserName;
 use quorate_model::message_log::{Author, Record};
@@ -31,14 +34,12 @@ use quorate_model::state::reply::Reply;
 use quorate_mqtt::codec::write_properties;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
-use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{Accepted, InboundPublish, Input};
+use quorate_mqtt::session::{Accepted, AckToken, InboundPublish, Input};
 use quorate_mqtt::time::MonotonicTime;
 use quorate_sync::ReadGuard;
 
 use crate::internode::message_log::LogWaiter;
-use crate::internode::peers::Transmission;
 use crate::internode::proposals::{AppendSlot, ClientWill, Continuation, ForwardedTo, Publisher};
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
@@ -53,7 +54,7 @@ use crate::state::session::Sessions;
 use crate::state::turn::{Effect, Turn};
 use crate::telemetry::trace::{Subject, TraceKind};
 use crate::util::handler;
-use crate::util::ids::{PendingAckId, SessionHandle, SessionKey};
+use crate::util::ids::{PendingAckId, SessionKey};
 
 /// The publishes in progress on one reactor.
 pub(crate) struct Publishes {
@@ -63,11 +64,10 @@ pub(crate) struct Publishes {
     unconfirmed_events: usize,
 }
 
-/// A packet whose response waits for confirmations, or a detached message.
+/// A publish whose ack waits for confirmations, or a detached message.
 #[derive(Debug)]
 enum Waiter {
     Publish(Publisher),
-    Release(SessionHandle, PacketId),
     Will(Box<WillId>),
     Event,
     Request {
@@ -122,8 +122,8 @@ struct PublishOrigin {
     /// The message is a QoS 2 retransmission that live subscribers have already received.
     is_delivered: bool,
     has_dup_flag: bool,
-    /// Identifies a persistent session's QoS 2 message, so that nodes can discard a second copy.
-    transmission: Option<Transmission>,
+    /// The message, or will, comes from a persistent session.
+    is_persistent: bool,
     /// Collects the confirmations of a detached message, which has no `publisher`.
     detached_ack: Option<PendingAckId>,
     /// The message comes from the admin API, and can therefore be refused.
@@ -206,7 +206,7 @@ impl PublishHandler<'_> {
             publisher: self.publisher(session, inbound),
             is_delivered: inbound.already_delivered,
             has_dup_flag: publish.duplicate,
-            transmission: self.transmission(session, inbound),
+            is_persistent: self.sessions[session].persistent.is_some(),
             detached_ack: None,
             is_request: false,
         };
@@ -243,21 +243,6 @@ impl PublishHandler<'_> {
             pending_ack: None,
             received_at: self.turn.polled_at(),
         })
-    }
-
-    fn transmission(
-        &mut self,
-        session: SessionKey,
-        inbound: &InboundPublish<'_>,
-    ) -> Option<Transmission> {
-        let ack_token = inbound
-            .ack_token
-            .filter(|token| token.qos() == QoS::ExactlyOnce)?;
-        let id = self
-            .append_handler()
-            .publish_id(session, ack_token.packet_id())?;
-        let forwarded = &self.sessions[session].persistent.as_ref()?.forwarded;
-        Some(forwarded.transmission(id, inbound.publish.duplicate))
     }
 
     fn publish(
@@ -324,7 +309,7 @@ impl PublishHandler<'_> {
             Err(refusal) => tracer.record(TraceKind::Dropped, subject, || {
                 format!("refused: {}", refusal.description())
             }),
-            Ok(plan) if plan.is_live => {
+            Ok(plan) if plan.live != LiveDelivery::Done => {
                 tracer.record(TraceKind::Message, subject, || {
                     let retain = if message.meta.retain { " retain" } else { "" };
                     format!("qos={}{retain}", message.meta.qos as u8)
@@ -346,22 +331,26 @@ impl PublishHandler<'_> {
     ) -> Result<Plan, Refusal> {
         let shared = self.shared;
         let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
-        if origin.is_delivered {
-            let log_routes = self
-                .forwarder
-                .routes()
-                .find_log_routes(shared, message.topic);
-            let source = self
-                .append_handler()
-                .source(message, origin.session, ack_token);
-            return Plan::for_retransmission(message, retain_action, log_routes, source);
+        let is_addressed = origin.is_persistent
+            && message.meta.qos == QoS::ExactlyOnce
+            && shared.log.open().is_some();
+        if origin.is_delivered && !is_addressed {
+            return Ok(Plan::for_retransmission(retain_action));
         }
         // Without peers or a message log, only local subscribers can need the message.
-        let has_peers_or_log = shared.peers.has_peers() || shared.log.is_used();
-        let destinations = if has_peers_or_log {
+        let has_peers_or_log = is_addressed || shared.peers.has_peers() || shared.log.is_used();
+        let mut destinations = if has_peers_or_log {
             self.forwarder.find_destinations(shared, router, message)
         } else {
             self.forwarder.clear_destinations()
+        };
+        let live = if is_addressed {
+            let local = (router, self.delivery.router_cache());
+            let routes = self.forwarder.routes();
+            let addressees = routes.address(shared, local, message.topic, &mut destinations);
+            LiveDelivery::Addressed(addressees)
+        } else {
+            LiveDelivery::Direct
         };
         let source = || {
             has_peers_or_log.then(|| shared.log.open()).flatten()?;
@@ -369,7 +358,13 @@ impl PublishHandler<'_> {
                 .source(message, origin.session, ack_token)
         };
         let has_ack = ack_token.is_some() || origin.is_request;
-        Plan::new(message, has_ack, retain_action, destinations, source)
+        Plan::new(
+            message,
+            has_ack,
+            retain_action,
+            (destinations, live),
+            source,
+        )
     }
 
     /// Carries out `plan` under the same router lock that it was made under.
@@ -382,7 +377,12 @@ impl PublishHandler<'_> {
         retain: Option<Command>,
         router: ReadGuard<'_, Router>,
     ) {
-        let is_matched = !plan.is_live || self.route(message, origin, plan, &router);
+        self.expect_echo(message, origin, plan, &router);
+        let is_matched = match plan.live {
+            LiveDelivery::Direct => self.route(message, plan, &router),
+            LiveDelivery::Addressed(_) => plan.log_revision.is_some(),
+            LiveDelivery::Done => true,
+        };
         let publisher = origin
             .publisher
             .map(|publisher| self.expect_confirmations(publisher, plan, is_matched));
@@ -394,6 +394,7 @@ impl PublishHandler<'_> {
         let mut append = plan.append.map(|source| Append {
             record: self.encode_record(message, origin, will),
             source,
+            addressees: plan.addressees().cloned(),
             view_revision: plan.log_revision,
             is_will_or_event: origin.detached_ack.is_some() && !origin.is_request,
             ack_id,
@@ -414,10 +415,7 @@ impl PublishHandler<'_> {
         drop(router);
         // `route` left the local recipients in `self.delivery`, and `plan` left the peers in
         // `self.forwarder`.
-        if plan.is_live {
-            if let Some((transmission, publisher)) = origin.transmission.zip(publisher) {
-                self.track(transmission, &publisher, message);
-            }
+        if plan.live == LiveDelivery::Direct {
             handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
                 .deliver_routed(message);
         }
@@ -425,7 +423,7 @@ impl PublishHandler<'_> {
             handler!(self => ForwardHandler {
                 shared, turn, connections, sessions, delivery, forwarder
             })
-            .forward(message, origin.transmission, ack_id, origin.session);
+            .forward(message, ack_id, origin.session);
         }
         let has_publish_id = plan.append.is_some_and(|source| source.id.is_some());
         if let Some(publisher) = publisher.filter(|_| has_publish_id) {
@@ -485,41 +483,31 @@ impl PublishHandler<'_> {
         record.to_bytes()
     }
 
-    /// Skips the local recipients that already have a QoS 2 message, and records which peers will
-    /// need its release.
-    fn track(
-        &mut self,
-        transmission: Transmission,
-        publisher: &Publisher,
-        message: &MessageRef<'_>,
-    ) {
-        self.delivery
-            .deduplicate(self.shared, transmission, message);
-        if let Some(persistent) = &mut self.sessions[publisher.session.key].persistent {
-            let peers = self.forwarder.routes().peers().collect();
-            let packet_id = publisher.ack_token.packet_id();
-            persistent.forwarded.insert(packet_id, transmission, peers);
-        }
-    }
-
-    /// Collects the local recipients, and returns whether the message has a subscriber anywhere.
-    fn route(
+    /// Makes the publisher's later subscription changes wait for the message, if that may come back
+    /// to it through the log.
+    fn expect_echo(
         &mut self,
         message: &MessageRef<'_>,
         origin: &PublishOrigin,
         plan: &Plan,
         router: &Router,
-    ) -> bool {
-        if let Some((source, session)) = plan.append.zip(origin.session)
-            && router.reads_from_log(
-                self.turn.addr(session),
-                message.topic,
-                self.delivery.router_cache(),
-            )
-        {
-            // A later UNSUBSCRIBE from the publisher must wait for its own message.
-            self.log_reader.expect_echo(session, source.shard);
+    ) {
+        let Some((source, session)) = plan.append.zip(origin.session) else {
+            return;
+        };
+        let is_addressed_here = plan
+            .addressees()
+            .is_some_and(|addressees| self.shared.log.is_addressed_here(addressees.get()));
+        let addr = self.turn.addr(session);
+        let cache = self.delivery.router_cache();
+        if is_addressed_here || router.reads_from_log(addr, message.topic, cache) {
+            self.log_reader
+                .expect_echo(session, source.shard, is_addressed_here);
         }
+    }
+
+    /// Collects the local recipients, and returns whether the message has a subscriber anywhere.
+    fn route(&mut self, message: &MessageRef<'_>, plan: &Plan, router: &Router) -> bool {
         let groups = GroupSelection::AllExcept(self.forwarder.routes().excluded_groups());
         self.delivery.route(router, message, groups, self.sessions)
             || plan.peer_count > 0
@@ -537,7 +525,7 @@ impl PublishHandler<'_> {
         publisher.is_matched = is_matched;
         let remote_acks = plan.remote_acks();
         let is_fenced = self.turn.is_fenced();
-        if remote_acks > 0 || is_fenced && plan.is_live {
+        if remote_acks > 0 || is_fenced && plan.live != LiveDelivery::Done {
             let pending_acks = &mut self.publishes.pending_acks;
             let waiter = Waiter::Publish(publisher);
             publisher.pending_ack = Some(pending_acks.add(waiter, remote_acks, is_fenced));
@@ -554,16 +542,18 @@ impl PublishHandler<'_> {
         publisher: Option<Publisher>,
         detached_ack: Option<PendingAckId>,
     ) {
-        let mut forwarded_to = None;
-        if plan.is_live {
+        if plan.live != LiveDelivery::Done {
             // Supersede any retained message for this topic that a peer has forwarded but that the
             // view does not show yet.
             let control = &*self.shared.control;
             self.shared
                 .pending_retained
                 .record_local(message, control, self.turn.now());
-            forwarded_to = self.forwarder.routes().forwarded_to(&command);
         }
+        let forwarded_to = match plan.live {
+            LiveDelivery::Direct => self.forwarder.routes().forwarded_to(&command),
+            LiveDelivery::Addressed(_) | LiveDelivery::Done => None,
+        };
         let filters = self.forwarder.routes().logged_for();
         let append_slot =
             append.map(|append| self.appender.queue_retained(message.topic, filters, append));
@@ -598,6 +588,11 @@ impl PublishHandler<'_> {
             (None, Some(ack_id)) if origin.is_request => self.fail_with(ack_id, reason),
             _ => panic!("a publish without an ack was refused: {refusal:?}"),
         }
+    }
+
+    /// Handles a PUBREL. `reason` is the session's result of looking up the packet ID.
+    pub(crate) fn release(&mut self, session: SessionKey, ack_token: AckToken, reason: ReasonCode) {
+        self.append_handler().release(session, ack_token, reason);
     }
 
     /// Unblocks a log append that was waiting for its retain command to finish.
@@ -679,9 +674,6 @@ impl PublishHandler<'_> {
     pub(crate) fn confirm_and_expect(&mut self, ack_id: PendingAckId, extra: usize) {
         match self.publishes.pending_acks.confirm(ack_id, extra) {
             Some(Waiter::Publish(publisher)) => self.accept(&publisher),
-            Some(Waiter::Release(session, packet_id)) => {
-                self.on_released_by_peers(session, packet_id, ack_id);
-            }
             Some(Waiter::Will(id)) => self.turn.remove_will(*id),
             Some(Waiter::Event) => self.publishes.unconfirmed_events -= 1,
             Some(Waiter::Request { reply, is_matched }) => _ = reply.send(Ok(is_matched)),
@@ -715,7 +707,7 @@ impl PublishHandler<'_> {
     /// Fails a publish in place of one of its confirmations, unless it has been answered.
     fn fail_with(&mut self, ack_id: PendingAckId, reason: ReasonCode) {
         // If every other destination has confirmed a QoS 2 message, its retransmission need only be
-        // stored. Otherwise it goes everywhere again, and is deduplicated as after a node failure.
+        // stored. Otherwise it goes everywhere again.
         let is_delivered = self.publishes.pending_acks.is_last(ack_id);
         match self.publishes.pending_acks.remove(ack_id) {
             Some(Waiter::Publish(publisher)) => {
@@ -735,7 +727,7 @@ impl PublishHandler<'_> {
                     .fetch_add(1, Ordering::Relaxed);
             }
             Some(Waiter::Request { reply, .. }) => _ = reply.send(Err(reason)),
-            Some(Waiter::Release(..)) | None => {}
+            None => {}
         }
     }
 
@@ -766,7 +758,7 @@ impl PublishHandler<'_> {
         self.sessions
             .notify(session, input, self.connections, self.turn);
         for packet_id in self.sessions[session].session.take_sent_rejections() {
-            self.release_rejected(session, packet_id);
+            self.append_handler().release_rejected(session, packet_id);
         }
         self.log_reader.on_publish_answered(
             session,

@@ -1,7 +1,6 @@
 //! Delays a publisher's PUBACK or PUBREC until the message has been confirmed by this node, by the
 //! peers it was forwarded to and, if persistent sessions need it, by the message log. While the
-//! node is fenced, the acks of new publishes are withheld too. A PUBCOMP waits for peers in the
-//! same way.
+//! node is fenced, the acks of new publishes are withheld too.
 
 use crate::util::Slab;
 use crate::util::ids::PendingAckId;

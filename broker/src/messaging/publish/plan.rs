@@ -1,6 +1,7 @@
 //! Decides what to do with a published message, given where it must go.
 
 use quorate_model::ids::Revision;
+use quorate_model::message_log::AddresseesBuf;
 use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageRef;
 
@@ -17,17 +18,28 @@ pub(super) enum RetainAction {
     Overloaded,
 }
 
-#[derive(Clone, Copy, Debug)]
+/// How a message reaches the subscribers that do not read it from the log themselves.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum LiveDelivery {
+    /// This node delivers it, and forwards it to the peers.
+    Direct,
+    /// The log passes it to these nodes, unless it is a retransmission.
+    Addressed(AddresseesBuf),
+    /// They have received an earlier transmission.
+    Done,
+}
+
+#[derive(Debug)]
 pub(super) struct Plan {
-    /// Whether subscribers and peers get the message now. False if they already have it.
-    pub(super) is_live: bool,
+    pub(super) live: LiveDelivery,
     pub(super) peer_count: usize,
     pub(super) retain_action: RetainAction,
     /// Set if the message may be appended to the log. A retained message is appended only after its
-    /// retain command has committed, and only if a persistent subscription matches by then.
+    /// retain command has committed, and only if a persistent subscription or an addressee needs it
+    /// by then.
     pub(super) append: Option<AppendSource>,
-    /// Set if a persistent subscription needs the message in the log. It is the revision of the
-    /// view in which that subscription was found.
+    /// Set if a persistent subscription or an addressee needs the message in the log. It is the
+    /// revision of the view in which that was found.
     pub(super) log_revision: Option<Revision>,
 }
 
@@ -63,7 +75,7 @@ impl Plan {
         message: &MessageRef<'_>,
         has_ack: bool,
         retain_action: RetainAction,
-        destinations: Destinations,
+        (destinations, live): (Destinations, LiveDelivery),
         source: impl FnOnce() -> Option<AppendSource>,
     ) -> Result<Self, Refusal> {
         let Destinations {
@@ -99,7 +111,7 @@ impl Plan {
             }
         }
         Ok(Self {
-            is_live: true,
+            live,
             peer_count,
             retain_action,
             append: append.filter(|_| !is_unloggable),
@@ -107,28 +119,23 @@ impl Plan {
         })
     }
 
-    /// Plans a retransmission that live subscribers have already received. It may still need to be
-    /// retained or appended to the log, which deduplicates it.
-    pub(super) fn for_retransmission(
-        message: &MessageRef<'_>,
-        retain_action: RetainAction,
-        log_routes: Destinations,
-        source: Option<AppendSource>,
-    ) -> Result<Self, Refusal> {
-        let log_revision = log_routes.log_revision;
-        let fits = fits_into_log(message, log_routes.filter_bytes);
-        // Without a deduplication ID, the log could store the message twice.
-        let append = source.filter(|source| source.id.is_some() && fits);
-        if append.is_some() && log_routes.is_unknown {
-            return Err(Refusal::Temporary);
-        }
-        Ok(Self {
-            is_live: false,
+    /// Plans a retransmission that subscribers have already received, but that may still need to
+    /// be retained.
+    pub(super) const fn for_retransmission(retain_action: RetainAction) -> Self {
+        Self {
+            live: LiveDelivery::Done,
             peer_count: 0,
             retain_action,
-            append: append.filter(|_| may_need_log(retain_action, log_revision)),
-            log_revision,
-        })
+            append: None,
+            log_revision: None,
+        }
+    }
+
+    pub(super) const fn addressees(&self) -> Option<&AddresseesBuf> {
+        match &self.live {
+            LiveDelivery::Addressed(addressees) => Some(addressees),
+            LiveDelivery::Direct | LiveDelivery::Done => None,
+        }
     }
 
     /// Lists the message's destinations, for a trace.
@@ -179,7 +186,13 @@ mod tests {
     ) -> Result<usize, Refusal> {
         let message = message(QoS::AtLeastOnce, b"");
         let source = Some(AppendSource::default());
-        let plan = Plan::new(&message, has_ack, retain_action, destinations, || source);
+        let plan = Plan::new(
+            &message,
+            has_ack,
+            retain_action,
+            (destinations, LiveDelivery::Direct),
+            || source,
+        );
         plan.map(|plan| plan.remote_acks())
     }
 
@@ -210,14 +223,5 @@ mod tests {
         assert_eq!(result, Err(Refusal::OverRetainedQuota));
         let result = plan(true, RetainAction::Overloaded, none);
         assert_eq!(result, Err(Refusal::Temporary));
-    }
-
-    #[test]
-    fn retransmission_is_not_appended_without_a_deduplication_id() {
-        let message = message(QoS::ExactlyOnce, b"");
-        let source = Some(AppendSource::default());
-        let none = Destinations::default();
-        let plan = Plan::for_retransmission(&message, RetainAction::Propose, none, source).unwrap();
-        assert!(!plan.is_live && plan.append.is_none());
     }
 }

@@ -22,7 +22,7 @@
 //! before the subscription and arrived as a hint, because that copy lacked the RETAIN flag.
 //!
 //! A persistent session's QoS 1 and 2 messages pass through its `ReplayWindow`, so that another
-//! node can resend them.
+//! node can resend them, even if they have been replaced meanwhile.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU32;
@@ -30,11 +30,11 @@ use std::num::NonZeroU32;
 use quorate_model::ids::{Revision, Timestamp};
 use quorate_model::retained::scan::ScanResult;
 use quorate_model::retained::{QoS, Retained};
-use quorate_model::session::replay::ReplayedMessage;
+use quorate_model::session::replay::{ReplayKey, ReplayedMessage};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
-use quorate_mqtt::session::{DeliveryOutcome, Input};
+use quorate_mqtt::session::{DeliveryOutcome, Input, LogPosition};
 use quorate_mqtt::time::MonotonicTime;
 
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
@@ -143,26 +143,21 @@ impl ReplayHandler<'_> {
         &mut self,
         session: SessionKey,
         slot: u32,
-        replays: &[(TopicFilter, RetainedCursor)],
+        replays: &[(ReplayKey, RetainedCursor)],
     ) -> bool {
-        let mut is_reserved = false;
-        for (filter, cursor) in replays {
-            if cursor.qos != QoS::AtMostOnce
-                && self.may_match_retained(filter)
-                && let Some(persistent) = &mut self.sessions[session].persistent
-            {
-                let window = persistent.replay.get_or_insert_default();
-                if !window.reserve(slot, cursor.to_scan(filter)) {
-                    break;
-                }
-                is_reserved = true;
-            }
-        }
-        if is_reserved {
-            self.turn
-                .emit(Effect::Checkpoint(self.sessions.handle(session)));
-        }
-        is_reserved
+        let reliable = replays.iter().filter(|(key, cursor)| {
+            cursor.qos != QoS::AtMostOnce && self.may_match_retained(&key.filter)
+        });
+        let Some(first) = reliable.map(|(key, _)| key).min() else {
+            return false;
+        };
+        let Some(persistent) = &mut self.sessions[session].persistent else {
+            return false;
+        };
+        persistent.open_replay_window().reserve(slot, first.clone());
+        self.turn
+            .emit(Effect::Checkpoint(self.sessions.handle(session)));
+        true
     }
 
     fn may_match_retained(&self, filter: &TopicFilter) -> bool {
@@ -181,13 +176,13 @@ impl ReplayHandler<'_> {
         &mut self,
         session: SessionKey,
         slot: u32,
-        replays: Vec<(TopicFilter, RetainedCursor)>,
+        replays: Vec<(ReplayKey, RetainedCursor)>,
     ) {
         if let Some(window) = self.sessions[session].replay_window() {
             window.cancel_reservations(slot);
         }
-        for (filter, cursor) in &replays {
-            self.send_statistics(session, filter, cursor);
+        for (key, cursor) in &replays {
+            self.send_statistics(session, &key.filter, cursor);
         }
         // Avoid allocating replay state needlessly, which matters in a burst of subscriptions.
         if !replays.is_empty() && self.is_anything_retained() {
@@ -199,9 +194,9 @@ impl ReplayHandler<'_> {
             let session_replays = self.sessions[session]
                 .retained_cursors
                 .get_or_insert_default();
-            for (filter, mut cursor) in replays {
+            for (key, mut cursor) in replays {
                 cursor.always_send_through = always_send_through;
-                session_replays.insert(filter, cursor);
+                session_replays.insert(key, cursor);
             }
         }
         if self.sessions[session].is_replaying() {
@@ -286,13 +281,7 @@ impl ReplayHandler<'_> {
         let Some(persistent) = &mut entry.persistent else {
             return;
         };
-        persistent.replay.take_if(|window| window.is_empty());
-        let needs_checkpoint = match &persistent.replay {
-            Some(window) => window.needs_checkpoint(),
-            // The replays have finished, and must not be resumed.
-            None => entry.retained_cursors.is_none() && persistent.last_checkpoint.replay.is_some(),
-        };
-        if needs_checkpoint {
+        if persistent.settle_replays(entry.retained_cursors.is_some()) {
             self.turn.emit(Effect::Checkpoint(handle));
         }
     }
@@ -300,56 +289,71 @@ impl ReplayHandler<'_> {
     /// Passes the stored messages of a persistent session's window to the session, and removes the
     /// acknowledged ones.
     fn send_window(&mut self, session: SessionKey) {
-        let shared = self.shared;
-        let control = &*self.shared.control;
-        while self.can_send_now(session)
-            && let Some(window) = self.sessions[session].replay_window()
+        while let Some(window) = self.window(session)
             && let Some((position, message)) = window.next_message()
         {
-            let topic = &message.topic;
-            // A message that has been replaced, or is about to be, must not follow its successor,
-            // which the session gets as it is published.
-            let pending = &shared.pending_retained;
-            let is_being_replaced = shared.proposals.is_retain_pending(topic)
-                || pending.has_newer_pending(topic, 0, control, self.turn.now());
-            let time = Timestamp::default();
-            let mut has_view = false;
-            let mut outcome = None;
-            control.view(&mut |view| {
-                has_view = true;
-                if let Some(retained) = view.retained(topic)
-                    && retained.revision == message.revision
-                    && !is_being_replaced
-                {
-                    let subscription_id = NonZeroU32::new(message.subscription_id);
-                    let target = Target::new(session, message.qos, true, subscription_id);
-                    let stamp = LogStamp { position, time };
-                    outcome = Some(self.deliver(target, topic, retained, Some(stamp)));
-                }
-            });
-            if !has_view || outcome == Some(DeliveryOutcome::Deferred) {
+            // Messages that are resent may queue, so that they precede their successors in the log.
+            let is_resent = window.may_have_been_sent(position.offset);
+            let may_queue = is_resent && self.sessions[session].connection.is_some();
+            if !may_queue && !self.can_send_now(session) {
                 break;
             }
-            if outcome.is_none()
-                && message.qos == QoS::ExactlyOnce
-                && let Some(persistent) = &self.sessions[session].persistent
-                && persistent.may_have_been_sent(position, time)
-            {
-                // The client may hold the packet ID, and would take its next use for a duplicate.
-                self.sessions[session].session.release_unsent(position);
-                self.sessions
-                    .notify(session, Input::Writable, self.connections, self.turn);
+            if !self.send_from_window(session, position, &message, is_resent) {
+                break;
             }
             if let Some(window) = self.sessions[session].replay_window() {
                 window.mark_sent();
             }
         }
-        let entry = &mut self.sessions[session];
-        if let Some(persistent) = &mut entry.persistent
-            && let Some(window) = &mut persistent.replay
-        {
-            window.trim(&mut entry.session);
+        self.sessions[session].trim_replay_window();
+    }
+
+    /// Sends or skips one message. Returns false if that has to be tried again.
+    fn send_from_window(
+        &mut self,
+        session: SessionKey,
+        position: LogPosition,
+        message: &ReplayedMessage,
+        is_resent: bool,
+    ) -> bool {
+        let shared = self.shared;
+        let control = &*shared.control;
+        let topic = &message.topic;
+        // A message that has been replaced, or is about to be, must not follow its successor, which
+        // the session gets as it is published. One that the client may hold is owed all the same.
+        let is_owed = is_resent && !message.is_overtaken;
+        let pending = &shared.pending_retained;
+        let is_being_replaced = shared.proposals.is_retain_pending(topic)
+            || pending.has_newer_pending(topic, 0, control, self.turn.now());
+        let mut has_view = false;
+        let mut outcome = None;
+        control.view(&mut |view| {
+            has_view = true;
+            let current = view.retained(topic);
+            let current = current.filter(|retained| retained.revision == message.revision);
+            let retained = if is_owed {
+                current.or_else(|| view.replaced_retained(topic, message.revision))
+            } else {
+                current.filter(|_| !is_being_replaced)
+            };
+            if let Some(retained) = retained {
+                let subscription_id = NonZeroU32::new(message.subscription_id);
+                let target = Target::new(session, message.qos, true, subscription_id);
+                let time = Timestamp::default();
+                let stamp = LogStamp { position, time };
+                outcome = Some(self.deliver(target, topic, retained, Some(stamp)));
+            }
+        });
+        if !has_view || outcome == Some(DeliveryOutcome::Deferred) {
+            return false;
         }
+        if outcome.is_none() && is_resent && message.qos == QoS::ExactlyOnce {
+            // The client may hold the packet ID, and would take its next use for a duplicate.
+            self.sessions[session].session.release_unsent(position);
+            self.sessions
+                .notify(session, Input::Writable, self.connections, self.turn);
+        }
+        true
     }
 
     fn advance_scans(&mut self, session: SessionKey) {
@@ -357,8 +361,10 @@ impl ReplayHandler<'_> {
             return;
         };
         while self.can_scan(session)
-            && let Some((filter, cursor, delivered_live)) = cursors.current()
+            && let Some((key, cursor, delivered_live)) = cursors.current()
+            && !self.follows_reserved_scan(session, key)
         {
+            let filter = &key.filter;
             let shared = self.shared;
             let control = &*shared.control;
             let pending = &shared.pending_retained;
@@ -487,9 +493,17 @@ impl ReplayHandler<'_> {
 
     /// Whether the session can take the next message that a scan finds.
     fn can_scan(&self, session: SessionKey) -> bool {
-        let persistent = self.sessions[session].persistent.as_ref();
-        let window = persistent.and_then(|persistent| persistent.replay.as_deref());
-        self.can_send_now(session) && window.is_none_or(ReplayWindow::has_room)
+        self.can_send_now(session) && self.window(session).is_none_or(ReplayWindow::has_room)
+    }
+
+    /// Whether the scan `key` must wait for the SUBACK of an earlier SUBSCRIBE.
+    fn follows_reserved_scan(&self, session: SessionKey, key: &ReplayKey) -> bool {
+        let reserved = self.window(session).and_then(ReplayWindow::first_reserved);
+        reserved.is_some_and(|reserved| reserved < key)
+    }
+
+    fn window(&self, session: SessionKey) -> Option<&ReplayWindow> {
+        self.sessions[session].persistent.as_ref()?.replay_window()
     }
 
     /// Whether a message would be sent at once rather than queued.
@@ -512,12 +526,13 @@ impl ReplayHandler<'_> {
         let qos = cursor.qos.min(retained.message.qos);
         match &mut self.sessions[session].persistent {
             Some(persistent) if qos != QoS::AtMostOnce => {
-                let window = persistent.replay.get_or_insert_default();
+                let window = persistent.open_replay_window();
                 window.push(ReplayedMessage {
                     topic: topic.clone(),
                     revision: retained.revision,
                     qos,
                     subscription_id: cursor.subscription_id.map_or(0, NonZeroU32::get),
+                    is_overtaken: false,
                 });
             }
             _ => {

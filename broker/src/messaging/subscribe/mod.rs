@@ -33,9 +33,9 @@ pub(crate) use deferred_batches::DeferredBatches;
 use foldhash::fast::RandomState;
 use pending::{
     OpenRequests, PendingFilter, PendingSubscribe, PendingSubscribes, PendingUnsubscribe, Stage,
-    Wait,
+    Wait, requests_retained,
 };
-use quorate_model::ids::{Offset, Revision};
+use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
 use quorate_model::session::SubscriptionRequest;
 use quorate_model::state::command::Command;
@@ -55,7 +55,6 @@ use crate::internode::control_plane::BRIEF_VISIBILITY_WAIT;
 use crate::internode::proposals::{Continuation, FilterSlot, Unsubscription};
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::delivery::LocalDelivery;
-use crate::messaging::persistent;
 use crate::messaging::retained::{ReplayHandler, Replays};
 use crate::shared::Shared;
 use crate::state::connection::Connections;
@@ -119,8 +118,6 @@ pub(crate) struct SubscribeHandler<'a> {
     pub(crate) sessions: &'a mut Sessions,
     pub(crate) delivery: &'a mut LocalDelivery,
     pub(crate) replays: &'a mut Replays,
-    /// How far this reactor has delivered each shard of the message log. Checkpoints record it.
-    pub(crate) dispatched: &'a [Offset],
     pub(crate) subscriptions: &'a mut Subscriptions,
 }
 
@@ -272,9 +269,6 @@ impl SubscribeHandler<'_> {
                 .router
                 .read()
                 .is_logged(self.turn.addr(session), &filter);
-        if was_logged {
-            self.checkpoint_deliveries(session);
-        }
         let needs_durability = is_persistent && options.qos != QoS::AtMostOnce;
         let is_logged = was_logged || needs_durability && filter.share_group().is_none();
         let subscriber = Subscriber {
@@ -371,6 +365,7 @@ impl SubscribeHandler<'_> {
     }
 
     /// Proposes the command that stores a persistent session's subscription in the cluster state.
+    /// Call this before adding the filter to the session.
     fn store_subscription(
         &mut self,
         filter: &TopicFilter,
@@ -378,11 +373,13 @@ impl SubscribeHandler<'_> {
         slot: FilterSlot,
     ) {
         let entry = &mut self.sessions[subscriber.addr.session];
+        let existed = entry.filters.contains(filter);
         let command = Command::Subscribe {
             client: entry.session.client_id().clone(),
             request: SubscriptionRequest {
                 epoch: entry.epoch,
                 subscription: subscriber.to_subscription(filter),
+                wants_retained: requests_retained(filter, subscriber.options, existed),
             },
         };
         entry.propose(command, Continuation::Subscription(slot), self.turn);
@@ -429,9 +426,7 @@ impl SubscribeHandler<'_> {
             Some(Reply::Subscribed { since }) => {
                 // For a repeated subscription, `since` is older than `revision`.
                 pending_filter.stored_since = *since;
-                if pending_filter.is_logged {
-                    pending_filter.logged_since = revision;
-                }
+                pending_filter.stored_at = revision;
             }
             _ => pending_filter.refuse(),
         }
@@ -642,7 +637,7 @@ impl SubscribeHandler<'_> {
         self.acknowledge(session, connection, &Packet::SubAck(suback));
         // The client may have unsubscribed from a filter while the SUBSCRIBE was pending.
         let subscribed = &self.sessions[session.key].filters;
-        replays.retain(|(filter, _)| subscribed.contains(filter));
+        replays.retain(|(key, _)| subscribed.contains(&key.filter));
         self.replay_handler().start(session.key, slot, replays);
     }
 
@@ -715,17 +710,6 @@ impl SubscribeHandler<'_> {
         true
     }
 
-    /// Records the unfinished deliveries of a persistent session whose subscription changes,
-    /// because another node could not derive them from the remaining subscriptions. Call this
-    /// before proposing the change: once the change has committed, the client may move.
-    fn checkpoint_deliveries(&mut self, session: SessionKey) {
-        let unfinished = self.sessions[session].session.on_subscription_changed();
-        if unfinished > 0 {
-            self.turn.add_work(unfinished);
-            persistent::checkpoint(session, self.sessions, self.dispatched, self.turn);
-        }
-    }
-
     /// Removes the subscription from the cluster state, unless the session has ended or subscribed
     /// again.
     fn propose_unsubscribe(&mut self, unsubscription: Unsubscription) {
@@ -733,7 +717,6 @@ impl SubscribeHandler<'_> {
         if entry.is_none_or(|entry| entry.filters.contains(&unsubscription.filter)) {
             return self.on_unsubscribe_done(unsubscription.unsubscribe_slot);
         }
-        self.checkpoint_deliveries(unsubscription.session.key);
         let entry = &mut self.sessions[unsubscription.session.key];
         let command = Command::Unsubscribe {
             client: entry.session.client_id().clone(),
@@ -801,49 +784,4 @@ impl SubscribeHandler<'_> {
 fn reason_codes(codes: &[u8]) -> ReasonCodes<'_> {
     ReasonCodes::new(codes)
         .unwrap_or_else(|| panic!("broker produced invalid reason codes: {codes:?}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_mqtt::packet_id::PacketId;
-    use quorate_mqtt::session::LogPosition;
-
-    use super::*;
-    use crate::runtime::fixture::Fixture;
-    use crate::util::ids::ReactorNumber;
-
-    #[test]
-    fn unfinished_qos_2_delivery_is_checkpointed_before_the_unsubscribe() {
-        let mut fixture = Fixture::new();
-        let session = fixture.persistent_session("a");
-        let filter = TopicFilter::new("t").unwrap();
-        let offset = Offset::default();
-        let entry = &mut fixture.sessions[session];
-        entry.filters.insert(filter.clone());
-        entry.session.restore_unconfirmed(LogPosition {
-            shard: 0,
-            offset,
-            packet_id: PacketId::for_log_message(0, 1, offset),
-        });
-        SubscribeHandler {
-            shared: &fixture.shared,
-            turn: &mut fixture.turn,
-            connections: &mut fixture.connections,
-            sessions: &mut fixture.sessions,
-            delivery: &mut LocalDelivery::new(ReactorNumber::new(0), 1),
-            replays: &mut Replays::default(),
-            dispatched: &[offset],
-            subscriptions: &mut Subscriptions::default(),
-        }
-        .remove_subscription(session, &filter, None);
-        let proposed = fixture.proposed();
-        let [
-            Command::CommitCursors { checkpoint, .. },
-            Command::Unsubscribe { .. },
-        ] = &proposed[..]
-        else {
-            panic!("{proposed:?}");
-        };
-        assert_eq!(checkpoint.cursors[0].unconfirmed, [offset]);
-    }
 }

@@ -6,13 +6,13 @@ use std::num::NonZeroU32;
 use foldhash::fast::RandomState;
 use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
+use quorate_model::session::replay::ReplayKey;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::state::routing::Subscriber;
 use crate::state::session::RetainedCursor;
 use crate::util::Slab;
 use crate::util::ids::{ConnectionKey, SessionHandle};
@@ -228,16 +228,25 @@ impl PendingSubscribe {
 
     /// The replays that follow the SUBACK. Each first waits for the pending retained messages up to
     /// `wait_for_seq`.
-    pub(super) fn replays(&self, wait_for_seq: u64) -> Vec<(TopicFilter, RetainedCursor)> {
+    pub(super) fn replays(&self, wait_for_seq: u64) -> Vec<(ReplayKey, RetainedCursor)> {
         let filters = self.filters.iter().filter(|filter| filter.wants_retained());
         let replays = filters.map(|filter| {
             let qos = filter.options.qos;
             let id = self.subscription_id;
+            let logged_since = if filter.is_logged {
+                filter.stored_at
+            } else {
+                Revision::default()
+            };
             let cursor = RetainedCursor {
                 wait_for_seq,
-                ..RetainedCursor::new(qos, id, filter.logged_since)
+                ..RetainedCursor::new(qos, id, logged_since)
             };
-            (filter.filter.clone(), cursor)
+            let key = ReplayKey {
+                requested_at: filter.stored_at,
+                filter: filter.filter.clone(),
+            };
+            (key, cursor)
         });
         replays.collect()
     }
@@ -262,9 +271,8 @@ pub(super) struct PendingFilter {
     pub(super) has_own_barrier: bool,
     /// The session is persistent and receives this filter's messages from the message log.
     pub(super) is_logged: bool,
-    /// If `is_logged`, the revision after which messages come from the message log. Set when the
-    /// subscription commits.
-    pub(super) logged_since: Revision,
+    /// The revision that stored this request in the persistent session, or else zero.
+    pub(super) stored_at: Revision,
     /// The revision that added this node's route. Zero if the route is visible or not needed.
     pub(super) route_revision: Revision,
     /// The revision from which the persistent session has had the subscription.
@@ -284,7 +292,7 @@ impl PendingFilter {
             survives_rejection: false,
             has_own_barrier: false,
             is_logged: false,
-            logged_since: Subscriber::LIVE,
+            stored_at: Revision::default(),
             route_revision: Revision::default(),
             stored_since: Revision::default(),
             reason_code,
@@ -317,13 +325,22 @@ impl PendingFilter {
 
     /// Whether to send retained messages after the SUBACK. Shared subscriptions get none.
     pub(super) fn wants_retained(&self) -> bool {
-        let is_requested = match self.options.retain_handling {
-            RetainHandling::Always => true,
-            RetainHandling::IfNew => !self.existed,
-            RetainHandling::Never => false,
-        };
-        is_requested && self.is_granted() && self.filter.share_group().is_none()
+        self.is_granted() && requests_retained(&self.filter, self.options, self.existed)
     }
+}
+
+/// `existed` means that the session was already subscribed to `filter`.
+pub(super) fn requests_retained(
+    filter: &TopicFilter,
+    options: SubscriptionOptions,
+    existed: bool,
+) -> bool {
+    let is_requested = match options.retain_handling {
+        RetainHandling::Always => true,
+        RetainHandling::IfNew => !existed,
+        RetainHandling::Never => false,
+    };
+    is_requested && filter.share_group().is_none()
 }
 
 /// An UNSUBSCRIBE that awaits its UNSUBACK.

@@ -50,7 +50,8 @@ pub(crate) struct Barriers {
     pub(crate) awaits_policy: bool,
     /// The session is persistent, and some of its publishes are unacknowledged, so they may not be
     /// in the message log yet. That log is the replicated store from which persistent sessions
-    /// read. A subscription change handled now could take effect before those publishes.
+    /// read. Or one has yet to return from the log to this node's live subscribers. A subscription
+    /// change handled now could take effect before those publishes.
     pub(crate) has_unlogged_publishes: bool,
     /// The session has published to its own subscription and not yet read the message back from the
     /// log. An UNSUBSCRIBE handled now would take effect before that PUBLISH.

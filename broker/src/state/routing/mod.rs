@@ -393,6 +393,28 @@ impl Router {
         self.remove_logged_targets(message, recipients);
     }
 
+    /// Returns whether `topic` has live subscribers outside of groups, and which of the selected
+    /// groups it matches.
+    pub(crate) fn live_matches(
+        &self,
+        topic: &str,
+        groups: GroupSelection<'_>,
+        cache: &mut RouterCache,
+    ) -> (bool, Vec<&TopicFilter>) {
+        let mut has_subscribers = false;
+        let mut matching_groups = Vec::new();
+        for key in cache.matches(&self.index, topic) {
+            let pattern = &self.patterns[key.0];
+            has_subscribers |= pattern.has_live_subscribers();
+            for group in pattern.groups() {
+                if groups.contains(group.identity.number) {
+                    matching_groups.push(&group.identity.filter);
+                }
+            }
+        }
+        (has_subscribers, matching_groups)
+    }
+
     /// Returns whether messages of this QoS reach logged subscriptions through the message log.
     pub(crate) fn is_logged_qos(&self, qos: QoS) -> bool {
         self.keep_qos_0 || qos != QoS::AtMostOnce

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_model::stable_hash::ClientHash;
 use quorate_mqtt::message::{MessageRef, SessionNumber};
-use quorate_mqtt::session::{DeliveryLease, GroupIdentity, GroupNumber};
+use quorate_mqtt::session::{DeliveryLease, GroupIdentity};
 
 use super::group::Member;
 use super::subscriber::Subscriber;
@@ -72,25 +72,6 @@ impl Recipients {
                 None => self.targets.push(subscriber.target(None)),
             }
         }
-    }
-
-    /// The shared subscriptions for which a member was chosen.
-    pub(crate) fn groups(&self) -> Vec<GroupNumber> {
-        let remote = self.remote_members.iter().map(|member| &member.target);
-        let targets = self.targets.iter().chain(remote);
-        targets.filter_map(Target::group_number).collect()
-    }
-
-    /// Removes all recipients except the members chosen for `groups`, which must be sorted.
-    pub(crate) fn keep_only_groups(&mut self, groups: &[GroupNumber]) {
-        let is_kept = |target: &Target| {
-            target
-                .group_number()
-                .is_some_and(|group| groups.binary_search(&group).is_ok())
-        };
-        self.targets.retain(is_kept);
-        self.remote_members.retain(|member| is_kept(&member.target));
-        self.other_reactors = ReactorSet::default();
     }
 
     /// Attaches `lease` to every target. The lease stands for one shared subscription message that

@@ -4,9 +4,9 @@
 //! The other modules hold the parts of a [`SessionEntry`], which higher layers advance.
 
 mod access;
+mod checkpoint_state;
 mod drops;
 mod filter_set;
-mod forwarded_qos2;
 mod pace;
 mod packet_trace;
 mod persistent;
@@ -15,6 +15,7 @@ mod replay_window;
 mod retained_cursor;
 mod target;
 
+use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,19 +25,17 @@ use drops::Drops;
 pub(crate) use drops::Loss;
 pub(crate) use filter_set::{FilterSet, group_cost};
 use foldhash::fast::FixedState;
-pub(crate) use forwarded_qos2::PendingRelease;
 use hashbrown::HashTable;
 use pace::Pace;
 use packet_trace::TracingOutbox;
 pub(crate) use packet_trace::trace_packet;
-pub(crate) use persistent::{
-    LogStamp, PendingPubcomp, PersistentSession, awaiting_pubrel, qos2_positions,
-};
+pub(crate) use persistent::{LogStamp, PersistentSession, Progress, qos2_positions};
 use quorate_auth::scram::Exchange;
 use quorate_model::ids::{Epoch, Timestamp};
+use quorate_model::session::Subscription;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::session::event::DisconnectCause;
-use quorate_model::session::replay::ReplayCheckpoint;
+use quorate_model::session::replay::{ReplayCheckpoint, ReplayKey};
 use quorate_model::session::will::WillId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::limits::Limits;
@@ -45,7 +44,9 @@ use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{Context, DisconnectReason, Input, Output, Session};
 use quorate_mqtt::time::MonotonicTime;
-pub(crate) use read_state::{ReadState, Reading};
+#[cfg(test)]
+pub(crate) use read_state::ReadState;
+pub(crate) use read_state::Reading;
 pub(crate) use replay_window::ReplayWindow;
 use retained_cursor::RetainedCursors;
 pub(crate) use retained_cursor::{DeliveredLive, RetainedCursor};
@@ -126,7 +127,7 @@ impl SessionEntry {
     pub(crate) fn set_epoch(&mut self, epoch: Epoch) {
         self.epoch = epoch;
         if let Some(persistent) = &mut self.persistent {
-            persistent.last_checkpoint.cursors.clear();
+            persistent.checkpoints().invalidate();
         }
     }
 
@@ -162,55 +163,71 @@ impl SessionEntry {
     ) {
         match &mut self.persistent {
             Some(persistent) if self.is_reclaiming => {
-                persistent.deferred_commands.push((command, continuation));
+                persistent.defer_command(command, continuation);
             }
             _ => turn.propose(command, continuation),
         }
     }
 
     pub(crate) fn take_deferred_commands(&mut self) -> Vec<(Command, Continuation)> {
-        let persistent = self.persistent.as_mut();
-        persistent.map_or_else(Vec::new, |persistent| {
-            std::mem::take(&mut persistent.deferred_commands)
-        })
+        let persistent = self.persistent.as_deref_mut();
+        persistent.map_or_else(Vec::new, PersistentSession::take_deferred_commands)
     }
 
     /// Whether retained messages have yet to be sent or, in a persistent session, acknowledged.
     pub(crate) fn is_replaying(&self) -> bool {
-        let persistent = self.persistent.as_ref();
-        self.retained_cursors.is_some() || persistent.is_some_and(|state| state.replay.is_some())
+        let persistent = self.persistent.as_deref();
+        let window = persistent.and_then(PersistentSession::replay_window);
+        self.retained_cursors.is_some() || window.is_some()
     }
 
     pub(crate) fn replay_window(&mut self) -> Option<&mut ReplayWindow> {
-        self.persistent.as_mut()?.replay.as_deref_mut()
+        self.persistent.as_mut()?.replay_window_mut()
+    }
+
+    /// Removes the acknowledged messages from the replay window.
+    pub(crate) fn trim_replay_window(&mut self) {
+        let persistent = self.persistent.as_deref_mut();
+        if let Some(window) = persistent.and_then(PersistentSession::replay_window_mut) {
+            window.trim(&mut self.session);
+        }
     }
 
     /// The progress of a persistent session's replays, for a checkpoint.
     pub(crate) fn replay_checkpoint(&mut self) -> Option<Box<ReplayCheckpoint>> {
         let session = &mut self.session;
         let cursors = self.retained_cursors.as_deref();
-        match &mut self.persistent.as_mut()?.replay {
+        match self.persistent.as_mut()?.replay_window_mut() {
             Some(window) => window.checkpoint(session, cursors),
             None => ReplayWindow::default().checkpoint(session, Some(cursors?)),
         }
     }
 
-    /// Resumes the replays in the checkpoint from which the session was restored. Its subscriptions
-    /// must have been restored first.
-    pub(crate) fn restore_replays(&mut self) {
+    /// Resumes the replays in the checkpoint from which the session was restored. `unfinished` are
+    /// those of its `subscriptions` that have not been scanned to the end.
+    pub(crate) fn restore_replays(
+        &mut self,
+        unfinished: Vec<ReplayKey>,
+        subscriptions: &[Subscription],
+    ) {
         let Some(persistent) = &mut self.persistent else {
             return;
         };
-        let Some(checkpoint) = persistent.last_checkpoint.replay.clone() else {
+        let Some(checkpoint) = persistent.stored_replay().cloned() else {
             return;
         };
-        let window = ReplayWindow::restore(&checkpoint, &mut self.session);
-        persistent.replay = Some(Box::new(window));
-        for scan in &checkpoint.scans {
-            if self.filters.contains(&scan.filter) {
-                let cursors = self.retained_cursors.get_or_insert_default();
-                cursors.insert(scan.filter.clone(), RetainedCursor::from_scan(scan));
-            }
+        *persistent.open_replay_window() = ReplayWindow::restore(&checkpoint, &mut self.session);
+        let by_filter: BTreeMap<_, _> = subscriptions
+            .iter()
+            .map(|subscription| (&subscription.filter, subscription))
+            .collect();
+        for key in unfinished {
+            let Some(subscription) = by_filter.get(&key.filter) else {
+                continue;
+            };
+            let cursor = RetainedCursor::restore(&key, subscription, checkpoint.position.as_ref());
+            let cursors = self.retained_cursors.get_or_insert_default();
+            cursors.insert(key, cursor);
         }
     }
 
@@ -247,6 +264,8 @@ pub(crate) struct Sessions {
     reserve_limits: Limits,
     /// The slot at which `next_connected` continues.
     rotation: u32,
+    /// Sessions whose next QoS 2 message waits for a checkpoint. One may be listed repeatedly.
+    announcing: Vec<SessionHandle>,
     pub(crate) drops: Drops,
     tracer: Arc<Tracer>,
 }
@@ -270,6 +289,7 @@ impl Sessions {
             limits: limits.clone(),
             reserve_limits: with_reserve(limits),
             rotation: 0,
+            announcing: Vec::new(),
             drops: Drops::new(Arc::clone(&tracer)),
             tracer,
         }
@@ -423,7 +443,7 @@ impl Sessions {
             .entries
             .iter()
             .filter_map(|(_, entry)| entry.persistent.as_ref());
-        persistent.any(|persistent| persistent.is_going_offline)
+        persistent.any(|persistent| persistent.is_going_offline())
     }
 
     /// Feeds an input to a session's state machine, and returns the action that it requests. The
@@ -463,6 +483,10 @@ impl Sessions {
         if let Some(key) = *connection {
             connections.schedule_write(key);
         }
+        if session.needs_checkpoint() {
+            let number = session.number();
+            self.announcing.push(SessionHandle { key, number });
+        }
         if let Some(late) = session.take_late_drops() {
             self.drops
                 .record(session, Loss::Expired, late.expired as usize);
@@ -470,6 +494,14 @@ impl Sessions {
                 .record(session, Loss::TooLarge, late.too_large as usize);
         }
         output
+    }
+
+    pub(crate) const fn has_announcing(&self) -> bool {
+        !self.announcing.is_empty()
+    }
+
+    pub(crate) fn take_announcing(&mut self) -> Vec<SessionHandle> {
+        std::mem::take(&mut self.announcing)
     }
 
     /// Like `drive`, but lets the session's queue grow to `RESERVE_FACTOR` times its limits.

@@ -2,25 +2,29 @@
 //! cluster state, so that any node can resume it.
 //!
 //! This state tracks how far the session has read each shard, what has been checkpointed, and which
-//! messages a previous node may already have sent to the client.
+//! messages a previous node may already have sent to the client. It is a state machine without
+//! I/O: each method is an event or a query, and the caller sends what it returns.
 //!
 //! A checkpoint holds one `Cursor` per shard. The client has consumed all messages before the
 //! cursor's `next` offset, and may already have been sent those from `next` up to `sent`. If a node
 //! failed while it served the session, `sent` is unknown and is stored as `Offset::MAX`.
 
 use std::collections::BTreeSet;
+use std::mem;
 
 use quorate_model::ids::{Offset, SessionId, Timestamp};
+use quorate_model::message_log::MessageId;
+use quorate_model::session::replay::ReplayCheckpoint;
 use quorate_model::session::{Cursor, SessionCheckpoint};
 use quorate_model::state::command::Command;
 use quorate_mqtt::packet_id::PacketId;
-use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{AckToken, LogPosition};
+use quorate_mqtt::session::LogPosition;
 
-use super::forwarded_qos2::ForwardedQos2;
+use super::checkpoint_state::CheckpointState;
 use super::read_state::{ReadState, Reading};
 use super::replay_window::ReplayWindow;
 use crate::internode::proposals::Continuation;
+use crate::util::ids::ReactorNumber;
 
 /// The assumed maximum difference between two cores' estimates of cluster time.
 const MAX_CLOCK_SKEW_MS: u64 = 10_000;
@@ -28,15 +32,15 @@ const MAX_CLOCK_SKEW_MS: u64 = 10_000;
 #[derive(Debug)]
 pub(crate) struct PersistentSession {
     /// Distinguishes this session from earlier and later ones with the same client ID.
-    pub(crate) id: SessionId,
+    id: SessionId,
     /// The read position in each shard of the message log.
-    pub(crate) read_states: Vec<ReadState>,
-    pub(crate) reading: Reading,
+    read_states: Vec<ReadState>,
+    reading: Reading,
     /// Per shard, the offset below which a previous node may have sent messages to the client. It
     /// starts as the cursor's `sent`. When the session reaches the tail, the reactor caps it at the
     /// end of the shard, because later messages cannot have been sent yet. That end is reported by
     /// the core node that served the read, and is too low if that node lags behind the others.
-    pub(crate) maybe_sent: Vec<Offset>,
+    maybe_sent: Vec<Offset>,
     /// The initial value of `maybe_sent`. It is never lowered, so it serves as a fallback if
     /// `maybe_sent` has been capped too low.
     checkpointed_sent: Vec<Offset>,
@@ -44,40 +48,26 @@ pub(crate) struct PersistentSession {
     last_served_at: Timestamp,
     /// Packet IDs of the client's QoS 2 publishes that may be in the log. The log remembers each ID
     /// in order to discard duplicates, until the client's PUBREL *releases* it.
-    pub(crate) unreleased: BTreeSet<PacketId>,
-    /// The client's QoS 2 publishes that nodes remember in order to discard retransmissions.
-    pub(crate) forwarded: ForwardedQos2,
+    unreleased: BTreeSet<PacketId>,
     /// Present while retained messages for new subscriptions are unsent or unacknowledged.
-    pub(crate) replay: Option<Box<ReplayWindow>>,
+    replay: Option<Box<ReplayWindow>>,
     /// The client has disconnected, but the cluster has not been notified yet.
-    pub(crate) is_going_offline: bool,
-    /// The session is on its reactor's list of sessions to checkpoint.
-    pub(crate) is_checkpoint_scheduled: bool,
-    /// The checkpoint most recently sent to the cluster. It may not have committed yet.
-    pub(crate) last_checkpoint: SessionCheckpoint,
-    /// The sequence number of `last_checkpoint`, by which a `PendingPubcomp` refers to it.
-    pub(crate) last_checkpoint_seq: u32,
-    pub(crate) is_checkpoint_committed: bool,
-    /// The session kept up in the last checkpoint period, so it may follow its reactor's cursor.
-    pub(crate) follows: bool,
-    /// The last checkpoint that made the session a follower, until a later one has committed.
-    pub(crate) followed_until: Option<u32>,
+    is_going_offline: bool,
+    checkpoints: CheckpointState,
     /// Commands to the cluster state, each with what to do with its reply. They are held back while
     /// this node claims ownership of the client ID again, for example after rejoining the cluster,
     /// because they must carry the new claim's epoch.
-    pub(crate) deferred_commands: Vec<(Command, Continuation)>,
-    /// PUBCOMPs that wait for a checkpoint to commit.
-    pub(crate) pending_pubcomps: Vec<PendingPubcomp>,
+    deferred_commands: Vec<(Command, Continuation)>,
 }
 
-/// The response to a PUBREL, withheld until a checkpoint records that the packet ID is released.
-/// Otherwise the client could reuse the ID on another node that still considers it in use.
+/// What the other parts of a session contribute to a checkpoint.
 #[derive(Debug)]
-pub(crate) struct PendingPubcomp {
-    /// The checkpoint that records the release. `None` until it is proposed at the end of the turn.
-    pub(crate) checkpoint_seq: Option<u32>,
-    pub(crate) ack_token: AckToken,
-    pub(crate) reason: ReasonCode,
+pub(crate) struct Progress {
+    pub(crate) seq: u32,
+    pub(crate) cursors: Vec<Cursor>,
+    pub(crate) replay: Option<Box<ReplayCheckpoint>>,
+    /// A message waits for this checkpoint, so it is needed even if nothing has changed.
+    pub(crate) is_awaited: bool,
 }
 
 /// A message's position in the log and the time at which it was appended.
@@ -111,23 +101,93 @@ impl PersistentSession {
             checkpointed_sent: maybe_sent.clone(),
             maybe_sent,
             last_served_at,
-            unreleased: awaiting_pubrel(&checkpoint).collect(),
-            forwarded: ForwardedQos2::new(checkpoint.dedup_since),
+            unreleased: BTreeSet::new(),
             replay: None,
             is_going_offline: false,
-            is_checkpoint_scheduled: false,
-            last_checkpoint: checkpoint,
-            last_checkpoint_seq: 0,
-            is_checkpoint_committed: true,
-            follows: false,
-            followed_until: None,
+            checkpoints: CheckpointState::new(checkpoint),
             deferred_commands: Vec::new(),
-            pending_pubcomps: Vec::new(),
         }
+    }
+
+    pub(crate) const fn id(&self) -> SessionId {
+        self.id
+    }
+
+    // Reading the log.
+
+    pub(crate) const fn reading(&self) -> Reading {
+        self.reading
+    }
+
+    /// Starts or continues to read, and returns the previous state.
+    pub(crate) const fn resume(&mut self) -> Reading {
+        mem::replace(&mut self.reading, Reading::Active)
+    }
+
+    /// Stops reading until the session's queue has room. `dispatched` is as for `next_offsets`.
+    pub(crate) fn pause(&mut self, dispatched: &[Offset]) {
+        if self.reading != Reading::Active {
+            return;
+        }
+        self.reading = Reading::Paused;
+        for (state, dispatched) in self.read_states.iter_mut().zip(dispatched) {
+            state.leave_tail(*dispatched);
+        }
+    }
+
+    /// Stops reading. `deferred` holds, per shard, the first message that must be read again.
+    pub(crate) fn stop(&mut self, dispatched: &[Offset], deferred: &[LogPosition]) {
+        for (shard, read_offset) in self.next_offsets(dispatched).into_iter().enumerate() {
+            let mut deferred = deferred.iter();
+            let deferred = deferred.find(|position| usize::from(position.shard) == shard);
+            let next = deferred.map_or(read_offset, |position| position.offset.min(read_offset));
+            self.read_states[shard] = ReadState::catching_up(next);
+        }
+        if let Some(window) = &mut self.replay {
+            window.rewind(deferred);
+        }
+        self.reading = Reading::Stopped;
+        self.checkpoints.fall_behind();
     }
 
     pub(crate) fn is_tailing(&self) -> bool {
         self.read_states.iter().all(|state| state.is_tailing())
+    }
+
+    /// Whether the session may have a message that only a catch-up read can bring.
+    pub(crate) fn has_gap(&self) -> bool {
+        self.read_states.iter().any(|state| state.has_gap())
+    }
+
+    /// The next message to read in each shard that the session does not tail.
+    pub(crate) fn lagging_positions(&self) -> Vec<MessageId> {
+        let states = (0..).zip(&self.read_states);
+        let lagging = states.filter(|(_, state)| !state.is_tailing());
+        let positions = lagging.map(|(shard, state)| MessageId {
+            shard,
+            offset: state.next_offset(Offset::default()),
+        });
+        positions.collect()
+    }
+
+    /// Records that the tail has all of the session's messages in `shard` from offset `from` on.
+    pub(crate) fn cover(&mut self, shard: usize, from: Offset) {
+        self.read_states[shard].cover(from);
+    }
+
+    /// Returns whether the session is to get this message from the tail.
+    pub(crate) fn on_tail_message(&mut self, position: LogPosition) -> bool {
+        self.read_states[usize::from(position.shard)].on_tail_message(position.offset)
+    }
+
+    /// Records that catch-up reads have brought all messages of `shard` before `next`.
+    pub(crate) fn advance(&mut self, shard: u8, next: Offset) {
+        self.read_states[usize::from(shard)].advance(next);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_read_state(&mut self, shard: usize, state: ReadState) {
+        self.read_states[shard] = state;
     }
 
     /// Starts tailing `shard`, if that leaves no gap. The session must have read to its end.
@@ -178,7 +238,7 @@ impl PersistentSession {
 
     /// Raises `sent` to `maybe_sent` in the cursors of a new checkpoint, so that the next node to
     /// serve the session also learns what earlier nodes may have sent.
-    pub(crate) fn carry_over_sent_offsets(&self, cursors: &mut [Cursor]) {
+    fn carry_over_sent_offsets(&self, cursors: &mut [Cursor]) {
         for (cursor, maybe_sent) in cursors.iter_mut().zip(&self.maybe_sent) {
             // Once the client has consumed everything below `maybe_sent`, none of it is resent.
             if cursor.next < *maybe_sent {
@@ -194,6 +254,108 @@ impl PersistentSession {
         shards
             .map(|(state, dispatched)| state.next_offset(*dispatched))
             .collect()
+    }
+
+    // The client's QoS 2 publishes.
+
+    pub(crate) fn mark_unreleased(&mut self, packet_id: PacketId) {
+        self.unreleased.insert(packet_id);
+    }
+
+    /// Returns whether the packet ID was marked.
+    pub(crate) fn take_unreleased(&mut self, packet_id: PacketId) -> bool {
+        self.unreleased.remove(&packet_id)
+    }
+
+    // Replays.
+
+    pub(crate) fn replay_window(&self) -> Option<&ReplayWindow> {
+        self.replay.as_deref()
+    }
+
+    pub(super) fn replay_window_mut(&mut self) -> Option<&mut ReplayWindow> {
+        self.replay.as_deref_mut()
+    }
+
+    pub(crate) fn open_replay_window(&mut self) -> &mut ReplayWindow {
+        self.replay.get_or_insert_default()
+    }
+
+    /// Frees an empty window, and returns whether the replays need a checkpoint now.
+    pub(crate) fn settle_replays(&mut self, has_scans: bool) -> bool {
+        self.replay.take_if(|window| window.is_empty());
+        match &self.replay {
+            Some(window) => window.needs_checkpoint(),
+            // The replays have finished, and must not be resumed.
+            None => !has_scans && self.stored_replay().is_some(),
+        }
+    }
+
+    pub(super) fn stored_replay(&self) -> Option<&ReplayCheckpoint> {
+        self.checkpoints.last().replay.as_deref()
+    }
+
+    // The cluster state.
+
+    pub(crate) const fn checkpoints(&mut self) -> &mut CheckpointState {
+        &mut self.checkpoints
+    }
+
+    /// Returns the checkpoint to propose, or `None` if the cluster needs none.
+    pub(crate) fn next_checkpoint(
+        &mut self,
+        mut progress: Progress,
+        reactor: ReactorNumber,
+    ) -> Option<SessionCheckpoint> {
+        self.carry_over_sent_offsets(&mut progress.cursors);
+        let follows = self.checkpoints.keeps_up() && self.is_tailing();
+        let checkpoint = SessionCheckpoint {
+            cursors: progress.cursors,
+            replay: progress.replay,
+            follows: follows.then_some(reactor.0),
+        };
+        let mut is_needed = progress.is_awaited || self.checkpoints.has_changed(&checkpoint);
+        if let Some(window) = &mut self.replay {
+            is_needed |= window.on_checkpoint_built(progress.seq);
+        }
+        if !is_needed {
+            return None;
+        }
+        self.checkpoints.on_proposed(progress.seq, &checkpoint);
+        Some(checkpoint)
+    }
+
+    pub(crate) fn on_checkpoint_committed(&mut self, seq: u32) {
+        self.checkpoints.on_committed(seq);
+        if let Some(window) = &mut self.replay {
+            window.on_checkpoint_committed(seq);
+        }
+    }
+
+    pub(crate) const fn begin_going_offline(&mut self) {
+        self.is_going_offline = true;
+    }
+
+    pub(super) const fn is_going_offline(&self) -> bool {
+        self.is_going_offline
+    }
+
+    /// Returns whether the caller must tell the cluster that the client has disconnected.
+    pub(crate) const fn finish_going_offline(&mut self) -> bool {
+        mem::replace(&mut self.is_going_offline, false)
+    }
+
+    /// Whether the cluster has all of this state.
+    pub(crate) fn is_stored(&self) -> bool {
+        self.checkpoints.is_settled() && !self.is_going_offline
+    }
+
+    pub(super) fn defer_command(&mut self, command: Command, continuation: Continuation) {
+        self.deferred_commands.push((command, continuation));
+    }
+
+    pub(super) fn take_deferred_commands(&mut self) -> Vec<(Command, Continuation)> {
+        mem::take(&mut self.deferred_commands)
     }
 }
 
@@ -214,16 +376,6 @@ pub(crate) fn qos2_positions(
         })
     });
     positions.collect()
-}
-
-/// Returns the packet IDs of the QoS 2 messages that the client published on a previous node and
-/// has not released.
-pub(crate) fn awaiting_pubrel(checkpoint: &SessionCheckpoint) -> impl Iterator<Item = PacketId> {
-    checkpoint
-        .awaiting_rel
-        .iter()
-        .copied()
-        .filter_map(PacketId::new)
 }
 
 #[cfg(test)]
@@ -271,6 +423,24 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn unchanged_checkpoint_is_proposed_only_if_a_message_waits_for_it() {
+        let mut session = resumed(3, Timestamp::default());
+        for (seq, is_awaited) in [(1, false), (2, true)] {
+            let progress = Progress {
+                seq,
+                cursors: vec![cursor(3, 3)],
+                replay: None,
+                is_awaited,
+            };
+            let checkpoint = session.next_checkpoint(progress, ReactorNumber::new(0));
+            assert_eq!(checkpoint.is_some(), is_awaited);
+            assert_eq!(session.is_stored(), !is_awaited);
+        }
+        session.on_checkpoint_committed(2);
+        assert!(session.is_stored());
     }
 
     #[test]

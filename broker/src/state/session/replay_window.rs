@@ -14,7 +14,9 @@ use std::collections::VecDeque;
 
 use quorate_model::ids::Offset;
 use quorate_model::session::Cursor;
-use quorate_model::session::replay::{ReplayCheckpoint, ReplayScan, ReplayedMessage};
+use quorate_model::session::replay::{
+    ReplayCheckpoint, ReplayKey, ReplayPosition, ReplayedMessage,
+};
 use quorate_mqtt::session::{LogPosition, Session};
 
 use super::retained_cursor::RetainedCursors;
@@ -23,11 +25,6 @@ use super::retained_cursor::RetainedCursors;
 const MAX_MESSAGES: usize = 64;
 /// The window takes no further message once it has this size.
 const MAX_MESSAGE_BYTES: usize = 8 * 1024;
-/// A checkpoint takes no further scan once its scans have this size. The others continue only as
-/// long as the session stays on this node.
-const MAX_SCAN_BYTES: usize = 16 * 1024;
-/// More than fit into `MAX_SCAN_BYTES`.
-const MAX_RESERVED_SCANS: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct ReplayWindow {
@@ -40,8 +37,8 @@ pub(crate) struct ReplayWindow {
     /// A previous node may have sent the messages before this offset.
     maybe_sent: Offset,
     durability: Durability,
-    /// The scans that start after a SUBACK, each with the slot of its pending SUBSCRIBE.
-    reserved: Vec<(u32, ReplayScan)>,
+    /// The first scan that starts after each SUBACK, with the slot of its pending SUBSCRIBE.
+    reserved: Vec<(u32, ReplayKey)>,
 }
 
 /// Whether the cluster has all the messages of a window.
@@ -60,7 +57,7 @@ impl ReplayWindow {
     pub(super) fn restore(checkpoint: &ReplayCheckpoint, session: &mut Session) -> Self {
         let cursor = &checkpoint.cursor;
         let received = cursor.received.iter().copied().map(LogPosition::replayed);
-        session.make_persistent(&received.collect::<Vec<_>>(), &[]);
+        session.make_persistent(&received.collect::<Vec<_>>());
         let messages = &checkpoint.messages;
         let end = Offset::new(cursor.next.get() + messages.len() as u64);
         Self {
@@ -73,7 +70,7 @@ impl ReplayWindow {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.messages.is_empty() && self.reserved.is_empty()
     }
 
@@ -99,12 +96,12 @@ impl ReplayWindow {
         self.durability = Durability::Changed;
     }
 
-    pub(crate) fn needs_checkpoint(&self) -> bool {
+    pub(super) fn needs_checkpoint(&self) -> bool {
         self.durability == Durability::Changed
     }
 
     /// Returns whether the checkpoint must be proposed, because messages wait for its result.
-    pub(crate) fn on_checkpoint_built(&mut self, seq: u32) -> bool {
+    pub(super) fn on_checkpoint_built(&mut self, seq: u32) -> bool {
         let is_needed = self.needs_checkpoint();
         if is_needed {
             self.durability = Durability::Proposed(seq);
@@ -112,7 +109,7 @@ impl ReplayWindow {
         is_needed
     }
 
-    pub(crate) fn on_checkpoint_committed(&mut self, seq: u32) {
+    pub(super) fn on_checkpoint_committed(&mut self, seq: u32) {
         if matches!(self.durability, Durability::Proposed(first) if first <= seq) {
             self.durability = Durability::Committed;
         }
@@ -133,8 +130,17 @@ impl ReplayWindow {
         self.next_unsent = self.next_unsent.next();
     }
 
+    /// Records that the session is getting a message with the RETAIN flag ahead of the window's.
+    pub(crate) fn mark_overtaken(&mut self, topic: &str) {
+        let first_unsent = self.unsent_index();
+        let unsent = self.messages.iter_mut().skip(first_unsent);
+        for message in unsent.filter(|message| message.topic.as_str() == topic) {
+            message.is_overtaken = true;
+        }
+    }
+
     /// Arranges to pass on again the messages that a disconnect took from the session's queue.
-    pub(crate) fn rewind(&mut self, deferred: &[LogPosition]) {
+    pub(super) fn rewind(&mut self, deferred: &[LogPosition]) {
         for position in deferred {
             if position.shard == LogPosition::REPLAY_SHARD {
                 self.next_unsent = self.next_unsent.min(position.offset);
@@ -147,12 +153,12 @@ impl ReplayWindow {
         self.maybe_sent = self.maybe_sent.max(self.next_unsent);
     }
 
-    pub(super) fn may_have_been_sent(&self, offset: Offset) -> bool {
+    pub(crate) fn may_have_been_sent(&self, offset: Offset) -> bool {
         offset < self.maybe_sent
     }
 
     /// Removes the acknowledged messages from the front, and returns the resulting cursor.
-    pub(crate) fn trim(&mut self, session: &mut Session) -> Cursor {
+    pub(super) fn trim(&mut self, session: &mut Session) -> Cursor {
         let mut cursor = session.replay_cursor(self.next_unsent);
         while self.first < cursor.next
             && let Some(message) = self.messages.pop_front()
@@ -164,13 +170,14 @@ impl ReplayWindow {
         cursor
     }
 
-    /// Includes a scan in checkpoints before it starts. Returns false if there are too many.
-    pub(crate) fn reserve(&mut self, slot: u32, scan: ReplayScan) -> bool {
-        let has_room = self.reserved.len() < MAX_RESERVED_SCANS;
-        if has_room {
-            self.reserved.push((slot, scan));
-        }
-        has_room
+    /// Includes the scans from `key` on in checkpoints before they start.
+    pub(crate) fn reserve(&mut self, slot: u32, key: ReplayKey) {
+        self.reserved.push((slot, key));
+    }
+
+    /// No later scan may run before this one, because a checkpoint could not record its progress.
+    pub(crate) fn first_reserved(&self) -> Option<&ReplayKey> {
+        self.reserved.iter().map(|(_, key)| key).min()
     }
 
     pub(crate) fn cancel_reservations(&mut self, slot: u32) {
@@ -184,20 +191,18 @@ impl ReplayWindow {
         cursors: Option<&RetainedCursors>,
     ) -> Option<Box<ReplayCheckpoint>> {
         let cursor = self.trim(session);
-        let running = cursors.into_iter().flat_map(RetainedCursors::scans);
-        let reserved = self.reserved.iter().map(|(_, scan)| scan.clone());
-        let mut bytes = 0;
-        let scans = running.chain(reserved).take_while(|scan| {
-            let has_room = bytes < MAX_SCAN_BYTES;
-            bytes += scan.bytes();
-            has_room
+        let running = cursors.and_then(RetainedCursors::position);
+        let reserved = self.first_reserved().map(|key| ReplayPosition {
+            key: key.clone(),
+            last_topic: None,
         });
+        let positions = running.into_iter().chain(reserved);
         let checkpoint = ReplayCheckpoint {
             cursor,
             messages: self.messages.iter().cloned().collect(),
-            scans: scans.collect(),
+            position: positions.min_by(|a, b| a.key.cmp(&b.key)),
         };
-        let is_finished = checkpoint.messages.is_empty() && checkpoint.scans.is_empty();
+        let is_finished = checkpoint.messages.is_empty() && checkpoint.position.is_none();
         (!is_finished).then(|| Box::new(checkpoint))
     }
 }

@@ -8,11 +8,13 @@
 //! with an older one. `RetainedCursor::always_send_through` is the exception.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::num::NonZeroU32;
 
 use quorate_model::ids::Revision;
 use quorate_model::retained::{QoS, Retained};
-use quorate_model::session::replay::ReplayScan;
+use quorate_model::session::Subscription;
+use quorate_model::session::replay::{ReplayKey, ReplayPosition};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
@@ -68,23 +70,23 @@ impl RetainedCursor {
         }
     }
 
-    pub(super) fn from_scan(scan: &ReplayScan) -> Self {
-        let subscription_id = NonZeroU32::new(scan.subscription_id);
+    /// Resumes the replay `key` of a session whose checkpoint has `position`. Deferred topics are
+    /// not restored, because a persistent session gets their newer messages from the log.
+    pub(super) fn restore(
+        key: &ReplayKey,
+        subscription: &Subscription,
+        position: Option<&ReplayPosition>,
+    ) -> Self {
+        let params = &subscription.params;
+        let logged_since = if subscription.is_logged() {
+            key.requested_at
+        } else {
+            Revision::default()
+        };
+        let position = position.filter(|position| position.key == *key);
         Self {
-            last_topic: scan.last_topic.clone(),
-            ..Self::new(scan.qos, subscription_id, scan.logged_since)
-        }
-    }
-
-    /// The form in which a checkpoint stores the cursor. It omits the deferred topics, whose newer
-    /// messages a persistent session gets from the message log.
-    pub(crate) fn to_scan(&self, filter: &TopicFilter) -> ReplayScan {
-        ReplayScan {
-            filter: filter.clone(),
-            qos: self.qos,
-            subscription_id: self.subscription_id.map_or(0, NonZeroU32::get),
-            logged_since: self.logged_since,
-            last_topic: self.last_topic.clone(),
+            last_topic: position.and_then(|position| position.last_topic.clone()),
+            ..Self::new(params.qos, NonZeroU32::new(params.id), logged_since)
         }
     }
 
@@ -164,59 +166,74 @@ impl DeliveredLive {
     }
 }
 
-/// All unfinished scans of one session. Subscribing again restarts a filter's scan, so there is at
-/// most one cursor per filter.
+/// All unfinished scans of one session, which run in the order of their keys. Subscribing again
+/// restarts a filter's scan, so there is at most one cursor per filter.
 #[derive(Debug, Default)]
 pub(crate) struct RetainedCursors {
-    /// The scan in progress. Kept outside the map because most sessions have only one, for which a
-    /// B-tree node would take many times the memory.
-    current: Option<(TopicFilter, RetainedCursor)>,
-    /// The scans that have not started. Empty whenever `current` is `None`.
-    queued: BTreeMap<TopicFilter, RetainedCursor>,
+    /// The scan with the lowest key. Kept outside the map because most sessions have only one, for
+    /// which a B-tree node would take many times the memory.
+    current: Option<(ReplayKey, RetainedCursor)>,
+    /// The other scans. Empty whenever `current` is `None`.
+    queued: BTreeMap<ReplayKey, RetainedCursor>,
+    /// The `requested_at` of each key in `queued`, by its filter.
+    queued_filters: BTreeMap<TopicFilter, Revision>,
     pub(crate) delivered_live: DeliveredLive,
     /// The event loop has already queued this session to continue its scan.
     pub(crate) is_scheduled: bool,
 }
 
 impl RetainedCursors {
-    /// Adds a scan for `filter`, replacing any unfinished one.
-    pub(crate) fn insert(&mut self, filter: TopicFilter, mut cursor: RetainedCursor) {
+    /// Adds a scan, replacing any unfinished one for its filter.
+    pub(crate) fn insert(&mut self, key: ReplayKey, mut cursor: RetainedCursor) {
+        self.remove(&key.filter);
         cursor.live_seq_at_start = self.delivered_live.last_seq;
-        match &mut self.current {
-            None => self.current = Some((filter, cursor)),
-            Some((current, current_cursor)) if *current == filter => *current_cursor = cursor,
-            Some(_) => {
-                self.queued.insert(filter, cursor);
-            }
+        let mut scan = (key, cursor);
+        let Some(current) = &mut self.current else {
+            self.current = Some(scan);
+            return;
+        };
+        if scan.0 < current.0 {
+            mem::swap(current, &mut scan);
         }
+        let (key, cursor) = scan;
+        self.queued_filters
+            .insert(key.filter.clone(), key.requested_at);
+        self.queued.insert(key, cursor);
     }
 
-    /// Returns the scan in progress, which stays current until it is finished or removed.
-    pub(crate) fn current(
-        &mut self,
-    ) -> Option<(&TopicFilter, &mut RetainedCursor, &DeliveredLive)> {
-        let (filter, cursor) = self.current.as_mut()?;
-        Some((filter, cursor, &self.delivered_live))
+    pub(crate) fn current(&mut self) -> Option<(&ReplayKey, &mut RetainedCursor, &DeliveredLive)> {
+        let (key, cursor) = self.current.as_mut()?;
+        Some((key, cursor, &self.delivered_live))
     }
 
-    /// The scans that have not reached their end, in the order in which they run.
-    pub(super) fn scans(&self) -> impl Iterator<Item = ReplayScan> {
-        let current = self.current.iter().map(|(filter, cursor)| (filter, cursor));
-        let cursors = current.chain(&self.queued);
-        let unfinished = cursors.filter(|(_, cursor)| !cursor.is_scan_done);
-        unfinished.map(|(filter, cursor)| cursor.to_scan(filter))
+    /// The position of the first scan that has not reached its end.
+    pub(super) fn position(&self) -> Option<ReplayPosition> {
+        let current = self.current.iter().map(|(key, cursor)| (key, cursor));
+        let mut scans = current.chain(&self.queued);
+        let (key, cursor) = scans.find(|(_, cursor)| !cursor.is_scan_done)?;
+        Some(ReplayPosition {
+            key: key.clone(),
+            last_topic: cursor.last_topic.clone(),
+        })
     }
 
     pub(crate) fn finish_current(&mut self) {
         self.current = self.queued.pop_first();
+        if let Some((key, _)) = &self.current {
+            self.queued_filters.remove(&key.filter);
+        }
     }
 
     pub(crate) fn remove(&mut self, filter: &TopicFilter) {
-        match &self.current {
-            Some((current, _)) if current == filter => self.finish_current(),
-            _ => {
-                self.queued.remove(filter);
-            }
+        if let Some((filter, requested_at)) = self.queued_filters.remove_entry(filter) {
+            self.queued.remove(&ReplayKey {
+                requested_at,
+                filter,
+            });
+        } else if let Some((key, _)) = &self.current
+            && key.filter == *filter
+        {
+            self.finish_current();
         }
     }
 
@@ -235,6 +252,13 @@ mod tests {
         TopicFilter::new(number.to_string()).unwrap()
     }
 
+    fn key(number: u8, requested_at: u32) -> ReplayKey {
+        ReplayKey {
+            requested_at: Revision::new(requested_at.into()),
+            filter: filter(number),
+        }
+    }
+
     fn cursor(id: u32) -> RetainedCursor {
         RetainedCursor::new(QoS::AtMostOnce, NonZeroU32::new(id), Revision::default())
     }
@@ -242,10 +266,10 @@ mod tests {
     #[test]
     fn live_delivery_counts_only_for_scans_already_started() {
         let mut cursors = RetainedCursors::default();
-        cursors.insert(filter(1), cursor(1));
+        cursors.insert(key(1, 0), cursor(1));
         let [topic, other] = ["t", "u"].map(|name| TopicName::new(name).unwrap());
         cursors.delivered_live.record("t", b"1");
-        cursors.insert(filter(2), cursor(2));
+        cursors.insert(key(2, 0), cursor(2));
         let was_delivered = |cursors: &mut RetainedCursors, topic, payload| {
             let (_, cursor, delivered_live) = cursors.current().unwrap();
             delivered_live.contains(topic, payload, cursor)
@@ -278,15 +302,17 @@ mod tests {
                         expected.remove(&filter(number));
                     }
                     id => {
-                        cursors.insert(filter(number), cursor(id));
+                        cursors.insert(key(number, id), cursor(id));
                         expected.insert(filter(number), cursor(id));
                     }
                 }
                 prop_assert_eq!(cursors.is_empty(), expected.is_empty());
             }
             let mut drained = BTreeMap::new();
-            while let Some((filter, cursor)) = cursors.current.take() {
-                prop_assert!(drained.insert(filter, cursor).is_none());
+            let mut previous = None;
+            while let Some((key, cursor)) = cursors.current.take() {
+                prop_assert!(previous.replace(key.clone()) < Some(key.clone()));
+                prop_assert!(drained.insert(key.filter, cursor).is_none());
                 cursors.finish_current();
             }
             prop_assert_eq!(drained, expected);

@@ -80,6 +80,7 @@ impl LocalControlPlane {
 
     /// Creates a one-shard message log, so that the cluster stores persistent sessions.
     pub(crate) fn enable_message_log(&self) {
+        self.set_local_node();
         self.apply(vec![Command::CreateLog {
             shards: 1,
             replication: 1,

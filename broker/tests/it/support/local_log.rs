@@ -11,9 +11,9 @@ use quorate_broker::{
 };
 use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{
-    Assignment, CatchUpBatch, CatchUpRead, FetchedMessage, GroupDelivery, GroupFetch, LogRead,
-    LoggedForBuf, MessageBatch, MessageBatchWriter, SessionProgress, ShardCommand, ShardReply,
-    ShardState, delivery_cost, read_messages,
+    AddresseesBuf, Assignment, CatchUpBatch, CatchUpRead, FetchedMessage, GroupDelivery,
+    GroupFetch, LogRead, LoggedForBuf, MessageBatch, MessageBatchWriter, SessionProgress,
+    ShardCommand, ShardReply, ShardState, TailMessages, delivery_cost, read_messages,
 };
 use quorate_model::protocol::wire;
 use quorate_model::session::reader_id::ReaderId;
@@ -62,6 +62,7 @@ struct StoredMessage {
     view_revision: Revision,
     topic: String,
     filters: LoggedForBuf,
+    addressees: AddresseesBuf,
     body: Vec<u8>,
 }
 
@@ -83,6 +84,16 @@ impl LocalLog {
         self.0.lock().unwrap().loses_next_reply = true;
     }
 
+    /// Tells the waiting tail that messages addressed to its node have been removed.
+    pub(crate) fn report_lost_addressed(&self) {
+        super::wait_until(|| self.pending_read_count() > 0);
+        let (read, done) = self.0.lock().unwrap().pending_reads.remove(0);
+        done(Ok(TailMessages {
+            batch: MessageBatch::empty(read.from),
+            may_lack_addressed: true,
+        }));
+    }
+
     pub(crate) fn pending_read_count(&self) -> usize {
         let state = self.0.lock().unwrap();
         state.pending_reads.len() + state.pending_catch_ups.len()
@@ -102,7 +113,7 @@ impl LocalLog {
             Ok(replies)
         });
         for (batch, done) in completed_reads {
-            done(Ok(batch));
+            done(Ok(batch.into()));
         }
         let catch_ups = std::mem::take(&mut self.0.lock().unwrap().pending_catch_ups);
         for (read, sessions, done) in catch_ups {
@@ -158,7 +169,7 @@ impl LocalLog {
             return state.pending_reads.push((read, done));
         }
         drop(state);
-        done(Ok(batch));
+        done(Ok(batch.into()));
     }
 }
 
@@ -170,6 +181,7 @@ impl StoredMessage {
             time: Timestamp::new(1_000),
             topic: &self.topic,
             filters: self.filters.get(),
+            addressees: self.addressees.get(),
             body: &self.body,
         }
     }
@@ -209,6 +221,7 @@ impl State {
                         view_revision: *view_revision,
                         topic: message.topic.to_owned(),
                         filters: message.filters.into(),
+                        addressees: message.addressees.into(),
                         body: message.body.to_owned(),
                     });
                 }

@@ -2,7 +2,7 @@
 //! have expired. It decides from the index, and reads only the messages that it copies.
 //!
 //! 1. It counts the backlogs of the consumers that have ended.
-//! 2. It *trims* the shard up to the oldest message that is needed.
+//! 2. It *trims* the shard up to the oldest message that is needed, or in its grace period.
 //! 3. If enough of the oldest entries is garbage, it *compacts* them: their needed messages are
 //!    appended again, so that the entries can be purged.
 //!
@@ -23,12 +23,13 @@ use tokio::time::Instant;
 
 use crate::leader_task::leader_task;
 use crate::message_log::index::{
-    Coverage, Expiry, FilterSet, IndexError, IndexSnapshot, Period, Posting, Subscriptions,
+    Coverage, Expiry, Extent, FilterSet, IndexError, IndexSnapshot, Period, Posting, Subscriptions,
 };
 use crate::message_log::retention::budget::{self, Budget, SETTLING_MS, min_garbage_bytes};
 use crate::message_log::retention::compaction;
 use crate::message_log::retention::drops::{DropCause, Dropped};
 use crate::message_log::retention::error::RetentionError;
+use crate::message_log::retention::grace::{Grace, Sample};
 use crate::message_log::retention::liveness::Liveness;
 use crate::message_log::server::LogServer;
 use crate::message_log::survey::Survey;
@@ -75,6 +76,7 @@ struct Collector {
     /// The consumers that ended up to this revision have been counted.
     counted_through: Revision,
     oldest_needed: Option<NeededMessage>,
+    grace: Grace,
     /// The snapshot point up to which the shard is being compacted.
     compacting_to: Option<ShardIndex>,
     /// The shard's `total_bytes` at the previous survey.
@@ -90,6 +92,7 @@ struct Inputs {
     sessions: Digest,
     members_version: u64,
     is_short_of_space: bool,
+    kept_from: Offset,
     /// The number of extents in which some message has expired, plus those in which all have.
     expired_extents: usize,
 }
@@ -113,6 +116,8 @@ struct Step {
     shard: Shard,
     state: ShardState,
     index: IndexSnapshot,
+    /// No message from this offset on may be removed, because some are in their grace period.
+    kept_from: Offset,
     sessions: SessionsSnapshot,
     revision: Revision,
     members: BTreeSet<NodeId>,
@@ -127,7 +132,16 @@ impl Collector {
         let index = shard.index()?;
         let now = shard.replica.entry_time();
         let expiry = budget::expiry(core.config(), now);
-        let inputs = Inputs::new(log, &state, &index, expiry);
+        let sample = Sample {
+            taken_at: Instant::now(),
+            end: state.next_offset(),
+            total_bytes: shard.total_bytes(),
+        };
+        let budget = Budget::of_sessions(core.config());
+        // The index may already have messages that `state` does not show to be addressed.
+        let kept_from = self.grace.update(sample, state.addressed(), budget);
+        let kept_from = kept_from.min(state.next_offset());
+        let inputs = Inputs::new(log, &state, &index, expiry, kept_from);
         let oldest = self.oldest_needed.as_ref();
         let has_oldest_expired = oldest.is_some_and(|oldest| expiry.has_expired(&oldest.posting));
         let is_unchanged = self.completed == Some(inputs) && !has_oldest_expired;
@@ -141,6 +155,7 @@ impl Collector {
                 shard: shard.clone(),
                 state,
                 index,
+                kept_from,
                 sessions: cluster.sessions_snapshot(),
                 revision: cluster.revision(),
                 members: view.members().map(|member| member.id).collect(),
@@ -183,13 +198,13 @@ impl Collector {
         Ok(())
     }
 
-    /// Trims the shard up to its oldest needed message, and returns that message's offset.
+    /// Trims the shard up to the oldest message that must be kept, and returns its offset.
     async fn trim(&mut self, log: &LogServer, step: &Arc<Step>) -> Result<Offset, RetentionError> {
         let previous = self.oldest_needed.take();
         let (oldest, expired) = step.offload(|step| step.oldest_needed(previous)).await?;
-        let before = oldest
-            .as_ref()
-            .map_or(step.index.end(), |oldest| oldest.posting.offset);
+        let before = oldest.as_ref().map_or(step.kept_from, |oldest| {
+            oldest.posting.offset.min(step.kept_from)
+        });
         let nodes = step.state.nodes();
         let removed_nodes: Vec<_> = nodes.filter(|node| !step.members.contains(node)).collect();
         if before > step.state.trim_offset() || !removed_nodes.is_empty() {
@@ -261,6 +276,7 @@ impl Collector {
         let deadline = Instant::now() + COMPACTION_TIME_LIMIT;
         for mut range in compaction::ranges(&step.index, point) {
             range.start = range.start.max(trim_offset);
+            range.end = range.end.min(step.kept_from);
             while !range.is_empty() {
                 if Instant::now() >= deadline || step.shard.replica.leader_term().is_none() {
                     return Ok(Outcome::RunAgain);
@@ -286,7 +302,13 @@ impl Collector {
 }
 
 impl Inputs {
-    fn new(log: &LogServer, state: &ShardState, index: &IndexSnapshot, expiry: Expiry) -> Self {
+    fn new(
+        log: &LogServer,
+        state: &ShardState,
+        index: &IndexSnapshot,
+        expiry: Expiry,
+        kept_from: Offset,
+    ) -> Self {
         let core = log.peers.core();
         let is_short_of_space = is_short_of_space(log);
         let expired_extents =
@@ -303,6 +325,7 @@ impl Inputs {
             sessions: cluster.sessions_snapshot().digest(),
             members_version: cluster.view().members_version(),
             is_short_of_space,
+            kept_from,
             expired_extents,
         })
     }
@@ -370,7 +393,8 @@ impl Step {
         let mut expired = 0;
         for extent in self.index.extents() {
             for (posting, list) in liveness.needed_in(&self.index, extent)? {
-                if !self.expiry.has_expired(&posting) {
+                // An expired message is counted only in the step that removes it.
+                if !self.expiry.has_expired(&posting) || posting.offset >= self.kept_from {
                     let filters = Arc::clone(&list.filters);
                     return Ok((Some(NeededMessage { posting, filters }), expired));
                 }
@@ -405,6 +429,10 @@ impl Step {
         let survey = Survey::run(&self.index, &self.sessions, self.shard.number, period)?;
         let mut points = self.shard.point_sizes();
         points.retain(|(point, _)| *point <= self.state.last_applied());
+        let kept = self.index.extents_after(self.kept_from).next();
+        if let Some(kept) = kept.and_then(Extent::point) {
+            points.retain(|(point, _)| *point < kept);
+        }
         let live_bytes = &survey.live_bytes_by_point;
         let point = compaction::choose_point(&points, live_bytes, min_garbage, is_short_of_space);
         let outcome = if survey.has_newer_messages {

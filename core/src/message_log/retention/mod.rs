@@ -4,6 +4,7 @@
 //! - `budget`: the space that the log may use, and the thresholds within it.
 //! - `collector`: the shard leader's task, which trims and compacts the shard.
 //! - `liveness`, `compaction`: which messages are needed, and which are worth copying.
+//! - `grace`: how long messages are kept for the nodes to which they are addressed.
 //! - `accountant`: the metadata leader's task, which enforces the limits on backlogs.
 //! - `fair_share`: who pays when space runs short.
 //! - `drops`: counts and logs what consumers lose.
@@ -20,6 +21,7 @@ pub(crate) mod disk_space;
 pub(crate) mod drops;
 mod error;
 mod fair_share;
+mod grace;
 mod liveness;
 pub(crate) mod purge;
 #[cfg(test)]

@@ -16,8 +16,8 @@ use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
 use quorate_model::message_log::{
-    Author, Compaction, FetchedMessage, Holder, LoggedForBuf, MessageBatchWriter, MessageWriter,
-    ReadDepth, Record, ShardCommand, ShardSurvey, StoredMessage,
+    Addressees, Author, Compaction, FetchedMessage, Holder, LoggedForBuf, MessageBatchWriter,
+    MessageWriter, ReadDepth, Record, ShardCommand, ShardSurvey, StoredMessage,
 };
 use quorate_model::protocol::wire;
 use quorate_model::retained::QoS;
@@ -80,6 +80,7 @@ impl Message {
             topic: self.topic.as_str(),
             filters: self.filters.get(),
             body: &self.body,
+            addressees: Addressees::default(),
         }
     }
 }

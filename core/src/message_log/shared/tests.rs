@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Timestamp};
 use quorate_model::message_log::{
-    Assignment, ConsumerReport, FetchedMessage, GroupReport, LoggedFor, Placement,
+    Addressees, Assignment, ConsumerReport, FetchedMessage, GroupReport, LoggedFor, Placement,
 };
 use quorate_model::routing::affinity::{Affinity, RoutingKey};
 use quorate_model::state::GroupCursor;
@@ -56,6 +56,7 @@ impl Source for Log {
                 topic,
                 filters: LoggedFor::default(),
                 body: b"",
+                addressees: Addressees::default(),
             };
             if !visit(NodeId::new(2), message) {
                 break;

@@ -1,4 +1,4 @@
-//! Serves *tail reads*: the long polls with which each node follows the end of a shard.
+//! Serves *tail reads*, with which each node follows the end of a shard.
 //!
 //! ```text
 //! entry ──> wake_readers ──> RoutedCache: matches each message once
@@ -112,7 +112,7 @@ enum Reader {
     All,
     /// All whose publishers' revisions this core has applied.
     Local,
-    /// Those for the sessions of a node, by its routes as of a revision or later.
+    /// Those addressed to a node, and those for its sessions, by its routes as of a revision or later.
     Node(NodeId, Revision),
 }
 

@@ -99,13 +99,15 @@ async fn route(core: &Core, batch: &MessageBatch) -> BTreeMap<NodeId, Vec<(u32, 
                 _ => None,
             };
             for (index, message) in messages.by_ref().take(MESSAGES_PER_LOCK) {
-                for node in view
-                    .cached_targets(message.topic, &mut cache, reader)
-                    .iter()
-                    .flatten()
-                {
-                    let selected = readers.entry(*node).or_default();
-                    // A node is a target once for each matching filter.
+                // Without a persistent consumer, the routes need not even be indexed.
+                let targets = match message.filters.as_str() {
+                    "" => &[],
+                    _ => view.cached_targets(message.topic, &mut cache, reader),
+                };
+                let addressees = message.addressees.iter().map(|addressee| addressee.node);
+                for node in targets.iter().flatten().copied().chain(addressees) {
+                    let selected = readers.entry(node).or_default();
+                    // A node is a target once for each matching filter or group.
                     if selected.last() != Some(&(index, position)) {
                         selected.push((index, position));
                     }

@@ -12,8 +12,8 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::message_log::{
-    CatchUpRead, LogRead, LogReply, LogRequest, LogResponse, LoggedFor, MessageBatch,
-    MessageWriter, ReadDepth, SessionProgress, ShardCommand, StoredMessage, Urgency,
+    Addressees, CatchUpRead, LogRead, LogReply, LogRequest, LogResponse, LoggedFor, MessageBatch,
+    MessageWriter, ReadDepth, SessionProgress, ShardCommand, StoredMessage, TailMessages, Urgency,
 };
 use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::{FeedRefusal, FeedRequest, FeedResponse};
@@ -238,6 +238,7 @@ fn append(view_revision: Revision, topics: &[&str]) -> ShardCommand {
             topic,
             filters: LoggedFor::new(if is_wanted { "wanted/#\0" } else { "" }),
             body: b"body",
+            addressees: Addressees::default(),
         });
     }
     ShardCommand::Append {
@@ -268,7 +269,7 @@ async fn read_of_an_idle_shard_moves_past_trimmed_messages() {
         from: Offset::new(0),
         min_revision: Revision::new(1),
     });
-    let expected = LogResponse::Messages(MessageBatch::empty(Offset::new(1)));
+    let expected = LogResponse::Messages(MessageBatch::empty(Offset::new(1)).into());
     assert_eq!(fixture.call_log(read).await, expected);
     fixture.stop().await;
 }
@@ -328,7 +329,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
         fixture.call_log(LogRequest::Read(read)).await
     };
     let start = Offset::new(0);
-    let LogResponse::Messages(batch) = read(start).await else {
+    let LogResponse::Messages(TailMessages { batch, .. }) = read(start).await else {
         panic!("expected a message batch");
     };
     let messages = batch.messages();
@@ -338,7 +339,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
     // Reading from `END` returns only the offset of the next message.
     assert_eq!(
         read(LogRead::END).await,
-        LogResponse::Messages(MessageBatch::empty(Offset::new(3)))
+        LogResponse::Messages(MessageBatch::empty(Offset::new(3)).into())
     );
 
     let catch_up = |sessions| {

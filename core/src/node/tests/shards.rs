@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use quorate_model::ids::{Epoch, NodeId, Offset, Revision, Sequence, SessionId};
 use quorate_model::message_log::{
-    LogAlarm, LoggedFor, MessageWriter, PublishId, ShardCommand, ShardReply, StoredMessage,
-    UnreleasedId, Urgency,
+    Addressees, LogAlarm, LoggedFor, MessageWriter, PublishId, ShardCommand, ShardReply,
+    StoredMessage, UnreleasedId, Urgency,
 };
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Request;
@@ -56,6 +56,7 @@ fn append_command(topics: &[impl AsRef<str>]) -> ShardCommand {
             topic,
             filters: LoggedFor::default(),
             body: topic.as_bytes(),
+            addressees: Addressees::default(),
         });
     }
     ShardCommand::Append {

@@ -1,5 +1,6 @@
 //! Command handlers for routes and retained messages.
 
+use crate::retained::replaced::RetainedId;
 use crate::retained::{Message, Retained, RetainedOwner};
 use crate::state::apply::quotas;
 use crate::state::apply::transaction::{CommandResult, Transaction};
@@ -34,6 +35,7 @@ pub(super) fn retain(
     owner: &RetainedOwner,
 ) -> CommandResult {
     tx.view.check_retained(topic, message, owner)?;
+    keep_if_unacknowledged(tx, topic);
     let topic = topic.clone();
     let retained = Retained {
         revision: tx.revision,
@@ -46,8 +48,31 @@ pub(super) fn retain(
 
 pub(super) fn clear_retained(tx: &mut Transaction<'_>, topic: &TopicName) -> CommandResult {
     if tx.view.retained(topic).is_some() {
+        keep_if_unacknowledged(tx, topic);
         let topic = topic.clone();
         tx.emit(Change::RetainedCleared { topic });
     }
     Ok(Reply::Done)
+}
+
+/// Keeps the message that is about to be replaced or cleared, if a session may need it again.
+fn keep_if_unacknowledged(tx: &mut Transaction<'_>, topic: &TopicName) {
+    let Some(retained) = tx.view.retained(topic) else {
+        return;
+    };
+    let id = (topic.clone(), retained.revision);
+    if tx.core.sessions.is_unacknowledged(&id) && tx.view.has_room_to_keep(topic, retained) {
+        let topic = topic.clone();
+        tx.emit(Change::RetainedKept { topic });
+    }
+}
+
+/// Removes those of the kept messages `ids` that no session refers to any more.
+pub(super) fn release_replaced(tx: &mut Transaction<'_>, ids: Vec<RetainedId>) {
+    for id in ids {
+        if tx.view.tables.replaced.contains(&id) && !tx.core.sessions.is_unacknowledged(&id) {
+            let (topic, revision) = id;
+            tx.emit(Change::RetainedReleased { topic, revision });
+        }
+    }
 }

@@ -17,12 +17,14 @@
 
 use crate::cluster::alarm::LogAlarm;
 use crate::cluster::rules;
-use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, SessionId, Timestamp};
+use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
 use crate::limits::MAX_SHARDS;
+use crate::retained::replaced::RetainedId;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::reactor_cursor::ReactorId;
 use crate::session::reader_id::ReaderId;
+use crate::session::replay::ReplayKey;
 use crate::session::{
     Cursor, NEVER_EXPIRES_S, PersistentSession, PersistentSubscription, SessionCheckpoint,
     SessionGrant, SessionRequest, Subscription, SubscriptionRequest, is_logged,
@@ -119,6 +121,7 @@ pub(super) fn claim_session(
         previous_epoch,
         checkpoint: session.checkpoint(),
         sent_until: session.sent_until,
+        replays: unfinished_replays(tx, client, &session, &subscriptions),
         subscriptions,
         will: previous_will,
     };
@@ -130,6 +133,30 @@ pub(super) fn claim_session(
         add_reader_routes(tx, client, tx.origin.node);
     }
     Ok(Reply::SessionClaimed(grant))
+}
+
+/// The replays of `subscriptions` that the session's checkpoint has not passed, in order.
+fn unfinished_replays(
+    tx: &Transaction<'_>,
+    client: &ClientId,
+    session: &PersistentSession,
+    subscriptions: &[Subscription],
+) -> Vec<ReplayKey> {
+    let replay = session.replay.as_ref();
+    let Some(position) = replay.and_then(|replay| replay.position.as_ref()) else {
+        return Vec::new();
+    };
+    let keys = subscriptions
+        .iter()
+        .filter_map(|Subscription { filter, .. }| {
+            Some(ReplayKey {
+                requested_at: tx.core.subscription(client, filter)?.retained_requested_at,
+                filter: filter.clone(),
+            })
+        });
+    let mut unfinished: Vec<ReplayKey> = keys.filter(|key| *key >= position.key).collect();
+    unfinished.sort_unstable();
+    unfinished
 }
 
 /// An offline session with a new ID, which has no user and never expires.
@@ -144,8 +171,6 @@ fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSessio
         expires: Some(Timestamp::NEVER),
         cursors: CompactCursors::new(cursors),
         sent_until: tx.time,
-        awaiting_rel: Box::default(),
-        dedup_since: Epoch::new(tx.revision),
         replay: None,
         follows: None,
     }
@@ -224,7 +249,13 @@ pub(super) fn subscribe(
     let is_same_delivery =
         is_logged == was_logged && is_logged_for_group(filter, *params) == was_for_group;
     let unchanged = previous.filter(|_| is_same_delivery);
+    let retained_requested_at = if request.wants_retained {
+        tx.revision
+    } else {
+        previous.map_or_else(Revision::default, |previous| previous.retained_requested_at)
+    };
     let subscription = PersistentSubscription {
+        retained_requested_at,
         since: unchanged.map_or(tx.revision, |previous| previous.since),
         params: *params,
     };
@@ -279,11 +310,20 @@ pub(super) fn commit_cursors(
     let follows = checkpoint
         .follows
         .map(|reactor| Box::new(ReactorId { origin, reactor }));
+    let unacknowledged = unacknowledged_retained(tx, client);
     tx.core.update_session(client, |session| {
         session.apply_checkpoint(checkpoint, time);
         session.follows = follows.filter(|_| session.expires.is_none());
     });
+    routes_and_retained::release_replaced(tx, unacknowledged);
     Ok(Reply::Done)
+}
+
+fn unacknowledged_retained(tx: &Transaction<'_>, client: &ClientId) -> Vec<RetainedId> {
+    let session = tx.core.rows.sessions.get(client);
+    session.map_or_else(Vec::new, |session| {
+        session.unacknowledged_retained().collect()
+    })
 }
 
 /// Commits the progress of all sessions that follow one of the sender's reactors.
@@ -439,6 +479,8 @@ fn remove_session(tx: &mut Transaction<'_>, client: &ClientId) -> usize {
     for subscription in &subscriptions {
         drop_subscription(tx, client, &subscription.filter);
     }
+    let unacknowledged = unacknowledged_retained(tx, client);
     tx.core.remove_session(client);
+    routes_and_retained::release_replaced(tx, unacknowledged);
     subscriptions.len()
 }

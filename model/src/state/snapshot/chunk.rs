@@ -27,6 +27,7 @@ use crate::ids::Offset;
 use crate::ids::{ApiKeyId, Digest, Incarnation, NodeId, Revision, Timestamp, TokenId};
 use crate::quota::Quotas;
 use crate::retained::Retained;
+use crate::retained::replaced::RetainedId;
 use crate::routing::route_table::RouteKey;
 use crate::session::client_id::ClientId;
 use crate::session::group::LoggedGroup;
@@ -92,6 +93,7 @@ pub(in crate::state) enum Chunk<H> {
     SessionDrops(Vec<(UserName, Revision)>),
     RemovedUsers(Vec<(UserName, ())>),
     PublishAuditLog(Vec<(u64, AuditEntry)>),
+    Replaced(Vec<(RetainedId, Retained)>),
 }
 
 /// The parts of the state that are not tables.

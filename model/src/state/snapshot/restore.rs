@@ -147,6 +147,7 @@ impl Restorer {
                 }
             }
             Chunk::Retained(rows) => self.view.retained.extend(rows),
+            Chunk::Replaced(rows) => self.view.replaced.extend(rows),
             Chunk::Bans(rows) => self.view.bans.extend(rows),
             Chunk::LogLayout(layout) => self.view.log_layout.set(Some(layout)),
             Chunk::Alarms(rows) => self.view.alarms.extend(rows),

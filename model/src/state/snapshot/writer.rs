@@ -104,6 +104,7 @@ fn chunks<H>(
         .chain(pages(&view.members).map(Chunk::Members))
         .chain(routes.map(Chunk::Routes))
         .chain(pages(&view.retained).map(Chunk::Retained))
+        .chain(pages(&view.replaced).map(Chunk::Replaced))
         .chain(pages(&view.bans).map(Chunk::Bans))
         .chain(view.log_layout.get().cloned().map(Chunk::LogLayout))
         .chain(pages(&view.alarms).map(Chunk::Alarms))

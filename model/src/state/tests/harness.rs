@@ -211,8 +211,6 @@ pub(super) fn commit_cursors(name: &str, epoch: Epoch, cursors: Vec<Cursor>) -> 
         checkpoint: SessionCheckpoint {
             follows: None,
             cursors,
-            awaiting_rel: vec![3],
-            dedup_since: Epoch::new(Revision::new(1_000)),
             replay: None,
         },
     }

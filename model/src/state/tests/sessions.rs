@@ -5,6 +5,50 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::retained::RetainedOwner;
+use crate::session::replay::{ReplayCheckpoint, ReplayedMessage};
+
+#[test]
+fn replaced_retained_message_is_kept_while_a_checkpoint_lists_it() {
+    let mut cluster = TestCluster::formed();
+    let store = |payload| retain("t", message(payload), RetainedOwner::new(None, 1));
+    cluster.accepts(store("first"));
+    let revision = cluster.state.revision();
+    let sessions = ["a", "b"].map(|name| (name, cluster.grant(1, name, session(None, 60)).epoch));
+    let unacknowledged = ReplayedMessage {
+        topic: topic("t"),
+        revision,
+        qos: QoS::AtLeastOnce,
+        subscription_id: 0,
+        is_overtaken: false,
+    };
+    for (name, epoch) in sessions {
+        let replay = ReplayCheckpoint {
+            messages: vec![unacknowledged.clone()],
+            ..ReplayCheckpoint::default()
+        };
+        cluster.accepts(Command::CommitCursors {
+            client: client(name),
+            epoch,
+            checkpoint: SessionCheckpoint {
+                replay: Some(Box::new(replay)),
+                ..SessionCheckpoint::default()
+            },
+        });
+    }
+    let is_kept = |state: &ClusterState| {
+        let kept = state.view().replaced_retained(&topic("t"), revision);
+        kept.is_some()
+    };
+    assert!(!is_kept(&cluster.state));
+    cluster.accepts(store("second"));
+    assert!(is_kept(&cluster.snapshot_round_trip()));
+    let [(first, first_epoch), (second, second_epoch)] = sessions;
+    cluster.accepts(commit_cursors(first, first_epoch, Vec::new()));
+    assert!(is_kept(&cluster.state));
+    cluster.accepts(release(second, second_epoch));
+    assert!(!is_kept(&cluster.state));
+}
 
 #[test]
 fn session_resumes_on_another_node() {
@@ -46,9 +90,6 @@ fn session_resumes_on_another_node() {
         cursor.sent = Offset::MAX;
     }
     assert_eq!(second.checkpoint.cursors, cursors);
-    assert_eq!(second.checkpoint.awaiting_rel, [3]);
-    assert_eq!(first.checkpoint.dedup_since, first.epoch);
-    assert_eq!(second.checkpoint.dedup_since.revision().get(), 1_000);
     assert_eq!(second.subscriptions.len(), 3);
     // The claim immediately adds routes to node 2 for the QoS 0 subscriptions, which bypass the
     // log. Of those, only the shared one matches this topic.

@@ -250,7 +250,11 @@ fn command() -> impl Strategy<Value = Command> {
         ),
         6 => (client(), epoch(), filter()).prop_map(|(client, epoch, filter)| Command::Subscribe {
             client,
-            request: SubscriptionRequest { epoch, subscription: subscription(filter) },
+            request: SubscriptionRequest {
+                epoch,
+                subscription: subscription(filter),
+                wants_retained: true,
+            },
         }),
         1 => (client(), epoch(), filter()).prop_map(
             |(client, epoch, filter)| Command::Unsubscribe { client, epoch, filter }
@@ -523,6 +527,7 @@ fn will() -> impl Strategy<Value = Will> {
             retain,
             delay_s,
             expiry_s,
+            is_persistent: false,
         },
     )
 }

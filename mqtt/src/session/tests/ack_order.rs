@@ -102,7 +102,7 @@ fn order_survives_sequence_wraparound() {
 #[test]
 fn rejection_is_reported_only_once_it_is_sent() {
     let mut client = v5().open();
-    client.session_mut().make_persistent(&[], &[]);
+    client.session_mut().make_persistent(&[]);
     client.publish("a", 1, 1);
     client.publish("a", 2, 2);
     client.reject_publish(2, ReasonCode::QuotaExceeded);

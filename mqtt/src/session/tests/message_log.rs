@@ -4,7 +4,6 @@
 use quorate_model::ids::Offset;
 
 use super::harness::{Client, ClientBuilder, test_message, v5};
-use crate::codec::tests::packets::id;
 use crate::packet_id::PacketId;
 use crate::session::{Input, LogPosition};
 use crate::time::MonotonicTime;
@@ -27,7 +26,7 @@ pub(super) fn packet_id_for(offset: u64) -> u16 {
 
 pub(super) fn persistent_client(builder: ClientBuilder) -> Client {
     let mut client = builder.open();
-    client.session_mut().make_persistent(&[], &[]);
+    client.session_mut().make_persistent(&[]);
     client
 }
 
@@ -54,7 +53,18 @@ impl Client {
         let mut message = test_message("t", qos).expires(expires);
         message.log_position = Some(log_position(offset));
         message.is_redelivery = is_redelivery;
-        self.deliver_message(&message)
+        let outcome = self.deliver_message(&message);
+        if !self.session_mut().needs_checkpoint() {
+            return outcome;
+        }
+        // As the broker does, commit the checkpoint that announces the message.
+        let (seq, _) = self.checkpoint(offset + 1);
+        let sent = self.commit(seq);
+        if sent.contains("PUBLISH") {
+            sent
+        } else {
+            outcome
+        }
     }
 
     pub(super) fn commit(&mut self, seq: u32) -> String {
@@ -160,9 +170,8 @@ fn checkpoint_committed_after_reconnect_sends_pubrel() {
 fn session_resumes_from_another_nodes_checkpoint() {
     let mut client = v5().open();
     let session = client.session_mut();
-    // In the checkpoint, offsets 7 and 9 await PUBCOMP, and the client's own publish with packet ID
-    // 3 awaits PUBREL.
-    session.make_persistent(&[log_position(7), log_position(9)], &[id(3)]);
+    // In the checkpoint, offsets 7 and 9 await PUBCOMP.
+    session.make_persistent(&[log_position(7), log_position(9)]);
     session.validate();
     let first_id = packet_id_for(7);
     let second_id = packet_id_for(9);
@@ -174,12 +183,6 @@ fn session_resumes_from_another_nodes_checkpoint() {
     client.pubcomp(second_id);
     // The message is still recognised as a duplicate after its packet ID has been freed.
     assert_eq!(client.deliver_from_log(9, 2), "duplicate");
-    // The client's own QoS 2 publish was delivered by the previous node, so it is not delivered
-    // again.
-    assert_eq!(
-        client.publish("a", 2, 3),
-        "inbound (already delivered) a q2 #3"
-    );
     // Offset 9 stays listed as received while offset 7 holds the cursor back, so that it is not
     // resent.
     assert_eq!(client.checkpoint(10).1, (7, vec![7, 9]));
@@ -187,18 +190,24 @@ fn session_resumes_from_another_nodes_checkpoint() {
     assert_eq!(client.checkpoint(10).1, (10, vec![]));
 }
 
+/// A node that failed after sending the message would otherwise leave no record of its packet ID.
 #[test]
-fn checkpoint_lists_queued_qos_2_messages_only_after_a_subscription_change() {
-    let mut client = client_with_queue_limit(10);
-    client.deliver_from_log(7, 2);
-    client.deliver_from_log(8, 2);
-    client.deliver_from_log(9, 1);
+fn qos_2_message_is_sent_only_after_a_committed_checkpoint_lists_it() {
+    let mut client = persistent_client(v5());
+    let same_id_offset = 7 + 8_128;
+    for offset in [7, 8, same_id_offset] {
+        let mut message = test_message("t", 2);
+        message.log_position = Some(log_position(offset));
+        assert_eq!(client.deliver_message(&message), "queued");
+    }
     let session = client.session_mut();
-    let (_, cursors) = session.checkpoint(&[Offset::new(10)]);
-    assert_eq!(cursors[0].unconfirmed, [7].map(Offset::new));
-    assert_eq!(session.on_subscription_changed(), 2);
-    let (_, cursors) = session.checkpoint(&[Offset::new(10)]);
+    assert!(session.needs_checkpoint());
+    let (seq, cursors) = session.checkpoint(&[Offset::new(same_id_offset + 1)]);
     assert_eq!(cursors[0].unconfirmed, [7, 8].map(Offset::new));
+    assert!(!session.needs_checkpoint());
+    assert!(!client.commit(seq - 1).contains("PUBLISH"));
+    assert_eq!(client.commit(seq).matches("PUBLISH").count(), 2);
+    assert!(!client.session_mut().needs_checkpoint());
 }
 
 #[test]

@@ -205,7 +205,7 @@ fn temporary_failure_does_not_close_the_next_connection() {
 #[test]
 fn pubrel_after_an_error_pubrec_does_not_get_a_successful_pubcomp() {
     let mut client = v5().open();
-    client.session_mut().make_persistent(&[], &[]);
+    client.session_mut().make_persistent(&[]);
     client.publish("a", 2, 1);
     client.reject_publish(1, ReasonCode::QuotaExceeded);
     let reason = ReasonCode::PacketIdentifierNotFound;

@@ -130,7 +130,6 @@ impl IndexedHistory {
                 if let Some(Operation::Publish(id)) = self.operations.get(operation)
                     && let Some(sent) = self.messages.get_mut(id)
                 {
-                    sent.first_retransmitted_at.get_or_insert(at);
                     sent.retransmitted_at = Some(at);
                     sent.connection = *connection;
                 }
@@ -307,7 +306,6 @@ impl IndexedHistory {
             acknowledgement_sequence: 0,
             rejected_at: None,
             is_will,
-            first_retransmitted_at: None,
             retransmitted_at: None,
         };
         self.messages.insert(message.id.clone(), sent);

@@ -98,7 +98,6 @@ pub struct SentMessage {
     /// When the cluster rejected the message.
     pub rejected_at: Option<Micros>,
     pub is_will: bool,
-    pub first_retransmitted_at: Option<Micros>,
     /// When the client last retransmitted the message.
     pub retransmitted_at: Option<Micros>,
 }

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use super::{CheckResult, Delivery, SECOND, Tolerance, format_seconds};
 use crate::history::Micros;
 use crate::indexed::IndexedHistory;
-use crate::topics;
 
 const EXACTLY_ONCE: u8 = 2;
 /// How long after reconnecting a client may still read messages from its previous connection.
@@ -79,21 +78,13 @@ fn may_be_duplicate(
     tolerance: &Tolerance,
     delivery: Delivery<'_>,
 ) -> bool {
-    let session = delivery.session;
-    let sent = delivery.sent;
-    let has_fault = tolerance.has_fault(sent.sent_at, delivery.received_at);
-    if delivery.received.qos < EXACTLY_ONCE {
-        return has_fault
-            || sent.retransmitted_at.is_some()
-            || delivery.may_be_rerouted(history, tolerance);
+    if delivery.received.qos == EXACTLY_ONCE {
+        return false;
     }
-    // The message log protects persistent sessions under any fault. For other sessions, nodes
-    // recognise a first retransmission, unless the message is assigned to a group again.
-    let is_retransmitted_again = sent.first_retransmitted_at != sent.retransmitted_at;
-    let is_shared = |filter: &str| topics::matches(filter, &sent.message.topic);
-    has_fault
-        && !session.is_persistent
-        && (is_retransmitted_again || session.shared_filters().into_iter().any(is_shared))
+    let sent = delivery.sent;
+    tolerance.has_fault(sent.sent_at, delivery.received_at)
+        || sent.retransmitted_at.is_some()
+        || delivery.may_be_rerouted(history, tolerance)
 }
 
 #[cfg(test)]
@@ -142,7 +133,7 @@ mod tests {
         for (is_persistent, effect, times, expected) in [
             (false, FaultEffect::None, 2, 1),
             (false, FaultEffect::Crash, 1, 1),
-            (false, FaultEffect::Crash, 2, 0),
+            (false, FaultEffect::Crash, 2, 1),
             (true, FaultEffect::Crash, 2, 1),
         ] {
             let script = if is_persistent {

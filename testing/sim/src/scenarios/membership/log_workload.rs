@@ -8,7 +8,8 @@ use std::time::Duration;
 use quorate_core::CoreNode;
 use quorate_model::ids::{Epoch, Offset, Revision, SessionId};
 use quorate_model::message_log::{
-    LoggedFor, MessageWriter, PublishId, ShardCommand, StoredMessage, UnreleasedId, Urgency,
+    Addressees, LoggedFor, MessageWriter, PublishId, ShardCommand, StoredMessage, UnreleasedId,
+    Urgency,
 };
 
 use crate::engine::runtime::{NodeContext, lock};
@@ -72,6 +73,7 @@ impl LogWorkload {
                 topic: &message.topic,
                 filters: LoggedFor::default(),
                 body: &[7; BODY_BYTES],
+                addressees: Addressees::default(),
             });
         }
         let mut commands = vec![ShardCommand::Append {

@@ -99,6 +99,8 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         | Change::MemberRemoved { .. }
         | Change::Access(_)
         | Change::HintsSet { .. }
+        | Change::RetainedKept { .. }
+        | Change::RetainedReleased { .. }
         | Change::ApiKeySet { .. }
         | Change::ApiKeyRemoved { .. }
         | Change::LogLayoutSet(_)

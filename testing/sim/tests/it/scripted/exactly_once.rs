@@ -1,11 +1,11 @@
 //! Clients move between nodes in the middle of a QoS 2 exchange. Even subscribers with clean
-//! sessions, which do not read from the message log, must get each message exactly once.
+//! sessions, which have no cursor in the message log, must get each message exactly once.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Publish;
 use quorate_test_support::client::{Client, message, to_packet_id};
 
-use super::{PUBCOMP, PUBREC, PUBREL, qos1};
+use super::{PUBCOMP, PUBREC, PUBREL};
 use crate::script::{Script, cluster, run};
 
 const TOPIC: &str = "once";
@@ -37,7 +37,7 @@ fn subscribe(sim: &Script) -> [Client; 2] {
 
 /// Checks that each subscriber has received exactly `count` messages since the last call.
 fn expect_count(subscribers: &mut [Client], publisher: &mut Client, count: usize) {
-    publisher.publish(&qos1(TOPIC, b"end"));
+    publisher.publish(&message(TOPIC, QoS::ExactlyOnce, b"end"));
     for subscriber in subscribers {
         for _ in 0..count {
             subscriber.expect_and_ack(TOPIC, b"same");
@@ -64,6 +64,45 @@ fn qos_2_retransmission_reaches_clean_sessions_once() {
     });
 }
 
+/// Two nodes crash in a row, and the client completes another exchange in between.
+#[test]
+fn qos_2_message_reaches_a_clean_session_once_after_two_failures() {
+    run(cluster(1, 3), |sim| {
+        let mut subscriber = sim.subscribed(2, "plain", TOPIC);
+        let mut publisher = sim.connect_persistent(3, "publisher");
+        publish(&mut publisher, false);
+        sim.restart(&[3]);
+        publisher = sim.connect_persistent(4, "publisher");
+        publisher.publish(&message("other", QoS::ExactlyOnce, b""));
+        sim.restart(&[4]);
+        publisher = sim.connect_persistent(3, "publisher");
+        publish(&mut publisher, true);
+        release(&mut publisher);
+        expect_count(std::slice::from_mut(&mut subscriber), &mut publisher, 1);
+    });
+}
+
+/// The subscriber's node crashes right after it has sent a message, which then expires. The client
+/// holds its packet ID, and would discard the next message that has it.
+#[test]
+fn qos_2_message_that_expires_after_a_crash_is_released() {
+    run(cluster(1, 2), |sim| {
+        let mut subscriber = sim.connect_persistent(2, "subscriber");
+        subscriber.subscribe_to(TOPIC, QoS::ExactlyOnce);
+        let mut expiring = message(TOPIC, QoS::ExactlyOnce, b"expiring");
+        expiring.packet_id = Some(to_packet_id(PACKET_ID.into()));
+        expiring.properties.expiry_s = Some(1);
+        let mut publisher = sim.connect(3, "publisher");
+        publisher.send_publish(&expiring);
+        let packet_id = subscriber.expect_message(TOPIC, b"expiring").publish_id();
+        sim.restart(&[2]);
+        // Time for the log to drop the message.
+        sim.sleep(10_000);
+        let mut subscriber = sim.connect_persistent(3, "subscriber");
+        subscriber.expect_response(PUBREL, packet_id);
+    });
+}
+
 /// The client reuses the packet ID for an equal message, whose first transmission reaches no node.
 #[test]
 fn qos_2_packet_id_can_be_reused_after_moving() {
@@ -86,8 +125,8 @@ fn qos_2_packet_id_can_be_reused_after_moving() {
     });
 }
 
-/// A client that has lost its own state abandons a packet ID without a PUBREL, and completes an
-/// equal message with that ID. A later one must not match the abandoned message.
+/// A client that has lost its own state abandons a packet ID without a PUBREL. Its next PUBLISH
+/// with that ID is a duplicate, whatever its DUP flag (MQTT-4.3.3-10). The one after that is new.
 #[test]
 fn qos_2_packet_id_can_be_reused_after_a_client_restart() {
     run(cluster(1, 3), |sim| {
@@ -100,7 +139,7 @@ fn qos_2_packet_id_can_be_reused_after_a_client_restart() {
             publish(&mut publisher, duplicate);
             release(&mut publisher);
         }
-        expect_count(&mut subscribers, &mut publisher, 3);
+        expect_count(&mut subscribers, &mut publisher, 2);
     });
 }
 

@@ -1,0 +1,178 @@
+//! A *subscription* is a call to which the server pushes any number of responses. It shares the
+//! stream of its service with the other calls.
+//!
+//! ```text
+//! caller ── Subscribe ──> server
+//!        <── Response ───
+//!        <── Response ───   while the subscription has credit
+//!        ─── Credit ────>   for the responses that the caller has taken
+//!        ─── Cancel ────>   when the caller drops it
+//! ```
+//!
+//! The server produces a response only after it has sent the previous one, so a slow caller costs
+//! it one response, and delays no other call.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::{AbortHandle, Abortable};
+use futures::stream::{BoxStream, SelectAll};
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::rpc::channel::RpcChannel;
+use crate::rpc::frame::{Frame, FrameKind};
+
+/// The credit with which a subscription starts. A response costs one unit per started `UNIT_BYTES`.
+pub(super) const WINDOW: u32 = 256;
+const UNIT_BYTES: usize = 4 * 1024;
+/// What one credit frame returns.
+const CREDIT: u32 = WINDOW / 4;
+/// Leaves room for the credit that the caller has yet to return, however large a response is.
+const MAX_COST: u32 = WINDOW / 2;
+
+fn cost(response: &Bytes) -> u32 {
+    let units = response.len().div_ceil(UNIT_BYTES);
+    units.clamp(1, MAX_COST as usize) as u32
+}
+
+/// The calling end of a subscription. Dropping it cancels the subscription.
+#[derive(Debug)]
+pub struct Subscription {
+    channel: Arc<RpcChannel>,
+    call_id: u64,
+    responses: mpsc::Receiver<Bytes>,
+    unreturned_credit: u32,
+    cancel_slot: Option<mpsc::OwnedPermit<Frame>>,
+}
+
+impl Subscription {
+    pub(super) const fn new(
+        channel: Arc<RpcChannel>,
+        call_id: u64,
+        responses: mpsc::Receiver<Bytes>,
+        cancel_slot: mpsc::OwnedPermit<Frame>,
+    ) -> Self {
+        Self {
+            channel,
+            call_id,
+            responses,
+            unreturned_credit: 0,
+            cancel_slot: Some(cancel_slot),
+        }
+    }
+
+    /// Returns `None` if the stream has closed. A server that has nothing more to send is silent,
+    /// so the caller needs a timeout. Cancel-safe.
+    pub async fn next(&mut self) -> Option<Bytes> {
+        let response = self.responses.recv().await?;
+        self.unreturned_credit += cost(&response);
+        while self.unreturned_credit >= CREDIT
+            && self
+                .channel
+                .try_send(Frame::empty(FrameKind::Credit, self.call_id))
+        {
+            self.unreturned_credit -= CREDIT;
+        }
+        Some(response)
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.channel.forget(self.call_id);
+        if let Some(slot) = self.cancel_slot.take() {
+            slot.send(Frame::empty(FrameKind::Cancel, self.call_id));
+        }
+    }
+}
+
+/// The serving ends of the subscriptions on one stream.
+#[derive(Default)]
+pub(super) struct Subscribers {
+    /// By call ID. An entry stays until it is cancelled, even if its responses have ended.
+    open: BTreeMap<u64, Subscriber>,
+    responses: SelectAll<Abortable<BoxStream<'static, Frame>>>,
+}
+
+struct Subscriber {
+    credit: Arc<Semaphore>,
+    abort: AbortHandle,
+}
+
+impl Subscribers {
+    pub(super) fn len(&self) -> usize {
+        self.open.len()
+    }
+
+    pub(super) fn open(&mut self, call_id: u64, responses: BoxStream<'static, Bytes>) {
+        self.cancel(call_id);
+        let credit = Arc::new(Semaphore::new(WINDOW as usize));
+        let available = Arc::clone(&credit);
+        let frames = responses.then(move |body| {
+            let available = Arc::clone(&available);
+            async move {
+                // The semaphore is never closed.
+                if let Ok(spent) = available.acquire_many(cost(&body)).await {
+                    spent.forget();
+                }
+                Frame {
+                    kind: FrameKind::Response,
+                    id: call_id,
+                    body,
+                }
+            }
+        });
+        let (frames, abort) = futures::stream::abortable(frames.boxed());
+        self.responses.push(frames);
+        self.open.insert(call_id, Subscriber { credit, abort });
+    }
+
+    pub(super) fn add_credit(&self, call_id: u64) {
+        if let Some(Subscriber { credit, .. }) = self.open.get(&call_id)
+            && credit.available_permits() < WINDOW as usize
+        {
+            credit.add_permits(CREDIT as usize);
+        }
+    }
+
+    pub(super) fn cancel(&mut self, call_id: u64) {
+        if let Some(subscriber) = self.open.remove(&call_id) {
+            subscriber.abort.abort();
+        }
+    }
+
+    /// Returns `None` if no subscription can have a further response. Cancel-safe.
+    pub(super) async fn next_response(&mut self) -> Option<Frame> {
+        self.responses.next().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn count_ready(subscribers: &mut Subscribers) -> u32 {
+        let next = || subscribers.next_response().now_or_never().flatten();
+        std::iter::from_fn(next).count() as u32
+    }
+
+    #[test]
+    fn responses_stop_without_credit_and_after_a_cancel() {
+        for (bytes, cost) in [(0, 1), (2 * UNIT_BYTES, 2), (16 << 20, MAX_COST)] {
+            let mut subscribers = Subscribers::default();
+            let response = Bytes::from(vec![0; bytes]);
+            subscribers.open(7, futures::stream::repeat(response).boxed());
+            assert_eq!(count_ready(&mut subscribers), WINDOW / cost);
+            subscribers.add_credit(7);
+            subscribers.add_credit(7);
+            assert_eq!(count_ready(&mut subscribers), 2 * CREDIT / cost);
+            subscribers.add_credit(7);
+            subscribers.cancel(7);
+            assert_eq!(count_ready(&mut subscribers), 0);
+        }
+    }
+}
