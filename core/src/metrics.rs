@@ -53,6 +53,8 @@ pub struct ShardMetrics {
     pub raft: CoreMetrics,
     /// The offsets that have not been trimmed. Compaction leaves gaps in them.
     pub offsets: Range<Offset>,
+    /// Covers the addressed messages among them, which are kept for a grace period.
+    pub addressed: Range<Offset>,
     /// Approximately how many messages the replica stores, and their size on disk.
     pub messages: u64,
     pub bytes: u64,

@@ -37,7 +37,7 @@ const MIN_WRITE_HEDGE: Duration = Duration::from_millis(100);
 const MAX_WRITE_HEDGE: Duration = Duration::from_millis(500);
 /// Exceeds the time after which a core responds to a tail read even without messages.
 const READ_HEDGE: Duration = Duration::from_millis(750);
-/// A core returns a shard's end offset at once, and a node's first persistent client waits for it.
+/// A core returns a shard's end offset at once, and a node's first client waits for it.
 const END_OFFSET_HEDGE: Duration = Duration::from_millis(100);
 /// The same for the sessions that have just resumed.
 const RECENT_READ_HEDGE: Duration = Duration::from_millis(200);
@@ -563,7 +563,7 @@ mod tests {
         assert_eq!(calls(Some(1), Some(1)).await, [1, 2, 3, 2, 3]);
     }
 
-    /// A node's first persistent client waits for this read, before any request has shown which
+    /// A node's first client waits for this read, before any request has shown which
     /// cores respond.
     #[tokio::test(start_paused = true)]
     async fn end_offset_is_read_past_a_stopped_core_without_waiting_out_a_long_poll() {

@@ -54,7 +54,7 @@ pub trait ControlPlane: Send + Sync + 'static {
         done(Err(no_log_error()));
     }
 
-    /// Long-polls for new messages in a shard of the message log, then calls `done` from any thread.
+    /// Waits for new messages in a shard of the message log, then calls `done` from any thread.
     fn read_log(&self, _read: LogRead, done: ReadCallback) {
         done(Err(no_log_error()));
     }

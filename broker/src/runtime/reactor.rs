@@ -302,7 +302,7 @@ impl Reactor {
             || self.connections.awaited_resources().any(has_room)
             || self.replays.has_scheduled()
             || self.checkpoints.has_urgent()
-            || self.sessions.has_announcing()
+            || self.sessions.has_due_announcements()
             || self.subscriptions.needs_barrier()
             || self.sweep.is_active()
             || self.has_unhandled_mail()

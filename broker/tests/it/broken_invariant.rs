@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quorate_broker::{Broker, Committed, ControlPlane, ProposalCallback};
 use quorate_model::ids::{Revision, Timestamp};
+use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use quorate_mqtt::packet::{Connect, Packet};
@@ -36,7 +37,9 @@ impl ControlPlane for FaultyControlPlane {
         }
     }
 
-    fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
+    fn view(&self, read: &mut dyn FnMut(&ClusterView)) {
+        read(ClusterState::new(0).view());
+    }
 
     fn cluster_time(&self) -> Timestamp {
         Timestamp::default()

@@ -162,7 +162,9 @@ fn replays_of_many_filters_resume_on_another_node() {
     broker.control_plane.wait_for_offline_session("client");
     topics.sort_unstable();
     move_session(broker, &connect, |client| {
-        assert_eq!(receive_topics(client, FILTERS), topics);
+        let mut received = receive_topics(client, FILTERS);
+        received.sort_unstable();
+        assert_eq!(received, topics);
     });
 }
 

@@ -552,6 +552,7 @@ impl CoreNode {
             shard: shard.number,
             raft: shard.replica.metrics(),
             offsets: shard.retained(),
+            addressed: shard.state().addressed(),
             messages: shard.state().message_count(),
             bytes: shard.retained_bytes(),
         };

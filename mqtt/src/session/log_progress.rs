@@ -152,6 +152,14 @@ impl LogProgress {
         self.received.contains(&position) || self.outstanding.contains(&position)
     }
 
+    /// Whether a later message of the shard has taken this one's packet ID, which shows that this
+    /// one was finished. The two would otherwise wait for each other when the shard is read again.
+    pub(super) fn is_superseded(&self, position: LogPosition) -> bool {
+        let later = self.maybe_committed.range(position..);
+        let mut later = later.take_while(|later| later.shard == position.shard);
+        later.any(|later| later.packet_id == position.packet_id && *later != position)
+    }
+
     pub(super) fn mark_received(&mut self, position: LogPosition) {
         self.unconfirmed.remove(&position);
         self.received.insert(position);

@@ -195,9 +195,9 @@ impl Session {
     /// Whether a QoS 2 message from the log waits for a checkpoint that has not been started. Any
     /// input can cause this.
     #[inline]
-    pub fn needs_checkpoint(&self) -> bool {
+    pub fn needs_announcement(&self) -> bool {
         let outbound = self.outbound.as_ref();
-        outbound.is_some_and(|outbound| outbound.needs_checkpoint())
+        outbound.is_some_and(|outbound| outbound.needs_announcement())
     }
 
     /// Whether a QoS 2 message waits for the commit of checkpoint `seq`, which must then be

@@ -122,7 +122,10 @@ impl Outbound {
         sender: &mut SendContext<'_, impl Outbox>,
     ) -> (DeliveryOutcome, usize) {
         let log_position = delivery.log_position;
-        if log_position.is_some_and(|position| self.log_progress.contains(position)) {
+        let progress = &self.log_progress;
+        if let Some(position) = log_position
+            && (progress.contains(position) || progress.is_superseded(position))
+        {
             return (DeliveryOutcome::Duplicate, 0);
         }
         let retransmission;
@@ -293,7 +296,7 @@ impl Outbound {
 
     /// Whether the next queued message is a QoS 2 message that only a checkpoint can announce.
     #[inline]
-    pub(super) fn needs_checkpoint(&self) -> bool {
+    pub(super) fn needs_announcement(&self) -> bool {
         let next = self.queue.next_reliable();
         let position = next.and_then(OutboundMessage::qos2_log_position);
         position.is_some_and(|position| {

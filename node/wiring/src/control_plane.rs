@@ -1,7 +1,7 @@
 //! Implements the broker's callback-based `ControlPlane` trait on top of the async cluster API.
 //!
-//! Proposals are batched and committed in the order they were submitted. Group fetches, and reads
-//! at the end of the message log, are long polls.
+//! Proposals are batched and committed in the order they were submitted. Group fetches are long
+//! polls, and a read of the tail takes what a core has pushed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -146,7 +146,7 @@ impl ControlPlane for ClusterControlPlane {
         let backoff = self.read_backoff.clone();
         let shard = read.shard;
         let cluster = self.cluster.clone();
-        // Detached: the core's long-poll timeout bounds the task.
+        // Detached: a core responds within its timeout even without messages.
         self.spawn(async move {
             let result = cluster.read_log(read).await;
             backoff.pace(shard, result.is_ok()).await;

@@ -211,12 +211,22 @@ impl ClaimHandler<'_> {
         }
         if !self.shared.log.follow_tail() {
             self.connections.set_phase(key, Phase::Claiming(pending));
-            return self.claims.for_log_ends.push(key);
+            return self.await_log_ends(key);
         }
         // Assume that the owner is this node if it has the session, and otherwise that there is
         // none. If that is wrong, the rejection reports the current epoch, and `on_reply` retries.
         let expected_epoch = local_session.map(|session| self.sessions[session].epoch);
         self.propose_claim(key, pending, expected_epoch);
+    }
+
+    fn await_log_ends(&mut self, key: ConnectionKey) {
+        let waiting = &mut self.claims.for_log_ends;
+        // Clients that give up and reconnect would otherwise fill the list.
+        if waiting.len() == waiting.capacity() {
+            waiting.retain(|key| self.connections.pending_connect(*key).is_some());
+            waiting.reserve(waiting.len());
+        }
+        waiting.push(key);
     }
 
     /// Whether `mqtt.max_sessions`, or the principal's share of it, is reached. Only sessions that

@@ -79,19 +79,18 @@ impl Destinations {
         self.require_log(view);
     }
 
-    fn add_addressees(&mut self, view: &ClusterView, addressees: &AddresseesBuf) {
+    /// Makes the message go to the log if it has `addressees`.
+    fn require_log_for(&mut self, view: &ClusterView, addressees: &AddresseesBuf) {
         let addressees = addressees.get();
         if !addressees.is_empty() {
             self.filter_bytes += addressees.as_bytes().len();
-            // The routes of the log hold as of the revision in which they were found.
-            let log_revision = self.log_revision;
             self.require_log(view);
-            self.log_revision = log_revision.or(self.log_revision);
         }
     }
 
+    /// Keeps an earlier revision, because the routes of the log hold only as of that.
     fn require_log(&mut self, view: &ClusterView) {
-        self.log_revision = Some(view.revision());
+        self.log_revision.get_or_insert(view.revision());
         self.is_log_full = view.is_log_full();
     }
 }
@@ -314,7 +313,7 @@ impl Routes {
             if has_subscribers || !groups.is_empty() {
                 add_addressee(&mut addressees, local_node, groups.iter().copied());
             }
-            destinations.add_addressees(view, &addressees);
+            destinations.require_log_for(view, &addressees);
         });
         destinations.is_unknown |= !has_view;
         addressees
@@ -347,7 +346,7 @@ impl Routes {
                 }
             }
             if let Some(addressees) = &addressees {
-                destinations.add_addressees(view, addressees);
+                destinations.require_log_for(view, addressees);
             }
         });
         destinations

@@ -41,7 +41,8 @@ const MAX_FILTER_BYTES: usize = 2 * 1024 * 1024;
 /// Publishers are paused once a shard's append queue reaches this size.
 const APPEND_QUEUE_FULL_BYTES: usize = 4 * 1024 * 1024;
 
-/// `filter_bytes` is the length of the filters that the message is to be logged for.
+/// `filter_bytes` is the length of the filters that the message is to be logged for, and of its
+/// addressees.
 pub(crate) fn fits_into_log(message: &MessageRef<'_>, filter_bytes: usize) -> bool {
     message.memory_size() <= MAX_MESSAGE_BYTES && filter_bytes <= MAX_FILTER_BYTES
 }

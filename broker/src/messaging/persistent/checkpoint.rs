@@ -119,9 +119,9 @@ impl CheckpointHandler<'_> {
                 self.checkpoint_now(session.key);
             }
         }
-        for session in self.sessions.take_announcing() {
+        for session in self.sessions.take_due_announcements() {
             let entry = self.sessions.resolve(session);
-            if entry.is_some_and(|entry| entry.session.needs_checkpoint()) {
+            if entry.is_some_and(|entry| entry.session.needs_announcement()) {
                 self.checkpoint_now(session.key);
             }
         }

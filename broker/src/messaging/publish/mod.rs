@@ -119,7 +119,7 @@ struct PublishOrigin {
     session: Option<SessionKey>,
     /// `None` if no ack is expected.
     publisher: Option<Publisher>,
-    /// The message is a QoS 2 retransmission that live subscribers have already received.
+    /// The message is a QoS 2 retransmission that only needs storing, unless it is addressed.
     is_delivered: bool,
     has_dup_flag: bool,
     /// The message, or will, comes from a persistent session.
@@ -400,7 +400,7 @@ impl PublishHandler<'_> {
             ack_id,
         });
         if let Some(command) = retain.filter(|_| plan.retain_action == RetainAction::Propose) {
-            // Propose while holding the router lock. A client that subscribes later misses the live
+            // Propose while holding the router lock. A client that subscribes later may miss the live
             // message, but its subscription then commits after this command, so it finds the
             // retained message.
             self.propose_retain(

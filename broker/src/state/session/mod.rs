@@ -265,7 +265,7 @@ pub(crate) struct Sessions {
     /// The slot at which `next_connected` continues.
     rotation: u32,
     /// Sessions whose next QoS 2 message waits for a checkpoint. One may be listed repeatedly.
-    announcing: Vec<SessionHandle>,
+    due_announcements: Vec<SessionHandle>,
     pub(crate) drops: Drops,
     tracer: Arc<Tracer>,
 }
@@ -289,7 +289,7 @@ impl Sessions {
             limits: limits.clone(),
             reserve_limits: with_reserve(limits),
             rotation: 0,
-            announcing: Vec::new(),
+            due_announcements: Vec::new(),
             drops: Drops::new(Arc::clone(&tracer)),
             tracer,
         }
@@ -483,9 +483,9 @@ impl Sessions {
         if let Some(key) = *connection {
             connections.schedule_write(key);
         }
-        if session.needs_checkpoint() {
+        if session.needs_announcement() {
             let number = session.number();
-            self.announcing.push(SessionHandle { key, number });
+            self.due_announcements.push(SessionHandle { key, number });
         }
         if let Some(late) = session.take_late_drops() {
             self.drops
@@ -496,12 +496,12 @@ impl Sessions {
         output
     }
 
-    pub(crate) const fn has_announcing(&self) -> bool {
-        !self.announcing.is_empty()
+    pub(crate) const fn has_due_announcements(&self) -> bool {
+        !self.due_announcements.is_empty()
     }
 
-    pub(crate) fn take_announcing(&mut self) -> Vec<SessionHandle> {
-        std::mem::take(&mut self.announcing)
+    pub(crate) fn take_due_announcements(&mut self) -> Vec<SessionHandle> {
+        std::mem::take(&mut self.due_announcements)
     }
 
     /// Like `drive`, but lets the session's queue grow to `RESERVE_FACTOR` times its limits.

@@ -32,7 +32,8 @@ const SCAN_TIME_LIMIT: Duration = Duration::from_millis(50);
 /// Approximate size limit of a response.
 const MAX_READ_BYTES: usize = 1 << 20;
 
-/// Returns the next messages for the sessions of `node`, or none after `LONG_POLL_TIMEOUT`.
+/// Returns the next messages for the sessions of `node` or addressed to it, or none after
+/// `LONG_POLL_TIMEOUT`.
 pub(super) async fn read(
     shard: &Shard,
     core: &Core,

@@ -54,7 +54,7 @@ impl Client {
         message.log_position = Some(log_position(offset));
         message.is_redelivery = is_redelivery;
         let outcome = self.deliver_message(&message);
-        if !self.session_mut().needs_checkpoint() {
+        if !self.session_mut().needs_announcement() {
             return outcome;
         }
         // As the broker does, commit the checkpoint that announces the message.
@@ -201,13 +201,13 @@ fn qos_2_message_is_sent_only_after_a_committed_checkpoint_lists_it() {
         assert_eq!(client.deliver_message(&message), "queued");
     }
     let session = client.session_mut();
-    assert!(session.needs_checkpoint());
+    assert!(session.needs_announcement());
     let (seq, cursors) = session.checkpoint(&[Offset::new(same_id_offset + 1)]);
     assert_eq!(cursors[0].unconfirmed, [7, 8].map(Offset::new));
-    assert!(!session.needs_checkpoint());
+    assert!(!session.needs_announcement());
     assert!(!client.commit(seq - 1).contains("PUBLISH"));
     assert_eq!(client.commit(seq).matches("PUBLISH").count(), 2);
-    assert!(!client.session_mut().needs_checkpoint());
+    assert!(!client.session_mut().needs_announcement());
 }
 
 #[test]
@@ -225,6 +225,9 @@ fn abandoned_message_is_released_before_its_packet_id_is_reused() {
     let (seq, _) = client.checkpoint(same_id_offset + 1);
     assert_eq!(client.commit(seq), format!("PUBREL #{id}"));
     client.pubcomp(id);
+    // One checkpoint frees the ID, and the next announces the message.
+    let (seq, _) = client.checkpoint(same_id_offset + 1);
+    assert_eq!(client.commit(seq), "");
     let (seq, _) = client.checkpoint(same_id_offset + 1);
     assert!(client.commit(seq).starts_with("PUBLISH"));
 }
@@ -242,6 +245,9 @@ fn packet_id_is_not_reused_until_checkpoint_frees_it() {
     client.commit(seq);
     client.pubcomp(packet_id_for(7));
     assert_eq!(client.deliver_from_log(same_id_offset, 2), "queued");
+    let (seq, _) = client.checkpoint(same_id_offset + 1);
+    assert_eq!(client.commit(seq), "");
+    assert!(client.session_mut().needs_announcement());
     let (seq, _) = client.checkpoint(same_id_offset + 1);
     assert_eq!(
         client.commit(seq),
@@ -325,4 +331,16 @@ fn pubrel_asks_cluster_to_release_packet_id() {
     // An unknown ID is released too, because its PUBLISH may have gone to another node.
     let unknown = client.pubrel(6);
     assert_eq!(unknown, "releases #6 (packet identifier not found)");
+}
+
+/// The cursor was behind both messages, and the client had acknowledged the first.
+#[test]
+fn finished_message_does_not_block_the_unconfirmed_one_that_has_its_packet_id() {
+    let mut client = persistent_client(v5());
+    let same_id_offset = 7 + 8_128;
+    let unconfirmed = log_position(same_id_offset);
+    client.session_mut().restore_unconfirmed(unconfirmed);
+    client.deliver_from_log(7, 1);
+    let resent = client.deliver_from_log(same_id_offset, 2);
+    assert!(resent.starts_with("PUBLISH"), "{resent}");
 }

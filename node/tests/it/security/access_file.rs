@@ -147,11 +147,15 @@ fn cores_apply_a_file_once_and_do_not_fight() {
         core.settings.extend(settings(path));
         core.start();
     }
-    let counts = || [APPLIED, IN_EFFECT].map(|text| log_count(&cluster.cores, text));
-    wait_for_value("the outcomes", [1, 2], counts);
+    cluster.wait_healthy();
+    // A core whose commit has timed out tries again, and may find its own change in effect.
+    let applied = || log_count(&cluster.cores, APPLIED);
+    let outcomes = || applied() + log_count(&cluster.cores, IN_EFFECT);
+    wait_for_value("the outcomes", 3, outcomes);
+    assert!(applied() <= 1);
 
     publish(&paths[1], &[user("bob", "secret"), allow("a")]);
-    wait_for_value("the outcomes", [2, 2], counts);
+    wait_for_value("the outcomes", 4, outcomes);
     for (core, path) in cluster.cores.iter().zip(&paths) {
         wait_for_value("the users", json!(["bob"]), || {
             listed_ids(core, "user list")
@@ -162,7 +166,8 @@ fn cores_apply_a_file_once_and_do_not_fight() {
             wait_for_read(path);
         }
     }
-    assert_eq!(counts(), [2, 2]);
+    assert_eq!(outcomes(), 4);
+    assert!(applied() <= 2);
     assert_eq!(listed_ids(&cluster.cores[1], "user list"), json!(["bob"]));
     assert_eq!(listed_ids(&cluster.cores[1], "acl list"), json!([1]));
 
@@ -171,5 +176,6 @@ fn cores_apply_a_file_once_and_do_not_fight() {
     outdated.kill();
     outdated.start_as_member();
     outdated.wait_for_log("has not changed since this core applied it");
+    cluster.wait_healthy();
     assert_eq!(listed_ids(&cluster.cores[1], "user list"), json!(["bob"]));
 }

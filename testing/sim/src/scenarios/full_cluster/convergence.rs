@@ -137,17 +137,20 @@ pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
     let sessions = core.read_stale(|state| state.sessions_snapshot()).value;
     let (readers, _) = sessions.search("", "", usize::MAX);
     let nodes = machines.iter().filter_map(|machine| machine.core_node());
-    let shards = nodes
-        .flat_map(|node| node.shards())
-        .map(|replica| (replica.offsets, replica.shard));
-    let untrimmed = shards.filter_map(|(stored, shard)| {
+    let replicas = nodes.flat_map(|node| node.shards());
+    let untrimmed = replicas.filter_map(|replica| {
+        let stored = replica.offsets;
+        let shard = replica.shard;
+        // The grace period of addressed messages outlasts a run.
+        let addressed = Some(replica.addressed).filter(|range| !range.is_empty());
+        let kept_from = addressed.map_or(stored.end, |range| range.start);
         // The lowest offset in this shard that any session still needs.
         let positions = readers
             .iter()
             .flat_map(|reader| sessions.positions(reader, shard));
         let first_needed = positions
             .map(|(_, position)| position.next)
-            .fold(stored.end, Ord::min);
+            .fold(kept_from, Ord::min);
         (stored.start < first_needed).then(|| {
             format!("shard {shard} stores {stored:?}, but only {first_needed}.. is needed")
         })

@@ -82,6 +82,25 @@ fn qos_2_message_reaches_a_clean_session_once_after_two_failures() {
     });
 }
 
+/// No cursor holds the message back, so only the grace period does.
+#[test]
+fn addressed_message_waits_for_a_paused_node_and_is_trimmed_later() {
+    run(cluster(1, 2), |sim| {
+        let mut subscriber = sim.subscribed(2, "plain", TOPIC);
+        let mut publisher = sim.connect_persistent(3, "publisher");
+        let pause = sim.pause(2);
+        publisher.publish(&message(TOPIC, QoS::ExactlyOnce, b"same"));
+        sim.sleep(3_000);
+        sim.heal(pause);
+        subscriber.expect_and_ack(TOPIC, b"same");
+        let core = sim.machine(1).core_node().unwrap();
+        let is_trimmed = || core.shards()[0].offsets.is_empty();
+        sim.sleep(50_000);
+        assert!(!is_trimmed());
+        sim.wait_until("the message is trimmed", is_trimmed);
+    });
+}
+
 /// The subscriber's node crashes right after it has sent a message, which then expires. The client
 /// holds its packet ID, and would discard the next message that has it.
 #[test]
