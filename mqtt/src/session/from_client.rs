@@ -197,7 +197,7 @@ impl Session {
                     let slot = self.acks.reserve();
                     return self.send_ack_in_order(token, slot, ReasonCode::Success, outbox);
                 }
-                // Subscribers already have the message, so it is only to be stored.
+                // Any direct delivery is complete, so the message is only to be stored.
                 Qos2State::DeliveredNotStored => {
                     return self.emit_publish(publish, aliased_topic, Some(token), true, outbox);
                 }

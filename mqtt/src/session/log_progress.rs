@@ -60,11 +60,8 @@ pub(super) struct LogProgress {
     committed_seq: u32,
     /// Messages that the cluster may currently list as received or unconfirmed: those in the last
     /// checkpoint known to be committed, or in any later one.
-    maybe_committed: BTreeSet<LogPosition>,
-    /// The messages that the latest checkpoint lists, whether or not it has been committed.
-    last_reported: BTreeSet<LogPosition>,
-    /// Sequence number of the first checkpoint that contained the current `last_reported`.
-    last_reported_seq: u32,
+    /// The value is the sequence number from which on the checkpoints omit the message, if they do.
+    maybe_committed: BTreeMap<LogPosition, Option<u32>>,
 }
 
 impl LogProgress {
@@ -118,7 +115,7 @@ impl LogProgress {
     /// Restores a message that a checkpoint lists as unconfirmed.
     pub(super) fn restore_unconfirmed(&mut self, position: LogPosition) {
         self.unconfirmed.insert(position);
-        self.maybe_committed.insert(position);
+        self.maybe_committed.insert(position, None);
     }
 
     pub(super) fn is_unconfirmed(&self, position: LogPosition) -> bool {
@@ -155,7 +152,14 @@ impl LogProgress {
     /// Whether a later message of the shard has taken this one's packet ID, which shows that this
     /// one was finished. The two would otherwise wait for each other when the shard is read again.
     pub(super) fn is_superseded(&self, position: LogPosition) -> bool {
-        let later = self.maybe_committed.range(position..);
+        // A new replay starts at offset zero again, and its window has no ID twice.
+        if position.shard == LogPosition::REPLAY_SHARD {
+            return false;
+        }
+        let later = self
+            .maybe_committed
+            .range(position..)
+            .map(|(later, _)| later);
         let mut later = later.take_while(|later| later.shard == position.shard);
         later.any(|later| later.packet_id == position.packet_id && *later != position)
     }
@@ -169,14 +173,14 @@ impl LogProgress {
     pub(super) fn restore(&mut self, position: LogPosition) {
         self.outstanding.insert(position);
         self.mark_received(position);
-        self.maybe_committed.insert(position);
+        self.maybe_committed.insert(position, None);
     }
 
     /// Whether the cluster may still list another message with the same packet ID. If
     /// so, this message must wait: after a failover, the PUBREL for the other message would release
     /// this one.
     pub(super) fn has_id_conflict(&self, position: LogPosition) -> bool {
-        let mut committed = self.maybe_committed.iter();
+        let mut committed = self.maybe_committed.keys();
         committed
             .any(|committed| committed.packet_id == position.packet_id && *committed != position)
     }
@@ -189,14 +193,14 @@ impl LogProgress {
             .map(|(shard, end_offset)| self.cursor(shard, *end_offset))
             .collect();
         // An unchanged checkpoint is not sent to the cluster, so keep the sequence number of the
-        // first one with this content.
-        let mut listed = &self.received | &self.unconfirmed;
-        listed.extend(self.announced.keys());
-        if self.last_reported != listed {
-            self.last_reported = listed;
-            self.last_reported_seq = seq;
+        // first one that omits a message.
+        for omitted_from in self.maybe_committed.values_mut() {
+            omitted_from.get_or_insert(seq);
         }
-        self.maybe_committed.extend(&self.last_reported);
+        let sent = self.received.iter().chain(&self.unconfirmed);
+        for listed in sent.chain(self.announced.keys()) {
+            self.maybe_committed.insert(*listed, None);
+        }
         cursors
     }
 
@@ -235,13 +239,11 @@ impl LogProgress {
         }
     }
 
-    /// Handles the commit of checkpoint `seq`. If it contained `last_reported`, the cluster no
-    /// longer lists any other message.
+    /// Forgets the messages that neither checkpoint `seq` nor any later one lists.
     pub(super) fn on_checkpoint_committed(&mut self, seq: u32) {
         self.committed_seq = self.committed_seq.max(seq);
-        if seq >= self.last_reported_seq {
-            self.maybe_committed = self.last_reported.clone();
-        }
+        self.maybe_committed
+            .retain(|_, omitted_from| omitted_from.is_none_or(|first| first > seq));
     }
 
     /// Returns the position with the lowest offset in each shard.

@@ -32,8 +32,7 @@ use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 use crate::time::MonotonicTime;
 
-/// Bounds the PUBRELs that `release_unsent` schedules at a time. Of a long backlog, only the first
-/// messages can have been sent before.
+/// Bounds the PUBRELs that `release_unsent` schedules at a time.
 const MAX_UNSENT_RELEASES: usize = 1_024;
 /// Bounds the work of a checkpoint, if the send window is larger.
 const MAX_ANNOUNCED: usize = 256;
@@ -623,7 +622,11 @@ impl Outbound {
     /// Schedules a PUBREL for a QoS 2 log message that will not be sent, but that another node may
     /// have sent.
     pub(super) fn release_unsent(&mut self, position: LogPosition) {
-        if self.inflight.len() < MAX_UNSENT_RELEASES
+        // Releasing any other message could take the packet ID of an earlier one that is queued.
+        let may_be_held = position.shard == LogPosition::REPLAY_SHARD
+            || self.log_progress.is_unconfirmed(position);
+        if may_be_held
+            && self.inflight.len() < MAX_UNSENT_RELEASES
             && !self.log_progress.contains(position)
             && self.is_packet_id_available(position)
         {

@@ -344,3 +344,37 @@ fn finished_message_does_not_block_the_unconfirmed_one_that_has_its_packet_id() 
     let resent = client.deliver_from_log(same_id_offset, 2);
     assert!(resent.starts_with("PUBLISH"), "{resent}");
 }
+
+/// With steady QoS 2 traffic, there is always a newer checkpoint in flight.
+#[test]
+fn commit_frees_a_packet_id_although_a_later_checkpoint_is_in_flight() {
+    let mut client = v5().open();
+    client
+        .session_mut()
+        .make_persistent(&[7, 8].map(log_position));
+    client.set_outbox_capacity(100);
+    client.pubcomp(packet_id_for(7));
+    let (seq, _) = client.checkpoint(9);
+    client.pubcomp(packet_id_for(8));
+    client.checkpoint(9);
+    client.commit(seq);
+    assert!(client.deliver_from_log(7 + 8_128, 1).starts_with("PUBLISH"));
+    assert_eq!(client.deliver_from_log(8 + 8_128, 1), "queued");
+}
+
+#[test]
+fn new_replay_is_not_taken_for_a_duplicate_of_the_previous_one() {
+    let [new, previous] = [0, 256].map(Offset::new).map(LogPosition::replayed);
+    assert_eq!(new.packet_id, previous.packet_id);
+    let mut client = v5().open();
+    client.session_mut().make_persistent(&[previous]);
+    client.set_outbox_capacity(100);
+    client.pubcomp(previous.packet_id.get());
+    client.session_mut().replay_cursor(previous.offset.next());
+
+    let mut message = test_message("t", 1);
+    message.log_position = Some(new);
+    assert_eq!(client.deliver_message(&message), "queued");
+    let (seq, _) = client.checkpoint(0);
+    assert!(client.commit(seq).starts_with("PUBLISH"));
+}

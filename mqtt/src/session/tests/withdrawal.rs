@@ -106,6 +106,7 @@ fn withdrawal_resumes_deferred_log_messages() {
 fn queued_qos_2_message_is_released_only_if_it_may_have_been_sent() {
     let mut client = persistent_client(v5());
     client.set_outbox_capacity(0);
+    client.session_mut().restore_unconfirmed(log_position(7));
     client.deliver_with(7, 2, MonotonicTime::NEVER, true);
     client.deliver_with(8, 2, MonotonicTime::NEVER, false);
     assert_eq!(client.withdraw(), (2, 0));
@@ -116,6 +117,7 @@ fn queued_qos_2_message_is_released_only_if_it_may_have_been_sent() {
 fn unsent_message_is_released_once() {
     let mut client = persistent_client(v5());
     client.deliver_from_log(6, 2);
+    client.session_mut().restore_unconfirmed(log_position(7));
     // Offset 6 is in flight, and the packet IDs repeat after 8,128 offsets.
     for offset in [6, 6 + 8_128, 7, 7] {
         client.session_mut().release_unsent(log_position(offset));
@@ -131,7 +133,22 @@ fn unsent_message_is_released_once() {
 fn releases_of_a_long_backlog_are_bounded() {
     let mut client = persistent_client(v5());
     for offset in 0..2_000 {
+        client
+            .session_mut()
+            .restore_unconfirmed(log_position(offset));
         client.session_mut().release_unsent(log_position(offset));
     }
     assert_eq!(client.session().inflight_messages(), 1_024);
+}
+
+#[test]
+fn denied_message_does_not_take_the_packet_id_of_a_queued_one() {
+    let mut client = persistent_client(v5());
+    client.set_outbox_capacity(0);
+    client.deliver_from_log(7, 1);
+    client.session_mut().release_unsent(log_position(7 + 8_128));
+    assert_eq!(
+        client.unblock(),
+        format!("PUBLISH t q1 #{}", packet_id_for(7))
+    );
 }
