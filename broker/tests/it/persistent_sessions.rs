@@ -268,6 +268,21 @@ fn publisher_that_then_subscribes_does_not_get_its_addressed_message() {
     }
 }
 
+/// The tail's read precedes the publisher's claim, so the session has not joined the tail when its
+/// message returns. There is no PUBREL, whose write would bring another batch.
+#[test]
+fn subscribe_after_an_addressed_message_does_not_wait_for_the_session_to_join_the_tail() {
+    let broker = broker_with_log();
+    let mut other = broker.watcher("t");
+    wait_until(|| broker.control_plane.log.pending_read_count() == 1);
+    let mut publisher = broker.connect(&persistent_connect(Version::V5, "publisher"));
+    publisher.expect_nothing_pending();
+    publisher.publish_for_reason(&message("t", QoS::ExactlyOnce, b"x"));
+    other.expect_and_ack("t", b"x");
+    publisher.subscribe_to("t", QoS::AtMostOnce);
+    publisher.expect_nothing_pending();
+}
+
 #[test]
 fn subscriber_is_disconnected_if_the_log_has_dropped_its_addressed_messages() {
     let broker = broker_with_log();

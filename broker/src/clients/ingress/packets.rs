@@ -222,7 +222,8 @@ impl PacketHandler<'_> {
             awaits_policy: self.turn.awaits_policy(),
             // A publish is acknowledged only after any write to the message log. An unsent
             // acknowledgement therefore means that the write may not have finished.
-            has_unlogged_publishes: has_unacked || self.log_reader.expects_addressed_echo(session),
+            has_unfinished_publishes: has_unacked
+                || self.log_reader.expects_addressed_echo(session),
             // An UNSUBSCRIBE must not take effect before an earlier PUBLISH has echoed.
             expects_echo: self.log_reader.expects_echo(session),
         }

@@ -42,8 +42,8 @@ pub(crate) struct TailBatch {
     pub(crate) batch: MessageBatch,
     /// See [`TailMessages::may_lack_addressed`].
     pub(crate) may_lack_addressed: bool,
-    /// Runs what the first reactor to get the batch does for all of them.
-    pub(crate) preparation: Once,
+    /// The first reactor records the batch's retained messages as pending, and the others wait.
+    pub(crate) retained_recorded: Once,
 }
 
 /// What the caller must do after a fetch has completed.
@@ -117,7 +117,7 @@ impl Tail {
             request,
             batch,
             may_lack_addressed,
-            preparation: Once::new(),
+            retained_recorded: Once::new(),
         })
     }
 

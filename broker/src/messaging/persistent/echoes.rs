@@ -1,4 +1,5 @@
-//! Tracks echoes: messages that a persistent session publishes to its own subscriptions.
+//! Tracks echoes: a persistent session's publishes that come back to its own subscriptions, or to
+//! the live subscribers of its node.
 //!
 //! An echo comes back through the message log, usually after its PUBACK. A later UNSUBSCRIBE from
 //! the same client must wait for the echo; otherwise the UNSUBSCRIBE would take effect before the
@@ -22,23 +23,44 @@ struct Echo {
     shard: u8,
     /// An offset after the echo. `None` until the publish has been acknowledged.
     end: Option<Offset>,
-    is_addressed: bool,
+    paths: EchoPaths,
+}
+
+/// The ways in which an echo has yet to come back.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct EchoPaths {
+    /// The tail brings it to this node's live subscribers, however far the session has read.
+    pub(crate) is_addressed: bool,
+    /// The session reads it from the log for one of its subscriptions.
+    pub(crate) is_subscribed: bool,
+}
+
+impl EchoPaths {
+    pub(crate) const fn is_empty(self) -> bool {
+        !self.is_addressed && !self.is_subscribed
+    }
 }
 
 impl Echoes {
     /// Records that `session` expects an echo from `shard`. This replaces the session's earlier
     /// echo, if any, because the latest one is delivered last.
-    pub(crate) fn insert(&mut self, session: SessionKey, shard: u8, is_addressed: bool) {
+    pub(crate) fn insert(&mut self, session: SessionKey, shard: u8, mut paths: EchoPaths) {
+        if let Some(earlier) = self.0.get(&session) {
+            paths.is_addressed |= earlier.paths.is_addressed;
+            paths.is_subscribed |= earlier.paths.is_subscribed;
+        }
         let echo = Echo {
             shard,
             end: None,
-            is_addressed: is_addressed || self.is_addressed(session),
+            paths,
         };
         self.0.insert(session, echo);
     }
 
     pub(crate) fn is_addressed(&self, session: SessionKey) -> bool {
-        self.0.get(&session).is_some_and(|echo| echo.is_addressed)
+        self.0
+            .get(&session)
+            .is_some_and(|echo| echo.paths.is_addressed)
     }
 
     pub(crate) fn remove(&mut self, session: SessionKey) {
@@ -54,8 +76,8 @@ impl Echoes {
         echoes.map(|(session, _)| *session).collect()
     }
 
-    /// Stops waiting for the echo once the session has read past it, or once the session's outbound
-    /// queue is full. Call only after all of the session's publishes are acknowledged.
+    /// Stops waiting for the echo on each path that has passed it. Call only after all of the
+    /// session's publishes are acknowledged.
     ///
     /// The last two arguments are indexed by shard:
     ///
@@ -74,13 +96,16 @@ impl Echoes {
         };
         let shard = usize::from(echo.shard);
         let end = *echo.end.get_or_insert_with(|| appended_end(shard));
-        if echo.is_addressed && dispatched[shard] < end {
-            return;
+        if dispatched[shard] >= end {
+            echo.paths.is_addressed = false;
         }
         // A full outbound queue drains only on acks from the client, so waiting for the echo could
         // deadlock.
         let is_paused = persistent.reading() != Reading::Active;
         if is_paused || persistent.next_offsets(dispatched)[shard] >= end {
+            echo.paths.is_subscribed = false;
+        }
+        if echo.paths.is_empty() {
             self.remove(session);
         }
     }

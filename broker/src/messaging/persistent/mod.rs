@@ -16,5 +16,6 @@ mod record;
 
 pub(crate) use append::{Append, AppendHandler, AppendSource, Appender, fits_into_log};
 pub(crate) use checkpoint::{CheckpointHandler, Checkpoints};
+pub(crate) use echoes::EchoPaths;
 pub(crate) use groups::{GroupConsumers, GroupHandler};
 pub(crate) use read::{AddressedMessage, LogReader, ReadHandler};

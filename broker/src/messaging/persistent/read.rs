@@ -19,7 +19,7 @@ use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::{DeliveryOutcome, LogPosition};
 
 use super::checkpoint::{self, Checkpoints};
-use super::echoes::Echoes;
+use super::echoes::{EchoPaths, Echoes};
 use super::record::{self, LoggedMessage};
 use crate::internode::message_log::{CatchUpCursor, CatchUpQueue, MergedReads, TailBatch};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery, StoredAt};
@@ -240,8 +240,8 @@ impl LogReader {
     }
 
     /// Records that the session will get a message that it has published back through `shard`.
-    pub(crate) fn expect_echo(&mut self, session: SessionKey, shard: u8, is_addressed: bool) {
-        self.echoes.insert(session, shard, is_addressed);
+    pub(crate) fn expect_echo(&mut self, session: SessionKey, shard: u8, paths: EchoPaths) {
+        self.echoes.insert(session, shard, paths);
     }
 
     pub(crate) fn expects_addressed_echo(&self, session: SessionKey) -> bool {
@@ -310,7 +310,7 @@ impl ReadHandler<'_> {
     pub(crate) fn start_tail_batch(&mut self, batch: &TailBatch) {
         self.log_reader.open(self.shared);
         batch
-            .preparation
+            .retained_recorded
             .call_once(|| self.record_pending_retained(batch));
         let reader = &mut *self.log_reader;
         let shard = usize::from(batch.request.shard);

@@ -44,7 +44,7 @@ use crate::internode::proposals::{AppendSlot, ClientWill, Continuation, Forwarde
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::messaging::forwarding::{ForwardHandler, Forwarder};
-use crate::messaging::persistent::{Append, AppendHandler, Appender, LogReader};
+use crate::messaging::persistent::{Append, AppendHandler, Appender, EchoPaths, LogReader};
 use crate::messaging::retained;
 use crate::shared::Shared;
 use crate::state::connection::Connections;
@@ -500,9 +500,12 @@ impl PublishHandler<'_> {
             .is_some_and(|addressees| self.shared.log.is_addressed_here(addressees.get()));
         let addr = self.turn.addr(session);
         let cache = self.delivery.router_cache();
-        if is_addressed_here || router.reads_from_log(addr, message.topic, cache) {
-            self.log_reader
-                .expect_echo(session, source.shard, is_addressed_here);
+        let paths = EchoPaths {
+            is_addressed: is_addressed_here,
+            is_subscribed: router.reads_from_log(addr, message.topic, cache),
+        };
+        if !paths.is_empty() {
+            self.log_reader.expect_echo(session, source.shard, paths);
         }
     }
 

@@ -347,6 +347,12 @@ impl ReplayHandler<'_> {
         if !has_view || outcome == Some(DeliveryOutcome::Deferred) {
             return false;
         }
+        if outcome.is_none()
+            && let Some(window) = self.sessions[session].replay_window()
+        {
+            // The next node would otherwise take the skipped message for one that is owed.
+            window.mark_next_overtaken();
+        }
         if outcome.is_none() && is_resent && message.qos == QoS::ExactlyOnce {
             // The client may hold the packet ID, and would take its next use for a duplicate.
             self.sessions[session].session.release_unsent(position);

@@ -52,7 +52,7 @@ pub(crate) struct Barriers {
     /// in the message log yet. That log is the replicated store from which persistent sessions
     /// read. Or one has yet to return from the log to this node's live subscribers. A subscription
     /// change handled now could take effect before those publishes.
-    pub(crate) has_unlogged_publishes: bool,
+    pub(crate) has_unfinished_publishes: bool,
     /// The session has published to its own subscription and not yet read the message back from the
     /// log. An UNSUBSCRIBE handled now would take effect before that PUBLISH.
     pub(crate) expects_echo: bool,
@@ -147,7 +147,7 @@ impl Sequencer {
             (follows_other && !self.is_flushing) || barriers.refuses(frame)
         } else {
             let follows_publish = (frame.is_subscription_change()
-                && barriers.has_unlogged_publishes)
+                && barriers.has_unfinished_publishes)
                 || (frame.is_unsubscribe() && barriers.expects_echo);
             let is_subscribe = frame.is_subscription_change() && !frame.is_unsubscribe();
             let is_over_limit = is_subscribe && self.subscribe_bytes >= MAX_SUBSCRIBE_BYTES;

@@ -139,6 +139,14 @@ impl ReplayWindow {
         }
     }
 
+    /// Records that [`Self::next_message`] is skipped in favour of its successor.
+    pub(crate) fn mark_next_overtaken(&mut self) {
+        let index = self.unsent_index();
+        if let Some(message) = self.messages.get_mut(index) {
+            message.is_overtaken = true;
+        }
+    }
+
     /// Arranges to pass on again the messages that a disconnect took from the session's queue.
     pub(super) fn rewind(&mut self, deferred: &[LogPosition]) {
         for position in deferred {
