@@ -101,6 +101,18 @@ impl Group {
         current_leader(&self.raft.server_metrics().borrow_watched()).map(NodeId::new)
     }
 
+    /// The other voters in the latest membership that this replica has.
+    pub(super) fn other_voters(&self) -> Vec<Peer> {
+        let max_message_bytes = self.config.limits.message_bytes;
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let voters = metrics.membership_config.voter_ids().map(NodeId::new);
+        voters
+            .filter(|voter| *voter != self.node())
+            .map(|voter| Peer::new(voter, Arc::clone(&self.link), max_message_bytes))
+            .collect()
+    }
+
     /// Whether this replica is a voter in the latest membership that it has.
     pub(crate) fn is_voter(&self) -> bool {
         let metrics = self.raft.server_metrics();

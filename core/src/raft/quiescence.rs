@@ -82,7 +82,8 @@ impl Quiescence {
         self.is_quiescent() || campaigns_from.is_some_and(|from| Instant::now() < from)
     }
 
-    /// Wakes this replica for a request that needs a leader. Returns whether this replica was a quiescent leader.
+    /// Wakes this replica for a request that needs a leader. Returns whether it was a quiescent
+    /// leader.
     pub(crate) fn record_request(&self) -> bool {
         let now = Instant::now();
         let deadline = now + self.wake_timeout;
@@ -259,19 +260,21 @@ async fn control_elections(group: &Group) {
         tokio::select! {
             biased;
             _ = tokio::time::timeout_at(until, changed) => {}
-            () = wake_leader(group), if was_woken => {}
+            () = wake_voters(group), if was_woken => {}
         }
     }
 }
 
-/// Sends the leader a request, in case the one that has woken this follower does not reach it.
+/// Sends the other voters a request, in case the one that has woken this follower does not reach
+/// them. The leader then resumes its heartbeats, or else all followers give up on it together.
 /// Never returns.
-async fn wake_leader(group: &Group) {
-    if let Some(leader) = group.leader().filter(|leader| *leader != group.node()) {
-        // The answer that counts is the leader's next heartbeat.
-        let _ = group
-            .call_leader(leader, PeerRequest::ReadIndex.encode())
-            .await;
-    }
+async fn wake_voters(group: &Group) {
+    let voters = group.other_voters();
+    let request = PeerRequest::ReadIndex;
+    let calls = voters
+        .iter()
+        .map(|voter| voter.call(&request, group.call_timeout()));
+    // The answer that counts is the leader's next heartbeat.
+    futures::future::join_all(calls).await;
     std::future::pending::<()>().await;
 }

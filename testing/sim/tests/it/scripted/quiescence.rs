@@ -61,6 +61,28 @@ fn quiescent_shard_keeps_its_leader_and_fails_over_within_one_election() {
     });
 }
 
+/// After slow writes, a node waits longer before it tries each further replica.
+#[test]
+fn quiescent_shard_fails_over_within_one_election_after_slow_writes() {
+    run(cluster(3, 1), |sim| {
+        let mut subscriber = sim.connect_persistent(4, "subscriber");
+        subscriber.subscribe_to("t", QoS::AtLeastOnce);
+        let mut publisher = sim.connect(4, "publisher");
+        let slow_disks = CORES.map(|node| sim.inject(FaultKind::SlowDisk { node, max_ms: 300 }));
+        for _ in 0..20 {
+            expect_delivery(sim, ELECTION_MS, &mut publisher, &mut subscriber);
+        }
+        for fault in slow_disks {
+            sim.heal(fault);
+        }
+        sim.sleep(PREFERRED_LEADER_AFTER_MS + QUIESCENT_AFTER_MS);
+        let (leader, _) = shard_leader(sim).unwrap();
+        let crash = sim.kill(&[leader]);
+        expect_delivery(sim, ELECTION_MS, &mut publisher, &mut subscriber);
+        sim.heal(crash);
+    });
+}
+
 /// The other follower's leader lease has expired during the pause, so Raft would let it vote.
 #[test]
 fn follower_that_cannot_reach_a_quiescent_leader_does_not_depose_it() {
