@@ -47,6 +47,8 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Short, because a shard's new leader waits for the next fetch of every node with members.
 const GROUP_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pushed replies that wait for the node are merged up to about this size.
+const MAX_MERGED_BYTES: usize = 256 * 1024;
 /// How long a core that has not responded is tried last.
 const SUSPICION: Duration = Duration::from_secs(10);
 
@@ -123,8 +125,8 @@ struct TailSubscription {
 struct Served<T> {
     core: NodeId,
     reply: LogReply,
-    /// What the attempt has returned besides.
-    remainder: T,
+    /// A subscription's later replies, or `()` for a call.
+    pushed: T,
 }
 
 /// What the responses so far have shown about the cores.
@@ -222,14 +224,19 @@ impl ShardClient {
                     .await?
             }
         };
-        let messages = tail_messages(served.reply.response)?;
+        let mut messages = tail_messages(served.reply.response)?;
         // Any other core learns late what is committed, or may be cut off.
-        if served.reply.leader == Some(served.core) {
+        if served.reply.leader != Some(served.core) {
+            return Ok(messages);
+        }
+        let mut replies = served.pushed;
+        let is_open = merge_arrived(&mut messages, &mut replies, served.core);
+        if is_open {
             let from = messages.batch.next.max(read.from);
             let subscription = TailSubscription {
                 core: served.core,
                 next_read: LogRead { from, ..read },
-                replies: served.remainder,
+                replies,
             };
             self.tails.lock().insert(read.shard, subscription);
         }
@@ -256,7 +263,7 @@ impl ShardClient {
         Some(Served {
             core,
             reply,
-            remainder: replies,
+            pushed: replies,
         })
     }
 
@@ -397,7 +404,7 @@ impl ShardClient {
                     }
                     refusal = Some(refused);
                 }
-                Ok((reply, remainder)) => {
+                Ok((reply, pushed)) => {
                     // A catch-up read can be slow on a core that is well.
                     if !matches!(request, LogRequest::CatchUp(_)) {
                         for overtaken in awaited.iter().take_while(|earlier| **earlier != core) {
@@ -408,7 +415,7 @@ impl ShardClient {
                     return Ok(Served {
                         core,
                         reply,
-                        remainder,
+                        pushed,
                     });
                 }
                 Err(error) => {
@@ -419,6 +426,25 @@ impl ShardClient {
             awaited.retain(|other| *other != core);
         }
     }
+}
+
+/// Adds the replies that have already arrived to `messages`. A read takes a turn of every reactor,
+/// so a busy node would never catch up with one small reply per read. Returns whether the
+/// subscription to `leader` is still of use.
+fn merge_arrived(messages: &mut TailMessages, replies: &mut PushedReplies, leader: NodeId) -> bool {
+    while messages.batch.bytes() < MAX_MERGED_BYTES
+        && let Some(arrived) = replies.next().now_or_never()
+    {
+        let Some(reply) = arrived.filter(|reply| reply.leader == Some(leader)) else {
+            return false;
+        };
+        let LogResponse::Messages(following) = reply.response else {
+            return false;
+        };
+        messages.batch.append(following.batch);
+        messages.may_lack_addressed |= following.may_lack_addressed;
+    }
+    true
 }
 
 /// Whether a client waits for the newest messages. Followers learn late that those are committed.
@@ -453,8 +479,12 @@ fn unexpected_response() -> FeedRefusal {
 #[cfg(test)]
 mod tests {
     use quorate_model::ids::{Offset, Revision};
+    use quorate_model::message_log::MessageBatch;
 
     use super::*;
+
+    /// Each pushed reply advances the tail by one offset.
+    const PUSH_INTERVAL: Duration = Duration::from_millis(10);
 
     /// Three replicas that all name the same leader, and of which one may be silent.
     #[derive(Default)]
@@ -462,7 +492,7 @@ mod tests {
         leader: Option<u64>,
         silent: Option<u64>,
         /// The number of replies that a core pushes before it falls silent. `None` closes the stream.
-        pushes: Option<usize>,
+        pushes: Option<u32>,
         called: Mutex<Vec<u64>>,
     }
 
@@ -503,7 +533,15 @@ mod tests {
                 let reply = self.call(to, request, timeout).await?;
                 let pushed = match self.pushes {
                     Some(count) => {
-                        let replies = futures::stream::repeat(reply.clone()).take(count);
+                        let leader = reply.leader;
+                        let started = Instant::now();
+                        let push = move |number: u32| async move {
+                            tokio::time::sleep_until(started + PUSH_INTERVAL * number).await;
+                            let batch = MessageBatch::empty(Offset::new(number.into()));
+                            let response = LogResponse::Messages(batch.into());
+                            LogReply { leader, response }
+                        };
+                        let replies = futures::stream::iter(1..=count).then(push);
                         replies.chain(futures::stream::pending()).boxed()
                     }
                     None => futures::stream::empty().boxed(),
@@ -546,16 +584,37 @@ mod tests {
             ..Cores::default()
         };
         let mut calls = Vec::new();
+        let mut from = Offset::default();
         for min_revision in [0, 0, 0, 5, 5, 5, 5] {
             let read = LogRead {
                 shard: 0,
-                from: Offset::default(),
+                from,
                 min_revision: Revision::new(min_revision),
             };
-            client.read(&cores, read).await.unwrap();
+            let messages = client.read(&cores, read).await.unwrap();
+            from = from.max(messages.batch.next);
             calls.push(cores.called.lock().pop());
         }
         assert_eq!(calls, [Some(1), None, None, Some(1), None, None, Some(2)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_node_takes_all_pushed_replies_in_one_read() {
+        let client = ShardClient::default();
+        let cores = Cores {
+            leader: Some(1),
+            pushes: Some(50),
+            ..Cores::default()
+        };
+        let read = LogRead {
+            shard: 0,
+            from: Offset::default(),
+            min_revision: Revision::default(),
+        };
+        client.read(&cores, read).await.unwrap();
+        tokio::time::sleep(20 * PUSH_INTERVAL).await;
+        let messages = client.read(&cores, read).await.unwrap();
+        assert_eq!(messages.batch.next, Offset::new(20));
     }
 
     #[tokio::test(start_paused = true)]

@@ -123,6 +123,13 @@ impl MessageBatch {
         MessageBatchWriter::default().finish(next)
     }
 
+    /// Adds the batch that was read from this one's `next` offset.
+    pub fn append(&mut self, following: Self) {
+        self.next = self.next.max(following.next);
+        self.metadata.extend(following.metadata);
+        self.messages.extend(following.messages);
+    }
+
     /// Iterates over the messages, stopping early at a malformed one.
     pub fn messages(&self) -> impl Iterator<Item = FetchedMessage<'_>> {
         let messages = read_messages(&self.messages).map_while(Result::ok);

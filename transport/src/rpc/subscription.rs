@@ -9,8 +9,8 @@
 //!        ─── Cancel ────>   when the caller drops it
 //! ```
 //!
-//! The server produces a response only after it has sent the previous one, so a slow caller costs
-//! it one response, and delays no other call.
+//! Up to `WINDOW` units are in flight, ahead of the stream's later responses. Beyond that, a slow
+//! caller costs the server one response, which waits for credit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
