@@ -210,7 +210,7 @@ impl LogServer {
         self.check_live(from)?;
         Ok(LogResponse::Messages(TailMessages {
             batch,
-            may_lack_addressed: shard.may_lack_addressed_from(read.from),
+            may_lack_addressed: shard.may_lack_addressed_from(node, read.from),
         }))
     }
 

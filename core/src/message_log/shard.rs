@@ -148,10 +148,10 @@ impl Shard {
     }
 
     /// See [`ShardState::may_lack_addressed_from`].
-    pub(crate) fn may_lack_addressed_from(&self, offset: Offset) -> bool {
+    pub(crate) fn may_lack_addressed_from(&self, node: NodeId, offset: Offset) -> bool {
         machine::read(&self.machine)
             .state()
-            .may_lack_addressed_from(offset)
+            .may_lack_addressed_from(node, offset)
     }
 
     /// The offsets that have not been trimmed.
@@ -223,6 +223,19 @@ impl Shard {
         }
         let shard = self.clone();
         self.offload(move || shard.load(location, max_bytes)).await
+    }
+
+    /// Like [`Self::read`], but also returns `None` if the entry is not in memory.
+    pub(super) fn read_cached(
+        &self,
+        from: Offset,
+        max_bytes: usize,
+    ) -> Result<Option<EntryRange>, StoreError> {
+        let Some(mut location) = self.locate(from..Offset::MAX) else {
+            return Ok(None);
+        };
+        let is_cached = self.load_cached(&mut location, max_bytes)?;
+        Ok(is_cached.then_some(location.found))
     }
 
     /// Visits the messages at the ascending `offsets`, except for those that have been removed.

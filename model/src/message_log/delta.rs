@@ -4,6 +4,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{Digest, Epoch, NodeId, Offset, SessionId};
+use crate::message_log::addressed::AddressedOffsets;
 use crate::message_log::schema::LastRequest;
 use crate::message_log::snapshot::{Header, check_restored};
 use crate::message_log::{Run, ShardState, UnreleasedId};
@@ -17,6 +18,7 @@ pub struct ShardDelta {
     publishers: Vec<(SessionId, Option<Epoch>)>,
     unreleased: Vec<(UnreleasedId, Option<()>)>,
     runs: Vec<(Offset, Option<Run>)>,
+    addressed: Vec<(NodeId, Option<AddressedOffsets>)>,
     digest: Digest,
 }
 
@@ -29,6 +31,7 @@ impl ShardDelta {
             publishers: earlier.publishers.changes_to(&later.publishers),
             unreleased: earlier.unreleased.changes_to(&later.unreleased),
             runs: earlier.runs.changes_to(&later.runs),
+            addressed: earlier.addressed.changes_to(&later.addressed),
             digest: later.digest(),
         }
     }
@@ -41,6 +44,7 @@ impl ShardDelta {
         state.publishers.apply_changes(self.publishers);
         state.unreleased.apply_changes(self.unreleased);
         state.runs.apply_changes(self.runs);
+        state.addressed.apply_changes(self.addressed);
         check_restored(&state, self.digest)?;
         Ok(state)
     }

@@ -21,6 +21,7 @@
 //! - `record`: the binary encoding of the body of a stored message.
 //! - `protocol`, `catch_up`, `group_fetch`, `backlog`: the RPCs with which nodes use the log.
 
+mod addressed;
 mod backlog;
 mod catch_up;
 mod command;

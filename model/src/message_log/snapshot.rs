@@ -2,7 +2,7 @@
 //! messages. A snapshot contains no messages: those stay in the shard's Raft log.
 //!
 //! ```text
-//! Header Requests* Publishers* Unreleased* Runs* End(digest)
+//! Header Requests* Publishers* Unreleased* Runs* Addressed* End(digest)
 //! ```
 
 use std::iter;
@@ -11,6 +11,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::{self, Format};
 use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
+use crate::message_log::addressed::AddressedOffsets;
 use crate::message_log::schema::LastRequest;
 use crate::message_log::{Run, ShardState, UnreleasedId};
 use crate::state::{ChunkKind, ChunkOrder, PendingChunks, RestoreError, pages};
@@ -24,6 +25,7 @@ enum Chunk {
     Publishers(Vec<(SessionId, Epoch)>),
     Unreleased(Vec<UnreleasedId>),
     Runs(Vec<(Offset, Run)>),
+    Addressed(Vec<(NodeId, AddressedOffsets)>),
     End { digest: Digest },
 }
 
@@ -37,9 +39,6 @@ pub(super) struct Header {
     trim_offset: Offset,
     compacted_to: Offset,
     counted_through: Revision,
-    addressed_start: Offset,
-    addressed_end: Offset,
-    removed_addressed_end: Offset,
 }
 
 /// A point-in-time copy of a shard's state that is encoded one chunk at a time.
@@ -63,9 +62,6 @@ impl Header {
             trim_offset: state.trim_offset,
             compacted_to: state.compacted_to,
             counted_through: state.counted_through,
-            addressed_start: state.addressed.start,
-            addressed_end: state.addressed.end,
-            removed_addressed_end: state.removed_addressed_end,
         }
     }
 
@@ -77,8 +73,6 @@ impl Header {
         state.trim_offset = self.trim_offset;
         state.compacted_to = self.compacted_to;
         state.counted_through = self.counted_through;
-        state.addressed = self.addressed_start..self.addressed_end;
-        state.removed_addressed_end = self.removed_addressed_end;
     }
 }
 
@@ -93,6 +87,7 @@ impl ShardSnapshot {
             .chain(pages(&state.publishers).map(Chunk::Publishers))
             .chain(unreleased)
             .chain(pages(&state.runs).map(Chunk::Runs))
+            .chain(pages(&state.addressed).map(Chunk::Addressed))
             .chain([Chunk::End { digest }]);
         Self(PendingChunks(Box::new(chunks)))
     }
@@ -120,6 +115,7 @@ pub(super) fn restore(
             Chunk::Publishers(rows) => state.publishers.extend(rows),
             Chunk::Unreleased(ids) => state.unreleased.extend(ids.into_iter().map(|id| (id, ()))),
             Chunk::Runs(rows) => state.runs.extend(rows),
+            Chunk::Addressed(rows) => state.addressed.extend(rows),
             Chunk::End { digest } => recorded = digest,
         }
     }
@@ -161,9 +157,11 @@ impl Chunk {
         match self {
             Self::Header(_) => ChunkKind::Header,
             Self::End { .. } => ChunkKind::End,
-            Self::Requests(_) | Self::Publishers(_) | Self::Unreleased(_) | Self::Runs(_) => {
-                ChunkKind::Rows
-            }
+            Self::Requests(_)
+            | Self::Publishers(_)
+            | Self::Unreleased(_)
+            | Self::Runs(_)
+            | Self::Addressed(_) => ChunkKind::Rows,
         }
     }
 }

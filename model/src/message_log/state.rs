@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
+use crate::message_log::addressed::Addressed;
 use crate::message_log::compaction::Runs;
 use crate::message_log::schema::{LastRequest, Publishers, ShardRequests, Unreleased};
 use crate::message_log::snapshot;
@@ -35,10 +36,7 @@ pub struct ShardState {
     pub(super) compacted_to: Offset,
     /// See [`ShardCommand::MarkCounted`].
     pub(super) counted_through: Revision,
-    /// Covers the addressed messages from `compacted_to` on. Empty if there is none.
-    pub(super) addressed: Range<Offset>,
-    /// No addressed message from this offset on has been trimmed or compacted.
-    pub(super) removed_addressed_end: Offset,
+    pub(super) addressed: Table<Addressed>,
     pub(super) runs: Table<Runs>,
     /// The last request applied for each node, with its replies, to deduplicate retries.
     pub(super) requests: Table<ShardRequests>,
@@ -213,6 +211,7 @@ impl ShardState {
                 self.runs.clear(Offset::default(), self.trim_offset);
                 for node in removed_nodes {
                     self.requests.remove(node);
+                    self.addressed.remove(node);
                 }
                 ended_sessions
                     .iter()
@@ -255,11 +254,7 @@ impl ShardState {
 
     fn advance_compacted_to(&mut self, offset: Offset) {
         self.compacted_to = self.compacted_to.max(offset);
-        let removed_end = self.compacted_to.min(self.addressed.end);
-        if removed_end > self.addressed.start {
-            self.removed_addressed_end = removed_end;
-            self.addressed.start = removed_end;
-        }
+        self.addressed.record_removal(self.compacted_to);
     }
 
     /// Assigns offsets to `messages`. If any is malformed, all are discarded.
@@ -275,11 +270,10 @@ impl ShardState {
             self.next_offset = offset.next();
             if is_discarded {
                 discarded.push(offset);
-            } else if !message.addressees.is_empty() {
-                if self.addressed.is_empty() {
-                    self.addressed.start = offset;
-                }
-                self.addressed.end = self.next_offset;
+                continue;
+            }
+            for addressee in message.addressees.iter() {
+                self.addressed.record_append(addressee.node, offset);
             }
         }
         ShardReply::Appended {
@@ -356,12 +350,12 @@ impl ShardState {
 
     /// Covers the addressed messages that are still in the entries that appended them.
     pub fn addressed(&self) -> Range<Offset> {
-        self.addressed.clone()
+        self.addressed.remaining()
     }
 
-    /// Whether a read from `offset` may lack addressed messages, because they have been removed.
-    pub fn may_lack_addressed_from(&self, offset: Offset) -> bool {
-        offset < self.removed_addressed_end
+    /// Whether messages from `offset` on that were addressed to `node` may have been removed.
+    pub fn may_lack_addressed_from(&self, node: NodeId, offset: Offset) -> bool {
+        self.addressed.may_have_removed(node, offset)
     }
 
     pub fn counted_through(&self) -> Revision {
@@ -379,9 +373,11 @@ impl ShardState {
         compacted + self.next_offset.get() - self.compacted_to.get()
     }
 
-    /// The nodes whose last request is recorded.
+    /// The nodes that have a row in a table. A node can occur twice.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.requests.iter().map(|(node, _)| *node)
+        let requesters = self.requests.iter().map(|(node, _)| *node);
+        let addressees = self.addressed.iter().map(|(node, _)| *node);
+        requesters.chain(addressees)
     }
 
     /// The sessions that have QoS 2 deduplication state.
@@ -400,6 +396,7 @@ impl ShardState {
             .with(self.unreleased.digest())
             .with(self.publishers.digest())
             .with(self.runs.digest())
+            .with(self.addressed.digest())
     }
 
     pub fn snapshot(&self) -> ShardSnapshot {
@@ -412,6 +409,7 @@ impl ShardState {
         self.unreleased.validate();
         self.publishers.validate();
         self.runs.validate();
+        self.addressed.validate();
         assert!([self.trim_offset, self.compacted_to, self.next_offset].is_sorted());
     }
 }

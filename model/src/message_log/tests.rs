@@ -294,9 +294,11 @@ addressees: Addressees::default(),
 }
 
 #[test]
-fn reader_learns_that_an_addressed_message_has_been_trimmed() {
+fn only_its_addressee_learns_that_a_message_has_been_trimmed() {
+    let addressee = NodeId::new(2);
+    let bystander = NodeId::new(3);
     let mut addressees = AddresseesBuf::default();
-    addressees.push(NodeId::new(2), None);
+    addressees.push(addressee, None);
     let mut messages = MessageWriter::default();
     messages.add(&StoredMessage {
         id: None,
@@ -314,9 +316,18 @@ fn reader_learns_that_an_addressed_message_has_been_trimmed() {
     send(&mut state, 1, 1, appends);
     assert_eq!(state.addressed(), Offset::new(1)..Offset::new(2));
     send(&mut state, 1, 2, vec![trim(1, 9, 9)]);
-    assert!(!state.may_lack_addressed_from(Offset::new(0)));
+    assert!(!state.may_lack_addressed_from(addressee, Offset::new(0)));
     send(&mut state, 1, 3, vec![trim(3, 9, 9)]);
     assert!(state.addressed().is_empty());
-    assert!(state.may_lack_addressed_from(Offset::new(1)));
-    assert!(!state.may_lack_addressed_from(Offset::new(2)));
+    assert!(state.may_lack_addressed_from(addressee, Offset::new(1)));
+    assert!(!state.may_lack_addressed_from(addressee, Offset::new(2)));
+    assert!(!state.may_lack_addressed_from(bystander, Offset::new(0)));
+
+    let empty = ShardState::default();
+    let from_delta = ShardDelta::between(&empty, &state).apply_to(&empty);
+    let mut snapshot = state.snapshot();
+    let from_snapshot = ShardState::restore(std::iter::from_fn(|| snapshot.next_chunk()));
+    for restored in [from_delta.unwrap(), from_snapshot.unwrap()] {
+        assert!(restored.may_lack_addressed_from(addressee, Offset::new(1)));
+    }
 }

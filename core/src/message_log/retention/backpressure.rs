@@ -1,6 +1,8 @@
 //! Bounds the size of the message log when messages arrive faster than retention removes them.
 //!
-//! While the shards of a core exceed the budget by an eighth, appends to the larger ones wait.
+//! While the shards of a core exceed the budget by an eighth, appends to the larger ones wait. With
+//! one shard, the default, that is all appends.
+//!
 //! Retention ends the wait: it frees garbage, and makes the largest holders pay.
 
 use std::time::Duration;

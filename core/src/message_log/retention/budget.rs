@@ -76,6 +76,11 @@ impl Budget {
         self.part(12, 16)
     }
 
+    /// How much the shards keep for the whole grace period of addressed messages.
+    pub(super) const fn grace_bytes(self) -> u64 {
+        self.part(1, 16)
+    }
+
     /// Whether the shards take so much that even a costly compaction is worthwhile.
     pub(super) const fn is_short(self, stored_bytes: u64) -> bool {
         stored_bytes >= self.part(15, 16)

@@ -132,14 +132,15 @@ impl Collector {
         let index = shard.index()?;
         let now = shard.replica.entry_time();
         let expiry = budget::expiry(core.config(), now);
+        let budget = Budget::of_sessions(core.config());
+        let shard_count = log.shards.all().len().max(1) as u64;
         let sample = Sample {
             taken_at: Instant::now(),
             end: state.next_offset(),
-            total_bytes: shard.total_bytes(),
+            newest_start: index.start_of_newest(budget.grace_bytes() / shard_count),
         };
-        let budget = Budget::of_sessions(core.config());
         // The index may already have messages that `state` does not show to be addressed.
-        let kept_from = self.grace.update(sample, state.addressed(), budget);
+        let kept_from = self.grace.update(sample, state.addressed());
         let kept_from = kept_from.min(state.next_offset());
         let inputs = Inputs::new(log, &state, &index, expiry, kept_from);
         let oldest = self.oldest_needed.as_ref();

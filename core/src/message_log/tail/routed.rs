@@ -11,6 +11,7 @@ use quorate_raft_store::StoreError;
 use tokio::sync::Mutex;
 
 use crate::message_log::Shard;
+use crate::message_log::shard::EntryRange;
 use crate::state::core::Core;
 
 /// How many bytes of entries are routed at a time.
@@ -23,7 +24,8 @@ const MESSAGES_PER_LOCK: usize = 512;
 const CACHED_TOPICS: usize = 64;
 
 /// The most recently routed batches, oldest first. The lock is held while a batch is routed, so
-/// that the other readers wait for it instead of repeating the work.
+/// that the other readers wait for it instead of repeating the work. It is never held while the
+/// disk is read, or a node that lags would delay all others.
 #[derive(Default)]
 pub(crate) struct RoutedCache(Mutex<VecDeque<Arc<RoutedBatch>>>);
 
@@ -54,22 +56,16 @@ impl RoutedCache {
         if let Some(batch) = cached {
             return Ok(Some(Arc::clone(batch)));
         }
-        let revision = core.read_local(|state| state.revision());
-        let entries = shard.read(from, READ_BYTES).await?;
-        let messages = entries.map(|entries| entries.collect(revision, usize::MAX));
-        let Some(messages) = messages
-            .transpose()?
-            .filter(|messages| messages.next > from)
-        else {
+        let Some(entries) = shard.read_cached(from, READ_BYTES)? else {
+            drop(batches);
+            return match shard.read(from, READ_BYTES).await? {
+                Some(entries) => RoutedBatch::from_entries(core, from, &entries).await,
+                None => Ok(None),
+            };
+        };
+        let Some(batch) = RoutedBatch::from_entries(core, from, &entries).await? else {
             return Ok(None);
         };
-        let readers = route(core, &messages).await;
-        let batch = Arc::new(RoutedBatch {
-            start: from,
-            messages,
-            revision,
-            readers,
-        });
         batches.push_back(Arc::clone(&batch));
         let mut bytes = 0;
         let kept = batches
@@ -123,6 +119,26 @@ async fn route(core: &Core, batch: &MessageBatch) -> BTreeMap<NodeId, Vec<(u32, 
 }
 
 impl RoutedBatch {
+    /// `None` if `core` has not applied the revision of the first message's publisher.
+    async fn from_entries(
+        core: &Core,
+        start: Offset,
+        entries: &EntryRange,
+    ) -> Result<Option<Arc<Self>>, StoreError> {
+        let revision = core.read_local(|state| state.revision());
+        let messages = entries.collect(revision, usize::MAX)?;
+        if messages.next <= start {
+            return Ok(None);
+        }
+        let readers = route(core, &messages).await;
+        Ok(Some(Arc::new(Self {
+            start,
+            messages,
+            revision,
+            readers,
+        })))
+    }
+
     pub(super) const fn end(&self) -> Offset {
         self.messages.next
     }
