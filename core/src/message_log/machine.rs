@@ -51,6 +51,7 @@ use quorate_raft_store::{
 use rkyv::{Archive, Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::message_log::append_credit::AppendCredit;
 use crate::message_log::index::{
     Attachments, BlocksRecord, IndexError, IndexSnapshot, MessageIndex, OffsetIndex, OffsetsRecord,
 };
@@ -75,8 +76,10 @@ pub(crate) struct ShardMachine {
     snapshot_points: VecDeque<SnapshotPoint>,
     /// The record of the newest point, until the store has taken it.
     new_point: Option<PointRecord>,
-    /// Cumulative size of the applied entries and of their index.
+    /// Cumulative size of the applied entries and of their index. Messages count uncompressed, so
+    /// that the budget also bounds the work of reading and copying them.
     total_bytes: u64,
+    append_credit: AppendCredit,
     /// A snapshot point is recorded after this many bytes.
     point_interval_bytes: u64,
     batch_cache: Arc<BatchCache<ShardCommand>>,
@@ -117,6 +120,7 @@ impl ShardMachine {
             restored_at: Default::default(),
             snapshot_points: VecDeque::from([SnapshotPoint::initial(ShardState::default())]),
             total_bytes: 0,
+            append_credit: AppendCredit::default(),
             point_interval_bytes,
             batch_cache,
             applied: watch::Sender::new(0),
@@ -187,7 +191,12 @@ impl ShardMachine {
         self.total_bytes
     }
 
-    /// Indexes the messages of the entry that has just been applied, and that takes `entry_bytes`.
+    pub(super) const fn append_credit(&self) -> AppendCredit {
+        self.append_credit
+    }
+
+    /// Indexes the messages of the entry that has just been applied, and divides `entry_bytes`
+    /// among them.
     fn index_entry(
         &mut self,
         batch: &Batch<ShardCommand>,
@@ -196,7 +205,7 @@ impl ShardMachine {
     ) {
         let commands = || batch.requests.iter().flat_map(|request| &request.commands);
         let uncompressed: u64 = commands().map(message_bytes).sum();
-        let compressed = |message: &FetchedMessage<'_>| {
+        let share = |message: &FetchedMessage<'_>| {
             let bytes = message.encoded_len() as u64;
             (bytes * entry_bytes as u64).div_ceil(uncompressed.max(1)) as u32
         };
@@ -213,7 +222,7 @@ impl ShardMachine {
                         let message =
                             FetchedMessage::new(offset, *view_revision, batch.time, stored);
                         if applied.discarded.binary_search(&offset).is_err() {
-                            self.index.add_appended(&message, compressed(&message));
+                            self.index.add_appended(&message, share(&message));
                         }
                         offset = offset.next();
                     }
@@ -224,7 +233,7 @@ impl ShardMachine {
                         command: position,
                     };
                     let messages = compaction.kept.messages();
-                    let messages = messages.map(|message| (message, compressed(&message)));
+                    let messages = messages.map(|message| (message, share(&message)));
                     let offsets = compaction.from..compaction.kept.next;
                     self.index.add_run(source, offsets, messages);
                     has_removed_messages = true;
@@ -315,10 +324,16 @@ impl Machine for ShardMachine {
         let entry = ShardIndex::new(index);
         let mut applied = self.state.apply(entry, &batch, payload);
         let outcomes = std::mem::take(&mut applied.outcomes);
-        self.index_entry(&batch, &applied, payload.len());
+        let mut uncompressed = 0;
+        for command in batch.requests.iter().flat_map(|request| &request.commands) {
+            uncompressed += message_bytes(command) as usize;
+            self.append_credit.record(command);
+        }
+        let entry_bytes = payload.len().max(uncompressed);
+        self.index_entry(&batch, &applied, entry_bytes);
         self.offsets.add(entry, applied, self.state.next_offset());
         self.offsets.trim_before(self.state.compacted_to());
-        self.finish_entry(entry, payload.len());
+        self.finish_entry(entry, entry_bytes);
         Ok(Outcomes::new::<ShardCommand>(outcomes))
     }
 

@@ -22,6 +22,7 @@
 //! - `retention`: frees space and enforces limits.
 //! - `leader_balance`: spreads shard leadership across the cores.
 
+mod append_credit;
 mod backlog;
 mod catch_up;
 pub(crate) mod export;

@@ -24,6 +24,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::clock::TimeSource;
 use crate::config::CoreConfig;
+use crate::message_log::append_credit::AppendCredit;
 use crate::message_log::index::{AttachmentId, Attachments, IndexError, IndexSnapshot};
 use crate::message_log::machine::{self, ShardMachine};
 use crate::message_log::retention::purge;
@@ -167,6 +168,10 @@ impl Shard {
     /// The size of all entries that this replica has applied. Only differences are meaningful.
     pub(crate) fn total_bytes(&self) -> u64 {
         machine::read(&self.machine).total_bytes()
+    }
+
+    pub(super) fn append_credit(&self) -> AppendCredit {
+        machine::read(&self.machine).append_credit()
     }
 
     /// A point-in-time copy of the shard's state.

@@ -43,7 +43,7 @@ pub struct BacklogSize {
     pub messages: u64,
     /// The size of the topics and records.
     pub bytes: u64,
-    /// What counts towards `sessions.max_log_bytes`: the compressed size, and that of the index.
+    /// What counts towards `sessions.max_log_bytes`: the share of the entries and of the index.
     pub stored_bytes: u64,
 }
 

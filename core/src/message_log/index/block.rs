@@ -111,8 +111,8 @@ pub(super) struct BlockRecord {
 pub(super) struct BlockBuilder(Vec<(Arc<FilterSet>, Posting)>);
 
 impl Posting {
-    /// `compressed_bytes` is the message's share of its entry.
-    pub(super) fn new(message: &FetchedMessage<'_>, compressed_bytes: u32) -> Self {
+    /// `share_bytes` is the message's share of its entry.
+    pub(super) fn new(message: &FetchedMessage<'_>, share_bytes: u32) -> Self {
         let expires = Record::decode(message.body).and_then(|record| record.expires);
         Self {
             offset: message.offset,
@@ -120,7 +120,7 @@ impl Posting {
             time: message.time,
             expires: expires.unwrap_or(Timestamp::NEVER),
             bytes: (message.topic.len() + message.body.len()) as u32,
-            stored_bytes: compressed_bytes + POSTING_BYTES,
+            stored_bytes: share_bytes + POSTING_BYTES,
         }
     }
 

@@ -35,7 +35,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub(crate) use snapshot::{Coverage, Expiry, Extent, IndexSnapshot, Period, Subscriptions};
 
 const PAGE_MESSAGES: usize = 512;
-/// A snapshot point is due after this many messages, however well they compress.
+/// A snapshot point is due after this many messages, however small they are.
 const POINT_MESSAGES: usize = 16_384;
 
 /// The index by filter.
@@ -88,9 +88,9 @@ impl MessageIndex {
     }
 
     /// Must be called in offset order.
-    pub(super) fn add_appended(&mut self, message: &FetchedMessage<'_>, compressed_bytes: u32) {
+    pub(super) fn add_appended(&mut self, message: &FetchedMessage<'_>, share_bytes: u32) {
         let filters = self.filter_sets.get(message.filters);
-        let posting = Posting::new(message, compressed_bytes);
+        let posting = Posting::new(message, share_bytes);
         self.open_page.push(filters, posting);
         self.messages_since_point += 1;
         if self.open_page.len() >= PAGE_MESSAGES {
@@ -104,7 +104,7 @@ impl MessageIndex {
         self.pages.push_back(in_memory(start..end, page));
     }
 
-    /// Each message comes with its compressed size. Must be followed by [`Self::update`].
+    /// Each message comes with its share of the entry. Must be followed by [`Self::update`].
     pub(super) fn add_run<'a>(
         &mut self,
         source: RunSource,
@@ -112,9 +112,9 @@ impl MessageIndex {
         messages: impl Iterator<Item = (FetchedMessage<'a>, u32)>,
     ) {
         let mut builder = BlockBuilder::default();
-        for (message, compressed_bytes) in messages {
+        for (message, share_bytes) in messages {
             let filters = self.filter_sets.get(message.filters);
-            builder.push(filters, Posting::new(&message, compressed_bytes));
+            builder.push(filters, Posting::new(&message, share_bytes));
         }
         self.messages_since_point += builder.len();
         self.runs

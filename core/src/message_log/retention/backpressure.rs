@@ -1,7 +1,8 @@
 //! Bounds the size of the message log when messages arrive faster than retention removes them.
 //!
 //! While the shards of a core exceed the budget by an eighth, appends to the larger ones wait. With
-//! one shard, the default, that is all appends.
+//! one shard, the default, that is all appends. Those that the shard's append credit covers may
+//! take another eighth.
 //!
 //! Retention ends the wait: it frees garbage, and makes the largest holders pay.
 
@@ -10,6 +11,7 @@ use std::time::Duration;
 use quorate_model::message_log::ShardCommand;
 
 use crate::message_log::Shard;
+use crate::message_log::append_credit::COPIED_BYTES_PER_CREDIT;
 use crate::message_log::retention::budget::{Budget, min_garbage_bytes};
 use crate::message_log::shards::Shards;
 use crate::state::core::Core;
@@ -34,7 +36,11 @@ pub(crate) fn must_wait(
         return false;
     }
     let is_refusing = core.read_local(|state| state.view().refuses_any_filter());
-    let limit = Budget::of_sessions(config).max_stored_bytes(is_refusing);
+    let budget = Budget::of_sessions(config);
+    let mut limit = budget.max_stored_bytes(is_refusing);
+    if shard.append_credit().covers(commands) {
+        limit = limit.saturating_add(budget.bytes / COPIED_BYTES_PER_CREDIT as u64);
+    }
     let shards = shards.all();
     let exceeds_its_part = bytes > limit / shards.len().max(1) as u64;
     exceeds_its_part && shards.iter().map(counted_bytes).sum::<u64>() > limit

@@ -55,10 +55,17 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
             if is_short_of_space(&log) {
                 tokio::time::sleep(ACCOUNTANT_HEAD_START).await;
             }
-            if let Err(error) = collector.step(&log, &shard).await {
-                tracing::debug!(shard = shard.number, %error, "retention failed; will retry");
+            loop {
+                match collector.step(&log, &shard).await {
+                    // Appends may depend on the credit that the compaction earns.
+                    Ok(Outcome::Interrupted) if is_short_of_space(&log) => {}
+                    Ok(_) => return collector,
+                    Err(error) => {
+                        tracing::debug!(shard = shard.number, %error, "retention failed; will retry");
+                        return collector;
+                    }
+                }
             }
-            collector
         };
         leader_task(&shard.replica, INTERVAL, step).await;
     }
@@ -102,6 +109,8 @@ enum Outcome {
     /// There is nothing more to do, unless the inputs change.
     Done,
     RunAgain,
+    /// A compaction has reached `COMPACTION_TIME_LIMIT`.
+    Interrupted,
 }
 
 #[derive(Clone)]
@@ -126,7 +135,8 @@ struct Step {
 }
 
 impl Collector {
-    async fn step(&mut self, log: &LogServer, shard: &Shard) -> Result<(), RetentionError> {
+    /// Returns the outcome of the compaction.
+    async fn step(&mut self, log: &LogServer, shard: &Shard) -> Result<Outcome, RetentionError> {
         let core = log.peers.core();
         let state = shard.state();
         let index = shard.index()?;
@@ -147,7 +157,7 @@ impl Collector {
         let has_oldest_expired = oldest.is_some_and(|oldest| expiry.has_expired(&oldest.posting));
         let is_unchanged = self.completed == Some(inputs) && !has_oldest_expired;
         if is_unchanged || core.read_local(|cluster| is_empty(&state, cluster)) {
-            return Ok(());
+            return Ok(Outcome::Done);
         }
         self.completed = None;
         let read = core.read_with_timeout(READ_TIMEOUT, |cluster| {
@@ -166,7 +176,7 @@ impl Collector {
             })
         });
         let Some(step) = read.await?.value.map(Arc::new) else {
-            return Ok(());
+            return Ok(Outcome::RunAgain);
         };
         self.count_ended_consumers(log, &step).await?;
         let trim_offset = self.trim(log, &step).await?;
@@ -178,7 +188,7 @@ impl Collector {
         if publishers == Outcome::Done && compaction == Outcome::Done {
             self.completed = Some(inputs);
         }
-        Ok(())
+        Ok(compaction)
     }
 
     async fn count_ended_consumers(
@@ -279,8 +289,11 @@ impl Collector {
             range.start = range.start.max(trim_offset);
             range.end = range.end.min(step.kept_from);
             while !range.is_empty() {
-                if Instant::now() >= deadline || step.shard.replica.leader_term().is_none() {
+                if step.shard.replica.leader_term().is_none() {
                     return Ok(Outcome::RunAgain);
+                }
+                if Instant::now() >= deadline {
+                    return Ok(Outcome::Interrupted);
                 }
                 let remaining = range.clone();
                 let (run, expired) = step.offload(|step| step.next_run(remaining)).await?;

@@ -617,3 +617,28 @@ fn principal_is_charged_once_for_the_sessions_that_share_a_filter() {
     let holders = holders.map(|holder| (holder.consumers.len(), holder.usage.size.messages));
     assert!(holders.eq([(1, 40), (3, 20)]), "{survey:?}");
 }
+
+/// Otherwise a terabyte of zeros would fit into the log, and each compaction would copy it.
+#[test]
+fn messages_count_at_their_uncompressed_size() {
+    const BYTES: u64 = 1_000_000;
+    let mut messages = MessageWriter::default();
+    messages.add(&StoredMessage {
+        id: None,
+        topic: "t",
+        filters: LoggedForBuf::default().get(),
+        addressees: Addressees::default(),
+        body: &vec![0; BYTES as usize],
+    });
+    let append = ShardCommand::Append {
+        view_revision: Revision::default(),
+        messages: messages.into_bytes(),
+    };
+    let encoded = wire::encode_batch(&batch(1, Timestamp::default(), append));
+    let mut machine = new_machine();
+    machine.apply(1, &wire::compress_batch(encoded)).unwrap();
+    assert!(machine.retained_bytes() > BYTES);
+    let index = machine.index(Arc::new(Points::default())).unwrap();
+    assert_eq!(index.start_of_newest(BYTES), Offset::new(1));
+    assert_eq!(index.start_of_newest(2 * BYTES), Offset::new(0));
+}

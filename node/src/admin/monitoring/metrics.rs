@@ -213,7 +213,7 @@ fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
     );
     scrape.family(
         "quorate_message_log_size_bytes",
-        "Approximate size of the message log on this core's disk, in bytes.",
+        "Approximate size of this core's message log before compression, in bytes.",
         shards
             .iter()
             .map(|s| ([("shard", s.shard)], ConstGauge::new(s.bytes))),
