@@ -36,9 +36,9 @@ use crate::message_log::survey::Survey;
 use crate::message_log::{Shard, backlog};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The accountant's steps start at the same time. What it drops should be freed without waiting for
-/// another interval, during which a flood could make appends wait.
-const ACCOUNTANT_HEAD_START: Duration = Duration::from_millis(250);
+/// The accountant and the brokers' checkpoints run at the start of each interval. A step follows
+/// them, so that it frees what they release, and does not compete with them for a CPU.
+const START_DELAY: Duration = Duration::from_millis(250);
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a survey or a scan of all sessions is this many times its duration.
@@ -52,9 +52,7 @@ const MAX_ENDED_SESSIONS: usize = 100_000;
 pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
     if log.peers.core().config().trims_message_log {
         let step = |mut collector: Collector| async {
-            if is_short_of_space(&log) {
-                tokio::time::sleep(ACCOUNTANT_HEAD_START).await;
-            }
+            tokio::time::sleep(START_DELAY).await;
             loop {
                 match collector.step(&log, &shard).await {
                     // Appends may depend on the credit that the compaction earns.
