@@ -196,8 +196,11 @@ impl Core {
         }
     }
 
-    /// Like [`Self::read_stale`], but returns only the value.
+    /// Like [`Self::read_stale`], but returns only the value. `query` must not read the state
+    /// again, because the lock is not reentrant.
     pub(crate) fn read_local<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> T {
+        #[cfg(debug_assertions)]
+        let _scope = super::read_scope::ReadScope::enter(&*self.state);
         query(&machine::read(&self.state))
     }
 
@@ -218,7 +221,7 @@ impl Core {
         sleep_aligned(self.replica.entry_time(), interval).await;
     }
 
-    /// The time that the state would have if an entry were applied now.
+    /// The time that the state would have if an entry were applied now. Locks the state.
     pub(crate) fn entry_time(&self) -> Timestamp {
         let state_time = self.read_local(ClusterState::time);
         self.replica.entry_time().max(state_time)

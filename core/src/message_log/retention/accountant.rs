@@ -251,7 +251,7 @@ impl<'a> Round<'a> {
             shard_count: layout.shard_count(),
             shard_sets: by_core.into_values().collect(),
             alarms: alarms.cloned().collect(),
-            now: core.entry_time(),
+            now: core.replica().entry_time().max(state.time()),
         })
     }
 
