@@ -205,7 +205,7 @@ impl LogClient {
                 mailbox.push(ReactorEvent::LogWriteDone {
                     shard,
                     waiters,
-                    is_written,
+                    end: is_written.then(|| log_shard.appended()),
                 });
             }
         }
@@ -247,8 +247,27 @@ impl LogClient {
         self.has_early_clients.load(Ordering::Acquire)
     }
 
+    /// Records that a reactor has delivered the latest batch. The last one fetches the next.
+    pub(crate) fn finish_tail_batch(self: &Arc<Self>, shard: u8) {
+        let tail = &self.shards()[usize::from(shard)].tail;
+        let Some(request) = tail.finish_dispatch(shard) else {
+            return;
+        };
+        if tail.take_watched() {
+            self.mailboxes.broadcast(|| ReactorEvent::TailDelivered);
+        }
+        self.send_tail_fetch(request);
+    }
+
+    /// Returns whether this node's subscribers have their messages of `shard` that precede `end`.
+    /// If not, the reactors get [`ReactorEvent::TailDelivered`] after the next batch.
+    pub(crate) fn poll_delivered(&self, shard: u8, end: Offset) -> bool {
+        let shard = self.shards().get(usize::from(shard));
+        shard.is_none_or(|shard| shard.tail.poll_delivered(end))
+    }
+
     /// Fetches new messages on behalf of all sessions that are up to date with a shard.
-    pub(crate) fn send_tail_fetch(self: &Arc<Self>, request: LogRead) {
+    fn send_tail_fetch(self: &Arc<Self>, request: LogRead) {
         let client = Arc::clone(self);
         let done = move |response| client.on_tail_response(request, response);
         self.control.read_log(request, Box::new(done));

@@ -22,7 +22,7 @@ use std::time::Duration;
 use std::{io, mem};
 
 use mio::{Events, Poll, Token};
-use quorate_model::ids::{Epoch, Revision};
+use quorate_model::ids::{Epoch, Offset, Revision};
 use quorate_model::quota::Exceeded;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::notice::Notice;
@@ -41,18 +41,18 @@ use crate::clients::ingress::{
 use crate::clients::ownership::{self, LifecycleHandler, Ownership, OwnershipHandler, Releases};
 use crate::clients::revocation::{RevocationHandler, Sweep};
 use crate::clients::shedding::Shedder;
-use crate::internode::message_log::TailBatch;
+use crate::internode::message_log::{LogWaiter, TailBatch};
 use crate::internode::peers::{ReceivedBatch, read_entries_while};
 use crate::internode::proposals::{Continuation, ProposalResult};
 use crate::messaging::delivery::{self, DeliveryHandler, LocalDelivery};
-use crate::messaging::forwarding::{ForwardHandler, Forwarder};
+use crate::messaging::forwarding::{DeferredBatches, ForwardHandler, Forwarder};
 use crate::messaging::persistent::{
     AddressedMessage, Appender, CheckpointHandler, Checkpoints, GroupConsumers, GroupHandler,
     LogReader, ReadHandler,
 };
 use crate::messaging::publish::{PublishHandler, Publishes};
 use crate::messaging::retained::{ReplayHandler, Replays};
-use crate::messaging::subscribe::{self, DeferredBatches, SubscribeHandler, Subscriptions};
+use crate::messaging::subscribe::{self, SubscribeHandler, Subscriptions};
 use crate::shared::Shared;
 use crate::state::connection::{Connections, PauseReason, Received, Resource, key_for_token};
 use crate::state::mailbox::{Dispatch, GroupResponse, ReactorEvent, Recipient};
@@ -941,21 +941,19 @@ impl Reactor {
             ReactorEvent::MessagesLost => self.on_messages_lost(),
             ReactorEvent::LogWriteDone {
                 shard,
-                mut waiters,
-                is_written,
-            } => {
-                if !is_written {
-                    self.publish_handler()
-                        .add_later_appends(shard, &mut waiters);
-                }
-                for waiter in waiters {
-                    self.publish_handler().on_log_written(waiter, is_written);
-                    self.run_effects();
-                }
-            }
+                waiters,
+                end,
+            } => self.on_log_write_done(shard, waiters, end),
             ReactorEvent::LogEndKnown => self.claim_handler().on_log_changed(),
             ReactorEvent::TailBatch(batch) => self.on_tail_batch(&batch, 0),
             ReactorEvent::TailRemainder(batch, delivered) => self.on_tail_batch(&batch, delivered),
+            ReactorEvent::TailDelivered => {
+                let batches = self
+                    .deferred_batches
+                    .take_ready(&self.shared, &mut self.turn);
+                self.admitted_batches.extend(batches);
+                self.publish_handler().confirm_delivered_wills();
+            }
             ReactorEvent::CatchUp {
                 depth,
                 shard,
@@ -1020,6 +1018,20 @@ impl Reactor {
             ReactorEvent::Drain => self.drain(),
         }
         self.run_effects();
+    }
+
+    fn on_log_write_done(&mut self, shard: u8, mut waiters: Vec<LogWaiter>, end: Option<Offset>) {
+        let is_written = end.is_some();
+        if !is_written {
+            self.publish_handler()
+                .add_later_appends(shard, &mut waiters);
+        }
+        self.publish_handler()
+            .await_addressees(shard, &waiters, end);
+        for waiter in waiters {
+            self.publish_handler().on_log_written(waiter, is_written);
+            self.run_effects();
+        }
     }
 
     fn on_notice(&mut self, notice: Notice) {
@@ -1423,6 +1435,7 @@ impl Reactor {
     /// Starts shutdown: stops accepting connections and disconnects all clients.
     fn drain(&mut self) {
         self.turn.start_draining();
+        self.publish_handler().confirm_delivered_wills();
         self.acceptor.close(self.poll.registry());
         self.send_away(self.sessions.handles(), ReasonCode::ServerShuttingDown);
         // Connected clients are now `Closing`; the others have not completed their CONNECT.

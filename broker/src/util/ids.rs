@@ -25,7 +25,7 @@ pub(crate) struct SessionHandle {
 
 /// Identifies a publish whose ack waits for confirmations. The generation distinguishes reuses of
 /// the index, so that a late confirmation cannot match a newer publish.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PendingAckId {
     pub(crate) index: u32,
     pub(crate) generation: u32,

@@ -4,7 +4,7 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use crate::support::{TestBroker, encode_all, last_will, message, persistent_connect};
+use crate::support::{TestBroker, encode_all, last_will, message, persistent_connect, wait_until};
 
 #[test]
 fn publishes_of_the_next_connection_wait_until_the_will_has_been_removed() {
@@ -33,4 +33,31 @@ fn publishes_of_the_next_connection_wait_until_the_will_has_been_removed() {
     watcher.expect_nothing_pending();
     broker.control_plane.resume_commits();
     watcher.expect_message("status", b"online");
+}
+
+/// The will reaches the watcher through the log, which a QoS 1 message bypasses.
+#[test]
+fn next_connection_does_not_overtake_an_addressed_will() {
+    let broker = TestBroker::start();
+    let log = &broker.control_plane.log;
+    broker.control_plane.enable_message_log();
+    let mut watcher = broker.subscriber(Version::V5, "watcher", "status", QoS::AtLeastOnce);
+    let connect = Connect {
+        will: Some(last_will("status", QoS::ExactlyOnce, b"offline")),
+        ..persistent_connect(Version::V5, "device")
+    };
+    let _first = broker.connect(&connect);
+
+    log.pause_tail();
+    let mut second = broker.connect(&connect);
+    second.send_publish(&message("status", QoS::AtLeastOnce, b"online"));
+    wait_until(|| !log.messages().is_empty());
+    // Each of these commits follows a removal of the will that has been proposed before it.
+    for filter in ["a", "b"] {
+        watcher.subscribe_to(filter, QoS::AtLeastOnce);
+    }
+    watcher.expect_nothing_pending();
+    log.resume_tail();
+    watcher.expect_and_ack("status", b"offline");
+    watcher.expect_and_ack("status", b"online");
 }

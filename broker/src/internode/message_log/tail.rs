@@ -11,6 +11,7 @@
 //! tail only moves forward: a session that is behind gets its messages from catch-up reads, and
 //! delays no other.
 
+use std::mem;
 use std::sync::Once;
 
 use parking_lot::Mutex;
@@ -31,6 +32,10 @@ struct State {
     min_revision: Revision,
     /// The number of reactors still delivering the latest batch.
     busy_reactors: usize,
+    /// The offset up to which all reactors have delivered the shard. `delivered <= next`.
+    delivered: Offset,
+    /// A reactor waits for `delivered` to advance.
+    is_watched: bool,
 }
 
 /// The messages returned by one fetch, shared by all reactors.
@@ -103,6 +108,7 @@ impl Tail {
         let mut state = self.0.lock();
         if request.from == LogRead::END {
             state.next = response.map(|response| response.batch.next);
+            state.delivered = state.next.unwrap_or_default();
             return FetchOutcome::EndOffset(state.next_fetch(request.shard));
         }
         // Treat a failure as an empty batch, which does not move the tail.
@@ -126,7 +132,26 @@ impl Tail {
     pub(crate) fn finish_dispatch(&self, shard: u8) -> Option<LogRead> {
         let mut state = self.0.lock();
         state.busy_reactors -= 1;
-        (state.busy_reactors == 0).then(|| state.next_fetch(shard))
+        if state.busy_reactors > 0 {
+            return None;
+        }
+        state.delivered = state.next.unwrap_or_default();
+        Some(state.next_fetch(shard))
+    }
+
+    /// Returns whether this node's subscribers have their messages that precede `end`. If not,
+    /// the next [`Self::take_watched`] returns true.
+    pub(crate) fn poll_delivered(&self, end: Offset) -> bool {
+        let mut state = self.0.lock();
+        // No client connects before the tail has a position.
+        let is_delivered = state.next.is_none() || state.delivered >= end;
+        state.is_watched |= !is_delivered;
+        is_delivered
+    }
+
+    /// Returns whether the reactors must be told that all of them have delivered a batch.
+    pub(crate) fn take_watched(&self) -> bool {
+        mem::take(&mut self.0.lock().is_watched)
     }
 }
 
@@ -183,6 +208,19 @@ mod tests {
         let request = tail.finish_dispatch(0).unwrap();
         assert_eq!(request.from, Offset::new(9));
         assert!(expect_batch(tail.on_response(request, response(9), 2)).covers(claim));
+    }
+
+    #[test]
+    fn batch_is_delivered_once_the_last_reactor_has_finished_it() {
+        let (tail, request) = started_tail();
+        assert!(tail.poll_delivered(Offset::new(7)));
+        assert!(!tail.take_watched());
+        tail.on_response(request, response(9), 2);
+        tail.finish_dispatch(0);
+        assert!(!tail.poll_delivered(Offset::new(9)));
+        tail.finish_dispatch(0);
+        assert!(tail.take_watched());
+        assert!(tail.poll_delivered(Offset::new(9)));
     }
 
     #[test]

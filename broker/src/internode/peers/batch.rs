@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! open     0 | link ID: 8 | incarnation: 8
-//! batch    1 | lane: 1 | seq: 8 | revision? | message*
+//! batch    1 | lane: 1 | seq: 8 | (revision or tail)? | message*
 //! acks     2 | link ID: 8 | (lane: 1 | seq: 8)*
 //! members  3 | (group filter: 2+n | connected members: 4)*
 //!
@@ -16,6 +16,7 @@
 //!          | milliseconds to expiry: 8, if it expires
 //!          | group count: 2 | (group filter: 2+n)* | publisher hash: 8, if it has groups
 //! revision 11 | revision that the receiver's view must reach before delivery: 8
+//! tail     15 | shard: 1 | offset up to which the receiver must first deliver that shard: 8
 //! ```
 //!
 //! Sizes are in bytes. Integers are little-endian, and strings and byte arrays are length-prefixed.
@@ -27,7 +28,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_model::ids::{Incarnation, Revision};
+use quorate_model::ids::{Incarnation, Offset, Revision};
 use quorate_model::retained::QoS;
 use quorate_model::stable_hash::ClientHash;
 use quorate_model::topic::filter::TopicFilter;
@@ -44,8 +45,9 @@ pub(super) const HEADER_BYTES: usize = 10;
 /// The position of the sequence number in that header.
 const SEQ_OFFSET: usize = 2;
 
-/// Not valid as a message's flags, because there is no QoS 3.
+// These are not valid as a message's flags, because there is no QoS 3.
 const TAG_REVISION: u8 = 0b1011;
+const TAG_TAIL: u8 = 0b1111;
 
 const QOS_MASK: u8 = 0b0011;
 const FLAG_RETAIN: u8 = 0b0100;
@@ -75,6 +77,15 @@ pub(crate) enum Frame {
     Acks(BatchAcks),
     /// How many connected members the sender now has in these groups.
     Members(Vec<(TopicFilter, u32)>),
+}
+
+/// What the receiver waits for before it delivers a batch, and the later ones of that peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Precondition {
+    /// Its view has reached this revision.
+    Revision(Revision),
+    /// It has delivered the messages of `shard` that precede `end`.
+    Tail { shard: u8, end: Offset },
 }
 
 /// Cumulative acknowledgements for one link: the highest acknowledged sequence number in each lane.
@@ -137,12 +148,20 @@ impl BatchAcks {
 }
 
 impl BatchWriter {
-    /// Starts a batch that the receiver defers until its view has reached `revision`.
-    pub(crate) fn after_revision(revision: Revision) -> Self {
+    /// Starts a batch that the receiver defers until `precondition` holds.
+    pub(crate) fn after(precondition: Precondition) -> Self {
         let mut writer = Self::default();
         writer.reserve_header();
-        writer.bytes.push(TAG_REVISION);
-        writer.bytes.extend(revision.get().to_le_bytes());
+        match precondition {
+            Precondition::Revision(revision) => {
+                writer.bytes.push(TAG_REVISION);
+                writer.bytes.extend(revision.get().to_le_bytes());
+            }
+            Precondition::Tail { shard, end } => {
+                writer.bytes.extend([TAG_TAIL, shard]);
+                writer.bytes.extend(end.get().to_le_bytes());
+            }
+        }
         writer
     }
 
@@ -291,7 +310,7 @@ impl Frame {
 
 /// Copies a locally encoded batch frame, leaving out its QoS 0 messages.
 pub(super) fn without_qos0(frame: &[u8]) -> Bytes {
-    let mut reader = Reader(split_revision(&frame[HEADER_BYTES..]).1);
+    let mut reader = Reader(split_precondition(&frame[HEADER_BYTES..]).1);
     let mut kept = frame[..frame.len() - reader.0.len()].to_vec();
     while !reader.0.is_empty() {
         let rest = reader.0;
@@ -304,14 +323,13 @@ pub(super) fn without_qos0(frame: &[u8]) -> Bytes {
     kept.into()
 }
 
-/// Splits a batch into the revision that it requires, if any, and its entries.
-pub(crate) fn split_revision(bytes: &[u8]) -> (Option<Revision>, &[u8]) {
-    if let Some((&TAG_REVISION, rest)) = bytes.split_first()
-        && let Some((revision, entries)) = rest.split_first_chunk::<8>()
-    {
-        return (Some(Revision::new(u64::from_le_bytes(*revision))), entries);
+/// Splits a batch into its precondition, if any, and its entries.
+pub(crate) fn split_precondition(bytes: &[u8]) -> (Option<Precondition>, &[u8]) {
+    let mut reader = Reader(bytes);
+    match reader.read_precondition() {
+        Ok(precondition) => (Some(precondition), reader.0),
+        Err(_) => (None, bytes),
     }
-    (None, bytes)
 }
 
 /// Decodes the entries of a batch and calls `on_entry` with each. Expiry times are counted from
@@ -335,7 +353,7 @@ pub(crate) fn read_entries_while(
     now: MonotonicTime,
     mut on_entry: impl FnMut(ReceivedMessage<'_>) -> bool,
 ) -> Result<usize, BatchError> {
-    let mut reader = Reader(split_revision(bytes).1);
+    let mut reader = Reader(split_precondition(bytes).1);
     while !reader.0.is_empty() && on_entry(reader.read_entry(now)?) {}
     Ok(bytes.len() - reader.0.len())
 }
@@ -386,6 +404,17 @@ impl<'a> Reader<'a> {
     fn read_bytes(&mut self) -> Result<&'a [u8], BatchError> {
         let length = u32::from_le_bytes(self.read_array()?);
         self.take(length as usize)
+    }
+
+    fn read_precondition(&mut self) -> Result<Precondition, BatchError> {
+        match self.read_u8()? {
+            TAG_REVISION => Ok(Precondition::Revision(Revision::new(self.read_u64()?))),
+            TAG_TAIL => Ok(Precondition::Tail {
+                shard: self.read_u8()?,
+                end: Offset::new(self.read_u64()?),
+            }),
+            flags => Err(BatchError::InvalidFlags(flags)),
+        }
     }
 
     #[inline]

@@ -22,7 +22,8 @@ mod receiver;
 mod sender;
 
 pub(crate) use batch::{
-    BatchWriter, Frame, MAX_HOPS, ReceivedMessage, read_entries, read_entries_while, split_revision,
+    BatchWriter, Frame, MAX_HOPS, Precondition, ReceivedMessage, read_entries, read_entries_while,
+    split_precondition,
 };
 pub(crate) use member_counts::MemberCounts;
 pub(crate) use receiver::{BatchKey, BatchStatus, PeerReceiver, ReceivedBatch};

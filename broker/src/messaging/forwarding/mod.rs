@@ -16,6 +16,7 @@
 //! A persistent session's QoS 2 messages are never forwarded. They are *addressed* to the same
 //! nodes through the message log, which discards retransmissions.
 
+mod deferred_batches;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -23,6 +24,7 @@ use std::mem;
 use std::slice::from_ref;
 use std::sync::atomic::Ordering;
 
+pub(crate) use deferred_batches::DeferredBatches;
 use foldhash::fast::RandomState;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::retained::QoS;
@@ -36,7 +38,7 @@ pub(crate) use routes::Destinations;
 use routes::Routes;
 
 use crate::internode::peers::{
-    BatchWriter, Load, MAX_HOPS, Queued, ReceivedMessage, UnackedBatch, read_entries,
+    BatchWriter, Load, MAX_HOPS, Precondition, Queued, ReceivedMessage, UnackedBatch, read_entries,
 };
 use crate::internode::proposals::ForwardedTo;
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
@@ -144,7 +146,7 @@ impl Forwarder {
             batches.push(PeerBatch {
                 node,
                 writer: required_revision
-                    .map(BatchWriter::after_revision)
+                    .map(|revision| BatchWriter::after(Precondition::Revision(revision)))
                     .unwrap_or_default(),
                 ack_ids: Vec::new(),
             });
@@ -261,6 +263,23 @@ impl ForwardHandler<'_> {
         if mem::replace(&mut self.forwarder.required_revision, revision) != revision {
             self.send_batches();
         }
+    }
+
+    /// Sends an empty batch, whose ack confirms `ack_ids` once `precondition` holds on the peer.
+    pub(crate) fn send_barrier(
+        &mut self,
+        node: NodeId,
+        precondition: Precondition,
+        ack_ids: Vec<PendingAckId>,
+    ) {
+        // The messages collected so far need not wait behind it.
+        self.send_batches();
+        self.forwarder.batches.push(PeerBatch {
+            node,
+            writer: BatchWriter::after(precondition),
+            ack_ids,
+        });
+        self.send_batches();
     }
 
     /// Passes all collected batches to the peers' senders.

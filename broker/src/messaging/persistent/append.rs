@@ -11,10 +11,10 @@
 //! that deduplication when the client may reuse the ID; until then, the ID is *unreleased*. These
 //! IDs carry the session's epoch, and the log ignores entries with an outdated one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 
-use quorate_model::ids::Revision;
+use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::{
     Addressees, AddresseesBuf, LogAlarm, LoggedFor, LoggedForBuf, PublishId, StoredMessage,
     UnreleasedId, Urgency,
@@ -86,6 +86,8 @@ impl Append {
 pub(crate) struct Appender {
     /// Indexed by shard, and grown on demand.
     queues: Vec<AppendQueue>,
+    /// The addressees of the wills that are being written.
+    will_addressees: BTreeMap<PendingAckId, BTreeSet<NodeId>>,
 }
 
 /// One shard's entries that wait, in order, behind a message whose retain command is in flight.
@@ -200,6 +202,12 @@ impl Appender {
             self.queues.resize_with(shard + 1, AppendQueue::default);
         }
         &mut self.queues[shard]
+    }
+
+    /// Must be called for each message whose write has ended. The result is empty unless that is
+    /// an addressed will.
+    pub(crate) fn take_will_addressees(&mut self, ack_id: PendingAckId) -> BTreeSet<NodeId> {
+        self.will_addressees.remove(&ack_id).unwrap_or_default()
     }
 
     /// Queues a retained message until its retain command has completed. A session whose
@@ -334,6 +342,13 @@ impl AppendHandler<'_> {
             }
             return false;
         };
+        let is_addressed_will = append.is_will_or_event && !addressees.is_empty();
+        if is_addressed_will && let Some(ack_id) = append.ack_id {
+            let nodes = addressees.iter().map(|addressee| addressee.node);
+            self.appender
+                .will_addressees
+                .insert(ack_id, nodes.collect());
+        }
         let source = append.source;
         let stored = StoredMessage {
             id: source

@@ -443,11 +443,7 @@ impl ReadHandler<'_> {
         for session in reader.echoes.sessions_in(shard) {
             reader.wake_if_acked(session, self.sessions, self.connections, self.shared);
         }
-        // The last reactor to finish the batch fetches the next one.
-        let tail = &self.shared.log.shards()[usize::from(shard)].tail;
-        if let Some(request) = tail.finish_dispatch(shard) {
-            self.shared.log.send_tail_fetch(request);
-        }
+        self.shared.log.finish_tail_batch(shard);
     }
 
     /// Returns false if the session has deferred the message because its queue is full. The caller

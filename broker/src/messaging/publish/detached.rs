@@ -3,24 +3,42 @@
 //!
 //! At any QoS, they need the same confirmations as a QoS 1 publish. A will is then removed from the
 //! cluster state in place of the PUBACK. A will that fails is requested from the cluster again.
+//!
+//! The removal lets the client's next connection publish. Its messages may bypass the log, so a
+//! will that is addressed through the log also waits until each addressee has delivered it.
 
+use std::collections::BTreeMap;
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_model::ids::{NodeId, Offset};
 use quorate_model::state::reply::Reply;
 use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::reason::ReasonCode;
 
 use super::plan::{Plan, RetainAction};
 use super::{PublishHandler, PublishOrigin, Waiter};
+use crate::internode::message_log::LogWaiter;
+use crate::internode::peers::Precondition;
 use crate::internode::proposals::DueWill;
 use crate::messaging::authorization::{self, Denied};
+use crate::messaging::forwarding::ForwardHandler;
 use crate::state::mailbox::PublishRequest;
 use crate::state::turn::Effect;
+use crate::util::handler;
 use crate::util::ids::PendingAckId;
 
 /// No publisher can be paused for client events, so a reactor drops those beyond this number.
 const MAX_UNCONFIRMED_EVENTS: usize = 65_536;
+
+/// The wills of one write that the tail has yet to bring to this node's subscribers.
+pub(super) struct UndeliveredWills {
+    shard: u8,
+    /// The offset after the write.
+    end: Offset,
+    ack_ids: Vec<PendingAckId>,
+}
 
 impl PublishHandler<'_> {
     /// Publishes a will, unless the client that registered it is no longer authorised to publish
@@ -54,6 +72,62 @@ impl PublishHandler<'_> {
         };
         self.publish(&message, &origin, Some(will));
         self.confirm(ack_id);
+    }
+
+    /// Makes the addressed wills among the `waiters` of a write wait for their addressees. `end`
+    /// is the offset after the write, or `None` if it has failed.
+    pub(crate) fn await_addressees(
+        &mut self,
+        shard: u8,
+        waiters: &[LogWaiter],
+        end: Option<Offset>,
+    ) {
+        let mut wills_by_node = BTreeMap::<NodeId, Vec<PendingAckId>>::new();
+        for waiter in waiters {
+            if let LogWaiter::Message(ack_id) = *waiter {
+                for node in self.appender.take_will_addressees(ack_id) {
+                    wills_by_node.entry(node).or_default().push(ack_id);
+                }
+            }
+        }
+        let Some(end) = end else {
+            return;
+        };
+        for (node, ack_ids) in wills_by_node {
+            for ack_id in &ack_ids {
+                self.publishes.pending_acks.require(*ack_id, 1);
+            }
+            if Some(node) == self.shared.log.local_node() {
+                self.confirm_once_delivered(UndeliveredWills {
+                    shard,
+                    end,
+                    ack_ids,
+                });
+            } else {
+                handler!(self => ForwardHandler {
+                    shared, turn, connections, sessions, delivery, forwarder
+                })
+                .send_barrier(node, Precondition::Tail { shard, end }, ack_ids);
+            }
+        }
+    }
+
+    /// Call this when the tail has advanced, and when the node starts draining.
+    pub(crate) fn confirm_delivered_wills(&mut self) {
+        for wills in mem::take(&mut self.publishes.undelivered_wills) {
+            self.confirm_once_delivered(wills);
+        }
+    }
+
+    /// A draining node does not wait, because it has no subscribers left.
+    fn confirm_once_delivered(&mut self, wills: UndeliveredWills) {
+        if self.turn.is_draining() || self.shared.log.poll_delivered(wills.shard, wills.end) {
+            for ack_id in wills.ack_ids {
+                self.confirm(ack_id);
+            }
+        } else {
+            self.publishes.undelivered_wills.push(wills);
+        }
     }
 
     pub(crate) fn publish_event(&mut self, event: &Arc<Message>) {

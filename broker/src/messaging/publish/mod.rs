@@ -20,6 +20,7 @@ mod plan;
 use std::mem;
 use std::sync::atomic::Ordering;
 
+use detached::UndeliveredWills;
 use pending_acks::PendingAcks;
 use plan::{LiveDelivery, Plan, Refusal, RetainAction};
 use quorate_conf::DenyAction;
@@ -62,6 +63,7 @@ pub(crate) struct Publishes {
     /// Reused for the encoded MQTT 5 properties of each PUBLISH.
     properties: Vec<u8>,
     unconfirmed_events: usize,
+    undelivered_wills: Vec<UndeliveredWills>,
 }
 
 /// A publish whose ack waits for confirmations, or a detached message.
@@ -82,6 +84,7 @@ impl Publishes {
             pending_acks: PendingAcks::new(),
             properties: Vec::new(),
             unconfirmed_events: 0,
+            undelivered_wills: Vec::new(),
         }
     }
 

@@ -18,7 +18,6 @@
 //! See `docs/design/subscription-visibility.md` for the protocol and its invariants.
 
 mod admission;
-mod deferred_batches;
 mod pending;
 mod routes;
 mod slices;
@@ -29,7 +28,6 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub(crate) use deferred_batches::DeferredBatches;
 use foldhash::fast::RandomState;
 use pending::{
     OpenRequests, PendingFilter, PendingSubscribe, PendingSubscribes, PendingUnsubscribe, Stage,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quorate_auth::Verdict;
 use quorate_listener::Socket;
-use quorate_model::ids::Revision;
+use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::{Assignment, CatchUpBatch, ReadDepth};
 
 use quorate_model::state::notice::Notice;
@@ -58,12 +58,13 @@ pub(crate) enum ReactorEvent {
     /// Messages that a peer had acknowledged to their publishers will never be delivered on this
     /// node, so subscribers without a persistent session must be disconnected.
     MessagesLost,
-    /// A write to the message log has finished. If `is_written` is false, its outcome is unknown.
+    /// A write to the message log has finished.
     LogWriteDone {
         shard: u8,
         /// The PUBLISH and PUBREL packets whose acknowledgements were waiting for the write.
         waiters: Vec<LogWaiter>,
-        is_written: bool,
+        /// The offset after the written messages. `None` if the outcome is unknown.
+        end: Option<Offset>,
     },
     /// The end offset of a log shard has been fetched. A new persistent session starts reading
     /// there, so the CONNECTs that waited for the offset can proceed.
@@ -72,6 +73,8 @@ pub(crate) enum ReactorEvent {
     TailBatch(Arc<TailBatch>),
     /// A tail batch of which an earlier turn has delivered this many messages.
     TailRemainder(Arc<TailBatch>, usize),
+    /// All reactors have delivered a tail batch that one of them has waited for.
+    TailDelivered,
     /// The response to a log read for sessions that lag behind; `None` if the read failed.
     CatchUp {
         depth: ReadDepth,

@@ -34,6 +34,8 @@ struct State {
     sequence: u64,
     /// Whether reads wait for the next write even if there are messages to return.
     is_stalled: bool,
+    /// Whether the tail's reads stay unanswered even after a write.
+    is_tail_paused: bool,
     /// Whether the next write is reported as failed, although it commits.
     loses_next_reply: bool,
     /// Number of QoS 2 packet IDs that the log no longer needs to remember for deduplication.
@@ -78,6 +80,21 @@ impl LocalLog {
     /// Leaves all reads unanswered until the next write.
     pub(crate) fn stall_until_next_write(&self) {
         self.0.lock().unwrap().is_stalled = true;
+    }
+
+    pub(crate) fn pause_tail(&self) {
+        super::wait_until(|| !self.0.lock().unwrap().pending_reads.is_empty());
+        self.0.lock().unwrap().is_tail_paused = true;
+    }
+
+    pub(crate) fn resume_tail(&self) {
+        let mut state = self.0.lock().unwrap();
+        state.is_tail_paused = false;
+        let reads = std::mem::take(&mut state.pending_reads);
+        drop(state);
+        for (read, done) in reads {
+            self.read(read, done);
+        }
     }
 
     pub(crate) fn lose_next_reply(&self) {
@@ -230,6 +247,9 @@ impl State {
         }
         let outcome = applied.outcomes.into_iter().next().unwrap();
         let replies = outcome.unwrap();
+        if self.is_tail_paused {
+            return (replies, Vec::new());
+        }
         let pending_reads = std::mem::take(&mut self.pending_reads).into_iter();
         let completed_reads = pending_reads.map(|(read, done)| (self.read_batch(read.from), done));
         let completed_reads = completed_reads.collect();

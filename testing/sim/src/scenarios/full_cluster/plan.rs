@@ -356,7 +356,8 @@ impl FullClusterPlan {
                 client.behaviour = Some(Behaviour::Takeover { interval_ms: 1_000 });
             }
         }
-        // Clients with a will.
+        // Clients with a will, which every tenth plan addresses through the log.
+        let is_persistent = self.seed % 10 == 9;
         for behaviour in [
             Behaviour::Takeover { interval_ms: 1_500 },
             Behaviour::Reconnect { interval_ms: 1_500 },
@@ -365,6 +366,7 @@ impl FullClusterPlan {
             let client = self.add_client(machine);
             client.subscriptions = vec![random_subscription(rng, "t/0")];
             client.has_will = true;
+            client.is_persistent = is_persistent;
             client.behaviour = Some(behaviour);
         }
     }

@@ -2,7 +2,9 @@
 //! sessions, which have no cursor in the message log, must get each message exactly once.
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::Publish;
+use quorate_mqtt::packet::{Connect, LastWill, Publish, PublishProperties};
+use quorate_mqtt::version::Version;
+use quorate_sim::engine::fault::FaultKind;
 use quorate_test_support::client::{Client, message, to_packet_id};
 
 use super::{PUBCOMP, PUBREC, PUBREL};
@@ -79,6 +81,38 @@ fn qos_2_message_reaches_a_clean_session_once_after_two_failures() {
         publish(&mut publisher, true);
         release(&mut publisher);
         expect_count(std::slice::from_mut(&mut subscriber), &mut publisher, 1);
+    });
+}
+
+/// The subscriber's node is cut off from the log, but not from the node that forwards "online".
+#[test]
+fn addressed_will_precedes_the_next_connection_on_a_node_whose_tail_lags() {
+    run(cluster(1, 2), |sim| {
+        let mut subscriber = sim.subscribed(2, "plain", TOPIC);
+        let connect = Connect {
+            clean_start: false,
+            session_expiry_s: Some(600),
+            will: Some(LastWill {
+                topic: TOPIC,
+                payload: b"offline",
+                qos: QoS::ExactlyOnce,
+                retain: false,
+                delay_s: 0,
+                properties: PublishProperties::default(),
+            }),
+            ..Connect::new(Version::V5, "device")
+        };
+        // After the longer lag, the will has been removed without the node's ack.
+        for lag_ms in [200, 2_000] {
+            let _first = sim.connect_with(3, &connect);
+            let partition = sim.inject(FaultKind::Partition(vec![(1, 2)]));
+            let mut second = sim.connect_persistent(3, "device");
+            second.send_publish(&message(TOPIC, QoS::AtLeastOnce, b"online"));
+            sim.sleep(lag_ms);
+            sim.heal(partition);
+            subscriber.expect_and_ack(TOPIC, b"offline");
+            subscriber.expect_and_ack(TOPIC, b"online");
+        }
     });
 }
 

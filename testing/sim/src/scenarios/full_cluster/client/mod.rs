@@ -240,10 +240,15 @@ impl Client {
         let connection_id = self.next_id();
         let mut socket = PacketSocket::new(stream);
         let mqtt_client_id = client_id(self.plan.id);
+        let will_qos = if self.plan.is_persistent {
+            QoS::ExactlyOnce
+        } else {
+            QoS::AtLeastOnce
+        };
         let will = self.plan.has_will.then(|| Message {
             id: self.next_id().to_string(),
             topic: format!("w/{}", self.plan.id),
-            qos: QoS::AtLeastOnce as u8,
+            qos: will_qos as u8,
             retain: false,
             padding: 0,
         });
@@ -257,7 +262,7 @@ impl Client {
             will: will.as_ref().map(|will| LastWill {
                 topic: &will.topic,
                 payload: will.id.as_bytes(),
-                qos: QoS::AtLeastOnce,
+                qos: will_qos,
                 retain: false,
                 delay_s: 0,
                 properties: PublishProperties::default(),

@@ -1,15 +1,18 @@
-//! Keeps a forwarded message behind its publisher's earlier SUBSCRIBE.
+//! Keeps a forwarded message behind its publisher's earlier SUBSCRIBE, or addressed will.
 //!
 //! A client may publish a request while the SUBACK for the response topic still waits for a node
 //! that lags behind. The request's batch then names the revision of the subscription, and a node
 //! defers it until its view has that revision. A response from that node thus finds the route.
+//!
+//! A will that goes through the log is followed by an empty batch that names its offset. A node
+//! defers that batch, and so its ack, until the tail has brought the will.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_model::ids::NodeId;
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::internode::peers::{ReceivedBatch, split_revision};
+use crate::internode::peers::{Precondition, ReceivedBatch, split_precondition};
 use crate::shared::Shared;
 use crate::state::turn::{Timer, Turn};
 
@@ -19,6 +22,7 @@ use crate::state::turn::{Timer, Turn};
 pub(crate) struct DeferredBatches {
     /// Each peer's batches in order of arrival, with their deadlines. No queue is empty.
     by_peer: BTreeMap<NodeId, VecDeque<(ReceivedBatch, MonotonicTime)>>,
+    has_timer: bool,
 }
 
 impl DeferredBatches {
@@ -33,18 +37,28 @@ impl DeferredBatches {
         if !self.by_peer.contains_key(&peer) && is_ready(&batch, shared, turn) {
             return Some(batch);
         }
-        if self.by_peer.is_empty() {
-            turn.set_timer_in(1, Timer::DeferredBatches);
-        }
+        self.set_timer(turn);
         let lease_ms = shared.config.timing.lease.as_millis() as u64;
         let queue = self.by_peer.entry(peer).or_default();
         queue.push_back((batch, turn.now().plus_millis(lease_ms)));
         None
     }
 
-    /// Removes the batches that can be delivered now. No event signals that the view has advanced,
-    /// so the timer is set again while any remain.
+    /// No event signals that the view has advanced, so a timer runs while any batch is deferred.
+    fn set_timer(&mut self, turn: &mut Turn) {
+        if !self.has_timer {
+            self.has_timer = true;
+            turn.set_timer_in(1, Timer::DeferredBatches);
+        }
+    }
+
     pub(crate) fn on_timer(&mut self, shared: &Shared, turn: &mut Turn) -> Vec<ReceivedBatch> {
+        self.has_timer = false;
+        self.take_ready(shared, turn)
+    }
+
+    /// Removes the batches that can be delivered now.
+    pub(crate) fn take_ready(&mut self, shared: &Shared, turn: &mut Turn) -> Vec<ReceivedBatch> {
         let mut ready = Vec::new();
         self.by_peer.retain(|_, queue| {
             while let Some((batch, deadline)) = queue.front()
@@ -55,7 +69,7 @@ impl DeferredBatches {
             !queue.is_empty()
         });
         if !self.by_peer.is_empty() {
-            turn.set_timer_in(1, Timer::DeferredBatches);
+            self.set_timer(turn);
         }
         ready
     }
@@ -63,12 +77,20 @@ impl DeferredBatches {
 
 /// A fenced node does not wait: its view may never catch up, and QoS 0 messages must still flow.
 fn is_ready(batch: &ReceivedBatch, shared: &Shared, turn: &Turn) -> bool {
-    let mut is_ready = true;
-    if let (Some(revision), _) = split_revision(&batch.messages)
-        && !turn.is_fenced()
-    {
-        let control = &shared.control;
-        control.view(&mut |view| is_ready = view.revision() >= revision);
+    if turn.is_fenced() {
+        return true;
     }
-    is_ready
+    match split_precondition(&batch.messages).0 {
+        None => true,
+        Some(Precondition::Revision(revision)) => {
+            let mut is_ready = true;
+            let control = &shared.control;
+            control.view(&mut |view| is_ready = view.revision() >= revision);
+            is_ready
+        }
+        // A draining node has no subscribers left, and its tail stops with its first reactor.
+        Some(Precondition::Tail { shard, end }) => {
+            turn.is_draining() || shared.log.poll_delivered(shard, end)
+        }
+    }
 }
