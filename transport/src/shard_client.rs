@@ -450,7 +450,7 @@ fn merge_arrived(messages: &mut TailMessages, replies: &mut PushedReplies, leade
 /// Whether a client waits for the newest messages. Followers learn late that those are committed.
 fn needs_newest(request: &LogRequest) -> bool {
     match request {
-        LogRequest::Read(_) => true,
+        LogRequest::Read(_) | LogRequest::FetchGroup(_) => true,
         LogRequest::CatchUp(read) => read.depth == ReadDepth::Recent,
         _ => false,
     }

@@ -43,5 +43,14 @@ pub(crate) fn must_wait(
     }
     let shards = shards.all();
     let exceeds_its_part = bytes > limit / shards.len().max(1) as u64;
-    exceeds_its_part && shards.iter().map(counted_bytes).sum::<u64>() > limit
+    let must_wait = exceeds_its_part && shards.iter().map(counted_bytes).sum::<u64>() > limit;
+    if must_wait {
+        tracing::debug!(
+            shard = shard.number,
+            bytes,
+            limit,
+            "append waits for retention"
+        );
+    }
+    must_wait
 }

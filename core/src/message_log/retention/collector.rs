@@ -282,6 +282,8 @@ impl Collector {
         let Some(point) = self.compacting_to else {
             return Ok(outcome);
         };
+        let stored_bytes = step.shard.retained_bytes();
+        tracing::debug!(shard = step.shard.number, %point, stored_bytes, "compacting");
         let deadline = Instant::now() + COMPACTION_TIME_LIMIT;
         for mut range in compaction::ranges(&step.index, point) {
             range.start = range.start.max(trim_offset);

@@ -107,12 +107,13 @@ pub(crate) async fn serve(
     request: GroupFetchRequest,
     is_forwarded: bool,
 ) -> Result<LogResponse, FeedRefusal> {
-    shard.replica.group().quiescence.record_request();
     if let Some(term) = shard.replica.leader_term() {
         return serve_as_leader(peers.core(), shard, term, &request)
             .await
             .map(LogResponse::Assigned);
     }
+    // The caller may have come here because a quiescent leader has failed.
+    shard.replica.group().quiescence.record_request();
     let no_leader = || FeedRefusal::unavailable("the shard has no known leader");
     let leader = shard.replica.group().leader().filter(|_| !is_forwarded);
     let leader = leader.ok_or_else(no_leader)?;
@@ -177,8 +178,10 @@ async fn serve_as_leader(
         let woken = tokio::time::timeout_at(deadline, wake.notified());
         if Instant::now() >= deadline || woken.await.is_err() {
             // A deposed leader receives no new messages. It is harmless while it hands out old
-            // ones, which its successor marks as redeliveries, so only an idle poll checks.
-            if !shard.replica.group().is_recently_acknowledged() {
+            // ones, which its successor marks as redeliveries, so only an idle poll checks. A
+            // quiescent leader finds out with its next heartbeats.
+            let group = shard.replica.group();
+            if !group.quiescence.is_quiescent() && !group.is_recently_acknowledged() {
                 confirm_leadership(shard).await?;
             }
             return Ok(assignment);

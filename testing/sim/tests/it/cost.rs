@@ -7,12 +7,14 @@ use quorate_sim::scenarios::full_cluster::cost::{self, Cost};
 const IDLE_CORE_RPCS: f64 = 42.0;
 /// The polls of the feed and of the tail.
 const IDLE_REPLICANT_RPCS: f64 = 5.5;
+/// The polls for the one logged group.
+const IDLE_GROUP_RPCS: f64 = 2.0;
 
 fn measure(replicants: u64, messages_per_second: u64) -> Cost {
     let cost = cost::measure(replicants, messages_per_second).unwrap();
     let idle = cost.per_idle_second;
     assert!(idle.entries == 0.0 && idle.syncs == 0.0, "{cost:?}");
-    let max_rpcs = IDLE_CORE_RPCS + IDLE_REPLICANT_RPCS * replicants as f64;
+    let max_rpcs = IDLE_CORE_RPCS + IDLE_GROUP_RPCS + IDLE_REPLICANT_RPCS * replicants as f64;
     assert!(idle.rpcs <= max_rpcs, "{cost:?}");
     cost
 }
@@ -21,7 +23,7 @@ fn measure(replicants: u64, messages_per_second: u64) -> Cost {
 fn assert_cost_is_independent_of_replicants(replicants: u64) {
     let few = measure(4, 100).per_message;
     let many = measure(replicants, 100).per_message;
-    // The append, its two copies, and the next poll of the one node that reads it.
+    // The append, its two copies, and the response to the one node that reads it.
     assert!(few.rpcs <= 4.5, "{few:?}");
     for (few_count, many_count) in [
         (few.entries, many.entries),

@@ -10,7 +10,7 @@ use crate::cluster::machine::Machine;
 use crate::engine::driver::{Stepper, TICK};
 use crate::engine::runtime::lock;
 use crate::scenarios::full_cluster::convergence;
-use crate::scenarios::full_cluster::plan::FullClusterPlan;
+use crate::scenarios::full_cluster::plan::{FullClusterPlan, SubscriptionPlan};
 use crate::scenarios::full_cluster::run::Cluster;
 
 const CORES: u64 = 3;
@@ -69,6 +69,11 @@ pub fn measure(replicants: u64, messages_per_second: u64) -> Result<Cost, String
             publishing.interval_ms = 1_000 * replicants / messages_per_second;
         }
     }
+    // The member of a logged group that gets no messages must not keep the shard awake.
+    plan.clients[0].subscriptions.push(SubscriptionPlan {
+        filter: String::from("$share/idle/s/0"),
+        qos: QoS::AtLeastOnce,
+    });
     let mut cluster = Cluster::new(plan, false);
     // QUIC would take reordering for loss, and send packets again.
     cluster.driver.set_max_latency(TICK);
