@@ -101,7 +101,8 @@ fn a_protected_backlog_refuses_only_its_own_messages_and_loses_none() {
         assert_ne!(receive_payload(&mut keeper), b"gone");
     }
     assert_eq!(receive_payload(&mut keeper), b"gone");
-    assert_eq!(try_publish("keeper"), Ok(()));
+    // The refusal ends once the session's cursor has been committed and the log surveyed.
+    wait_until("publishes are accepted again", || try_publish("keeper"));
     assert_eq!(node.metric("quorate_message_log_dropped_total"), 0);
 }
 
