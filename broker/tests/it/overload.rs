@@ -69,7 +69,8 @@ fn qos_2_is_delivered_once_after_a_write_with_an_unknown_outcome() {
         publish.duplicate = true;
         let mut publisher = broker.connect(&connect);
         publisher.publish(&publish);
-        publisher.publish(&message("t", QoS::AtLeastOnce, b"next"));
+        // At QoS 2, it follows any duplicate through the log.
+        publisher.publish(&message("t", QoS::ExactlyOnce, b"next"));
         for mut subscriber in [persistent, clean] {
             subscriber.expect_and_ack("t", b"once");
             subscriber.expect_and_ack("t", b"next");
