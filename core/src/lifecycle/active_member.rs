@@ -519,7 +519,8 @@ impl Serve for Services {
             // `Shard` is the Raft traffic of the message log; `Log` is its appends and reads.
             (Caller::Node(peer), Service::Shard) => {
                 let shards = Arc::clone(&self.shards);
-                async move { shards.handle(peer.node, request).await }.boxed()
+                let core = self.peers.core().clone();
+                async move { shards.handle(&core, peer.node, request).await }.boxed()
             }
             (Caller::Node(peer), Service::Log) => {
                 let log_server = Arc::clone(&self.log_server);

@@ -187,6 +187,15 @@ impl ShardMachine {
         self.total_bytes - oldest.map_or(self.total_bytes, |point| point.total_bytes)
     }
 
+    /// An offset from which the entries take at most `max_bytes`, to the precision of a snapshot
+    /// point.
+    pub(super) fn start_of_newest(&self, max_bytes: u64) -> Offset {
+        let mut points = self.snapshot_points.iter();
+        let oldest = points.find(|point| self.total_bytes - point.total_bytes <= max_bytes);
+        let state = oldest.map_or(&self.state, |point| &point.state);
+        state.next_offset()
+    }
+
     pub(super) const fn total_bytes(&self) -> u64 {
         self.total_bytes
     }

@@ -170,6 +170,11 @@ impl Shard {
         machine::read(&self.machine).total_bytes()
     }
 
+    /// See [`ShardMachine::start_of_newest`].
+    pub(super) fn start_of_newest(&self, max_bytes: u64) -> Offset {
+        machine::read(&self.machine).start_of_newest(max_bytes)
+    }
+
     pub(super) fn append_credit(&self) -> AppendCredit {
         machine::read(&self.machine).append_credit()
     }

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::clock::TimeSource;
 use crate::local::error::NodeError;
 use crate::local::platform::{Platform, run_blocking};
+use crate::message_log::retention::backpressure;
 use crate::message_log::retention::drops::Drops;
 use crate::message_log::{Shard, split_shard_number};
 use crate::peers::client::{Peers, REPORT_TIMEOUT};
@@ -112,7 +113,7 @@ impl Shards {
     }
 
     /// Routes a Raft RPC from another core to its shard.
-    pub(crate) async fn handle(&self, from: NodeId, message: Bytes) -> Bytes {
+    pub(crate) async fn handle(&self, core: &Core, from: NodeId, message: Bytes) -> Bytes {
         let target = split_shard_number(message)
             .and_then(|(number, request)| Some((self.get(number)?, request)));
         match target {
@@ -120,6 +121,11 @@ impl Shards {
                 if self.refuses_messages.load(Relaxed) && appends_messages(&request) =>
             {
                 tokio::time::sleep(REFUSAL_DELAY).await;
+                PeerResponse::Refused(Refusal::Overloaded).encode()
+            }
+            Some((shard, request))
+                if backpressure::must_refuse_relayed(core, self, &shard, &request) =>
+            {
                 PeerResponse::Refused(Refusal::Overloaded).encode()
             }
             Some((shard, request)) => shard.replica.handle(from, request).await,

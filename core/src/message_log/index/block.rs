@@ -93,8 +93,6 @@ pub(crate) struct Bounds {
 pub(crate) struct Block {
     pub(crate) bounds: Bounds,
     pub(crate) lists: Box<[PostingList]>,
-    /// The sum over all lists.
-    pub(super) stored_bytes: u64,
     /// The hash of each filter of each list, with the index of the list. Sorted.
     by_filter: Box<[(u32, u32)]>,
 }
@@ -242,11 +240,9 @@ impl Block {
         }
         by_filter.sort_unstable();
         by_filter.dedup();
-        let stored_bytes = lists.iter().map(|list| list.totals.stored_bytes).sum();
         Self {
             bounds,
             lists,
-            stored_bytes,
             by_filter: by_filter.into(),
         }
     }

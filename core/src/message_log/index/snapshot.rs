@@ -88,18 +88,6 @@ impl IndexSnapshot {
         last_stored.map_or_else(Offset::default, |extent| extent.offsets.start)
     }
 
-    /// The offset from which the extents take at most `max_bytes` of the log.
-    pub(crate) fn start_of_newest(&self, max_bytes: u64) -> Offset {
-        let mut bytes = 0;
-        for extent in self.extents().rev() {
-            bytes += extent.block.stored_bytes;
-            if bytes > max_bytes {
-                return extent.offsets.end;
-            }
-        }
-        Offset::default()
-    }
-
     /// The highest revision at which any message was routed.
     pub(crate) fn max_revision(&self) -> Revision {
         let revisions = self

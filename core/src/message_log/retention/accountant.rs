@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use crate::leader_task::leader_task;
 use crate::message_log::retention::budget::{Budget, SETTLING_MS};
 use crate::message_log::retention::drops::{DropCause, Dropped};
-use crate::message_log::retention::error::RetentionError;
+use crate::message_log::retention::error::{FailureStreak, RetentionError};
 use crate::message_log::retention::fair_share::{self, Cut};
 use crate::message_log::server::LogServer;
 use crate::state::core::Core;
@@ -49,7 +49,13 @@ pub(crate) async fn run(log: Arc<LogServer>) {
     let core = log.peers.core();
     if core.config().trims_message_log {
         let step = |mut accountant: Accountant| async {
-            if let Err(error) = accountant.step(&log).await {
+            let Err(error) = accountant.step(&log).await else {
+                accountant.failures.record_success();
+                return accountant;
+            };
+            if accountant.failures.record_failure(Instant::now()) {
+                tracing::warn!(%error, "cannot enforce the limits on backlogs");
+            } else {
                 tracing::debug!(%error, "failed to enforce the backlog limits; will retry");
             }
             accountant
@@ -62,6 +68,7 @@ pub(crate) async fn run(log: Arc<LogServer>) {
 struct Accountant {
     last_round: Option<LastRound>,
     urgent_until: Option<Instant>,
+    failures: FailureStreak,
 }
 
 struct LastRound {

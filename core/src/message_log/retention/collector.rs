@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use quorate_model::ids::{Digest, NodeId, Offset, Revision, SessionId, ShardIndex, Timestamp};
 use quorate_model::message_log::{
-    Compaction, MessageBatchWriter, ShardCommand, ShardState, Urgency,
+    Compaction, FetchedMessage, MessageBatchWriter, ShardCommand, ShardState, Urgency,
 };
 use quorate_model::state::{ClusterState, SessionsSnapshot};
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ use crate::message_log::index::{
 use crate::message_log::retention::budget::{self, Budget, SETTLING_MS, min_garbage_bytes};
 use crate::message_log::retention::compaction;
 use crate::message_log::retention::drops::{DropCause, Dropped};
-use crate::message_log::retention::error::RetentionError;
+use crate::message_log::retention::error::{FailureStreak, RetentionError};
 use crate::message_log::retention::grace::{Grace, Sample};
 use crate::message_log::retention::liveness::Liveness;
 use crate::message_log::server::LogServer;
@@ -56,10 +56,20 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
             loop {
                 match collector.step(&log, &shard).await {
                     // Appends may depend on the credit that the compaction earns.
-                    Ok(Outcome::Interrupted) if is_short_of_space(&log) => {}
-                    Ok(_) => return collector,
+                    Ok(Outcome::Interrupted) if is_short_of_space(&log) => {
+                        collector.failures.record_success();
+                    }
+                    Ok(_) => {
+                        collector.failures.record_success();
+                        return collector;
+                    }
                     Err(error) => {
-                        tracing::debug!(shard = shard.number, %error, "retention failed; will retry");
+                        let shard = shard.number;
+                        if collector.failures.record_failure(Instant::now()) {
+                            tracing::warn!(shard, %error, "cannot free space in the message log");
+                        } else {
+                            tracing::debug!(shard, %error, "retention failed; will retry");
+                        }
                         return collector;
                     }
                 }
@@ -76,7 +86,7 @@ fn is_short_of_space(log: &LogServer) -> bool {
 
 #[derive(Default)]
 struct Collector {
-    /// Those of the previous step, unless it has left work undone.
+    /// The inputs of the previous step, unless it has left work undone.
     completed: Option<Inputs>,
     /// The consumers that ended up to this revision have been counted.
     counted_through: Revision,
@@ -88,6 +98,7 @@ struct Collector {
     surveyed_bytes: u64,
     next_survey: Option<Instant>,
     next_publisher_scan: Option<Instant>,
+    failures: FailureStreak,
 }
 
 /// Everything that the result of a step depends on.
@@ -145,7 +156,7 @@ impl Collector {
         let sample = Sample {
             taken_at: Instant::now(),
             end: state.next_offset(),
-            newest_start: index.start_of_newest(budget.grace_bytes() / shard_count),
+            newest_start: shard.start_of_newest(budget.grace_bytes() / shard_count),
         };
         // The index may already have messages that `state` does not show to be addressed.
         let kept_from = self.grace.update(sample, state.addressed());
@@ -461,8 +472,8 @@ impl Step {
         let mut liveness = Liveness::new(&self.sessions, self.shard.number);
         let plan = compaction::plan_run(&self.index, &mut liveness, self.expiry, range.clone())?;
         let mut kept = MessageBatchWriter::default();
-        self.shard
-            .read_messages(&plan.offsets, |message| kept.add(&message))?;
+        let copy = |message: FetchedMessage<'_>| compaction::copy(message, &mut kept);
+        self.shard.read_messages(&plan.offsets, copy)?;
         let run = Compaction {
             from: range.start,
             kept: kept.finish(plan.end),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quorate_model::ids::{Offset, ShardIndex};
+use quorate_model::message_log::{Addressees, FetchedMessage, MessageBatchWriter};
 
 use crate::message_log::index::{Expiry, IndexError, IndexSnapshot};
 use crate::message_log::retention::liveness::Liveness;
@@ -117,6 +118,15 @@ pub(super) fn plan_run(
         }
     }
     Ok(plan)
+}
+
+/// Adds a message of a [`RunPlan`] to its run. The addressees are left out: their grace period is
+/// over, and the plan has no room for them.
+pub(super) fn copy(message: FetchedMessage<'_>, run: &mut MessageBatchWriter) {
+    run.add(&FetchedMessage {
+        addressees: Addressees::default(),
+        ..message
+    });
 }
 
 #[cfg(test)]

@@ -27,14 +27,17 @@ pub(super) struct Sample {
 
 #[derive(Debug, Default)]
 pub(super) struct Grace {
-    /// Those of the last `GRACE_PERIOD` at most, oldest first.
+    /// One for each step in the last `GRACE_PERIOD`, oldest first.
     samples: VecDeque<Sample>,
     /// The grace period of the messages before this offset is over.
     expired_end: Offset,
 }
 
 impl Grace {
-    /// Returns the offset from which messages must be kept, or `Offset::MAX`.
+    /// Returns the offset from which messages must be kept, or `Offset::MAX` if none is addressed.
+    ///
+    /// Even the removal of the last addressed message stops where the grace period begins. Another
+    /// may be appended meanwhile, and its node would then seem to have lost whatever precedes it.
     pub(super) fn update(&mut self, now: Sample, addressed: Range<Offset>) -> Offset {
         self.samples.push_back(now);
         let age = |sample: &Sample| now.taken_at - sample.taken_at;
@@ -47,11 +50,10 @@ impl Grace {
             }
         }
         self.samples.retain(|sample| age(sample) < GRACE_PERIOD);
-        let first = addressed.start.max(self.expired_end);
-        if first < addressed.end {
-            first
-        } else {
+        if addressed.is_empty() {
             Offset::MAX
+        } else {
+            addressed.start.max(self.expired_end)
         }
     }
 }
@@ -84,7 +86,7 @@ mod tests {
     #[test]
     fn addressed_messages_are_kept_for_a_minute_or_until_the_shard_has_grown() {
         let end_at = |second| 10 * second;
-        let expected = [NOTHING, 15, 20, NOTHING];
+        let expected = [NOTHING, 15, 20, 30];
         assert_eq!(kept_from(9_000, end_at, [1, 61, 62, 63]), expected);
         assert_eq!(kept_from(110, end_at, [1, 12, 13, 14]), expected);
         assert_eq!(kept_from(1, end_at, [1, 3, 4, 5]), expected);
@@ -94,6 +96,6 @@ mod tests {
     #[test]
     fn new_leader_of_a_full_shard_does_not_keep_old_messages_for_a_minute() {
         let kept = kept_from(100, |_| 1_600, [0, 1, 2, 3]);
-        assert_eq!(kept, [15, 15, NOTHING, NOTHING]);
+        assert_eq!(kept, [15, 15, 1_500, 1_500]);
     }
 }

@@ -16,8 +16,8 @@ use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
 use quorate_model::message_log::{
-    Addressees, Author, Compaction, FetchedMessage, Holder, LoggedForBuf, MessageBatchWriter,
-    MessageWriter, ReadDepth, Record, ShardCommand, ShardSurvey, StoredMessage,
+    Addressees, AddresseesBuf, Author, Compaction, FetchedMessage, Holder, LoggedForBuf,
+    MessageBatchWriter, MessageWriter, ReadDepth, Record, ShardCommand, ShardSurvey, StoredMessage,
 };
 use quorate_model::protocol::wire;
 use quorate_model::retained::QoS;
@@ -26,6 +26,7 @@ use quorate_model::session::reader_id::ReaderId;
 use quorate_model::session::{Cursor, SessionRequest};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 use quorate_raft_store::{Machine, PointRecord, StoreError};
 
@@ -70,6 +71,7 @@ struct Message {
     expires: Option<Timestamp>,
     topic: TopicName,
     filters: LoggedForBuf,
+    addressees: AddresseesBuf,
     body: Vec<u8>,
 }
 
@@ -80,7 +82,7 @@ impl Message {
             topic: self.topic.as_str(),
             filters: self.filters.get(),
             body: &self.body,
-            addressees: Addressees::default(),
+            addressees: self.addressees.get(),
         }
     }
 }
@@ -95,6 +97,8 @@ struct World {
     entries: Vec<Vec<u8>>,
     /// Every message that was ever appended, by offset.
     messages: Vec<Message>,
+    /// Given to each new message.
+    addressees: AddresseesBuf,
 }
 
 fn new_machine() -> ShardMachine {
@@ -130,6 +134,7 @@ impl World {
             points: Arc::default(),
             entries: Vec::new(),
             messages: Vec::new(),
+            addressees: AddresseesBuf::default(),
         };
         world.machine.skip(0);
         world.store_point(0);
@@ -262,6 +267,7 @@ impl World {
                 expires,
                 topic,
                 filters,
+                addressees: self.addressees.clone(),
                 body: record.to_bytes(),
             };
             writer.add(&message.stored());
@@ -315,12 +321,9 @@ impl World {
                 for offset in plan.offsets {
                     let message = &self.messages[offset.get() as usize];
                     let revision = message.view_revision;
-                    kept.add(&FetchedMessage::new(
-                        offset,
-                        revision,
-                        message.time,
-                        message.stored(),
-                    ));
+                    let fetched =
+                        FetchedMessage::new(offset, revision, message.time, message.stored());
+                    compaction::copy(fetched, &mut kept);
                 }
                 self.commit_to_shard(ShardCommand::Compact(Box::new(Compaction {
                     from: range.start,
@@ -638,7 +641,33 @@ fn messages_count_at_their_uncompressed_size() {
     let mut machine = new_machine();
     machine.apply(1, &wire::compress_batch(encoded)).unwrap();
     assert!(machine.retained_bytes() > BYTES);
-    let index = machine.index(Arc::new(Points::default())).unwrap();
-    assert_eq!(index.start_of_newest(BYTES), Offset::new(1));
-    assert_eq!(index.start_of_newest(2 * BYTES), Offset::new(0));
+    assert_eq!(machine.start_of_newest(BYTES), Offset::new(1));
+    assert_eq!(machine.start_of_newest(2 * BYTES), Offset::new(0));
+}
+
+/// Otherwise the grace period of small messages could keep more than the whole budget.
+#[test]
+fn newest_messages_count_with_the_padding_of_their_entries() {
+    let mut world = World::new();
+    for _ in 0..100 {
+        world.publish(["t"], None);
+    }
+    let start = world.machine.start_of_newest(10 * 4_096);
+    assert!((90..95).contains(&start.get()), "{start}");
+}
+
+/// A run that exceeds an entry could never be committed, and would keep the log from shrinking.
+#[test]
+fn addressees_do_not_enlarge_a_run() {
+    let mut world = World::new();
+    world.subscribe("a1", "t");
+    let group = TopicFilter::new(format!("$share/{}/t", "g".repeat(60_000))).unwrap();
+    world.addressees.push(ORIGIN.node, Some(&group));
+    for _ in 0..20 {
+        world.publish(["t"], None);
+    }
+    world.compact(world.machine.point_sizes().len() - 1);
+    let largest = world.entries.iter().map(Vec::len).max().unwrap();
+    assert!(largest < compaction::RUN_BYTES, "{largest}");
+    assert_eq!(world.catch_up("a1").0.len(), 20);
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_model::ids::{Epoch, NodeId, Offset, Revision, Sequence, SessionId};
+use quorate_model::ids::{
+    Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, SessionId,
+};
 use quorate_model::message_log::{
     Addressees, LogAlarm, LoggedFor, MessageWriter, PublishId, ShardCommand, ShardReply,
     StoredMessage, UnreleasedId, Urgency,
@@ -182,16 +184,22 @@ async fn wait_for_topics(nodes: &[&Node], shard: usize, from: u64, expected: &[&
     .await;
 }
 
-fn leader_index(nodes: &[Node], shard: usize) -> usize {
+async fn leader_index(nodes: &[Node], shard: usize) -> usize {
     let is_leader = |node: &Node| node.open_shards()[shard].replica.metrics().role == Role::Leader;
-    nodes.iter().position(is_leader).expect("no shard leader")
+    let mut index = None;
+    wait_until("the shard has a leader", || {
+        index = nodes.iter().position(is_leader);
+        index.is_some()
+    })
+    .await;
+    index.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_outlive_the_leader_of_their_shard() {
     let machines = ["one", "two", "three"].map(TestMachine::new);
     let node1 = start_single_node(&machines[0]).await;
-    write(&node1.open_shards()[0], &["single core"]).await;
+    write(&first_shard(&node1).await, &["single core"]).await;
     let node2 = start_and_join(&machines[1], &machines[0], &node1).await;
     let node3 = start_and_join(&machines[2], &machines[0], &node1).await;
     let mut nodes = vec![node1, node2, node3];
@@ -207,7 +215,7 @@ async fn messages_outlive_the_leader_of_their_shard() {
     wait_for_topics(&all_nodes, 0, 4, &["b", "c"]).await;
     wait_for_topics(&all_nodes, 1, 0, &["other shard"]).await;
 
-    let stopped_index = leader_index(&nodes, 0);
+    let stopped_index = leader_index(&nodes, 0).await;
     nodes.remove(stopped_index).shutdown().await;
     write(&nodes[0].open_shards()[0], &["leader stopped"]).await;
     nodes.push(machines[stopped_index].start().await);
@@ -366,11 +374,21 @@ async fn majority_check_excludes_stopped_cores() {
         let peers = &peers;
         async move { reconciler::is_majority_reachable(peers, &voters).await }
     };
-    assert!(has_majority(&[1, 2]).await);
+    // A live core can miss one probe.
+    let finds_majority = async |indices| {
+        let probes = async {
+            while !has_majority(indices).await {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(WAIT_TIMEOUT, probes).await.is_ok()
+    };
+    assert!(finds_majority(&[1, 2]).await);
     node2.shutdown().await;
     assert!(!has_majority(&[1, 2]).await);
     assert!(!has_majority(&[0, 1]).await);
-    assert!(has_majority(&[0, 1, 2]).await && has_majority(&[0]).await);
+    assert!(finds_majority(&[0, 1, 2]).await);
+    assert!(has_majority(&[0]).await);
     drop(peers);
     stop_all([node1, node3]).await;
 }
@@ -504,6 +522,26 @@ async fn check_backpressure(replicas: &[&Node], writer: &Node, trimmer: &Node) {
         replicas.iter().all(must_wait)
     })
     .await;
+
+    // A follower that lags takes the shard to have room, and relays an append without waiting.
+    if shard.replica.leader_term().is_none() {
+        let request = Request {
+            origin: Origin {
+                node: NodeId::new(99),
+                incarnation: Incarnation::new(1),
+            },
+            sequence: Sequence::new(1),
+            commands: vec![append_command(&["relayed"])],
+        };
+        let encoded = wire::encode_request(&request);
+        let relayed = shard.replica.relay(request, &encoded, Urgency::Immediate);
+        let early = tokio::time::timeout(Duration::from_millis(300), relayed).await;
+        let is_newly_elected = shard.replica.leader_term().is_some();
+        assert!(
+            early.is_err() || is_newly_elected,
+            "the leader of an overfull shard accepted a relayed message"
+        );
+    }
 
     let (end, append) = loop {
         let end = shard.end_offset();
