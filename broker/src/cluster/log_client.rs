@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::RwLock;
 use quorate_model::ids::{NodeId, Offset};
 use quorate_model::message_log::{
     Addressees, Assignment, CatchUpBatch, CatchUpRead, GroupFetch, LogLayout, LogRead, ShardReply,
@@ -28,7 +29,8 @@ pub(crate) struct LogClient {
     is_used: AtomicBool,
     /// A client connected before the log existed, so any of its messages may be addressed to it.
     has_early_clients: AtomicBool,
-    local_node: OnceLock<NodeId>,
+    /// This node's ID in the latest view that was asked for it.
+    local_node: RwLock<Option<NodeId>>,
     /// The cost of the messages that this node holds for its members of logged groups.
     leased_bytes: Arc<AtomicU64>,
     control: Arc<dyn ControlPlane>,
@@ -63,7 +65,7 @@ impl LogClient {
             shards: OnceLock::new(),
             is_used: AtomicBool::new(false),
             has_early_clients: AtomicBool::new(false),
-            local_node: OnceLock::new(),
+            local_node: RwLock::default(),
             leased_bytes: Arc::default(),
             control: Arc::clone(control),
             mailboxes: Arc::clone(mailboxes),
@@ -116,16 +118,17 @@ impl LogClient {
         end_cursors.collect()
     }
 
-    /// This node's ID. `None` until its first view.
+    /// This node's ID, which changes if it rejoins after a removal. Returns the previous ID while
+    /// there is no view, and `None` before the first.
     pub(crate) fn local_node(&self) -> Option<NodeId> {
-        if self.local_node.get().is_none() {
-            self.control.view(&mut |view| {
-                if let Some(node) = view.local_node() {
-                    self.local_node.get_or_init(|| node);
-                }
-            });
+        let previous = *self.local_node.read();
+        let mut current = previous;
+        self.control
+            .view(&mut |view| current = view.local_node().or(previous));
+        if current != previous {
+            *self.local_node.write() = current;
         }
-        self.local_node.get().copied()
+        current
     }
 
     #[inline]

@@ -1135,7 +1135,7 @@ impl Reactor {
                 forwarded_to,
             } => {
                 if let Some(slot) = append_slot {
-                    self.publish_handler().unblock_append(slot);
+                    self.publish_handler().unblock_append(slot, reply.as_ref());
                     self.run_effects();
                 }
                 self.publish_handler()

@@ -253,6 +253,73 @@ fn addressed_message_is_delivered_once_and_only_from_the_log() {
     assert_eq!(broker.control_plane.log.messages().messages().count(), 2);
 }
 
+/// A replicant that has been removed rejoins under a new ID, and its broker keeps running.
+#[test]
+fn addressed_message_is_delivered_after_the_node_id_has_changed() {
+    let broker = broker_with_log();
+    let mut subscriber = broker.watcher("t");
+    let mut publisher = broker.connect(&persistent_connect(Version::V5, "publisher"));
+    for node in [2, 1] {
+        broker.control_plane.change_local_node(NodeId::new(node));
+        publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
+        subscriber.expect_and_ack("t", b"x");
+    }
+}
+
+#[test]
+fn qos_2_will_with_too_many_addressees_for_the_log_is_delivered_directly() {
+    let broker = broker_with_log();
+    let mut subscriber = broker.watcher("t");
+    let long_name = "g".repeat(60_000);
+    let join_long_group = |number| {
+        let filter = format!("$share/{long_name}{number}/t");
+        broker.subscriber(Version::V5, "", &filter, QoS::AtMostOnce)
+    };
+    let _members: Vec<Client> = (0..36).map(join_long_group).collect();
+    let will = LastWill {
+        topic: "t",
+        payload: b"gone",
+        qos: QoS::ExactlyOnce,
+        retain: false,
+        delay_s: 0,
+        properties: Default::default(),
+    };
+    broker.connect_and_abort(&Connect {
+        will: Some(will),
+        ..persistent_connect(Version::V5, "device")
+    });
+    subscriber.expect_and_ack("t", b"gone");
+}
+
+/// The client may reuse the packet ID at once. If the log held it and the node failed before
+/// releasing it, the log would take the next message for a duplicate.
+#[test]
+fn qos_2_message_is_not_logged_if_the_cluster_refuses_to_retain_it() {
+    let broker = TestBroker::with_retained_quota(1, 1_000_000);
+    broker.control_plane.enable_message_log();
+    let _subscriber = broker.watcher("#");
+    let mut publisher = broker.connect(&persistent_connect(Version::V5, "publisher"));
+    broker.control_plane.pause_commits();
+    for (number, topic) in [(1, "a"), (2, "b")] {
+        let mut publish = message(topic, QoS::ExactlyOnce, b"x");
+        publish.retain = true;
+        publish.packet_id = Some(to_packet_id(number));
+        publisher.send_publish(&publish);
+    }
+    publisher.expect_nothing_pending();
+    broker.control_plane.resume_commits();
+    for reason in [ReasonCode::Success, ReasonCode::QuotaExceeded] {
+        let received = publisher.receive();
+        assert!(matches!(received.packet(), Packet::PubRec(ack) if ack.reason == reason));
+    }
+    let mut last = message("c", QoS::ExactlyOnce, b"x");
+    last.packet_id = Some(to_packet_id(3));
+    publisher.publish(&last);
+    let logged = broker.control_plane.log.messages();
+    let topics: Vec<&str> = logged.messages().map(|logged| logged.topic).collect();
+    assert_eq!(topics, ["a", "c"]);
+}
+
 /// The message is addressed to this node because of the other subscriber.
 #[test]
 fn publisher_that_then_subscribes_does_not_get_its_addressed_message() {

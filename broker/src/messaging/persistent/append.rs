@@ -158,11 +158,13 @@ impl AppendQueue {
         self.front_sequence + self.entries.len() as u64 - 1
     }
 
+    fn get_mut(&mut self, sequence: u64) -> Option<&mut QueuedEntry> {
+        let index = sequence - self.front_sequence;
+        self.entries.get_mut(index as usize)
+    }
+
     fn mark_ready(&mut self, sequence: u64) {
-        if let Some(queued) = self
-            .entries
-            .get_mut((sequence - self.front_sequence) as usize)
-        {
+        if let Some(queued) = self.get_mut(sequence) {
             queued.is_ready = true;
         }
     }
@@ -223,6 +225,20 @@ impl Appender {
         let entry = LogEntry::message(topic, filters, append);
         let sequence = self.queue(shard).push(entry, false);
         AppendSlot { shard, sequence }
+    }
+
+    /// Discards a refused message if the log would remember its packet ID. The client may reuse
+    /// that ID as soon as it is refused, and this node could fail before it has released the ID.
+    pub(crate) fn discard_if_deduplicated(&mut self, slot: AppendSlot) {
+        let Some(queued) = self.queue(slot.shard).get_mut(slot.sequence) else {
+            return;
+        };
+        if let LogEntry::Message { append, .. } = &queued.entry
+            && append.source.id.is_some()
+        {
+            let message_bytes = queued.entry.message_bytes();
+            queued.entry = LogEntry::Discarded { message_bytes };
+        }
     }
 }
 

@@ -45,7 +45,9 @@ use crate::internode::proposals::{AppendSlot, ClientWill, Continuation, Forwarde
 use crate::messaging::authorization::{self, Denied};
 use crate::messaging::delivery::{DeliveryHandler, LocalDelivery};
 use crate::messaging::forwarding::{ForwardHandler, Forwarder};
-use crate::messaging::persistent::{Append, AppendHandler, Appender, EchoPaths, LogReader};
+use crate::messaging::persistent::{
+    Append, AppendHandler, Appender, EchoPaths, LogReader, fits_into_log,
+};
 use crate::messaging::retained;
 use crate::shared::Shared;
 use crate::state::connection::Connections;
@@ -347,20 +349,24 @@ impl PublishHandler<'_> {
         } else {
             self.forwarder.clear_destinations()
         };
-        let live = if is_addressed {
+        let has_ack = ack_token.is_some() || origin.is_request;
+        let mut live = LiveDelivery::Direct;
+        if is_addressed {
             let local = (router, self.delivery.router_cache());
             let routes = self.forwarder.routes();
             let addressees = routes.address(shared, local, message.topic, &mut destinations);
-            LiveDelivery::Addressed(addressees)
-        } else {
-            LiveDelivery::Direct
-        };
+            if has_ack || fits_into_log(message, destinations.filter_bytes) {
+                live = LiveDelivery::Addressed(addressees);
+            } else {
+                // A will cannot be refused, so it is forwarded instead.
+                destinations = self.forwarder.find_destinations(shared, router, message);
+            }
+        }
         let source = || {
             has_peers_or_log.then(|| shared.log.open()).flatten()?;
             self.append_handler()
                 .source(message, origin.session, ack_token)
         };
-        let has_ack = ack_token.is_some() || origin.is_request;
         Plan::new(
             message,
             has_ack,
@@ -602,7 +608,10 @@ impl PublishHandler<'_> {
     }
 
     /// Unblocks a log append that was waiting for its retain command to finish.
-    pub(crate) fn unblock_append(&mut self, slot: AppendSlot) {
+    pub(crate) fn unblock_append(&mut self, slot: AppendSlot, reply: Option<&Reply>) {
+        if matches!(reply, Some(Reply::Rejected(_))) {
+            self.appender.discard_if_deduplicated(slot);
+        }
         handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
             .unblock(slot, self.forwarder);
     }

@@ -94,7 +94,12 @@ impl LocalControlPlane {
 
     /// Makes the view name node 1 as the local node.
     pub(crate) fn set_local_node(&self) {
-        self.state.lock().unwrap().0.set_local_node(NodeId::new(1));
+        self.change_local_node(NodeId::new(1));
+    }
+
+    /// Changes only the view. The broker's commands still come from node 1.
+    pub(crate) fn change_local_node(&self, node: NodeId) {
+        self.state.lock().unwrap().0.set_local_node(node);
     }
 
     /// Admits node 2, which has no broker, and marks it up.
