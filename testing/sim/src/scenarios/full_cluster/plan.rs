@@ -25,10 +25,11 @@ const SESSION_EXPIRY_S: u32 = 60;
 /// their sessions sometimes expire.
 const SHORT_SESSION_EXPIRY_S: u32 = 3;
 
-/// A backlog plan sends 10 MB to its hogs, at 400 kB/s. A faster flood would outrun retention, so
-/// that appends wait and publishers miss the availability limits.
-const BACKLOG_LOG_BYTES: u64 = 8_000_000;
-const BACKLOG_LOAD_MS: u64 = 26_000;
+/// A backlog plan sends 14 MB to its hogs, at 400 kB/s. The other clients' entries take 4 KiB each,
+/// which adds over 100 kB/s. The sum must stay below 6% of the log per second, or it outruns
+/// retention, so that appends wait and publishers miss the availability limits.
+const BACKLOG_LOG_BYTES: u64 = 12_000_000;
+const BACKLOG_LOAD_MS: u64 = 36_000;
 const FLOOD_PUBLISHERS: u64 = 2;
 const FLOOD_INTERVAL_MS: u64 = 200;
 const FLOOD_PADDING: u32 = 40_000;
