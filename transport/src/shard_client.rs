@@ -447,10 +447,11 @@ fn merge_arrived(messages: &mut TailMessages, replies: &mut PushedReplies, leade
     true
 }
 
-/// Whether a client waits for the newest messages. Followers learn late that those are committed.
+/// Whether the response must include the newest messages. Followers learn late that those are
+/// committed.
 fn needs_newest(request: &LogRequest) -> bool {
     match request {
-        LogRequest::Read(_) | LogRequest::FetchGroup(_) => true,
+        LogRequest::Read(_) | LogRequest::FetchGroup(_) | LogRequest::Backlogs(_) => true,
         LogRequest::CatchUp(read) => read.depth == ReadDepth::Recent,
         _ => false,
     }
@@ -478,7 +479,7 @@ fn unexpected_response() -> FeedRefusal {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::ids::{Offset, Revision};
+    use quorate_model::ids::{Offset, Revision, Timestamp};
     use quorate_model::message_log::MessageBatch;
 
     use super::*;
@@ -491,6 +492,7 @@ mod tests {
     struct Cores {
         leader: Option<u64>,
         silent: Option<u64>,
+        local: Option<u64>,
         /// The number of replies that a core pushes before it falls silent. `None` closes the stream.
         pushes: Option<u32>,
         called: Mutex<Vec<u64>>,
@@ -502,7 +504,7 @@ mod tests {
         }
 
         fn local_node(&self) -> Option<NodeId> {
-            None
+            self.local.map(NodeId::new)
         }
 
         fn call<'a>(
@@ -573,6 +575,29 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn requests_follow_the_leader() {
         assert_eq!(calls(Some(3), None).await, [1, 3, 3, 3]);
+    }
+
+    /// `session list` would otherwise miss the messages that have just been acknowledged.
+    #[tokio::test(start_paused = true)]
+    async fn follower_asks_the_leader_for_backlogs_but_itself_for_the_size() {
+        let client = ShardClient::default();
+        let cores = Cores {
+            leader: Some(3),
+            local: Some(2),
+            ..Cores::default()
+        };
+        let query = BacklogQuery {
+            shard: 0,
+            min_revision: Revision::default(),
+            until: Timestamp::NEVER,
+            readers: Vec::new(),
+            max_spans: 1,
+        };
+        for request in [LogRequest::Size { shard: 0 }, LogRequest::Backlogs(query)] {
+            let response = client.call(&cores, &request, None, READ_TIMEOUT);
+            response.await.unwrap();
+        }
+        assert_eq!(cores.called.into_inner(), [2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
