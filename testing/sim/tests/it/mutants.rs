@@ -134,7 +134,7 @@ impl Detector {
     /// Runs the plan that `seed` gives for `mutant`. Returns the violated invariant and details.
     fn run(self, seed: u64, mutant: &str) -> Option<(&'static str, String)> {
         let Outcome { violation, .. } = match self {
-            Raft => runner::run(&Plan::new(seed)),
+            Raft => runner::run(&raft_plan(seed, mutant)),
             // Some seeds only stall with a bootstrap mutant, so the search continues past them.
             Bootstrap => {
                 let violation = bootstrap::run(&BootstrapPlan::new(seed)).violation;
@@ -147,6 +147,21 @@ impl Detector {
         let violation = violation.filter(|violation| violation.invariant != AVAILABILITY);
         violation.map(|violation| (violation.invariant, violation.detail))
     }
+}
+
+/// Random plans rarely cut the power of a majority between a write and its sync.
+fn raft_plan(seed: u64, mutant: &str) -> Plan {
+    let mut plan = Plan::new(seed);
+    if mutant == "AckBeforeSync" {
+        plan.sync_ms = 50;
+        plan.load_ms = 7_000;
+        plan.faults = vec![Fault {
+            from_ms: 5_000,
+            to_ms: 6_000,
+            kind: FaultKind::PowerLoss((1..=plan.founders).collect()),
+        }];
+    }
+    plan
 }
 
 /// Returns the plan for `seed`, with tailored faults if the mutant needs a rare situation: a long
