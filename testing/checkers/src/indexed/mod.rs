@@ -18,7 +18,8 @@ pub use self::records::{
 };
 pub use self::rights::Rights;
 use crate::history::{
-    Action, Entry, Event, FaultStage, Message, Micros, Phase, Response, RightChange, StateDump,
+    Action, Entry, Event, FaultEffect, FaultStage, Message, Micros, Phase, Response, RightChange,
+    StateDump,
 };
 
 /// The history of a run, grouped by subject.
@@ -472,8 +473,28 @@ impl IndexedHistory {
             (FaultStage::Confirmed { evidence }, Some(index)) => {
                 self.faults[index].evidence = Some(evidence.clone());
             }
-            (FaultStage::Healed, Some(index)) => self.faults[index].span.end = at,
+            (FaultStage::Healed, Some(index)) => {
+                let fault = &mut self.faults[index];
+                fault.span.end = at;
+                if fault.effect == FaultEffect::Rollback {
+                    let backup_at = fault.span.start;
+                    self.roll_back(backup_at, at);
+                }
+            }
             (_, None) => {}
+        }
+    }
+
+    /// Records that the sessions and subscriptions that were confirmed since `backup_at` may be gone.
+    fn roll_back(&mut self, backup_at: Micros, restored_at: Micros) {
+        for session in &mut self.sessions {
+            let first_connection = &self.connections[&session.connections[0]];
+            if first_connection.connected_at >= Some(backup_at) {
+                session.rolled_back_at = Some(restored_at);
+            }
+            session
+                .subscriptions
+                .retain(|subscription| subscription.since < backup_at);
         }
     }
 

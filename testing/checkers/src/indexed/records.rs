@@ -57,6 +57,8 @@ pub struct Session {
     pub received: Vec<(Micros, ReceivedMessage)>,
     /// When the client discarded this session or replaced it with a new one.
     pub ended_at: Option<Micros>,
+    /// When the cluster was restored from a backup that had begun before this session was created.
+    pub rolled_back_at: Option<Micros>,
 }
 
 /// The period in which a subscription was definitely active, so messages must arrive.

@@ -62,6 +62,25 @@ mod tests {
     }
 
     #[test]
+    fn restore_may_lose_only_a_subscription_made_since_its_backup_began() {
+        let back_up =
+            |script: Script| script.inject_fault("restore", &["rep1"], FaultEffect::Rollback);
+        let subscribe = |script: Script| script.subscribe(1, "t", 1);
+        let restore = |script: Script| script.abort(1).heal().resume(2, "subscriber", "rep1");
+        let script = Script::new().connect_persistent(1, "subscriber", "rep1");
+        let undone = restore(subscribe(back_up(script.clone())));
+        for (script, expected) in [
+            (restore(back_up(subscribe(script))), 1),
+            (undone.clone(), 0),
+            (undone.subscribe(2, "t", 1), 1),
+        ] {
+            let script = script.connect(3, "publisher", "rep2");
+            let lost = script.publish(3, "m1", "t", 1).acknowledge("m1");
+            assert_eq!(lost.finish().violations(check), expected);
+        }
+    }
+
+    #[test]
     fn gap_before_last_received_message_is_a_violation_despite_disconnect() {
         // The subscriber's connection ends early, which excuses missing messages unless a later one
         // has arrived: receiving `m3` shows that `m2` was lost.

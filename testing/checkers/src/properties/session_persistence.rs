@@ -1,5 +1,5 @@
 //! Checks that a client reconnecting to its persistent session always gets Session Present, on any
-//! node and after any fault.
+//! node and after any fault. Only a restore may lose a session, if it is newer than the backup.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +26,12 @@ pub(super) fn check(history: &IndexedHistory, _: &Tolerance) -> CheckResult {
             .min_session_expiry
             .is_some_and(|expiry| offline >= expiry)
         {
+            continue;
+        }
+        let session = previous.session.map(|index| &history.sessions[index]);
+        let rolled_back_at = session.and_then(|session| session.rolled_back_at);
+        // A session that has been resumed since the restore was in the backup after all.
+        if rolled_back_at.is_some_and(|at| previous.connected_at < Some(at)) {
             continue;
         }
         let previous_at = previous.connected_at.unwrap_or(previous.connect_sent_at);
@@ -66,5 +72,22 @@ mod tests {
         let resumed = resumed.resume(2, "client", "rep1");
         let result = resumed.check(check);
         assert_eq!((result.checked, result.violations.len()), (1, 0));
+    }
+
+    #[test]
+    fn restore_may_lose_only_a_session_created_since_its_backup_began() {
+        let back_up =
+            |script: Script| script.inject_fault("restore", &["rep1"], FaultEffect::Rollback);
+        let create = |script: Script| script.connect_persistent(1, "client", "rep1").abort(1);
+        let resume = |script: Script| script.resume(2, "client", "rep1").abort(2);
+        for (script, expected) in [
+            (create(back_up(Script::new())).heal(), 0),
+            (resume(back_up(create(Script::new()))).heal(), 1),
+            (resume(create(back_up(Script::new())).heal()), 1),
+            (create(back_up(Script::new()).heal()), 1),
+        ] {
+            let lost = script.connect_persistent(3, "client", "rep1");
+            assert_eq!(lost.violations(check), expected);
+        }
     }
 }
