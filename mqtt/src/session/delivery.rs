@@ -44,23 +44,6 @@ pub struct Delivery<'a> {
     pub is_redelivery: bool,
 }
 
-impl Delivery<'_> {
-    /// The time after which the message must not be sent.
-    pub(super) fn expires(&self) -> MonotonicTime {
-        if qos2_may_be_in_progress(self.qos, self.is_redelivery) {
-            MonotonicTime::NEVER
-        } else {
-            self.message.meta.expires
-        }
-    }
-}
-
-/// Whether the client may already hold the message and be waiting for PUBREL. Such a message must
-/// not expire: the client would treat the next message with the same packet ID as a duplicate.
-fn qos2_may_be_in_progress(qos: QoS, is_redelivery: bool) -> bool {
-    is_redelivery && qos == QoS::ExactlyOnce
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeliveryOutcome {
     Sent,
@@ -117,6 +100,9 @@ pub(super) struct OutboundMessage {
     pub(super) log_position: Option<LogPosition>,
     pub(super) lease: Option<Arc<DeliveryLease>>,
     pub(super) is_redelivery: bool,
+    /// Set for a queued QoS 2 message whose packet ID the client may hold. It must not expire: the
+    /// client would take the next message with that ID for a duplicate.
+    pub(super) resumes_exchange: bool,
 }
 
 /// A shared subscription message whose recipient has left, and which must go to another member of
@@ -139,6 +125,7 @@ impl OutboundMessage {
             log_position: delivery.log_position,
             lease: delivery.lease.cloned(),
             is_redelivery: delivery.is_redelivery,
+            resumes_exchange: false,
         };
         if store_message {
             outbound.message = Some(delivery.message.to_shared());
@@ -159,6 +146,7 @@ impl OutboundMessage {
             log_position: Some(log_position),
             lease: None,
             is_redelivery: true,
+            resumes_exchange: false,
         }
     }
 
@@ -219,7 +207,7 @@ impl OutboundMessage {
 
     pub(super) fn expires(&self) -> MonotonicTime {
         let message = self.message.as_ref();
-        let message = message.filter(|_| !qos2_may_be_in_progress(self.qos, self.is_redelivery));
+        let message = message.filter(|_| !self.resumes_exchange);
         message.map_or(MonotonicTime::NEVER, |message| message.meta().expires)
     }
 

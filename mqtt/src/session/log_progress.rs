@@ -23,6 +23,10 @@ use quorate_model::session::Cursor;
 
 use crate::packet_id::PacketId;
 
+/// Checkpoints list every QoS 2 message that the client has received since its oldest unfinished
+/// message. With this many in a shard, no more are announced until it has finished that one.
+pub(super) const MAX_RECEIVED: usize = 1_024;
+
 /// The location of a message in the log, and the packet ID with which it is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
@@ -80,6 +84,20 @@ impl LogProgress {
             && !self.announced.contains_key(&position)
     }
 
+    /// Whether [`MAX_RECEIVED`] allows a queued QoS 2 message to be announced. Later messages do
+    /// not count, because the cursor cannot pass them before this one has been sent.
+    pub(super) fn is_below_received_limit(&self, position: LogPosition) -> bool {
+        if self.received.len() < MAX_RECEIVED {
+            return true;
+        }
+        let cursor = LogPosition {
+            shard: position.shard,
+            offset: self.resume_offset(position.shard, position.offset),
+            packet_id: PacketId::FIRST,
+        };
+        self.received.range(cursor..position).count() < MAX_RECEIVED
+    }
+
     /// Lists a queued QoS 2 message from checkpoint `seq` on.
     pub(super) fn announce(&mut self, position: LogPosition, seq: u32) {
         assert!(
@@ -120,6 +138,12 @@ impl LogProgress {
 
     pub(super) fn is_unconfirmed(&self, position: LogPosition) -> bool {
         self.unconfirmed.contains(&position)
+    }
+
+    /// Whether the client may hold this QoS 2 message's packet ID. Always true for a replayed
+    /// retained message, because checkpoints do not list those as unconfirmed.
+    pub(super) fn may_client_hold(&self, position: LogPosition) -> bool {
+        position.shard == LogPosition::REPLAY_SHARD || self.is_unconfirmed(position)
     }
 
     /// The unconfirmed messages that the session does not have, although it has read their shards

@@ -158,7 +158,9 @@ impl Outbound {
             return self.enqueue(delivery, sender.now, limits);
         }
         let packet_id = self.assign_packet_id(delivery.qos, log_position);
-        if let Err(reason) = sender.transmit(delivery, packet_id, false, &mut self.aliases) {
+        let resumes_exchange = self.resumes_exchange(delivery);
+        let sent = sender.transmit(delivery, packet_id, resumes_exchange, &mut self.aliases);
+        if let Err(reason) = sent {
             return (DeliveryOutcome::Dropped(reason), 0);
         }
         if let Some(packet_id) = packet_id {
@@ -172,6 +174,16 @@ impl Outbound {
             }
         }
         (DeliveryOutcome::Sent, 0)
+    }
+
+    /// Whether the delivery continues a QoS 2 exchange that an earlier connection may have begun.
+    fn resumes_exchange(&self, delivery: &Delivery<'_>) -> bool {
+        let Some(position) = delivery.log_position else {
+            return false;
+        };
+        delivery.qos == QoS::ExactlyOnce
+            && delivery.is_redelivery
+            && self.log_progress.may_client_hold(position)
     }
 
     fn push_inflight(&mut self, packet_id: PacketId, outbound: OutboundMessage) {
@@ -189,10 +201,12 @@ impl Outbound {
         now: MonotonicTime,
         limits: &Limits,
     ) -> (DeliveryOutcome, usize) {
-        if delivery.expires() <= now {
+        let resumes_exchange = self.resumes_exchange(delivery);
+        if delivery.message.meta.expires <= now && !resumes_exchange {
             return (DeliveryOutcome::Dropped(DropReason::Expired), 0);
         }
-        let outbound = OutboundMessage::new(delivery, true);
+        let mut outbound = OutboundMessage::new(delivery, true);
+        outbound.resumes_exchange = resumes_exchange;
         let size = outbound.memory_size();
         for expired in self.queue.evict_expired_if_full(size, now, limits) {
             self.drop_late(&expired, DropReason::Expired);
@@ -299,8 +313,12 @@ impl Outbound {
         let next = self.queue.next_reliable();
         let position = next.and_then(OutboundMessage::qos2_log_position);
         position.is_some_and(|position| {
-            self.log_progress.needs_announcement(position) && self.is_packet_id_available(position)
+            self.log_progress.needs_announcement(position) && self.may_announce(position)
         })
+    }
+
+    fn may_announce(&self, position: LogPosition) -> bool {
+        self.is_packet_id_available(position) && self.log_progress.is_below_received_limit(position)
     }
 
     pub(super) fn has_announced_in(&self, seq: u32) -> bool {
@@ -319,7 +337,7 @@ impl Outbound {
                 return;
             }
             if queued.qos == QoS::ExactlyOnce && self.log_progress.needs_announcement(position) {
-                if !self.is_packet_id_available(position) {
+                if !self.may_announce(position) {
                     return;
                 }
                 self.log_progress.announce(position, seq);
@@ -486,7 +504,8 @@ impl Outbound {
         let message_ref = MessageRef::from_shared(&message);
         let packet_id = self.assign_packet_id(outbound.qos, outbound.log_position);
         let delivery = outbound.to_delivery(&message_ref);
-        let sent = sender.transmit(&delivery, packet_id, false, &mut self.aliases);
+        let resumes_exchange = outbound.resumes_exchange;
+        let sent = sender.transmit(&delivery, packet_id, resumes_exchange, &mut self.aliases);
         match (sent, packet_id) {
             (Ok(()), Some(packet_id)) => self.push_inflight(packet_id, outbound),
             // Drop the lease without acking it: another group member may accept a packet of this
@@ -608,7 +627,7 @@ impl Outbound {
         for outbound in &removed {
             if let Some(position) = outbound.log_position {
                 self.log_progress.remove_outstanding(position);
-                if outbound.qos == QoS::ExactlyOnce && outbound.is_redelivery {
+                if outbound.resumes_exchange {
                     self.release_unsent(position);
                 }
             }
@@ -623,9 +642,7 @@ impl Outbound {
     /// have sent.
     pub(super) fn release_unsent(&mut self, position: LogPosition) {
         // Releasing any other message could take the packet ID of an earlier one that is queued.
-        let may_be_held = position.shard == LogPosition::REPLAY_SHARD
-            || self.log_progress.is_unconfirmed(position);
-        if may_be_held
+        if self.log_progress.may_client_hold(position)
             && self.inflight.len() < MAX_UNSENT_RELEASES
             && !self.log_progress.contains(position)
             && self.is_packet_id_available(position)

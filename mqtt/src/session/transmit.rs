@@ -32,8 +32,8 @@ impl<O: Outbox> SendContext<'_, O> {
 
     /// Writes one PUBLISH to the outbox, or returns why it was dropped.
     ///
-    /// Two kinds of repeat get the DUP flag. `duplicate` means that this session is retransmitting
-    /// one of its in-flight messages, which is sent even if it has expired.
+    /// Two kinds of repeat get the DUP flag. `resumes_exchange` means that the message continues
+    /// an exchange with the client, so it is sent even if it has expired.
     /// `delivery.is_redelivery` means that the message may have been sent before, possibly by
     /// another node.
     #[inline]
@@ -41,18 +41,18 @@ impl<O: Outbox> SendContext<'_, O> {
         &mut self,
         delivery: &Delivery<'_>,
         packet_id: Option<PacketId>,
-        duplicate: bool,
+        resumes_exchange: bool,
         aliases: &mut OutboundAliases,
     ) -> Result<(), DropReason> {
         let negotiated = self.negotiated;
         let message = delivery.message;
         let expires = message.meta.expires;
-        if delivery.expires() <= self.now && !duplicate {
+        if expires <= self.now && !resumes_exchange {
             return Err(DropReason::Expired);
         }
         let mut head = PublishHead {
             version: negotiated.version,
-            duplicate: duplicate || delivery.is_redelivery,
+            duplicate: resumes_exchange || delivery.is_redelivery,
             qos: delivery.qos,
             retain: delivery.retain,
             topic: message.topic,

@@ -5,6 +5,7 @@ use quorate_model::ids::Offset;
 
 use super::harness::{Client, ClientBuilder, test_message, v5};
 use crate::packet_id::PacketId;
+use crate::session::log_progress::MAX_RECEIVED;
 use crate::session::{Input, LogPosition};
 use crate::time::MonotonicTime;
 
@@ -310,14 +311,53 @@ fn cursor_advances_past_message_that_expired_in_queue() {
 /// The client may still hold the message's packet ID, and would treat the next message with that ID
 /// as a duplicate.
 #[test]
-fn redelivered_qos2_message_does_not_expire() {
+fn unconfirmed_qos2_message_does_not_expire() {
     let mut client = client_with_queue_limit(1);
+    for position in [1, 3].map(log_position) {
+        client.session_mut().restore_unconfirmed(position);
+    }
     let expired = client.now;
     let sent = format!("PUBLISH t q2 #{} dup expiry 1", packet_id_for(1));
     assert_eq!(client.deliver_with(1, 2, expired, true), sent);
     assert_eq!(client.deliver_with(2, 1, expired, true), "dropped, Expired");
     assert_eq!(client.deliver_with(3, 2, expired, true), "queued");
     assert_eq!(client.deliver_from_log(4, 1), "deferred");
+}
+
+/// After a crash, every message of the backlog counts as possibly sent.
+#[test]
+fn qos2_message_that_no_checkpoint_lists_expires_after_a_failover() {
+    let mut client = client_with_queue_limit(1);
+    let expired = client.now;
+    assert_eq!(client.deliver_with(1, 2, expired, true), "dropped, Expired");
+
+    client.deliver_from_log(2, 1);
+    let expires = client.now.plus_millis(5_000);
+    assert_eq!(client.deliver_with(3, 2, expires, true), "queued");
+    client.now = expires;
+    assert_eq!(client.puback(packet_id_for(2)), "");
+    assert_eq!(client.checkpoint(4).1, (4, vec![]));
+}
+
+#[test]
+fn withheld_ack_does_not_grow_checkpoints_without_bound() {
+    let mut client = persistent_client(v5());
+    client.deliver_from_log(0, 1);
+    let waiting = MAX_RECEIVED as u64 + 1;
+    for offset in 1..waiting {
+        assert!(client.deliver_from_log(offset, 2).starts_with("PUBLISH"));
+        client.pubrec(packet_id_for(offset));
+        let (seq, _) = client.checkpoint(offset + 1);
+        client.commit(seq);
+        client.pubcomp(packet_id_for(offset));
+    }
+    assert_eq!(client.deliver_from_log(waiting, 2), "queued");
+
+    client.puback(packet_id_for(0));
+    assert!(client.session_mut().needs_announcement());
+    let (seq, progress) = client.checkpoint(waiting + 1);
+    assert_eq!(progress, (waiting, vec![]));
+    assert!(client.commit(seq).starts_with("PUBLISH"));
 }
 
 /// The cluster stores the packet IDs of the client's own QoS 2 publishes, to detect a resend to
