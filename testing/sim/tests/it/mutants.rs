@@ -19,7 +19,7 @@ use quorate_sim::engine::runner;
 use quorate_sim::scenarios::full_cluster::feed_lag;
 use quorate_sim::scenarios::full_cluster::invariants::AVAILABILITY;
 use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
-use quorate_sim::scenarios::membership::plan::MembershipPlan;
+use quorate_sim::scenarios::membership::plan::{DiscoveryPlan, MembershipPlan};
 use quorate_sim::scenarios::raft::plan::Plan;
 
 use self::Detector::{Bootstrap, FullCluster, Membership, Raft};
@@ -125,8 +125,7 @@ impl Detector {
         match self {
             Raft => 1..=100,
             Bootstrap => 0..=bootstrap::SEEDS - 1,
-            // Few seeds qualify: two founders must start at once without seeing each other.
-            Membership => 420..=1_000,
+            Membership => 1..=100,
             FullCluster => 1..=40,
         }
     }
@@ -140,7 +139,7 @@ impl Detector {
                 let violation = bootstrap::run(&BootstrapPlan::new(seed)).violation;
                 return violation.filter(|(invariant, _)| *invariant == SINGLE_CLUSTER);
             }
-            Membership => runner::run(&MembershipPlan::bootstrap(seed)),
+            Membership => runner::run(&rival_founders_plan(seed)),
             FullCluster => runner::run(&full_cluster_plan(seed, mutant)),
         };
         // A stall proves little, so the search continues past it.
@@ -161,6 +160,21 @@ fn raft_plan(seed: u64, mutant: &str) -> Plan {
             kind: FaultKind::PowerLoss((1..=plan.founders).collect()),
         }];
     }
+    plan
+}
+
+/// Machines 1 and 2 ask machine 3 for its promise before they discover each other, which few random
+/// plans bring about.
+fn rival_founders_plan(seed: u64) -> MembershipPlan {
+    let mut plan = MembershipPlan::bootstrap(seed);
+    let late_ms = plan.load_ms;
+    plan.machines = 3;
+    plan.faults.clear();
+    plan.crash_points.clear();
+    plan.discovery = Some(DiscoveryPlan {
+        expected_cores: 2,
+        discovered_at_ms: vec![vec![0, late_ms, 0], vec![late_ms, 0, 0], vec![0, 0, 0]],
+    });
     plan
 }
 
