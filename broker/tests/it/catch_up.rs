@@ -3,6 +3,7 @@
 //! Sessions that are up to date share one read of the message log's tail. Lagging sessions
 //! must read older messages to catch up, and should share those reads too.
 
+use quorate_model::message_log::ReadDepth;
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
@@ -45,5 +46,22 @@ fn lagging_sessions_share_reads_and_receive_their_backlog_in_order() {
             device.expect_and_ack(id, &[sequence]);
         }
         device.expect_and_ack("all", b"last");
+    }
+}
+
+#[test]
+fn failed_read_does_not_queue_a_session_behind_the_backlogs_of_others() {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    let connect = persistent_connect(Version::V5, "device");
+    let device = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
+    device.disconnect();
+    broker.control_plane.wait_for_offline_session("device");
+
+    let log = &broker.control_plane.log;
+    log.stall_until_next_write();
+    let _device = broker.connect(&connect);
+    for _ in 0..2 {
+        assert_eq!(log.fail_catch_up().depth, ReadDepth::Recent);
     }
 }

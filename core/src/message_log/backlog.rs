@@ -7,11 +7,20 @@ use crate::message_log::index::{
     Coverage, Extent, IndexError, IndexSnapshot, Period, Subscriptions,
 };
 
+/// A span of extents ends once it holds `SPAN_GROWTH / max_spans` of the backlog so far. With 64
+/// spans that is a quarter, and they cover more than 10,000 extents.
+const SPAN_GROWTH: u64 = 16;
+
 /// One backlog, oldest first, in at most `max_spans` spans. Up to half of them are single messages.
-/// The others are whole extents, except that the last one takes all that remains.
+/// The others consist of whole extents, and the last one takes all that remains.
+///
+/// Only whole spans can be dropped. They therefore grow in proportion to what precedes them, so
+/// that one of them ends close to any amount that is to be dropped.
 struct Spans {
     spans: Vec<BacklogSpan>,
     max_spans: usize,
+    /// The sum over `spans`.
+    stored_bytes: u64,
 }
 
 /// Lists the unconsumed messages in `period` for each of `readers`. May wait for the disk.
@@ -24,6 +33,7 @@ pub(crate) fn measure(
     let empty = |_| Spans {
         spans: Vec::new(),
         max_spans: max_spans.max(1),
+        stored_bytes: 0,
     };
     let mut backlogs: Vec<Spans> = readers.iter().map(empty).collect();
     // The extents are the outer loop, so that the postings of each are loaded only once.
@@ -46,10 +56,22 @@ impl Spans {
     }
 
     fn push(&mut self, span: BacklogSpan) {
-        let is_full = self.spans.len() >= self.max_spans;
+        let min_bytes = self.min_bytes_of_last();
+        self.stored_bytes += span.size.stored_bytes;
         match self.spans.last_mut() {
-            Some(last) if is_full => last.extend(span),
+            Some(last) if last.size.stored_bytes < min_bytes => last.extend(span),
             _ => self.spans.push(span),
+        }
+    }
+
+    /// The size that the last span must reach before another one begins.
+    const fn min_bytes_of_last(&self) -> u64 {
+        if self.spans.len() >= self.max_spans {
+            u64::MAX
+        } else if self.spans.len() > self.max_spans / 2 {
+            self.stored_bytes * SPAN_GROWTH / self.max_spans as u64
+        } else {
+            0
         }
     }
 
@@ -60,26 +82,30 @@ impl Spans {
         subscriptions: &Subscriptions,
         period: Period,
     ) -> Result<(), IndexError> {
-        let bounds = &extent.block.bounds;
-        let may_use_totals =
-            !self.has_room_for_messages() && period.coverage(bounds) == Coverage::Everything;
         // The messages that get no span of their own.
         let mut remainder = Vec::new();
         let mut partial = Vec::new();
         for found in extent.matches(subscriptions) {
             let totals = &found.list.totals;
-            let coverage = extent.coverage(found.list, found.position);
-            if may_use_totals && coverage == Coverage::Everything {
-                remainder.push(BacklogSpan {
-                    time: bounds.min_time,
-                    end: totals.last.next(),
-                    size: totals.size(),
-                });
-            } else {
-                partial.push(found);
+            let bounds = extent.block.bounds_of(found.list);
+            let unconsumed = extent.coverage(found.list, found.position);
+            match unconsumed.min(period.coverage(&bounds)) {
+                Coverage::Nothing => {}
+                Coverage::Everything if !self.has_room_for_messages() => {
+                    remainder.push(BacklogSpan {
+                        time: bounds.min_time,
+                        end: totals.last.next(),
+                        size: totals.size(),
+                    });
+                }
+                Coverage::Everything | Coverage::NeedsPostings => partial.push(found),
             }
         }
-        let postings = index.unconsumed(extent, &partial)?;
+        let postings = if partial.is_empty() {
+            Vec::new()
+        } else {
+            extent.unconsumed(&index.postings(extent)?, &partial)
+        };
         for posting in postings.iter().filter(|posting| period.contains(posting)) {
             if self.has_room_for_messages() {
                 self.push(posting.span());

@@ -1,27 +1,35 @@
 //! Serves catch-up reads: looks up the messages that sessions have missed, and reads only those.
 //!
 //! A read is bounded, and the sessions that need the least are served first. The first session of
-//! the request precedes all others, so that each gets its turn.
+//! the request precedes all others, so that each gets its turn, but no session takes more than half
+//! of a read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use quorate_model::ids::Offset;
 use quorate_model::message_log::{
     Addressees, CatchUpBatch, FetchedMessage, LoggedFor, MessageBatchWriter, ReadDepth,
     SessionProgress,
 };
+use quorate_model::session::reader_id::ReaderId;
+use quorate_model::state::{ReadPosition, SessionsSnapshot};
 
 use crate::message_log::Shard;
-use crate::message_log::index::{Extent, IndexError, IndexSnapshot, Posting, Subscriptions};
+use crate::message_log::index::{
+    Extent, IndexError, IndexSnapshot, Posting, Postings, Subscriptions,
+};
 
-/// A session gets no further message once it has this much.
-const SESSION_BYTES: u64 = 512 * 1024;
-/// The same for all sessions together. A message that several of them need counts once.
+/// A read takes no further message once it has this much. One for several sessions counts once.
 const READ_BYTES: u64 = 1 << 20;
 /// Bounds the work of the broker thread that delivers the response.
 const MAX_DELIVERIES: usize = 8_192;
 /// Bounds the disk reads: an extent holds a few megabytes.
 const MAX_STORED_EXTENTS: usize = 16;
+/// The part of each of these limits that one session may use.
+const SESSION_BYTES: u64 = READ_BYTES / 2;
+const SESSION_DELIVERIES: usize = MAX_DELIVERIES / 2;
+const SESSION_EXTENTS: usize = MAX_STORED_EXTENTS / 2;
 
 /// A session of the request.
 pub(super) struct Reader {
@@ -36,8 +44,24 @@ struct Selection {
     offsets: BTreeSet<Offset>,
     bytes: u64,
     deliveries: usize,
-    /// By their first offsets.
-    stored_extents: BTreeSet<Offset>,
+    /// The postings of each stored extent, by its first offset. Every session may need all of them,
+    /// and the shard's cache can be too small for that.
+    stored_extents: BTreeMap<Offset, Postings>,
+}
+
+/// The subscriptions of a session that its node has read up to `next`. The stored cursor is further
+/// ahead only if messages have been dropped. Those were counted, so they are not delivered.
+pub(super) fn subscriptions_from(
+    sessions: &SessionsSnapshot,
+    session: &ReaderId,
+    shard: u8,
+    next: Offset,
+) -> Subscriptions {
+    let advance = |(filter, stored): (_, ReadPosition)| {
+        let next = next.max(stored.next);
+        (filter, ReadPosition { next, ..stored })
+    };
+    sessions.positions(session, shard).map(advance).collect()
 }
 
 /// May wait for the disk.
@@ -130,20 +154,22 @@ impl Selection {
     ) -> Result<SessionProgress, IndexError> {
         let mut offsets = Vec::new();
         let mut bytes = 0;
+        let max_extents = MAX_STORED_EXTENTS.min(self.stored_extents.len() + SESSION_EXTENTS);
         for extent in index.extents_after(from) {
             let matches = extent.matches(subscriptions);
             let Some(first) = matches.iter().map(|found| found.first_offset()).min() else {
                 continue;
             };
-            if !self.try_add_extent(extent) {
+            let Some(postings) = self.try_add_extent(index, extent, max_extents)? else {
                 let next = first.max(extent.offsets.start);
                 return Ok(SessionProgress {
                     offsets,
                     ..progress_at(index, next)
                 });
-            }
-            for posting in index.unconsumed(extent, &matches)? {
-                if bytes >= SESSION_BYTES || !self.try_add_message(&posting) {
+            };
+            for posting in extent.unconsumed(&postings, &matches) {
+                let has_its_part = bytes >= SESSION_BYTES || offsets.len() >= SESSION_DELIVERIES;
+                if has_its_part || !self.try_add_message(&posting) {
                     return Ok(SessionProgress {
                         offsets,
                         next: posting.offset,
@@ -161,19 +187,30 @@ impl Selection {
         })
     }
 
-    fn try_add_extent(&mut self, extent: &Extent) -> bool {
+    /// Returns the extent's postings, unless the read has no room for the extent.
+    fn try_add_extent(
+        &mut self,
+        index: &IndexSnapshot,
+        extent: &Extent,
+        max_extents: usize,
+    ) -> Result<Option<Postings>, IndexError> {
         if self.deliveries >= MAX_DELIVERIES {
-            return false;
+            return Ok(None);
         }
-        let is_free = extent.point().is_none();
-        if is_free || self.stored_extents.contains(&extent.offsets.start) {
-            return true;
+        let is_in_memory = extent.point().is_none();
+        if is_in_memory {
+            return index.postings(extent).map(Some);
         }
-        let has_room = self.stored_extents.len() < MAX_STORED_EXTENTS && self.bytes < READ_BYTES;
-        if has_room {
-            self.stored_extents.insert(extent.offsets.start);
+        let start = extent.offsets.start;
+        if let Some(postings) = self.stored_extents.get(&start) {
+            return Ok(Some(Arc::clone(postings)));
         }
-        has_room
+        if self.stored_extents.len() >= max_extents || self.bytes >= READ_BYTES {
+            return Ok(None);
+        }
+        let postings = index.postings(extent)?;
+        self.stored_extents.insert(start, Arc::clone(&postings));
+        Ok(Some(postings))
     }
 
     fn try_add_message(&mut self, posting: &Posting) -> bool {

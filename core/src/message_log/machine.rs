@@ -58,7 +58,7 @@ use crate::message_log::index::{
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 
-const POINT_FORMAT: Format = Format::new(*b"QPNT", 1);
+const POINT_FORMAT: Format = Format::new(*b"QPNT", 2);
 /// Far above the size of any point's summary.
 const MAX_SUMMARY_BYTES: usize = 1 << 30;
 /// An entry takes a whole number of blocks of this size on disk.
@@ -215,7 +215,8 @@ impl ShardMachine {
         let commands = || batch.requests.iter().flat_map(|request| &request.commands);
         let uncompressed: u64 = commands().map(message_bytes).sum();
         let share = |message: &FetchedMessage<'_>| {
-            let bytes = message.encoded_len() as u64;
+            // No consumer is charged for the addressees. A compaction frees them as garbage.
+            let bytes = (message.encoded_len() - message.addressees.as_bytes().len()) as u64;
             (bytes * entry_bytes as u64).div_ceil(uncompressed.max(1)) as u32
         };
         let entry = self.state.last_applied();

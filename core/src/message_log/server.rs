@@ -21,7 +21,7 @@ use quorate_model::message_log::{
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::protocol::wire;
 use quorate_model::session::reader_id::ReaderId;
-use quorate_model::state::{OwnersSnapshot, ReadPosition, SessionsSnapshot};
+use quorate_model::state::{OwnersSnapshot, SessionsSnapshot};
 use quorate_transport::{
     KnownPeer, LogCores, PushedReplies, Service, ShardClient, replicas_in, subscribe_to_log,
 };
@@ -367,10 +367,7 @@ impl StateCopy {
             let is_owned = self.owners.node_of(client) == Some(node);
             let subscriptions = (is_owned && filter_count < MAX_CATCH_UP_FILTERS).then(|| {
                 let session = ReaderId::Session(client.clone());
-                let stored = self.sessions.positions(&session, read.shard);
-                let from_next =
-                    stored.map(|(filter, stored)| (filter, ReadPosition { next, ..stored }));
-                from_next.collect::<Subscriptions>()
+                catch_up::subscriptions_from(&self.sessions, &session, read.shard, next)
             });
             filter_count += subscriptions.as_ref().map_or(0, Subscriptions::len);
             readers.push(catch_up::Reader {

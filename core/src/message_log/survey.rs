@@ -184,7 +184,7 @@ impl<'a> Sweep<'a> {
             for filter in list.filters.iter() {
                 let slot = self.slot_of(filter);
                 let start = self.survey.filters[slot].first_start();
-                if extent.coverage_from(list, start) != Coverage::Nothing {
+                if self.coverage(extent, list, start) != Coverage::Nothing {
                     subscribed.push(slot);
                     from = from.min(start);
                 }
@@ -204,7 +204,7 @@ impl<'a> Sweep<'a> {
 
     /// How many of the list's messages from offset `from` on count.
     fn coverage(&self, extent: &Extent, list: &PostingList, from: Offset) -> Coverage {
-        let unexpired = self.expiry.unexpired(&extent.block.bounds);
+        let unexpired = self.expiry.unexpired(&extent.block.bounds_of(list));
         unexpired.min(extent.coverage_from(list, from))
     }
 
@@ -217,7 +217,7 @@ impl<'a> Sweep<'a> {
         match self.coverage(extent, list, from) {
             Coverage::Nothing => Ok(BacklogSize::default()),
             Coverage::Everything => Ok(list.totals.size()),
-            Coverage::Unknown => {
+            Coverage::NeedsPostings => {
                 let postings = self.index.postings(extent)?;
                 let postings = extent.slice(list, &postings, from).iter();
                 let unexpired = postings.filter(|posting| !self.expiry.has_expired(posting));

@@ -55,7 +55,7 @@ struct Round {
 #[derive(Debug)]
 pub(crate) struct FinishedRound<K> {
     pub(crate) batches: BTreeMap<u8, CatchUpBatch>,
-    /// The sessions that have not been removed from the queue during the round. They are now.
+    /// The result for each session that was still queued when the round ended, and now is not.
     pub(crate) sessions: Vec<(K, MergedReads)>,
 }
 

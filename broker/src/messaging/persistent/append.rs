@@ -229,7 +229,7 @@ impl Appender {
 
     /// Discards a refused message if the log would remember its packet ID. The client may reuse
     /// that ID as soon as it is refused, and this node could fail before it has released the ID.
-    pub(crate) fn discard_if_deduplicated(&mut self, slot: AppendSlot) {
+    pub(crate) fn discard_if_has_publish_id(&mut self, slot: AppendSlot) {
         let Some(queued) = self.queue(slot.shard).get_mut(slot.sequence) else {
             return;
         };

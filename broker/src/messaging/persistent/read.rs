@@ -487,6 +487,11 @@ impl ReadHandler<'_> {
         round.sessions.rotate_left(served_first);
         for (session, reads) in round.sessions {
             self.turn.add_work(1 + reads.messages.len());
+            if reads.next.is_empty() {
+                // All its reads have failed, which does not show that the session has a backlog.
+                self.log_reader.queue_read(session, depth, self.sessions);
+                continue;
+            }
             self.catch_up_session(session, reads, &messages);
             let reader = &mut *self.log_reader;
             if reader.echoes.contains(session) {

@@ -610,7 +610,7 @@ impl PublishHandler<'_> {
     /// Unblocks a log append that was waiting for its retain command to finish.
     pub(crate) fn unblock_append(&mut self, slot: AppendSlot, reply: Option<&Reply>) {
         if matches!(reply, Some(Reply::Rejected(_))) {
-            self.appender.discard_if_deduplicated(slot);
+            self.appender.discard_if_has_publish_id(slot);
         }
         handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
             .unblock(slot, self.forwarder);

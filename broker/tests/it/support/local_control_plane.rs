@@ -97,7 +97,7 @@ impl LocalControlPlane {
         self.change_local_node(NodeId::new(1));
     }
 
-    /// Changes only the view. The broker's commands still come from node 1.
+    /// Changes the view's local node ID. The broker's commands still come from node 1.
     pub(crate) fn change_local_node(&self, node: NodeId) {
         self.state.lock().unwrap().0.set_local_node(node);
     }

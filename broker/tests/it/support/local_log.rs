@@ -111,6 +111,15 @@ impl LocalLog {
         }));
     }
 
+    /// Waits for a stalled catch-up read, makes it fail, and returns it.
+    pub(crate) fn fail_catch_up(&self) -> CatchUpRead {
+        super::wait_until(|| !self.0.lock().unwrap().pending_catch_ups.is_empty());
+        let (read, _, done) = self.0.lock().unwrap().pending_catch_ups.remove(0);
+        let reason = "read failed by the test".to_owned();
+        done(Err(Unavailable { reason }));
+        read
+    }
+
     pub(crate) fn pending_read_count(&self) -> usize {
         let state = self.0.lock().unwrap();
         state.pending_reads.len() + state.pending_catch_ups.len()

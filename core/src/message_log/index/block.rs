@@ -74,8 +74,11 @@ pub(crate) struct ListTotals {
     /// Where the list starts in the block's postings.
     position: u32,
     messages: u32,
-    bytes: u64,
-    stored_bytes: u64,
+    /// A block holds only a few megabytes, so these sums fit.
+    bytes: u32,
+    stored_bytes: u32,
+    min_expires: Timestamp,
+    max_expires: Timestamp,
 }
 
 /// The lowest and highest values among the postings of a block.
@@ -189,21 +192,24 @@ impl ListTotals {
     fn of(postings: &[Posting], range: Range<usize>) -> Self {
         let list = &postings[range.clone()];
         let size: BacklogSize = list.iter().map(Posting::size).sum();
+        let expiries = || list.iter().map(|posting| posting.expires);
         Self {
             first: postings[range.start].offset,
             last: postings[range.end - 1].offset,
             position: range.start as u32,
             messages: list.len() as u32,
-            bytes: size.bytes,
-            stored_bytes: size.stored_bytes,
+            bytes: u32::try_from(size.bytes).unwrap_or(u32::MAX),
+            stored_bytes: u32::try_from(size.stored_bytes).unwrap_or(u32::MAX),
+            min_expires: expiries().min().unwrap_or_default(),
+            max_expires: expiries().max().unwrap_or_default(),
         }
     }
 
     pub(crate) const fn size(&self) -> BacklogSize {
         BacklogSize {
             messages: self.messages as u64,
-            bytes: self.bytes,
-            stored_bytes: self.stored_bytes,
+            bytes: self.bytes as u64,
+            stored_bytes: self.stored_bytes as u64,
         }
     }
 }
@@ -257,6 +263,15 @@ impl Block {
             let filters = &self.lists[*index].filters.filters;
             filters.binary_search(&key.filter).is_ok()
         })
+    }
+
+    /// The bounds for one list. Other consumers' messages in the block may expire much sooner.
+    pub(crate) const fn bounds_of(&self, list: &PostingList) -> Bounds {
+        Bounds {
+            min_expires: list.totals.min_expires,
+            max_expires: list.totals.max_expires,
+            ..self.bounds
+        }
     }
 
     pub(super) fn message_count(&self) -> usize {

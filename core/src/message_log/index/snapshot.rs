@@ -50,7 +50,7 @@ pub(crate) struct Period {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Coverage {
     Nothing,
-    Unknown,
+    NeedsPostings,
     Everything,
 }
 
@@ -121,25 +121,6 @@ impl IndexSnapshot {
             PostingsLocation::Stored(id) => self.cache.load(*id, self.store.as_ref()),
         }
     }
-
-    /// The postings of the messages that `matches` have yet to consume, in offset order.
-    pub(crate) fn unconsumed(
-        &self,
-        extent: &Extent,
-        matches: &[Match<'_>],
-    ) -> Result<Vec<Posting>, IndexError> {
-        let mut selected = Vec::new();
-        if matches.is_empty() {
-            return Ok(selected);
-        }
-        let postings = self.postings(extent)?;
-        for Match { list, position } in matches {
-            let unread = extent.slice(list, &postings, position.next).iter();
-            selected.extend(unread.filter(|posting| posting.view_revision >= position.since));
-        }
-        selected.sort_by_key(|posting: &Posting| posting.offset);
-        Ok(selected)
-    }
 }
 
 impl Extent {
@@ -165,6 +146,17 @@ impl Extent {
         &postings[..postings.partition_point(|posting| posting.offset < self.offsets.end)]
     }
 
+    /// Those of the block's `postings` that `matches` have yet to consume, in offset order.
+    pub(crate) fn unconsumed(&self, postings: &[Posting], matches: &[Match<'_>]) -> Vec<Posting> {
+        let mut selected = Vec::new();
+        for Match { list, position } in matches {
+            let unread = self.slice(list, postings, position.next).iter();
+            selected.extend(unread.filter(|posting| posting.view_revision >= position.since));
+        }
+        selected.sort_by_key(|posting: &Posting| posting.offset);
+        selected
+    }
+
     /// How much of `list` is in the extent, from offset `from` on.
     pub(crate) fn coverage_from(&self, list: &PostingList, from: Offset) -> Coverage {
         let from = from.max(self.offsets.start);
@@ -174,7 +166,7 @@ impl Extent {
         } else if totals.first >= from && totals.last < self.offsets.end {
             Coverage::Everything
         } else {
-            Coverage::Unknown
+            Coverage::NeedsPostings
         }
     }
 
@@ -186,7 +178,7 @@ impl Extent {
         } else if bounds.min_revision >= position.since {
             Coverage::Everything
         } else {
-            Coverage::Unknown
+            Coverage::NeedsPostings
         };
         by_revision.min(self.coverage_from(list, position.next))
     }
@@ -245,7 +237,7 @@ impl Expiry {
         posting.time < self.appended_before || posting.expires < self.expires_before
     }
 
-    /// How many messages of a block have not expired.
+    /// How many messages of a block or list have not expired.
     pub(crate) fn unexpired(self, bounds: &Bounds) -> Coverage {
         let are_all_expired =
             bounds.max_time < self.appended_before || bounds.max_expires < self.expires_before;
@@ -254,7 +246,7 @@ impl Expiry {
         if are_all_expired {
             Coverage::Nothing
         } else if is_any_expired {
-            Coverage::Unknown
+            Coverage::NeedsPostings
         } else {
             Coverage::Everything
         }
@@ -272,7 +264,7 @@ impl Period {
         } else if bounds.max_time <= self.until {
             Coverage::Everything
         } else {
-            Coverage::Unknown
+            Coverage::NeedsPostings
         };
         by_time.min(self.expiry.unexpired(bounds))
     }

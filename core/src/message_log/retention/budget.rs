@@ -70,8 +70,8 @@ impl Budget {
         }
     }
 
-    /// The most that the consumers which lose no messages count towards [`Self::eviction`]. A flood
-    /// can take them beyond it before it is refused, and the others must not pay for that.
+    /// Protected backlogs count towards [`Self::eviction`] only up to this size. A flood can take
+    /// them beyond it before it is refused, and other consumers must not pay for that.
     pub(super) const fn max_protected_bytes(self) -> u64 {
         self.part(12, 16)
     }
@@ -84,6 +84,18 @@ impl Budget {
     /// Whether the shards take so much that even a costly compaction is worthwhile.
     pub(super) const fn is_short(self, stored_bytes: u64) -> bool {
         stored_bytes >= self.part(15, 16)
+    }
+
+    /// Whether a shard that has grown by `growth` since it was last searched for garbage must be
+    /// searched again at once. A large backlog can keep the log short of space for days.
+    pub(super) const fn is_survey_urgent(self, stored_bytes: u64, growth: u64) -> bool {
+        let may_appends_wait = stored_bytes > self.max_stored_bytes(false);
+        let max_growth = if self.is_short(stored_bytes) {
+            self.part(1, 256)
+        } else {
+            self.part(1, 32)
+        };
+        may_appends_wait || growth > max_growth
     }
 
     /// The size of the shards above which appends wait. Garbage collection can always get below it.

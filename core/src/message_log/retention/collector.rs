@@ -79,9 +79,12 @@ pub(crate) async fn run(log: Arc<LogServer>, shard: Shard) {
     }
 }
 
+fn stored_bytes(log: &LogServer) -> u64 {
+    log.shards.all().iter().map(Shard::retained_bytes).sum()
+}
+
 fn is_short_of_space(log: &LogServer) -> bool {
-    let stored_bytes = log.shards.all().iter().map(Shard::retained_bytes).sum();
-    Budget::of_sessions(log.peers.core().config()).is_short(stored_bytes)
+    Budget::of_sessions(log.peers.core().config()).is_short(stored_bytes(log))
 }
 
 #[derive(Default)]
@@ -109,8 +112,8 @@ struct Inputs {
     members_version: u64,
     is_short_of_space: bool,
     kept_from: Offset,
-    /// The number of extents in which some message has expired, plus those in which all have.
-    expired_extents: usize,
+    /// A count that rises when the first or the last message of an extent expires.
+    expiry_progress: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -281,7 +284,7 @@ impl Collector {
             if step.shard.retained_bytes() < min_garbage {
                 return Ok(Outcome::Done);
             }
-            if !self.is_survey_due(log, &step.shard, is_short_of_space) {
+            if !self.is_survey_due(log, &step.shard) {
                 return Ok(Outcome::RunAgain);
             }
             let started = Instant::now();
@@ -318,11 +321,11 @@ impl Collector {
         Ok(Outcome::RunAgain)
     }
 
-    fn is_survey_due(&self, log: &LogServer, shard: &Shard, is_short_of_space: bool) -> bool {
+    fn is_survey_due(&self, log: &LogServer, shard: &Shard) -> bool {
         let budget = Budget::of_sessions(log.peers.core().config());
         let growth = shard.total_bytes().saturating_sub(self.surveyed_bytes);
         let is_pause_over = self.next_survey.is_none_or(|next| Instant::now() >= next);
-        is_short_of_space || growth > budget.bytes / 32 || is_pause_over
+        is_pause_over || budget.is_survey_urgent(stored_bytes(log), growth)
     }
 }
 
@@ -336,22 +339,22 @@ impl Inputs {
     ) -> Self {
         let core = log.peers.core();
         let is_short_of_space = is_short_of_space(log);
-        let expired_extents =
+        let expiry_progress =
             index
                 .extents()
                 .map(|extent| match expiry.unexpired(&extent.block.bounds) {
                     Coverage::Everything => 0,
-                    Coverage::Unknown => 1,
+                    Coverage::NeedsPostings => 1,
                     Coverage::Nothing => 2,
                 });
-        let expired_extents = expired_extents.sum();
+        let expiry_progress = expiry_progress.sum();
         core.read_local(|cluster| Self {
             last_applied: state.last_applied(),
             sessions: cluster.sessions_snapshot().digest(),
             members_version: cluster.view().members_version(),
             is_short_of_space,
             kept_from,
-            expired_extents,
+            expiry_progress,
         })
     }
 }

@@ -10,7 +10,7 @@ use crate::message_log::index::IndexError;
 use crate::raft::propose::proposer::ProposeError;
 use crate::raft::read::reader::ReadError;
 
-/// Longer than an election, or any other failure that passes by itself.
+/// Failures must last this long to cause a warning, so that an election causes none.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The next round tries again, if this core is still the leader.

@@ -27,7 +27,7 @@ pub(super) struct Sample {
 
 #[derive(Debug, Default)]
 pub(super) struct Grace {
-    /// One for each step in the last `GRACE_PERIOD`, oldest first.
+    /// The samples of the last `GRACE_PERIOD`, oldest first.
     samples: VecDeque<Sample>,
     /// The grace period of the messages before this offset is over.
     expired_end: Offset,

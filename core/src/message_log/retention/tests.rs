@@ -2,6 +2,7 @@
 //! messages. The state machines run without Raft.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -16,8 +17,9 @@ use quorate_model::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp,
 };
 use quorate_model::message_log::{
-    Addressees, AddresseesBuf, Author, Compaction, FetchedMessage, Holder, LoggedForBuf,
-    MessageBatchWriter, MessageWriter, ReadDepth, Record, ShardCommand, ShardSurvey, StoredMessage,
+    Addressees, AddresseesBuf, Author, BacklogSize, Compaction, FetchedMessage, Holder,
+    LoggedForBuf, MessageBatchWriter, MessageWriter, ReadDepth, Record, ShardCommand, ShardSurvey,
+    StoredMessage,
 };
 use quorate_model::protocol::wire;
 use quorate_model::retained::QoS;
@@ -31,7 +33,7 @@ use quorate_model::topic::name::TopicName;
 use quorate_raft_store::{Machine, PointRecord, StoreError};
 
 use super::liveness::Liveness;
-use super::{budget, compaction};
+use super::{budget, compaction, fair_share};
 use crate::config::CoreConfig;
 use crate::message_log::index::{
     AttachmentId, Attachments, Expiry, IndexSnapshot, Period, Subscriptions,
@@ -385,17 +387,22 @@ impl World {
         sessions.positions(&reader(name), 0).collect()
     }
 
+    /// A session whose node has read the shard up to `next`.
+    fn reader_at(&self, name: &str, next: Offset) -> catch_up::Reader {
+        let sessions = self.cluster.sessions_snapshot();
+        let subscriptions = catch_up::subscriptions_from(&sessions, &reader(name), 0, next);
+        catch_up::Reader {
+            next,
+            subscriptions: Some(subscriptions),
+        }
+    }
+
     /// The offsets that catch-up reads return to the session, and the number of reads.
     fn catch_up(&self, name: &str) -> (Vec<Offset>, usize) {
-        let sessions = self.cluster.sessions_snapshot();
-        let mut positions: Vec<_> = sessions.positions(&reader(name), 0).collect();
+        let mut next = Offset::default();
         let mut offsets = Vec::new();
         for reads in 1.. {
-            let subscriptions: Subscriptions = positions.iter().cloned().collect();
-            let readers = [catch_up::Reader {
-                next: subscriptions.next().min(self.end()),
-                subscriptions: Some(subscriptions),
-            }];
+            let readers = [self.reader_at(name, next)];
             let (read, progress) = catch_up::plan(&self.index(), &readers, ReadDepth::All).unwrap();
             assert_eq!(read, progress[0].offsets);
             offsets.extend(read);
@@ -404,9 +411,7 @@ impl World {
                 return (offsets, reads);
             }
             assert!(progress[0].next > readers[0].next, "the read is stuck");
-            for (_, position) in &mut positions {
-                position.next = progress[0].next;
-            }
+            next = progress[0].next;
         }
         unreachable!()
     }
@@ -435,7 +440,7 @@ impl World {
             assert_eq!(read, expected, "catch-up of {name}");
 
             let readers = [self.subscriptions(name)];
-            for max_spans in [1, 6] {
+            for max_spans in [1, 6, 40] {
                 let backlogs = backlog::measure(&self.index(), &readers, self.period(), max_spans);
                 let mut counted = 0;
                 for span in &backlogs.unwrap()[0] {
@@ -561,14 +566,81 @@ fn catch_up_reads_nothing_of_another_backlog() {
 #[test]
 fn large_backlog_does_not_crowd_a_small_one_out_of_a_read() {
     let world = world_with_a_backlog();
-    let readers = ["idle", "archiver", "device"].map(|name| catch_up::Reader {
-        next: Offset::default(),
-        subscriptions: Some(world.subscriptions(name)),
-    });
+    for first in ["idle", "archiver"] {
+        let names = [first, "archiver", "device"];
+        let readers = names.map(|name| world.reader_at(name, Offset::default()));
+        let (_, progress) = catch_up::plan(&world.index(), &readers, ReadDepth::All).unwrap();
+        assert!(progress[1].remainder.is_some());
+        assert_eq!(progress[2].offsets, [Offset::new(2_009)]);
+        assert_eq!(progress[2].remainder, None);
+    }
+}
+
+/// The broadcasts lie in another session's backlog, whose postings exceed the cache.
+#[test]
+fn fleet_that_missed_the_same_broadcasts_loads_each_block_once() {
+    const BROADCASTS: usize = 5;
+    let mut world = World::new();
+    world.subscribe("archiver", "telemetry");
+    world.subscribe("device", "all");
+    for _ in 0..BROADCASTS {
+        world.publish(iter::repeat_n("telemetry", 16_000).chain(["all"]), None);
+    }
+    world.restart();
+    let readers = ["device"; 10].map(|name| world.reader_at(name, Offset::default()));
     let (_, progress) = catch_up::plan(&world.index(), &readers, ReadDepth::All).unwrap();
-    assert!(progress[1].remainder.is_some());
-    assert_eq!(progress[2].offsets, [Offset::new(2_009)]);
-    assert_eq!(progress[2].remainder, None);
+    assert_eq!(progress[9].offsets.len(), BROADCASTS);
+    assert_eq!(world.take_disk_reads(), BROADCASTS);
+}
+
+/// The node of a connected session does not learn that the cores have advanced its cursor.
+#[test]
+fn catch_up_skips_the_messages_that_were_counted_as_dropped() {
+    let mut world = world_with_a_backlog();
+    world.consume("archiver", Offset::new(3_000));
+    assert_eq!(world.catch_up("archiver").0.len(), 1_000);
+}
+
+/// Each of a thousand payers gets only 64 spans.
+#[test]
+fn one_round_drops_most_of_a_cut_with_few_spans() {
+    let world = world_with_a_backlog();
+    let readers = [world.subscriptions("archiver")];
+    let backlogs = backlog::measure(&world.index(), &readers, world.period(), 64).unwrap();
+    for cut in [10, 500, 2_000, 3_900] {
+        let limit = BacklogSize {
+            messages: 3_999 - cut,
+            ..BacklogSize::UNLIMITED
+        };
+        let dropped = fair_share::oldest_spans(&[&backlogs[0]], limit)[0].size;
+        let expected = cut * 2 / 3..=cut;
+        assert!(expected.contains(&dropped.messages), "{cut}: {dropped:?}");
+    }
+}
+
+#[test]
+fn expired_messages_of_others_cause_no_reads_of_a_backlog() {
+    let mut world = World::new();
+    world.subscribe("archiver", "telemetry");
+    world.subscribe("device", "command");
+    for _ in 0..40 {
+        world.publish(["command"], Some(0));
+        world.publish(["telemetry"], None);
+    }
+    world.restart();
+    assert_eq!(world.survey().holders[0].usage.size.messages, 40);
+    let readers = ["archiver", "device"].map(|name| world.subscriptions(name));
+    backlog::measure(&world.index(), &readers, world.period(), 1).unwrap();
+    assert_eq!(world.take_disk_reads(), 0);
+}
+
+#[test]
+fn nearly_full_log_is_not_surveyed_for_each_append() {
+    let budget = budget::Budget { bytes: 100 << 20 };
+    assert!(!budget.is_survey_urgent(95 << 20, 4_096));
+    assert!(budget.is_survey_urgent(95 << 20, 1 << 20));
+    // Appends wait, so the log cannot grow.
+    assert!(budget.is_survey_urgent(113 << 20, 0));
 }
 
 #[test]
@@ -670,4 +742,16 @@ fn addressees_do_not_enlarge_a_run() {
     let largest = world.entries.iter().map(Vec::len).max().unwrap();
     assert!(largest < compaction::RUN_BYTES, "{largest}");
     assert_eq!(world.catch_up("a1").0.len(), 20);
+}
+
+/// Otherwise a live subscriber with long group names could have a small backlog evicted.
+#[test]
+fn consumer_is_not_charged_for_addressees() {
+    let mut world = World::new();
+    world.subscribe("a1", "t");
+    let group = TopicFilter::new(format!("$share/{}/t", "g".repeat(60_000))).unwrap();
+    world.addressees.push(ORIGIN.node, Some(&group));
+    world.publish(["t"], None);
+    let survey = world.survey();
+    assert!(survey.live_bytes < 1_000, "{survey:?}");
 }
