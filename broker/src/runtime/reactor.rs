@@ -734,6 +734,7 @@ impl Reactor {
                 }
             }
             Effect::Checkpoint(session) => self.checkpoints.schedule_urgent(session),
+            Effect::OfflineBacklog(session) => self.ownership_handler().on_offline_backlog(session),
             Effect::WentOffline(session) => {
                 if self.sessions.contains(session) {
                     self.checkpoints.schedule_if_following(

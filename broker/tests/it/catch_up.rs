@@ -3,11 +3,14 @@
 //! Sessions that are up to date share one read of the message log's tail. Lagging sessions
 //! must read older messages to catch up, and should share those reads too.
 
+use std::num::NonZeroU16;
+use std::sync::atomic::Ordering;
+
 use quorate_model::message_log::ReadDepth;
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, message, persistent_connect};
+use crate::support::{Client, TestBroker, message, persistent_connect, wait_until};
 
 const SESSIONS: usize = 30;
 /// Enough to put every session too far behind to be served by reads of the tail.
@@ -63,5 +66,34 @@ fn failed_read_does_not_queue_a_session_behind_the_backlogs_of_others() {
     let _device = broker.connect(&connect);
     for _ in 0..2 {
         assert_eq!(log.fail_catch_up().depth, ReadDepth::Recent);
+    }
+}
+
+/// The tail would otherwise visit thousands of such sessions for each message, and fall behind.
+#[test]
+fn offline_fleet_on_a_busy_filter_is_unloaded_and_loses_nothing() {
+    const FLEET: usize = 70;
+    let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(1));
+    broker.control_plane.enable_message_log();
+    let ids: Vec<String> = (0..FLEET).map(|n| format!("device{n}")).collect();
+    for id in &ids {
+        let connect = persistent_connect(Version::V5, id);
+        let device = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
+        device.disconnect();
+        broker.control_plane.wait_for_offline_session(id);
+    }
+
+    let mut publisher = broker.client(Version::V5, "publisher");
+    let mut published = 0_u32;
+    wait_until(|| {
+        publisher.publish(&message("t", QoS::AtLeastOnce, &published.to_be_bytes()));
+        published += 1;
+        broker.broker().metrics().sessions.load(Ordering::Relaxed) < FLEET
+    });
+    for id in &ids {
+        let mut device = broker.connect(&persistent_connect(Version::V5, id));
+        for number in 0..published {
+            device.expect_and_ack("t", &number.to_be_bytes());
+        }
     }
 }

@@ -1,11 +1,10 @@
 //! Serves catch-up reads: looks up the messages that sessions have missed, and reads only those.
 //!
-//! A read is bounded, and the sessions that need the least are served first. The first session of
-//! the request precedes all others, so that each gets its turn, but no session takes more than half
-//! of a read.
+//! A read is bounded, and serves the sessions in the order of the request. No session takes more
+//! than half of it. An extent that is loaded for one session also serves all others whose next
+//! message is in it, so a fleet that has been away together shares the disk reads.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use quorate_model::ids::Offset;
 use quorate_model::message_log::{
@@ -16,20 +15,18 @@ use quorate_model::session::reader_id::ReaderId;
 use quorate_model::state::{ReadPosition, SessionsSnapshot};
 
 use crate::message_log::Shard;
-use crate::message_log::index::{
-    Extent, IndexError, IndexSnapshot, Posting, Postings, Subscriptions,
-};
+use crate::message_log::index::{Extent, IndexError, IndexSnapshot, Posting, Subscriptions};
 
 /// A read takes no further message once it has this much. One for several sessions counts once.
 const READ_BYTES: u64 = 1 << 20;
 /// Bounds the work of the broker thread that delivers the response.
 const MAX_DELIVERIES: usize = 8_192;
-/// Bounds the disk reads: an extent holds a few megabytes.
-const MAX_STORED_EXTENTS: usize = 16;
+/// Bounds the stored extents that a read loads. Each holds a few megabytes.
+const MAX_LOADS: usize = 16;
 /// The part of each of these limits that one session may use.
 const SESSION_BYTES: u64 = READ_BYTES / 2;
 const SESSION_DELIVERIES: usize = MAX_DELIVERIES / 2;
-const SESSION_EXTENTS: usize = MAX_STORED_EXTENTS / 2;
+const SESSION_LOADS: usize = MAX_LOADS / 2;
 
 /// A session of the request.
 pub(super) struct Reader {
@@ -38,15 +35,29 @@ pub(super) struct Reader {
     pub(super) subscriptions: Option<Subscriptions>,
 }
 
+/// Chooses the messages of a read. Sessions are numbered by their position in the request.
+struct Planner<'a> {
+    index: &'a IndexSnapshot,
+    sessions: Vec<PlannedSession>,
+    /// The sessions that may get more, by the first offset of the extent that each needs next.
+    waiting: BTreeMap<Offset, BTreeMap<usize, &'a Subscriptions>>,
+    selection: Selection,
+    /// The number of times that a stored extent has been loaded.
+    loads: usize,
+}
+
+struct PlannedSession {
+    progress: SessionProgress,
+    /// The size of the messages in `progress`.
+    bytes: u64,
+}
+
 /// The messages that a read will return.
 #[derive(Default)]
 struct Selection {
     offsets: BTreeSet<Offset>,
     bytes: u64,
     deliveries: usize,
-    /// The postings of each stored extent, by its first offset. Every session may need all of them,
-    /// and the shard's cache can be too small for that.
-    stored_extents: BTreeMap<Offset, Postings>,
 }
 
 /// The subscriptions of a session that its node has read up to `next`. The stored cursor is further
@@ -91,126 +102,112 @@ pub(super) fn plan(
     readers: &[Reader],
     depth: ReadDepth,
 ) -> Result<(Vec<Offset>, Vec<SessionProgress>), IndexError> {
-    let mut progress = Vec::with_capacity(readers.len());
-    let mut lagging = Vec::new();
-    for (number, reader) in readers.iter().enumerate() {
-        let Some(subscriptions) = &reader.subscriptions else {
-            progress.push(SessionProgress::unread(reader.next));
-            continue;
-        };
-        let first = index.first_match(subscriptions).max(reader.next);
-        progress.push(progress_at(index, first));
-        let is_within_depth = depth == ReadDepth::All || first >= index.recent_start();
-        if first < index.end() && is_within_depth {
-            let rank = match number {
-                0 => 0,
-                _ => estimate_bytes(index, subscriptions, first),
-            };
-            lagging.push((rank, number, subscriptions));
-        }
+    let mut planner = Planner {
+        index,
+        sessions: Vec::with_capacity(readers.len()),
+        waiting: BTreeMap::new(),
+        selection: Selection::default(),
+        loads: 0,
+    };
+    for reader in readers {
+        planner.add(reader);
     }
-    lagging.sort_by_key(|(rank, ..)| *rank);
-    let mut selection = Selection::default();
-    for (_, number, subscriptions) in lagging {
-        let first = progress[number].next;
-        progress[number] = selection.serve(index, subscriptions, first)?;
+    if depth == ReadDepth::Recent {
+        planner.waiting = planner.waiting.split_off(&index.recent_start());
     }
-    Ok((selection.offsets.into_iter().collect(), progress))
+    for number in 0..readers.len() {
+        planner.serve_session(number)?;
+    }
+    let offsets = planner.selection.offsets.into_iter().collect();
+    let sessions = planner.sessions.into_iter();
+    Ok((offsets, sessions.map(|session| session.progress).collect()))
 }
 
-/// The progress of a session that has no message before `next`, and may have one there.
-fn progress_at(index: &IndexSnapshot, next: Offset) -> SessionProgress {
-    let extent = index.extents_after(next).next();
-    SessionProgress {
-        offsets: Vec::new(),
-        next,
-        remainder: extent.map(|extent| extent.block.bounds.min_time),
+impl<'a> Planner<'a> {
+    fn add(&mut self, reader: &'a Reader) {
+        let number = self.sessions.len();
+        self.sessions.push(PlannedSession {
+            progress: SessionProgress::unread(reader.next),
+            bytes: 0,
+        });
+        if let Some(subscriptions) = &reader.subscriptions {
+            self.advance(number, subscriptions, reader.next);
+        }
+    }
+
+    /// Moves a session that has everything before `from` to its next message, if it has one.
+    fn advance(&mut self, number: usize, subscriptions: &'a Subscriptions, from: Offset) {
+        let progress = &mut self.sessions[number].progress;
+        progress.next = self.index.first_match(subscriptions, from);
+        let extent = self.index.extents_after(progress.next).next();
+        progress.oldest_unread = extent.map(|extent| extent.block.bounds.min_time);
+        if let Some(extent) = extent {
+            let waiting = self.waiting.entry(extent.offsets.start).or_default();
+            waiting.insert(number, subscriptions);
+        }
+    }
+
+    fn awaited_extent(&self, number: usize) -> Option<&'a Extent> {
+        let next = self.sessions[number].progress.next;
+        let extent = self.index.extents_after(next).next()?;
+        let waiting = self.waiting.get(&extent.offsets.start)?;
+        waiting.contains_key(&number).then_some(extent)
+    }
+
+    /// Serves the extents that the session needs, for as long as there is room.
+    fn serve_session(&mut self, number: usize) -> Result<(), IndexError> {
+        let max_loads = MAX_LOADS.min(self.loads + SESSION_LOADS);
+        while self.selection.has_room()
+            && let Some(extent) = self.awaited_extent(number)
+        {
+            let is_stored = extent.point().is_some();
+            if is_stored && self.loads == max_loads {
+                break;
+            }
+            self.loads += usize::from(is_stored);
+            self.serve_extent(extent)?;
+        }
+        Ok(())
+    }
+
+    /// Each session that waits for the extent either moves past it, or gets no more in this read.
+    fn serve_extent(&mut self, extent: &Extent) -> Result<(), IndexError> {
+        let postings = self.index.postings(extent)?;
+        let waiting = self.waiting.remove(&extent.offsets.start);
+        for (number, subscriptions) in waiting.unwrap_or_default() {
+            if self.selection.deliveries == MAX_DELIVERIES {
+                break;
+            }
+            let unconsumed = extent.unconsumed(&postings, &extent.matches(subscriptions));
+            if self.sessions[number].take_while_room(&unconsumed, &mut self.selection) {
+                self.advance(number, subscriptions, extent.offsets.end);
+            }
+        }
+        Ok(())
     }
 }
 
-/// The approximate size of the messages from `from` on, if it is below `SESSION_BYTES`.
-fn estimate_bytes(index: &IndexSnapshot, subscriptions: &Subscriptions, from: Offset) -> u64 {
-    // Finding and reading a message costs as much as delivering this many bytes.
-    const EXTENT_COST_BYTES: u64 = SESSION_BYTES / MAX_STORED_EXTENTS as u64;
-    let mut bytes = 0;
-    for extent in index.extents_after(from) {
-        for found in extent.matches(subscriptions) {
-            bytes += found.list.totals.size().bytes + EXTENT_COST_BYTES;
+impl PlannedSession {
+    /// Takes as many of the messages as fit, and returns whether all did.
+    fn take_while_room(&mut self, postings: &[Posting], selection: &mut Selection) -> bool {
+        for posting in postings {
+            let deliveries = self.progress.offsets.len();
+            let is_at_limit = self.bytes >= SESSION_BYTES || deliveries >= SESSION_DELIVERIES;
+            if is_at_limit || !selection.try_add_message(posting) {
+                self.progress.next = posting.offset;
+                self.progress.oldest_unread = Some(posting.time);
+                return false;
+            }
+            self.bytes += posting.size().bytes;
+            self.progress.offsets.push(posting.offset);
         }
-        if bytes >= SESSION_BYTES {
-            return SESSION_BYTES;
-        }
+        true
     }
-    bytes
 }
 
 impl Selection {
-    /// Adds the session's messages from `from` on, for as long as there is room.
-    fn serve(
-        &mut self,
-        index: &IndexSnapshot,
-        subscriptions: &Subscriptions,
-        from: Offset,
-    ) -> Result<SessionProgress, IndexError> {
-        let mut offsets = Vec::new();
-        let mut bytes = 0;
-        let max_extents = MAX_STORED_EXTENTS.min(self.stored_extents.len() + SESSION_EXTENTS);
-        for extent in index.extents_after(from) {
-            let matches = extent.matches(subscriptions);
-            let Some(first) = matches.iter().map(|found| found.first_offset()).min() else {
-                continue;
-            };
-            let Some(postings) = self.try_add_extent(index, extent, max_extents)? else {
-                let next = first.max(extent.offsets.start);
-                return Ok(SessionProgress {
-                    offsets,
-                    ..progress_at(index, next)
-                });
-            };
-            for posting in extent.unconsumed(&postings, &matches) {
-                let has_its_part = bytes >= SESSION_BYTES || offsets.len() >= SESSION_DELIVERIES;
-                if has_its_part || !self.try_add_message(&posting) {
-                    return Ok(SessionProgress {
-                        offsets,
-                        next: posting.offset,
-                        remainder: Some(posting.time),
-                    });
-                }
-                bytes += posting.size().bytes;
-                offsets.push(posting.offset);
-            }
-        }
-        Ok(SessionProgress {
-            offsets,
-            next: index.end(),
-            remainder: None,
-        })
-    }
-
-    /// Returns the extent's postings, unless the read has no room for the extent.
-    fn try_add_extent(
-        &mut self,
-        index: &IndexSnapshot,
-        extent: &Extent,
-        max_extents: usize,
-    ) -> Result<Option<Postings>, IndexError> {
-        if self.deliveries >= MAX_DELIVERIES {
-            return Ok(None);
-        }
-        let is_in_memory = extent.point().is_none();
-        if is_in_memory {
-            return index.postings(extent).map(Some);
-        }
-        let start = extent.offsets.start;
-        if let Some(postings) = self.stored_extents.get(&start) {
-            return Ok(Some(Arc::clone(postings)));
-        }
-        if self.stored_extents.len() >= max_extents || self.bytes >= READ_BYTES {
-            return Ok(None);
-        }
-        let postings = index.postings(extent)?;
-        self.stored_extents.insert(start, Arc::clone(&postings));
-        Ok(Some(postings))
+    const fn has_room(&self) -> bool {
+        self.bytes < READ_BYTES && self.deliveries < MAX_DELIVERIES
     }
 
     fn try_add_message(&mut self, posting: &Posting) -> bool {

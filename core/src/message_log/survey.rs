@@ -7,6 +7,8 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+use std::ptr;
 
 use quorate_model::ids::{Offset, Revision, ShardIndex};
 use quorate_model::message_log::{BacklogSize, Holder, HolderUsage, ShardSurvey, Usage};
@@ -15,7 +17,7 @@ use quorate_model::state::{ReadPosition, SessionsSnapshot};
 use quorate_model::topic::filter::TopicFilter;
 
 use crate::message_log::index::{
-    Coverage, Expiry, Extent, IndexError, IndexSnapshot, Period, PostingList,
+    Coverage, Expiry, Extent, FilterSet, IndexError, IndexSnapshot, Period, PostingList,
 };
 
 /// Limits the size of a report to about 25,000 consumers.
@@ -46,8 +48,14 @@ struct FilterUsage {
     charged: Vec<(ReaderId, Usage)>,
 }
 
-/// A list of an extent, and the number of filters among which it is divided.
-type SharedList<'a> = (&'a PostingList, usize);
+/// A list that the subscribers of one filter hold.
+struct HeldList<'a> {
+    /// The filter's index in `Survey::filters`.
+    slot: usize,
+    list: &'a PostingList,
+    /// The number of filters among which the list is divided.
+    filter_count: usize,
+}
 
 /// The state of a survey in progress.
 struct Sweep<'a> {
@@ -58,6 +66,10 @@ struct Sweep<'a> {
     revisions: Vec<(Revision, Offset)>,
     /// Indexes into `survey.filters`.
     by_filter: HashMap<&'a TopicFilter, usize>,
+    /// For each filter set, where `set_slots` has those indexes for its filters. Millions of lists
+    /// share the sets, and a lookup by address need not load any text.
+    by_set: HashMap<*const FilterSet, Range<usize>>,
+    set_slots: Vec<usize>,
     survey: Survey<'a>,
 }
 
@@ -80,6 +92,8 @@ impl<'a> Survey<'a> {
             expiry: period.expiry,
             revisions: revisions.collect(),
             by_filter: HashMap::new(),
+            by_set: HashMap::new(),
+            set_slots: Vec::new(),
             survey: Self {
                 sessions,
                 filters: Vec::new(),
@@ -177,12 +191,12 @@ impl<'a> Sweep<'a> {
             return Ok(0);
         }
         let mut live_bytes = 0;
-        let mut lists_by_filter = BTreeMap::<usize, Vec<SharedList<'_>>>::new();
+        let mut held_lists = Vec::with_capacity(extent.block.lists.len());
         let mut subscribed = Vec::new();
         for list in &extent.block.lists {
             let mut from = Offset::MAX;
-            for filter in list.filters.iter() {
-                let slot = self.slot_of(filter);
+            let slots = self.slots_of(&list.filters);
+            for &slot in &self.set_slots[slots] {
                 let start = self.survey.filters[slot].first_start();
                 if self.coverage(extent, list, start) != Coverage::Nothing {
                     subscribed.push(slot);
@@ -190,13 +204,18 @@ impl<'a> Sweep<'a> {
                 }
             }
             live_bytes += self.size_from(extent, list, from)?.stored_bytes;
-            let shared = (list, subscribed.len());
+            let filter_count = subscribed.len();
             for slot in subscribed.drain(..) {
-                lists_by_filter.entry(slot).or_default().push(shared);
+                held_lists.push(HeldList {
+                    slot,
+                    list,
+                    filter_count,
+                });
             }
         }
-        for (slot, lists) in lists_by_filter {
-            self.add_lists(slot, extent, &lists)?;
+        held_lists.sort_by_key(|held| held.slot);
+        for lists in held_lists.chunk_by(|a, b| a.slot == b.slot) {
+            self.add_lists(lists[0].slot, extent, lists)?;
         }
         self.survey.live_bytes += live_bytes;
         Ok(live_bytes)
@@ -231,28 +250,30 @@ impl<'a> Sweep<'a> {
         &mut self,
         filter: usize,
         extent: &Extent,
-        lists: &[SharedList<'_>],
+        lists: &[HeldList<'_>],
     ) -> Result<(), IndexError> {
-        let last = lists.iter().map(|(list, _)| list.totals.last).max();
+        let last = lists.iter().map(|held| held.list.totals.last).max();
         let last = last.unwrap_or_default();
         self.survey.filters[filter].charge_while(|start| start > last);
         let latest_start = self.survey.filters[filter].last_start();
-        let is_held_by_all = |(list, _): &SharedList<'_>| {
-            self.coverage(extent, list, latest_start) == Coverage::Everything
+        let is_held_by_all = |held: &HeldList<'_>| {
+            self.coverage(extent, held.list, latest_start) == Coverage::Everything
         };
         if lists.iter().all(is_held_by_all) {
-            for (list, filter_count) in lists {
-                self.survey.filters[filter].add(list.totals.size(), *filter_count);
+            for held in lists {
+                self.survey.filters[filter].add(held.list.totals.size(), held.filter_count);
             }
             return Ok(());
         }
         let usage = &mut self.survey.filters[filter];
         let postings = self.index.postings(extent)?;
         let mut messages = Vec::new();
-        for (list, filter_count) in lists {
-            let held = extent.slice(list, &postings, usage.first_start()).iter();
-            let unexpired = held.filter(|posting| !self.expiry.has_expired(posting));
-            messages.extend(unexpired.map(|posting| (posting, *filter_count)));
+        for held in lists {
+            let unread = extent.slice(held.list, &postings, usage.first_start());
+            let unexpired = unread
+                .iter()
+                .filter(|posting| !self.expiry.has_expired(posting));
+            messages.extend(unexpired.map(|posting| (posting, held.filter_count)));
         }
         messages.sort_by_key(|(posting, _)| posting.offset);
         for (posting, filter_count) in messages.into_iter().rev() {
@@ -260,6 +281,22 @@ impl<'a> Sweep<'a> {
             usage.add(posting.size(), filter_count);
         }
         Ok(())
+    }
+
+    /// The part of `set_slots` that belongs to `set`.
+    fn slots_of(&mut self, set: &'a FilterSet) -> Range<usize> {
+        let address = ptr::from_ref(set);
+        if let Some(slots) = self.by_set.get(&address) {
+            return slots.clone();
+        }
+        let start = self.set_slots.len();
+        for filter in set.iter() {
+            let slot = self.slot_of(filter);
+            self.set_slots.push(slot);
+        }
+        let slots = start..self.set_slots.len();
+        self.by_set.insert(address, slots.clone());
+        slots
     }
 
     /// The filter's place in `survey.filters`. Looks up its subscribers when it is first seen.

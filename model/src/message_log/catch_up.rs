@@ -15,7 +15,7 @@ pub struct CatchUpRead {
     /// The offset up to which the core must have applied the shard first.
     pub min_end: Offset,
     pub depth: ReadDepth,
-    /// Each session with its next offset. The first gets a message if it has any within `depth`.
+    /// Each session with its next offset, in the order in which they are to be served.
     pub sessions: Vec<(ClientId, Offset)>,
 }
 
@@ -46,7 +46,7 @@ pub struct SessionProgress {
     pub offsets: Vec<Offset>,
     pub next: Offset,
     /// If the session may have further messages, a time before which none of them was appended.
-    pub remainder: Option<Timestamp>,
+    pub oldest_unread: Option<Timestamp>,
 }
 
 impl SessionProgress {
@@ -55,7 +55,7 @@ impl SessionProgress {
         Self {
             offsets: Vec::new(),
             next,
-            remainder: Some(Timestamp::new(0)),
+            oldest_unread: Some(Timestamp::new(0)),
         }
     }
 }

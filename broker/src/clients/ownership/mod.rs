@@ -417,30 +417,51 @@ impl OwnershipHandler<'_> {
         }
     }
 
-    /// Gives up some of the sessions that have been offline longest. The cores keep them, and the
-    /// next node to serve one loads it from there.
+    /// Queues an offline session whose backlog is growing for unloading, if it is ready for that.
+    pub(crate) fn on_offline_backlog(&mut self, session: SessionHandle) {
+        let entry = self.sessions.resolve(session);
+        if let Some(entry) = entry.filter(|entry| offline::is_fully_stored(entry)) {
+            let offline = &mut self.ownership.offline;
+            let limit = offline::limit(self.shared);
+            offline.push_backlogged((session, entry.connect_seq), limit, self.turn);
+        }
+    }
+
+    /// Gives up some of the sessions that have a backlog or have been offline longest. The cores
+    /// keep them, and the next node to serve one loads it from there.
     pub(crate) fn unload_offline_sessions(&mut self) {
         let limit = offline::limit(self.shared);
-        for (session, connect_seq) in self.ownership.offline.take_excess(limit, self.turn) {
-            let entry = self.sessions.resolve(session);
-            let Some(entry) = entry.filter(|entry| entry.connect_seq == connect_seq) else {
-                continue;
-            };
-            let client = entry.session.client_id().clone();
-            let epoch = entry.epoch;
-            let is_ready = offline::is_fully_stored(entry)
-                && !self.ownership.claims.contains_key(&client)
-                && !self.turn.is_fenced()
-                && !self.turn.is_over_budget();
-            if is_ready {
-                self.lifecycle_handler().forget(session.key);
-                self.abandon_claim(client, epoch);
-            } else {
-                self.ownership
-                    .offline
-                    .push((session, connect_seq), limit, self.turn);
+        let mut filters_left = offline::MAX_FILTERS_PER_TIMER;
+        for disconnect in self.ownership.offline.take_backlogged() {
+            // A session that stays is queued again if its backlog keeps growing.
+            self.try_unload(disconnect, &mut filters_left);
+        }
+        for disconnect in self.ownership.offline.take_excess(limit, self.turn) {
+            if !self.try_unload(disconnect, &mut filters_left) {
+                self.ownership.offline.push(disconnect, limit, self.turn);
             }
         }
+    }
+
+    /// Returns false if the session is still offline and in memory.
+    fn try_unload(&mut self, disconnect: offline::Disconnect, filters_left: &mut usize) -> bool {
+        let (session, connect_seq) = disconnect;
+        let entry = self.sessions.resolve(session);
+        let Some(entry) = entry.filter(|entry| entry.connect_seq == connect_seq) else {
+            return true;
+        };
+        let client = entry.session.client_id().clone();
+        let epoch = entry.epoch;
+        let is_ready = offline::is_fully_stored(entry)
+            && !self.ownership.claims.contains_key(&client)
+            && !self.turn.is_fenced();
+        if !is_ready || *filters_left == 0 {
+            return false;
+        }
+        *filters_left = filters_left.saturating_sub(entry.filters.len());
+        self.lifecycle_handler().forget(session.key);
+        self.abandon_claim(client, epoch);
+        true
     }
 
     /// Handles the result of adding a route for which no SUBSCRIBE waits.

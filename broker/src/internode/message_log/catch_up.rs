@@ -3,8 +3,12 @@
 //! The sessions at the front of a queue share a *round*: one catch-up read for each shard in which
 //! any of them lags. A round ends when all its reads have, so that the messages of the shards can
 //! be merged in the order in which they were appended. A queue has one round in flight at a time.
+//!
+//! A read has room for only some of its sessions, so their order matters. Every other round prefers
+//! those that have received the fewest messages, which lets a small backlog finish ahead of large
+//! ones without anything being measured. The other rounds prefer those that have waited longest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{
@@ -25,6 +29,8 @@ pub(crate) struct CatchUpCursor {
     /// The revision at which the cluster state recorded this node as the session's owner. A core
     /// returns messages only for sessions that the requester owns, so it must apply this first.
     pub(crate) claim_revision: Revision,
+    /// The number of messages that the session has received since it fell behind.
+    pub(crate) caught_up_messages: u32,
 }
 
 /// Numbers the entries in order of arrival, so the lowest ID has waited longest.
@@ -37,13 +43,17 @@ pub(crate) struct CatchUpQueue<K> {
     /// Includes the entries of the round.
     entries: BTreeMap<EntryId, (K, CatchUpCursor)>,
     by_session: BTreeMap<K, EntryId>,
+    /// The entries by [`CatchUpCursor::caught_up_messages`].
+    by_messages: BTreeSet<(u32, EntryId)>,
+    /// Whether the next round is ordered by waiting time instead.
+    prefers_longest_wait: bool,
     next_id: EntryId,
     round: Option<Round>,
 }
 
 #[derive(Debug, Default)]
 struct Round {
-    /// Each entry, with its position in the request to each of its shards.
+    /// Each entry, with its position in the request to each of its shards. Oldest first.
     entries: Vec<(EntryId, Vec<(u8, usize)>)>,
     /// The number of reads that are still in flight.
     awaited: usize,
@@ -56,6 +66,7 @@ struct Round {
 pub(crate) struct FinishedRound<K> {
     pub(crate) batches: BTreeMap<u8, CatchUpBatch>,
     /// The result for each session that was still queued when the round ended, and now is not.
+    /// Those that got nothing come first, so that they are queued again ahead of the others.
     pub(crate) sessions: Vec<(K, MergedReads)>,
 }
 
@@ -77,6 +88,8 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
             depth,
             entries: BTreeMap::new(),
             by_session: BTreeMap::new(),
+            by_messages: BTreeSet::new(),
+            prefers_longest_wait: false,
             next_id: 0,
             round: None,
         }
@@ -93,13 +106,32 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
         self.next_id += 1;
         let previous = self.by_session.insert(session, id);
         assert!(previous.is_none(), "a session is queued twice");
+        self.by_messages.insert((cursor.caught_up_messages, id));
         self.entries.insert(id, (session, cursor));
     }
 
     /// If the session is part of the round in flight, it gets nothing from that round.
     pub(crate) fn remove(&mut self, session: K) {
-        if let Some(id) = self.by_session.remove(&session) {
-            self.entries.remove(&id);
+        if let Some(&id) = self.by_session.get(&session) {
+            self.remove_entry(id);
+        }
+    }
+
+    fn remove_entry(&mut self, id: EntryId) -> Option<K> {
+        let (session, cursor) = self.entries.remove(&id)?;
+        self.by_session.remove(&session);
+        self.by_messages.remove(&(cursor.caught_up_messages, id));
+        Some(session)
+    }
+
+    /// The entries for the next round, in the order in which they are to be served.
+    fn next_entries(&self) -> Vec<EntryId> {
+        if self.prefers_longest_wait {
+            let ids = self.entries.keys().copied();
+            ids.take(CatchUpRead::MAX_SESSIONS).collect()
+        } else {
+            let ids = self.by_messages.iter().map(|(_, id)| *id);
+            ids.take(CatchUpRead::MAX_SESSIONS).collect()
         }
     }
 
@@ -112,7 +144,8 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
         let mut round = Round::default();
         let mut reads = BTreeMap::new();
         let mut bytes = 0;
-        for (id, (_, cursor)) in self.entries.iter().take(CatchUpRead::MAX_SESSIONS) {
+        for id in self.next_entries() {
+            let (_, cursor) = &self.entries[&id];
             let mut positions = Vec::with_capacity(cursor.next.len());
             for &MessageId { shard, offset } in &cursor.next {
                 let read = reads.entry(shard).or_insert_with(|| CatchUpRead {
@@ -126,13 +159,15 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
                 positions.push((shard, read.sessions.len()));
                 read.sessions.push((cursor.client.clone(), offset));
             }
-            round.entries.push((*id, positions));
+            round.entries.push((id, positions));
             bytes += cursor.client.as_str().len();
             if bytes >= MAX_CLIENT_ID_BYTES {
                 break;
             }
         }
+        round.entries.sort_unstable_by_key(|(id, _)| *id);
         round.awaited = reads.len();
+        self.prefers_longest_wait = !self.prefers_longest_wait;
         self.round = Some(round);
         reads.into_values().collect()
     }
@@ -151,10 +186,9 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
         let times = message_times(&round.batches);
         let mut sessions = Vec::new();
         for (id, positions) in round.entries {
-            let Some((session, _)) = self.entries.remove(&id) else {
+            let Some(session) = self.remove_entry(id) else {
                 continue;
             };
-            self.by_session.remove(&session);
             let progress = positions.iter().filter_map(|&(shard, position)| {
                 Some((shard, round.batches.get(&shard)?.sessions.get(position)?))
             });
@@ -163,6 +197,7 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
             merged.has_failed_read = progress.len() < positions.len();
             sessions.push((session, merged));
         }
+        sessions.sort_by_key(|(_, reads)| !reads.messages.is_empty());
         Some(FinishedRound {
             batches: round.batches,
             sessions,
@@ -191,9 +226,9 @@ fn merge(
     progress: &[(u8, &SessionProgress)],
     times: &BTreeMap<MessageId, Timestamp>,
 ) -> MergedReads {
-    let remainders = progress.iter();
-    let remainders = remainders.filter_map(|(shard, progress)| Some((progress.remainder?, *shard)));
-    let oldest_unread = remainders.min();
+    let unread = progress.iter();
+    let unread = unread.filter_map(|(shard, progress)| Some((progress.oldest_unread?, *shard)));
+    let oldest_unread = unread.min();
     let mut messages = Vec::new();
     let mut next = Vec::with_capacity(progress.len());
     for &(shard, progress) in progress {
@@ -245,6 +280,7 @@ mod tests {
                 client: ClientId::new(client).unwrap(),
                 next: vec![id(0, 0), id(1, 0)],
                 claim_revision: Revision::new(session as u64),
+                caught_up_messages: 100,
             };
             queue.push(session, cursor);
         }
@@ -269,7 +305,7 @@ mod tests {
         let progress = SessionProgress {
             offsets: offsets.iter().copied().map(Offset::new).collect(),
             next: unread.map_or(END, Offset::new),
-            remainder: unread.map(Timestamp::new),
+            oldest_unread: unread.map(Timestamp::new),
         };
         Some(CatchUpBatch {
             messages: messages.finish(END),
@@ -319,12 +355,33 @@ mod tests {
             client: ClientId::new("client").unwrap(),
             next: vec![id(1, 7)],
             claim_revision: Revision::default(),
+            caught_up_messages: 0,
         };
         queue.push(0, cursor);
         assert!(queue.start_round(&[END; 2]).is_empty());
         queue.on_response(0, None);
         assert!(queue.on_response(1, None).unwrap().sessions.is_empty());
         assert_eq!(queue.start_round(&[END; 2]).len(), 1);
+    }
+
+    #[test]
+    fn new_session_overtakes_a_draining_fleet_in_every_other_round() {
+        const FLEET: usize = 5_000;
+        let mut queue = queue(FLEET, "fleet");
+        for expected in ["new", "fleet", "new"] {
+            let cursor = CatchUpCursor {
+                client: ClientId::new("new").unwrap(),
+                next: vec![id(0, 0)],
+                claim_revision: Revision::default(),
+                caught_up_messages: 0,
+            };
+            queue.remove(FLEET);
+            queue.push(FLEET, cursor);
+            let reads = queue.start_round(&[END; 2]);
+            assert_eq!(reads[0].sessions[0].0.as_str(), expected);
+            queue.on_response(0, None);
+            queue.on_response(1, None);
+        }
     }
 
     #[test]

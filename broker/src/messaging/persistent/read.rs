@@ -31,6 +31,11 @@ use crate::state::turn::{Effect, Turn};
 use crate::util::handler;
 use crate::util::ids::{ReactorNumber, SessionHandle, SessionKey};
 
+/// The offline sessions that the tail may keep visiting for each message, in a few microseconds.
+const MAX_OFFLINE_TARGETS: usize = 64;
+/// Any further one is unloaded after this many messages, so that a rare broadcast unloads none.
+const MISSED_BEFORE_UNLOAD: u8 = 32;
+
 /// How far a reactor's sessions have read the message log.
 #[derive(Debug)]
 pub(crate) struct LogReader {
@@ -197,6 +202,7 @@ impl LogReader {
             client: entry.session.client_id().clone(),
             next: persistent.lagging_positions(),
             claim_revision: entry.epoch.revision(),
+            caught_up_messages: persistent.caught_up_messages(),
         };
         if !cursor.next.is_empty() {
             self.queue(depth).push(session, cursor);
@@ -400,6 +406,9 @@ impl ReadHandler<'_> {
             &mut recipients,
         );
         self.turn.add_work(recipients.targets.len());
+        if recipients.targets.len() > MAX_OFFLINE_TARGETS {
+            self.limit_offline_targets(&recipients.targets);
+        }
         for target in recipients.targets.drain(..) {
             self.offer_tail_message(logged, target);
         }
@@ -408,6 +417,27 @@ impl ReadHandler<'_> {
             self.checkpoints.schedule(session, self.sessions, self.turn);
         }
         self.log_reader.recipients = recipients;
+    }
+
+    /// Has the offline sessions beyond `MAX_OFFLINE_TARGETS` unloaded, if messages keep coming.
+    fn limit_offline_targets(&mut self, targets: &[Target]) {
+        let mut offline = 0;
+        for target in targets {
+            let entry = &mut self.sessions[target.session];
+            if entry.connection.is_some() {
+                continue;
+            }
+            offline += 1;
+            if offline > MAX_OFFLINE_TARGETS
+                && let Some(persistent) = &mut entry.persistent
+                && persistent
+                    .count_missed()
+                    .is_multiple_of(MISSED_BEFORE_UNLOAD)
+            {
+                let session = self.sessions.handle(target.session);
+                self.turn.emit(Effect::OfflineBacklog(session));
+            }
+        }
     }
 
     /// A session that is not tailing gets the message from a catch-up read instead.
@@ -472,7 +502,7 @@ impl ReadHandler<'_> {
         shard: u8,
         response: Option<CatchUpBatch>,
     ) {
-        let Some(mut round) = self.log_reader.queue(depth).on_response(shard, response) else {
+        let Some(round) = self.log_reader.queue(depth).on_response(shard, response) else {
             return;
         };
         let mut messages = BTreeMap::new();
@@ -482,9 +512,6 @@ impl ReadHandler<'_> {
                 messages.extend(logged.map(|logged| (logged.id(), logged)));
             }
         }
-        // The first session had precedence. It is queued last, so that each gets that in turn.
-        let served_first = round.sessions.len().min(1);
-        round.sessions.rotate_left(served_first);
         for (session, reads) in round.sessions {
             self.turn.add_work(1 + reads.messages.len());
             if reads.next.is_empty() {
@@ -522,6 +549,7 @@ impl ReadHandler<'_> {
         let Some(persistent) = &mut self.sessions[session].persistent else {
             return;
         };
+        persistent.count_caught_up(reads.messages.len() - deferred.len());
         for next in &reads.next {
             let first_deferred = deferred.iter().find(|id| id.shard == next.shard);
             let offset = first_deferred.map_or(next.offset, |id| id.offset);

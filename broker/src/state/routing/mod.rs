@@ -369,9 +369,14 @@ impl Router {
         let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
         // Whether logged subscriptions get this message from the log rather than from here.
         let is_logged = self.is_logged_qos(message.meta.qos);
+        let is_live = |key: &PatternKey| self.patterns[key.0].has_live_subscribers();
+        let has_only_log_readers = is_logged && !matching.iter().any(is_live);
         for key in matching {
             let pattern = &self.patterns[key.0];
             for (reactor, subscribers) in pattern.subscribers().by_reactor() {
+                if has_only_log_readers {
+                    break;
+                }
                 if reactor == this_reactor {
                     recipients.add(subscribers, message, match_stamp, sessions);
                 // Skip a reactor whose subscribers will all read the message from the log.

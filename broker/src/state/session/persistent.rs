@@ -36,6 +36,10 @@ pub(crate) struct PersistentSession {
     /// The read position in each shard of the message log.
     read_states: Vec<ReadState>,
     reading: Reading,
+    /// The messages that catch-up reads have brought since the session last tailed or was stopped.
+    caught_up_messages: u32,
+    /// The calls of [`Self::count_missed`] since the session was stopped. Wraps around.
+    missed_messages: u8,
     /// Per shard, the offset below which a previous node may have sent messages to the client. It
     /// starts as the cursor's `sent`. When the session reaches the tail, the reactor caps it at the
     /// end of the shard, because later messages cannot have been sent yet. That end is reported by
@@ -98,6 +102,8 @@ impl PersistentSession {
             id,
             read_states,
             reading: Reading::Stopped,
+            caught_up_messages: 0,
+            missed_messages: 0,
             checkpointed_sent: maybe_sent.clone(),
             maybe_sent,
             last_served_at,
@@ -147,6 +153,8 @@ impl PersistentSession {
             window.rewind(deferred);
         }
         self.reading = Reading::Stopped;
+        self.caught_up_messages = 0;
+        self.missed_messages = 0;
         self.checkpoints.fall_behind();
     }
 
@@ -180,6 +188,20 @@ impl PersistentSession {
         self.read_states[usize::from(position.shard)].on_tail_message(position.offset)
     }
 
+    /// Counts a message that this and many other offline sessions have missed. Returns the count.
+    pub(crate) const fn count_missed(&mut self) -> u8 {
+        self.missed_messages = self.missed_messages.wrapping_add(1);
+        self.missed_messages
+    }
+
+    pub(crate) const fn caught_up_messages(&self) -> u32 {
+        self.caught_up_messages
+    }
+
+    pub(crate) const fn count_caught_up(&mut self, messages: usize) {
+        self.caught_up_messages = self.caught_up_messages.saturating_add(messages as u32);
+    }
+
     /// Records that catch-up reads have brought all messages of `shard` before `next`.
     pub(crate) fn advance(&mut self, shard: u8, next: Offset) {
         self.read_states[usize::from(shard)].advance(next);
@@ -197,6 +219,7 @@ impl PersistentSession {
             // Later messages cannot be duplicates.
             let end = state.next_offset(dispatched);
             self.maybe_sent[shard] = self.maybe_sent[shard].min(end);
+            self.caught_up_messages = 0;
         }
     }
 

@@ -35,6 +35,8 @@ pub(crate) enum Effect {
     /// Includes a session that has just gone offline in the next periodic checkpoint, and queues it
     /// for unloading.
     WentOffline(SessionHandle),
+    /// Unloads an offline session ahead of its turn, because it is accumulating a backlog.
+    OfflineBacklog(SessionHandle),
     /// An append queue is no longer full.
     ResumePublishers,
     /// A session has become due for the next periodic checkpoint, for which no timer is set.

@@ -44,7 +44,7 @@ pub(crate) enum Timer {
     UnsubscribeRetry,
     /// Commits the message log cursors of persistent sessions that have received messages.
     Checkpoint,
-    /// Drops the sessions that have been offline longest from memory.
+    /// Drops some offline sessions from memory.
     Unload,
     /// Reviews the shared subscriptions that are, or may become, served from the message log.
     GroupFetch,

@@ -26,7 +26,11 @@ const MIN_SWEPT_SETS: usize = 16_384;
 /// Secret, so that clients cannot choose filters that collide. It never affects results.
 static HASH_SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0_u8));
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+/// A stored posting, as little-endian words. A resume may decode millions of them, and rkyv's
+/// validation of each field then takes longer than the reads.
+type EncodedPosting = [[u8; 8]; 5];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Posting {
     pub(crate) offset: Offset,
     pub(crate) view_revision: Revision,
@@ -130,6 +134,30 @@ impl Posting {
             messages: 1,
             bytes: self.bytes as u64,
             stored_bytes: self.stored_bytes as u64,
+        }
+    }
+
+    pub(super) const fn encode(&self) -> EncodedPosting {
+        let sizes = (self.stored_bytes as u64) << 32 | self.bytes as u64;
+        [
+            self.offset.get().to_le_bytes(),
+            self.view_revision.get().to_le_bytes(),
+            self.time.get().to_le_bytes(),
+            self.expires.get().to_le_bytes(),
+            sizes.to_le_bytes(),
+        ]
+    }
+
+    pub(super) const fn decode(encoded: &EncodedPosting) -> Self {
+        let [offset, view_revision, time, expires, sizes] = *encoded;
+        let sizes = u64::from_le_bytes(sizes);
+        Self {
+            offset: Offset::new(u64::from_le_bytes(offset)),
+            view_revision: Revision::new(u64::from_le_bytes(view_revision)),
+            time: Timestamp::new(u64::from_le_bytes(time)),
+            expires: Timestamp::new(u64::from_le_bytes(expires)),
+            bytes: sizes as u32,
+            stored_bytes: (sizes >> 32) as u32,
         }
     }
 

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use block::{Block, BlockBuilder, BlockRecord, FilterSets};
 pub(crate) use block::{FilterSet, Posting, PostingList};
 pub(super) use offsets::{OffsetIndex, OffsetsRecord};
-pub(crate) use postings::{AttachmentId, Attachments, IndexError, Postings};
+pub(crate) use postings::{AttachmentId, Attachments, IndexError};
 use postings::{PostingsCache, PostingsLocation};
 use quorate_model::ids::{Offset, ShardIndex};
 use quorate_model::message_log::{FetchedMessage, RunSource, ShardState};

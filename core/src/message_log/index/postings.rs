@@ -12,7 +12,7 @@ use quorate_raft_store::StoreError;
 
 use super::block::Posting;
 
-const FORMAT: Format = Format::new(*b"QPST", 1);
+const FORMAT: Format = Format::new(*b"QPST", 2);
 /// About 2.5 MB. The newest entry is kept whatever its size.
 const MAX_CACHED_POSTINGS: usize = 65_536;
 /// Far above the size of any block's postings.
@@ -54,13 +54,20 @@ pub(crate) enum IndexError {
 pub(super) struct PostingsCache(Mutex<VecDeque<(AttachmentId, Postings)>>);
 
 pub(super) fn encode(postings: &Postings) -> Vec<u8> {
-    compression::compress(frame::encode(FORMAT, postings.as_ref()))
+    let encoded: Vec<_> = postings.iter().map(Posting::encode).collect();
+    compression::compress(frame::encode_raw(
+        FORMAT,
+        encoded.as_flattened().as_flattened(),
+    ))
 }
 
 fn decode(id: AttachmentId, bytes: &[u8]) -> Result<Postings, StoreError> {
     let corrupt = |error| StoreError::corrupt(format!("the index at entry {}", id.point), error);
     let bytes = compression::decompress(bytes, MAX_DECODED_BYTES).map_err(corrupt)?;
-    frame::decode(FORMAT, &bytes).map(Arc::new).map_err(corrupt)
+    let body = frame::decode_raw(FORMAT, &bytes).map_err(corrupt)?;
+    let (words, _) = body.as_chunks();
+    let (encoded, _) = words.as_chunks();
+    Ok(Arc::new(encoded.iter().map(Posting::decode).collect()))
 }
 
 impl PostingsCache {

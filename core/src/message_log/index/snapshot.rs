@@ -103,15 +103,16 @@ impl IndexSnapshot {
         first.map_or(self.end, |extent| extent.offsets.start)
     }
 
-    /// Returns a lower bound for the offset of the next message of `subscriptions`. Does no I/O.
-    pub(crate) fn first_match(&self, subscriptions: &Subscriptions) -> Offset {
-        let mut extents = self.extents_after(subscriptions.next());
+    /// Returns a lower bound for the offset of the next message of `subscriptions`, at or after
+    /// `from`. Does no I/O.
+    pub(crate) fn first_match(&self, subscriptions: &Subscriptions, from: Offset) -> Offset {
+        let mut extents = self.extents_after(subscriptions.next().max(from));
         let first = extents.find_map(|extent| {
             let matches = extent.matches(subscriptions);
             let first = matches.iter().map(Match::first_offset).min()?;
             Some(first.max(extent.offsets.start))
         });
-        first.unwrap_or(self.end)
+        first.unwrap_or(self.end).max(from)
     }
 
     /// All postings of the extent's block.

@@ -406,7 +406,7 @@ impl World {
             let (read, progress) = catch_up::plan(&self.index(), &readers, ReadDepth::All).unwrap();
             assert_eq!(read, progress[0].offsets);
             offsets.extend(read);
-            if progress[0].remainder.is_none() {
+            if progress[0].oldest_unread.is_none() {
                 assert_eq!(progress[0].next, self.end());
                 return (offsets, reads);
             }
@@ -566,14 +566,12 @@ fn catch_up_reads_nothing_of_another_backlog() {
 #[test]
 fn large_backlog_does_not_crowd_a_small_one_out_of_a_read() {
     let world = world_with_a_backlog();
-    for first in ["idle", "archiver"] {
-        let names = [first, "archiver", "device"];
-        let readers = names.map(|name| world.reader_at(name, Offset::default()));
-        let (_, progress) = catch_up::plan(&world.index(), &readers, ReadDepth::All).unwrap();
-        assert!(progress[1].remainder.is_some());
-        assert_eq!(progress[2].offsets, [Offset::new(2_009)]);
-        assert_eq!(progress[2].remainder, None);
-    }
+    let names = ["idle", "archiver", "device"];
+    let readers = names.map(|name| world.reader_at(name, Offset::default()));
+    let (_, progress) = catch_up::plan(&world.index(), &readers, ReadDepth::All).unwrap();
+    assert!(progress[1].oldest_unread.is_some());
+    assert_eq!(progress[2].offsets, [Offset::new(2_009)]);
+    assert_eq!(progress[2].oldest_unread, None);
 }
 
 /// The broadcasts lie in another session's backlog, whose postings exceed the cache.
@@ -591,6 +589,15 @@ fn fleet_that_missed_the_same_broadcasts_loads_each_block_once() {
     let (_, progress) = catch_up::plan(&world.index(), &readers, ReadDepth::All).unwrap();
     assert_eq!(progress[9].offsets.len(), BROADCASTS);
     assert_eq!(world.take_disk_reads(), BROADCASTS);
+}
+
+/// Reading ahead for the first sessions would load each block again for the later ones.
+#[test]
+fn fleet_that_fills_a_read_from_one_block_loads_no_other() {
+    let world = world_with_a_backlog();
+    let readers = ["archiver"; 300].map(|name| world.reader_at(name, Offset::default()));
+    catch_up::plan(&world.index(), &readers, ReadDepth::All).unwrap();
+    assert_eq!(world.take_disk_reads(), 1);
 }
 
 /// The node of a connected session does not learn that the cores have advanced its cursor.

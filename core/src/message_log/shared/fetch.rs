@@ -70,7 +70,7 @@ impl Source for ShardSource<'_> {
             since: Revision::default(),
         };
         let filters = groups.iter().map(|group| (group.unshared(), position));
-        index.first_match(&filters.collect()).max(from)
+        index.first_match(&filters.collect(), from)
     }
 
     fn first_routed_since(&self, revision: Revision) -> Offset {
